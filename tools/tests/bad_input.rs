@@ -212,6 +212,33 @@ fn largest_key_and_value_are_stored() {
     assert!(server.stop().success());
 }
 
+#[test]
+fn clients_that_do_not_read_are_disconnected_at_the_memory_limit() {
+    const LIMIT: u64 = 8 << 20;
+    let scratch = tempfile::tempdir().unwrap();
+    let limit = LIMIT.to_string();
+    let settings = [("CORONET_MEMORY_CLIENT_BUFFERS", &*limit), ("CORONET_LIMITS_VALUE", "1MiB")];
+    let mut server = Server::start_with(&scratch.path().join("data"), &settings);
+    let healthy = Client::connect(server.addr.as_str()).unwrap();
+    healthy.put(b"canary", b"alive").unwrap();
+    healthy.put(b"large", &vec![7; 1 << 20]).unwrap();
+    let mut stalled: Vec<_> = (0..100).map(|_| RawClient::connect_with_hello(&server).0).collect();
+    // More than the kernel buffers, so that a send stays in flight.
+    stalled.iter_mut().for_each(|client| client.send_bytes(&encode_get(b"large").repeat(32)));
+    // A socket that the server has closed resets the connection when bytes arrive.
+    let is_disconnected = (0..1200).any(|_| {
+        std::thread::sleep(Duration::from_millis(50));
+        stalled.retain_mut(|client| client.stream.write_all(&encode_get(b"large")).is_ok());
+        stalled.len() < 20
+    });
+    assert!(is_disconnected, "{} clients are still connected", stalled.len());
+    let stats = healthy.stats().unwrap();
+    assert!(stats.get("node.connections_evicted").unwrap() > 80);
+    assert!(stats.get("node.client_buffer_bytes").unwrap() <= 2 * LIMIT);
+    assert!(server.read_log().contains("have exceeded memory.client_buffers"));
+    assert_server_works(&mut server);
+}
+
 fn expect_close(mut client: RawClient, bytes: &[u8], code: ErrorCode) {
     client.send_bytes(bytes);
     // Neither the request id nor the position of the next frame is known.

@@ -204,6 +204,11 @@ impl FrontEnd {
         !self.frames.is_empty()
     }
 
+    /// Bytes of translated requests that the node has not taken yet.
+    pub fn frames_len(&self) -> usize {
+        self.frames.len()
+    }
+
     /// Takes the translated requests; [`Self::return_frames`] returns those that the node did not
     /// take.
     pub fn take_frames(&mut self) -> Vec<u8> {

@@ -81,6 +81,8 @@ pub struct Config {
     /// `memory.block_cache`: block cache of all data cores, bytes. Defaults to 1/8 of the memory
     /// that the process may use.
     pub block_cache_bytes: Option<u64>,
+    /// `memory.client_buffers`: unexecuted requests and unsent replies of all connections, bytes.
+    pub client_buffer_bytes: u64,
     /// `memory.memtable`: memtable size of each data core that starts a flush, bytes.
     pub memtable_bytes: u64,
     pub cluster: ClusterSettings,
@@ -133,6 +135,7 @@ impl Default for Config {
             data_cores: DataCores::All,
             control_cores: ControlCores::Shared(1),
             block_cache_bytes: None,
+            client_buffer_bytes: 4 << 30,
             memtable_bytes: 64 << 20,
             cluster: ClusterSettings::default(),
             security: SecuritySettings::default(),

@@ -8,6 +8,8 @@ const MIB: u64 = 1 << 20;
 /// The block cache gets 1/8 of the memory.
 const CACHE_DIVISOR: u64 = 8;
 const MAX_DEFAULT_CACHE_MIB: u64 = 64 << 10;
+/// The buffers of clients get at most 1/8 of the memory.
+const CLIENT_BUFFER_DIVISOR: u64 = 8;
 /// Memtables get at most 1/4 of the memory.
 const MEMTABLE_DIVISOR: u64 = 4;
 /// Two immutable memtables, and an active one that may grow to twice its size.
@@ -51,6 +53,14 @@ impl Config {
         let memtable_mib = (memory_mib / MEMTABLE_DIVISOR / MEMTABLES_PER_CORE / cores).max(1);
         if memtable_mib * MIB < self.memtable_bytes {
             self.set_default("memory.memtable", format!("{memtable_mib} MiB"), "available memory")?;
+        }
+        let buffer_mib = (memory_mib / CLIENT_BUFFER_DIVISOR).max(1);
+        if buffer_mib < self.client_buffer_bytes / MIB {
+            self.set_default(
+                "memory.client_buffers",
+                format!("{buffer_mib} MiB"),
+                "available memory",
+            )?;
         }
         let connections = resources.open_files.saturating_sub(cores * resources.files_per_core);
         if (MIN_DEFAULT_CONNECTIONS..self.max_connections).contains(&connections) {
@@ -135,6 +145,7 @@ mod tests {
         assert_eq!(config.data_cores, DataCores::Count(4));
         assert_eq!(config.block_cache_bytes, Some(128 * MIB));
         assert_eq!(config.memtable_bytes, 16 * MIB);
+        assert_eq!(config.client_buffer_bytes, 128 * MIB);
         assert_eq!(config.max_connections, 4000);
         assert_eq!(config.find_memory_shortfall(&build_container()), None);
         assert_eq!(

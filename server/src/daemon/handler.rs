@@ -56,6 +56,14 @@ impl ConnectionHandler for CoreHandler {
         self.core.take_output(conn, into)
     }
 
+    fn on_output_sent(&self, conn: ConnId) {
+        self.core.on_output_sent(conn);
+    }
+
+    fn is_evicted(&self, conn: ConnId) -> bool {
+        !self.core.is_connected(conn)
+    }
+
     fn tick(&self) {
         self.core.tick();
         self.service.record_tick(self.env.core());

@@ -251,12 +251,15 @@ fn build_engine_options(config: &Config, cores: u16) -> Options {
 fn build_shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig {
     let identity = data.identity();
     let defaults = Limits::default();
+    let core_buffers = config.client_buffer_bytes / u64::from(identity.cores.max(1));
     let limits = Limits {
         max_key_bytes: to_usize(config.max_key_bytes),
         max_value_bytes: to_usize(config.max_value_bytes),
         max_in_flight: to_usize(config.max_in_flight),
         max_in_flight_bytes: defaults.max_in_flight_bytes.max(to_usize(config.max_value_bytes) * 2),
         max_output_bytes: to_usize(config.output_buffer_bytes),
+        // One client must be able to send a value and receive another; a buffer doubles as it grows.
+        max_buffered_bytes: to_usize(core_buffers.max(config.max_value_bytes * 4)),
         idle_timeout: config.idle_timeout,
         ..defaults
     };

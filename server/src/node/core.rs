@@ -131,6 +131,16 @@ impl<E: NodeEnv> NodeCore<E> {
         self.with_shard(|shard| shard.take_output(conn, into)).unwrap_or(closed)
     }
 
+    /// See [`Shard::on_output_sent`].
+    pub fn on_output_sent(&self, conn: ConnId) {
+        self.with_shard(|shard| shard.on_output_sent(conn));
+    }
+
+    /// See [`Shard::is_connected`].
+    pub fn is_connected(&self, conn: ConnId) -> bool {
+        self.with_shard(|shard| shard.is_connected(conn)) == Some(true)
+    }
+
     /// See [`Shard::tick`] and [`Control::tick`].
     pub fn tick(&self) {
         self.with_shard(Shard::tick);

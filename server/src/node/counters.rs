@@ -50,6 +50,10 @@ counters! {
     connections_opened,
     /// Connections closed because of a missing HELLO, an unfinished frame or inactivity.
     connections_timed_out,
+    /// Connections closed because the buffers of all exceeded `memory.client_buffers`.
+    connections_evicted,
+    /// Bytes of unexecuted requests and unsent replies; current.
+    client_buffer_bytes,
     requests,
     puts,
     gets,

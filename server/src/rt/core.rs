@@ -16,7 +16,6 @@ use super::coop::RunnableCount;
 use super::driver_waker::DriverWaker;
 use super::mesh::{Doorbell, MeshPort};
 use super::ring::Ring;
-use super::serve::NetStats;
 use super::socket::Sockets;
 use super::timers::Timers;
 use super::tls::{TlsSession, TlsThread};
@@ -114,8 +113,6 @@ pub(super) struct Core {
     pub(super) timers: Timers,
     /// The core's main future has finished: the driver drains the ring and ends.
     pub(super) main_done: Cell<bool>,
-    /// Socket counters as of the last turn, for calls made while the driver borrows `sockets`.
-    pub(super) last_stats: Cell<NetStats>,
     /// The time while the driver passes a batch of input to the handler.
     pub(super) batch_time: Cell<Option<ClockReading>>,
     /// State of SplitMix64.

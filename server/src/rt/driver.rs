@@ -114,7 +114,6 @@ impl Driver {
             sockets.stop(core);
         }
         sockets.flush(core);
-        core.last_stats.set(sockets.stats());
         drop(sockets);
         core.mesh.borrow_mut().flush();
         worked

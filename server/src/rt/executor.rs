@@ -257,7 +257,6 @@ where
         timers: Timers::default(),
         main_done: Cell::new(false),
         random: Cell::new(draw_random_seed()?),
-        last_stats: Cell::default(),
         batch_time: Cell::new(None),
     });
 

@@ -47,6 +47,14 @@ pub trait ConnectionHandler: 'static {
     /// flight.
     fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState;
 
+    /// The output of the last `take_output` is sent and freed.
+    fn on_output_sent(&self, _conn: ConnId) {}
+
+    /// Whether the handler has dropped a dirty client, whose send in flight is then abandoned.
+    fn is_evicted(&self, _conn: ConnId) -> bool {
+        false
+    }
+
     /// Called about every 50 ms, for timeouts.
     fn tick(&self);
 
@@ -120,7 +128,11 @@ pub struct NetStats {
 impl RtEnv {
     /// Serves until [`super::Stopper::stop`], then finishes requests in flight and closes all
     /// connections. Messages of other cores wait until the first call. Call it once per core.
-    pub async fn serve(&self, handler: Rc<dyn ConnectionHandler>, options: ServeOptions) {
+    pub async fn serve(
+        &self,
+        handler: Rc<dyn ConnectionHandler>,
+        options: ServeOptions,
+    ) -> NetStats {
         self.core.sockets.borrow_mut().start(&self.core, handler, options);
         self.core.driver_waker.notify();
         poll_fn(|cx| {
@@ -131,14 +143,7 @@ impl RtEnv {
             }
         })
         .await;
-    }
-
-    pub fn net_stats(&self) -> NetStats {
-        // The driver borrows the sockets while it calls the handler.
-        match self.core.sockets.try_borrow() {
-            Ok(sockets) => sockets.stats(),
-            Err(_) => self.core.last_stats.get(),
-        }
+        self.core.sockets.borrow().stats()
     }
 
     /// Stops all cores, as [`super::Stopper::stop`] does.

@@ -260,6 +260,8 @@ impl Sockets {
                 recycle_output(&mut self.spare, output);
                 if dirty {
                     self.take_output(core, id);
+                } else if let Some(handler) = &self.handler {
+                    handler.on_output_sent(id);
                 }
                 self.reconcile_connection(core, id);
             }
@@ -278,10 +280,12 @@ impl Sockets {
         let Some(handler) = self.handler.clone() else { return };
         while let Some(id) = handler.next_dirty() {
             let Some(connection) = find_connection(&mut self.connections, id) else { continue };
-            if connection.is_sending() {
-                connection.output_pending = true;
-            } else {
+            if !connection.is_sending() {
                 self.take_output(core, id);
+            } else if connection.kind.is_client() && handler.is_evicted(id) {
+                self.abort_connection(core, id);
+            } else {
+                connection.output_pending = true;
             }
             self.reconcile_connection(core, id);
         }

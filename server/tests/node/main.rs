@@ -5,6 +5,7 @@
 mod actors;
 mod allocations;
 mod amnesia;
+mod client_buffers;
 mod connections;
 mod data_dir;
 mod fence;

@@ -49,8 +49,7 @@ fn start_server<H: ConnectionHandler>(
         let make = make.clone();
         move |context| async move {
             let env = context.env;
-            env.serve(Rc::new(make(env.clone())), options).await;
-            env.net_stats()
+            env.serve(Rc::new(make(env.clone())), options).await
         }
     })
     .unwrap();

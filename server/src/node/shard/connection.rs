@@ -25,6 +25,8 @@ pub struct Limits {
     pub max_in_flight_bytes: usize,
     /// The connection accepts no requests while its unsent replies reach this size.
     pub max_output_bytes: usize,
+    /// Buffers of all connections of a core; see `connections`.
+    pub max_buffered_bytes: usize,
     /// Longest time from connecting to a complete HELLO.
     pub hello_timeout: Duration,
     /// Longest time a frame may stay incomplete, plus 1 s per 32 KiB received.
@@ -41,9 +43,22 @@ impl Default for Limits {
             max_in_flight: 1024,
             max_in_flight_bytes: 64 << 20,
             max_output_bytes: 8 << 20,
+            max_buffered_bytes: 512 << 20,
             hello_timeout: Duration::from_secs(10),
             frame_timeout: Duration::from_secs(30),
             idle_timeout: Duration::ZERO,
+        }
+    }
+}
+
+impl Limits {
+    /// The limits of each connection while its core is short of memory. They still allow a
+    /// pipeline of small requests, or one request of any size.
+    pub(super) fn to_throttled(&self) -> Limits {
+        Limits {
+            max_in_flight_bytes: self.max_in_flight_bytes.min(MAX_IDLE_BUFFER_BYTES),
+            max_output_bytes: self.max_output_bytes.min(MAX_IDLE_BUFFER_BYTES),
+            ..self.clone()
         }
     }
 }
@@ -89,6 +104,10 @@ pub(super) struct Connection {
     pub(super) hand_over: Option<CoreId>,
     /// The connection is in the queue of changes.
     pub(super) is_dirty: bool,
+    /// Output that the shell has taken and not yet sent.
+    pub(super) sending_bytes: usize,
+    /// What the total of the core includes for this connection.
+    pub(super) counted_bytes: usize,
     in_flight: usize,
     in_flight_bytes: usize,
     /// Estimated size of the next reply to a pending GET or LIST.
@@ -122,6 +141,8 @@ impl Connection {
             has_ended: false,
             hand_over: None,
             is_dirty: false,
+            sending_bytes: 0,
+            counted_bytes: 0,
             in_flight: 0,
             in_flight_bytes: 0,
             expected_reply: ExpectedSize::default(),
@@ -174,6 +195,14 @@ impl Connection {
     /// Bytes for the client, including replies that wait for earlier ones.
     pub(super) fn output_len(&self) -> usize {
         self.output.len() + self.translated_len()
+    }
+
+    /// Requests that are not executed yet, and replies that are not sent yet.
+    pub(super) fn measure_buffers(&self) -> usize {
+        // A few bytes of the next request retain the whole buffer of a large one.
+        let input = Some(self.input.capacity()).filter(|bytes| *bytes > MAX_IDLE_BUFFER_BYTES);
+        let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
+        input.unwrap_or(self.input.len()) + frames + self.output_len() + self.sending_bytes
     }
 
     /// Whether the front end may translate further requests.
@@ -314,6 +343,10 @@ impl Connection {
 
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
+    }
+
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
     }
 
     /// Whether the paused state differs from the one last reported to the shell.

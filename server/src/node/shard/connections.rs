@@ -1,9 +1,14 @@
-//! The open client connections of a shard and their queue of changes for the shell.
+//! The open client connections of a shard, their queue of changes for the shell, and their memory.
+//!
+//! Together they have [`Limits::max_buffered_bytes`]. Once buffers and requests in flight take half
+//! of that, each connection is *throttled*: it waits for its own replies after 64 KiB. If the buffers
+//! still exceed the limit, because clients stop in the middle of large requests or replies, the
+//! connection with the largest ones is *evicted*. So no client waits for another one to read.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 
-use super::connection::Connection;
+use super::connection::{Connection, Limits};
 use super::{Map, new_map};
 use crate::node::ConnId;
 use crate::node::message::ReplyAddress;
@@ -22,16 +27,62 @@ pub(super) struct Connections {
     sweep_order: RefCell<VecDeque<ConnId>>,
     /// Requests in flight on all connections.
     in_flight: Cell<usize>,
+    in_flight_bytes: Cell<usize>,
+    /// Sum of [`Connection::counted_bytes`].
+    buffered_bytes: Cell<usize>,
+    /// Removed connections whose sockets the shell has yet to close.
+    evicted: RefCell<Vec<ConnId>>,
+    limits: Limits,
+    throttled_limits: Limits,
 }
 
 impl Connections {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(limits: &Limits) -> Self {
         Connections {
             open: RefCell::new(new_map()),
             dirty: RefCell::default(),
             sweep_order: RefCell::default(),
             in_flight: Cell::new(0),
+            in_flight_bytes: Cell::new(0),
+            buffered_bytes: Cell::new(0),
+            evicted: RefCell::default(),
+            limits: limits.clone(),
+            throttled_limits: limits.to_throttled(),
         }
+    }
+
+    /// The limits that apply to each connection now.
+    pub(super) fn current_limits(&self) -> &Limits {
+        let bytes = self.buffered_bytes.get() + self.in_flight_bytes.get();
+        match bytes < self.limits.max_buffered_bytes / 2 {
+            true => &self.limits,
+            false => &self.throttled_limits,
+        }
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes.get()
+    }
+
+    /// Call after the buffers of a connection have changed.
+    pub(super) fn count_buffers(&self, conn: &mut Connection) {
+        let bytes = conn.measure_buffers();
+        let previous = std::mem::replace(&mut conn.counted_bytes, bytes);
+        self.buffered_bytes.update(|total| total - previous + bytes);
+    }
+
+    /// The connection with the largest buffers, if all together exceed the limit.
+    pub(super) fn choose_eviction(&self) -> Option<ConnId> {
+        if self.buffered_bytes.get() <= self.limits.max_buffered_bytes {
+            return None;
+        }
+        let open = self.open.borrow();
+        open.iter().map(|(id, conn)| (conn.counted_bytes, *id)).max().map(|(_, id)| id)
+    }
+
+    /// Reports a removed connection as dirty, so that the shell closes it.
+    pub(super) fn record_eviction(&self, id: ConnId) {
+        self.evicted.borrow_mut().push(id);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -51,6 +102,8 @@ impl Connections {
     pub(super) fn remove(&self, id: ConnId) -> Option<Connection> {
         let conn = self.open.borrow_mut().remove(&id)?;
         self.in_flight.set(self.in_flight.get() - conn.in_flight());
+        self.in_flight_bytes.update(|total| total - conn.in_flight_bytes());
+        self.buffered_bytes.update(|total| total - conn.counted_bytes);
         Some(*conn)
     }
 
@@ -81,6 +134,7 @@ impl Connections {
     pub(super) fn start_request(&self, conn: &mut Connection, cost: usize) {
         conn.start_request(cost);
         self.in_flight.set(self.in_flight.get() + 1);
+        self.in_flight_bytes.update(|total| total + cost);
     }
 
     /// Call once the whole reply, `bytes` long, is in the connection's output.
@@ -93,10 +147,12 @@ impl Connections {
         conn.finish_request(reply_to.cost);
         conn.record_reply_size(reply_to.op, bytes);
         self.in_flight.set(self.in_flight.get() - 1);
+        self.in_flight_bytes.update(|total| total - reply_to.cost);
         self.mark_dirty(conn, reply_to.conn);
     }
 
     pub(super) fn mark_dirty(&self, conn: &mut Connection, id: ConnId) {
+        self.count_buffers(conn);
         if !conn.is_dirty {
             conn.is_dirty = true;
             self.dirty.borrow_mut().push_back(id);
@@ -108,6 +164,9 @@ impl Connections {
     }
 
     pub(super) fn next_dirty(&self) -> Option<ConnId> {
+        if let Some(id) = self.evicted.borrow_mut().pop() {
+            return Some(id);
+        }
         loop {
             let id = self.dirty.borrow_mut().pop_front()?;
             if let Some(mut conn) = self.get(id) {
@@ -126,7 +185,7 @@ mod tests {
 
     #[test]
     fn sweeps_of_one_pass_visit_each_open_connection_once() {
-        let connections = Connections::new();
+        let connections = Connections::new(&Limits::default());
         (0..10_000).for_each(|id| connections.insert(ConnId(id), Connection::new(Nanos(0))));
         connections.remove(ConnId(0));
         let mut visited = Vec::new();

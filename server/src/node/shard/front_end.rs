@@ -26,8 +26,8 @@ impl<E: NodeEnv> ShardInner<E> {
         now: Nanos,
     ) -> usize {
         let mut at = 0;
-        while conn.can_accept_translated(self.limits()) {
-            let can_accept_input = conn.can_accept_input(self.limits());
+        while conn.can_accept_translated(self.connections.current_limits()) {
+            let can_accept_input = conn.can_accept_input(self.connections.current_limits());
             let Some(front_end) = &mut conn.front_end else { break };
             if !front_end.has_frames() {
                 if !can_accept_input {

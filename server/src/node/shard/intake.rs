@@ -68,7 +68,7 @@ impl<E: NodeEnv> ShardInner<E> {
         add(&self.counters.bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
         conn.is_held = !self.startup.is_over();
-        if conn.has_input() || !conn.can_accept_requests(self.limits()) {
+        if conn.has_input() || !conn.can_accept_requests(self.connections.current_limits()) {
             conn.buffer_input(bytes);
             self.execute_buffered(&mut conn, id, now);
         } else {
@@ -76,13 +76,14 @@ impl<E: NodeEnv> ShardInner<E> {
             let used = self.execute_input(&mut conn, id, bytes, now);
             conn.buffer_input(&bytes[used..]);
         }
-        if conn.has_output() || conn.has_pause_changed(self.limits()) {
+        self.connections.count_buffers(&mut conn);
+        if conn.has_output() || conn.has_pause_changed(self.connections.current_limits()) {
             self.connections.mark_dirty(&mut conn, id);
         }
     }
 
     fn execute_buffered(self: &Rc<Self>, conn: &mut Connection, id: ConnId, now: Nanos) {
-        if conn.has_input() && conn.can_accept_requests(self.limits()) {
+        if conn.has_input() && conn.can_accept_requests(self.connections.current_limits()) {
             let input = conn.take_input();
             let used = self.execute_input(conn, id, &input, now);
             conn.return_input(input, used, now);
@@ -114,14 +115,17 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> usize {
         let mut at = 0;
         let mut partial = false;
-        while conn.can_accept_requests(self.limits()) && at < bytes.len() && !partial {
+        while conn.can_accept_requests(self.connections.current_limits())
+            && at < bytes.len()
+            && !partial
+        {
             let group = self.parse_group(conn, &bytes[at..]);
             // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
             let is_worth_prefetching =
                 group.has_several_frames() && !self.shedder.borrow().is_shedding_reads();
             let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group));
             for (n, received) in group.frames().enumerate() {
-                if !conn.can_accept_requests(self.limits()) {
+                if !conn.can_accept_requests(self.connections.current_limits()) {
                     break;
                 }
                 if let Some(core) = self.find_requested_core(conn, &received.frame) {
@@ -137,7 +141,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.execute_frame(conn, id, received, now);
             }
             // The group may not be used up: its end does not matter yet.
-            if !conn.can_accept_requests(self.limits()) {
+            if !conn.can_accept_requests(self.connections.current_limits()) {
                 break;
             }
             match group.end {
@@ -396,19 +400,22 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(mut conn) = self.connections.get(id) else {
             return OutputState { close_after: true, ..OutputState::default() };
         };
-        let limits = self.limits();
         let before = into.len();
         let now = self.env.now();
         conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
-        add(&self.counters.bytes_sent, (into.len() - before) as u64);
+        conn.sending_bytes = into.len() - before;
+        self.connections.count_buffers(&mut conn);
+        add(&self.counters.bytes_sent, conn.sending_bytes as u64);
         self.record_sent_replies(&mut conn, now);
         // There is room again: execute buffered requests. Their replies go out next time.
         self.execute_buffered(&mut conn, id, now);
+        self.connections.count_buffers(&mut conn);
         if conn.has_output() {
             self.connections.mark_dirty(&mut conn, id);
             self.env.output_ready();
         }
+        let limits = self.connections.current_limits();
         let is_done = conn.has_ended && conn.in_flight() == 0 && conn.can_accept_requests(limits);
         OutputState {
             close_after: !conn.has_output() && (conn.is_closing || is_done),

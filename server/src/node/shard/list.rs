@@ -286,7 +286,7 @@ impl<E: NodeEnv> ShardInner<E> {
             let Some(mut conn) = self.connections.get(reply.conn()) else {
                 return Poll::Ready(false);
             };
-            if conn.output.len() < self.limits().max_output_bytes {
+            if conn.output.len() < self.connections.current_limits().max_output_bytes {
                 return Poll::Ready(true);
             }
             conn.wake_when_drained(task.waker());

@@ -36,6 +36,7 @@ mod connections;
 mod damage;
 mod dispatch;
 mod engine_key;
+mod eviction;
 mod expiring;
 mod explain;
 mod feed;
@@ -296,7 +297,7 @@ impl<E: NodeEnv> Shard<E> {
                 to_u32(limits.max_value_bytes),
             ),
             clock: RefCell::default(),
-            connections: Connections::new(),
+            connections: Connections::new(limits),
             access: OnceCell::new(),
             forwarded_in_flight: Cell::new(0),
             multi_gets: MultiGets::default(),
@@ -369,6 +370,7 @@ impl<E: NodeEnv> Shard<E> {
     /// Bytes have arrived: executes the requests in them.
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
         self.inner.receive_input(conn, bytes);
+        self.inner.evict_connections();
     }
 
     /// The client has closed its sending side and may still read: the connection closes once its
@@ -458,12 +460,24 @@ impl<E: NodeEnv> Shard<E> {
 
     /// The next connection with output or a new state, once per change.
     pub fn next_dirty(&self) -> Option<ConnId> {
+        self.inner.evict_connections();
         self.inner.connections.next_dirty()
+    }
+
+    /// False after an eviction: the shell must then abandon a send in flight.
+    pub fn is_connected(&self, conn: ConnId) -> bool {
+        self.inner.connections.get(conn).is_some()
     }
 
     /// Appends the output of the connection to `into`.
     pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
         self.inner.take_output(conn, into)
+    }
+
+    /// The shell has sent the output that it took last. Until then, or until it takes the next, that
+    /// output counts toward [`Limits::max_buffered_bytes`].
+    pub fn on_output_sent(&self, conn: ConnId) {
+        self.inner.on_output_sent(conn);
     }
 
     /// Checks timeouts; called about every 50 ms.
@@ -498,6 +512,7 @@ impl<E: NodeEnv> Shard<E> {
     pub fn stats(&self) -> CoreStats {
         let mut node = self.inner.counters.snapshot();
         node.connections = self.inner.connections.len() as u64;
+        node.client_buffer_bytes = self.inner.connections.buffered_bytes() as u64;
         node.incomplete_partitions = self.incomplete_partitions() as u64;
         let keyspaces = self.inner.engine.keyspace_stats().into_iter().collect();
         let latencies = self.inner.monitor.borrow().sum_latencies();

@@ -1,0 +1,93 @@
+//! Many clients share the memory of a core.
+
+use coronet_net::Status;
+use coronet_net::codec::{PutBody, Request};
+
+use crate::support::{Conn, TestNode, build_config};
+
+const MAX_BUFFERED_BYTES: usize = 1 << 20;
+const VALUE: &[u8] = &[7; 16_000];
+
+fn start_node(cores: u16) -> TestNode {
+    let mut config = build_config(cores);
+    config.limits.max_buffered_bytes = MAX_BUFFERED_BYTES;
+    TestNode::with(config)
+}
+
+fn encode_gets(conn: &Conn<'_>, key: &[u8], count: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for _ in 0..count {
+        Request::Get { key }.encode(&conn.header(), None, &mut bytes);
+    }
+    bytes
+}
+
+/// Buffered bytes and evicted connections of core 0.
+fn read_counters(node: &TestNode) -> (usize, u64) {
+    let stats = node.cores[0].shard().unwrap().stats().node;
+    (stats.client_buffer_bytes as usize, stats.connections_evicted)
+}
+
+#[test]
+fn hundred_clients_that_do_not_read_stay_within_the_limit() {
+    let node = start_node(1);
+    let healthy = node.connect_client(0);
+    healthy.put(b"k", VALUE);
+    let stalled: Vec<_> = (0..100).map(|_| node.connect_client(0)).collect();
+    for conn in &stalled {
+        conn.send_bytes(&encode_gets(conn, b"k", 20));
+        assert!(read_counters(&node).0 <= MAX_BUFFERED_BYTES);
+    }
+    let dirty: Vec<_> = std::iter::from_fn(|| node.cores[0].next_dirty()).collect();
+    let evicted: Vec<_> = stalled.iter().filter(|c| !c.core().is_connected(c.id)).collect();
+    assert_eq!(evicted.len() as u64, read_counters(&node).1);
+    assert!(evicted.len() > 80);
+    for conn in evicted {
+        let (output, state) = conn.take();
+        assert!(dirty.contains(&conn.id) && output.is_empty() && state.close_after);
+    }
+    assert_eq!(healthy.get(b"k").status(), Status::Ok);
+}
+
+#[test]
+fn unfinished_requests_count_toward_the_limit() {
+    let node = start_node(1);
+    for _ in 0..100 {
+        let conn = node.connect_client(0);
+        let mut bytes = Vec::new();
+        let put = Request::Put(PutBody { key: b"k", context: b"", value: VALUE });
+        put.encode(&conn.header(), None, &mut bytes);
+        conn.send_bytes(&bytes[..VALUE.len()]);
+    }
+    let (bytes, evicted) = read_counters(&node);
+    assert!(bytes <= MAX_BUFFERED_BYTES && evicted > 30, "{bytes} bytes, {evicted} evicted");
+}
+
+#[test]
+fn output_counts_until_the_shell_has_sent_it() {
+    let node = start_node(1);
+    let conn = node.connect_client(0);
+    conn.put(b"k", VALUE);
+    conn.get(b"k");
+    assert!(read_counters(&node).0 > VALUE.len());
+    conn.core().on_output_sent(conn.id);
+    assert_eq!(read_counters(&node).0, 0);
+}
+
+#[test]
+fn clients_that_read_are_throttled_and_get_all_replies() {
+    let node = start_node(2);
+    let key = node.find_key(1, 0);
+    let clients: Vec<_> = (0..8).map(|_| node.connect_client(0)).collect();
+    clients[0].put(&key, VALUE);
+    clients.iter().for_each(|conn| conn.send_bytes(&encode_gets(conn, &key, 20)));
+    let mut served = 0;
+    for _ in 0..20 {
+        node.settle();
+        for conn in &clients {
+            served += conn.take_replies().iter().filter(|r| r.status() == Status::Ok).count();
+            conn.core().on_output_sent(conn.id);
+        }
+    }
+    assert_eq!((served, read_counters(&node)), (8 * 20, (0, 0)));
+}
