@@ -82,11 +82,6 @@ impl<'a> FrameWriter<'a> {
         self.len() <= HEADER_BYTES
     }
 
-    /// Discards the body, so that another can be written.
-    pub fn clear_body(&mut self) {
-        self.out.truncate(self.start + HEADER_BYTES);
-    }
-
     /// Replaces the header of a reply: status, flags and times are often known last.
     #[inline]
     pub fn set_reply_header(&mut self, header: &ReplyHeader) {

@@ -117,8 +117,7 @@ fn dropped_writer_removes_its_frame() {
     let mut frame = FrameWriter::reply(&mut out, &ReplyHeader::new(1, 2, Status::Ok));
     assert!(frame.is_empty());
     frame.body().extend_from_slice(b"body");
-    frame.clear_body();
-    assert!(frame.is_empty());
+    assert!(!frame.is_empty());
     drop(frame);
     assert_eq!(out, b"before");
 }

@@ -160,3 +160,17 @@ fn replies_report_acks_hedging_and_read_repair() {
         capture_stderr(&cluster.addresses().join(","), &["put", &key_text, "x", "--w", "2", "-v"]);
     assert!(!stderr.contains("sloppy"), "{stderr}");
 }
+
+/// Together the files exceed the queue of a peer link, which must not count as a lost replica.
+#[test]
+fn load_of_large_files_succeeds_on_a_healthy_cluster() {
+    let cluster = Cluster::start::<3>(3);
+    let tree = tempfile::tempdir().unwrap();
+    for n in 0..100_u8 {
+        std::fs::write(tree.path().join(n.to_string()), vec![n; 1 << 20]).unwrap();
+    }
+    for command in ["load", "verify"] {
+        let args = [command, "--quiet", tree.path().to_str().unwrap()];
+        support::expect_success(&cluster.addresses().join(","), &args);
+    }
+}

@@ -89,6 +89,7 @@ async fn salted_key_spreads_writes_and_merges_reads() {
     let server = Server::start(dir.path());
     let client = Client::connect(server.addr.as_str()).await.unwrap();
     let salted = client.salted(b"hot", NonZeroU8::new(4).unwrap());
+    let salted = salted.with_options(&RequestOptions::new().w(Quorum::ALL));
     for n in 0..10 {
         salted.put(&[n]).await.unwrap();
         assert_eq!(salted.get().await.unwrap(), Some(vec![n]));

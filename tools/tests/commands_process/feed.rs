@@ -33,9 +33,10 @@ fn cache_follows_the_feed_and_a_position_survives_a_node() {
     let addr = &cluster.addresses().join(",");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     // On a starved host the nodes may suspect each other for a moment.
-    wait_until("the cache has each price", || {
-        let prices = runtime.block_on(example::change_price(addr));
-        prices.is_ok_and(|prices| prices == ["3.50", "3.50", "3.90", "none"])
+    wait_until("the example runs without an error", || {
+        let Ok(prices) = runtime.block_on(example::change_price(addr)) else { return false };
+        assert_eq!(prices, ["3.50", "3.50", "3.90", "none"]);
+        true
     });
 
     let file = cluster.data_dir(0).with_file_name("position");

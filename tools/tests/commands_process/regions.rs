@@ -100,6 +100,13 @@ impl Region {
         self.client.stats().unwrap().get(name).unwrap()
     }
 
+    /// `None` until the relay has caught up once.
+    fn read_lag_seconds(&self) -> Option<f64> {
+        let output = run_line(&self.addr, "region status --json");
+        let status: serde_json::Value = serde_json::from_str(&output).unwrap();
+        status["regions"][0]["lag_seconds"].as_f64()
+    }
+
     fn count_collected_keys(&self) -> u64 {
         self.read_counter("node.keys_collected")
     }
@@ -132,6 +139,7 @@ fn regions_that_were_cut_apart_converge_and_only_then_collect() {
     run_line(&east.addr, "put deleted old");
     let network = pair_regions(&east, &west);
     west.wait_for_values("deleted", &["old"]);
+    wait_until("the lag is known", || west.read_lag_seconds().is_some());
 
     network.cut_connections();
     run_line(&east.addr, "delete deleted");
@@ -141,6 +149,7 @@ fn regions_that_were_cut_apart_converge_and_only_then_collect() {
     wait_until("cycles continue", || east.read_counter("cluster.collection_cycle") > end);
     assert_eq!(east.count_collected_keys(), 0);
     west.wait_for_values("deleted", &["old"]);
+    wait_until("the lag grows", || west.read_lag_seconds() > Some(8.0));
 
     network.accept_connections();
     for region in [&east, &west] {
@@ -148,7 +157,10 @@ fn regions_that_were_cut_apart_converge_and_only_then_collect() {
         wait_until("the tombstone is collected", || region.count_collected_keys() > 0);
         region.wait_for_values("deleted", &[]);
     }
-    wait_until("the lag is known", || run_line(&west.addr, "status").contains("ago have arrived"));
+    wait_until("the lag falls", || west.read_lag_seconds().is_some_and(|lag| lag < 8.0));
+    wait_until("status has the lag", || {
+        run_line(&west.addr, "status").contains("ago have arrived")
+    });
     let metrics = fetch_metrics(&east.addr);
     assert!(metrics.contains("coronet_region_lag_seconds{region=\"west\"}"), "{metrics}");
 }
