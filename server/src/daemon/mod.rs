@@ -72,6 +72,12 @@ fn load_config(
         log_line(format!("coronetd: {warning}"));
     }
     let mut config = Config::load(file, read_environment(), flags)?;
+    if env!("BUILD_OPT_LEVEL") == "0" {
+        log_line(
+            "coronetd: this build is not optimized and runs about 15 times slower; build with \
+             --release before you measure or deploy it",
+        );
+    }
     let resources = detect_resources();
     config.fit_to(&resources)?;
     if let Some(warning) = config.find_memory_shortfall(&resources) {
