@@ -1,4 +1,9 @@
 //! The topology document: the placement table and the change that is under way.
+//!
+//! [`Topology::apply`] is a pure function, so voters that apply the same commands have the same
+//! document. A command names the epoch that it is meant for: repeated or late, it changes nothing.
+//! `replicas` resolves the N of a keyspace during a change, `roles` says what a change means for one
+//! node, and `stale` tracks the nodes without which garbage is collected.
 
 mod replicas;
 mod roles;
