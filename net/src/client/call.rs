@@ -18,7 +18,7 @@ use super::node::Node;
 use super::options::{RequestOptions, TokenChoice};
 use super::token::TokenGenerator;
 use super::types::PutResponse;
-use crate::codec::{ErrorReply, Request};
+use crate::codec::{ErrorReply, KeyspaceAction, Request};
 use crate::error::{ErrorCode, Status};
 use crate::frame::{RequestFlags, RequestHeader, TOKEN_BYTES};
 
@@ -266,7 +266,7 @@ impl ClientInner {
     ) -> Result<Replies, AttemptError> {
         let settings = self.cluster.settings();
         let is_write = call.request.op().is_write();
-        let is_repeatable = !is_write || call.token.is_some();
+        let is_repeatable = (!is_write || call.token.is_some()) && !defines_keyspace(call.request);
         let deadline = match has_alternative && is_repeatable {
             true => {
                 // A stuck node must leave time for another one.
@@ -377,6 +377,12 @@ impl Call<'_> {
             ..RequestHeader::new(self.request.op(), id)
         }
     }
+}
+
+/// A node that executes such a request late would undo a later one.
+fn defines_keyspace(request: &Request<'_>) -> bool {
+    matches!(request, Request::Keyspace(request)
+        if matches!(request.action, KeyspaceAction::Create | KeyspaceAction::Alter))
 }
 
 /// Turns an error reply into an error with its retry decision. `has_time` is set if the request's

@@ -105,3 +105,10 @@ async fn keyspace_request_goes_to_the_contact_and_then_to_another_node() {
     assert_eq!(cluster.connect(1).await.keyspaces().await.unwrap(), []);
     assert_eq!(cluster.list_receivers(), [1, 0]);
 }
+
+#[tokio::test]
+async fn change_of_a_keyspace_that_may_have_arrived_is_not_repeated() {
+    let cluster = Cluster::start(2, |_, _| Action::Disconnect).await;
+    cluster.connect(1).await.alter_keyspace("carts", &[("ttl", "1h")]).await.unwrap_err();
+    assert_eq!(cluster.list_receivers(), [1]);
+}

@@ -38,7 +38,7 @@ pub use write::{Issuer, apply, is_typed_write};
 
 use std::collections::BTreeSet;
 
-use crate::{Actor, Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
+use crate::{Actor, Conflicts, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, select_visible};
 use state::TypedState;
 
 /// The merged value of the typed siblings, if any. `now`: milliseconds since the Unix epoch.
@@ -50,6 +50,14 @@ pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>
 pub fn find_concurrent_expiry(object: &ObjectRef<'_>, now: u64) -> Option<Expiry> {
     let state = (object.len() > 1).then(|| TypedState::load(object, now))?.ok()?;
     state.expiry.map(|chosen| chosen.expiry)
+}
+
+/// When the newest write was applied. That of a mutation without effect is only in its receipt.
+pub fn find_write_time(object: &ObjectRef<'_>) -> Hlc {
+    let emptied = object.siblings().filter(|sibling| sibling.typed && sibling.tombstone);
+    let states = emptied.filter_map(|sibling| codec::decode_state(sibling.value).ok());
+    let receipts = states.flat_map(|state| state.receipts.by_dot.into_values());
+    receipts.map(|receipt| receipt.hlc).fold(object.latest_hlc(), Hlc::max)
 }
 
 /// Encodes the value of a typed sibling again with other actors. `rename` must be injective.

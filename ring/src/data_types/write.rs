@@ -69,11 +69,12 @@ pub fn apply(
     write.check_type()?;
     write.state.seen = write.context.vector().clone();
     let old_size = write.state.measure_entries();
-    let had_value = write.state.has_value(&[]);
     let result = write.change_entries()?;
     // With a new timestamp, last write wins would hide a plain value that this replica has missed.
-    let is_noop =
-        mutation.is_some() && !had_value && !write.is_waiting() && !write.state.has_value(&[]);
+    let is_noop = mutation.is_some()
+        && !stored.values().any(|sibling| sibling.typed)
+        && !write.is_waiting()
+        && !write.state.has_value(&[]);
     let written = if is_noop { stored.latest_hlc() } else { hlc };
     let expiry = write.update_expiry();
     write.record_receipt(result, expiry);

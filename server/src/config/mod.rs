@@ -82,6 +82,7 @@ pub struct Config {
     /// that the process may use.
     pub block_cache_bytes: Option<u64>,
     /// `memory.client_buffers`: unexecuted requests and unsent replies of all connections, bytes.
+    /// Defaults to 1/8 of the memory that the process may use.
     pub client_buffer_bytes: u64,
     /// `memory.memtable`: memtable size of each data core that starts a flush, bytes.
     pub memtable_bytes: u64,

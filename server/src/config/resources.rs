@@ -8,8 +8,9 @@ const MIB: u64 = 1 << 20;
 /// The block cache gets 1/8 of the memory.
 const CACHE_DIVISOR: u64 = 8;
 const MAX_DEFAULT_CACHE_MIB: u64 = 64 << 10;
-/// The buffers of clients get at most 1/8 of the memory.
+/// The buffers of clients get 1/8 of the memory.
 const CLIENT_BUFFER_DIVISOR: u64 = 8;
+const MAX_DEFAULT_BUFFER_MIB: u64 = 64 << 10;
 /// Memtables get at most 1/4 of the memory.
 const MEMTABLE_DIVISOR: u64 = 4;
 /// Two immutable memtables, and an active one that may grow to twice its size.
@@ -54,14 +55,8 @@ impl Config {
         if memtable_mib * MIB < self.memtable_bytes {
             self.set_default("memory.memtable", format!("{memtable_mib} MiB"), "available memory")?;
         }
-        let buffer_mib = (memory_mib / CLIENT_BUFFER_DIVISOR).max(1);
-        if buffer_mib < self.client_buffer_bytes / MIB {
-            self.set_default(
-                "memory.client_buffers",
-                format!("{buffer_mib} MiB"),
-                "available memory",
-            )?;
-        }
+        let buffer_mib = (memory_mib / CLIENT_BUFFER_DIVISOR).clamp(1, MAX_DEFAULT_BUFFER_MIB);
+        self.set_default("memory.client_buffers", format!("{buffer_mib} MiB"), "available memory")?;
         let connections = resources.open_files.saturating_sub(cores * resources.files_per_core);
         if (MIN_DEFAULT_CONNECTIONS..self.max_connections).contains(&connections) {
             self.set_default("limits.connections", connections.to_string(), "limit of open files")?;
@@ -155,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_cache_grows_on_a_large_machine() {
+    fn only_cache_and_client_buffers_grow_on_a_large_machine() {
         let machine = Resources {
             cpu_quota: 64,
             memory_bytes: u64::MAX,
@@ -164,7 +159,7 @@ mod tests {
         };
         let config = load_fitted_config("", &machine);
         assert_eq!(config.block_cache_bytes, Some(64 << 30));
-        assert_eq!(config.overrides.len(), 1);
+        assert_eq!(config.overrides.len(), 2);
     }
 
     #[test]

@@ -141,10 +141,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Cache of all data cores together; by default 1/8 of the available memory."),
     Setting::new("memory.client_buffers",
         |c, v| set_field(&mut c.client_buffer_bytes, read_size_within(v, 1 << 20, 1 << 44)))
-        .default("4 GiB")
+        .example("4 GiB")
         .help("Unexecuted requests and unsent replies of all connections; beyond it, those with \
                the most are closed. Each data core gets at least 4 times limits.value. The \
-               default is at most 1/8 of the available memory."),
+               default is 1/8 of the available memory."),
     Setting::new("memory.memtable",
         |c, v| set_field(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
         .default("64 MiB")

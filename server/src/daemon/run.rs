@@ -258,7 +258,7 @@ fn build_shard_config(config: &Config, data: &DataDir, port: u16) -> ShardConfig
         max_in_flight: to_usize(config.max_in_flight),
         max_in_flight_bytes: defaults.max_in_flight_bytes.max(to_usize(config.max_value_bytes) * 2),
         max_output_bytes: to_usize(config.output_buffer_bytes),
-        // One client must be able to send a value and receive another; a buffer doubles as it grows.
+        // One client must be able to pipeline the largest values in both directions.
         max_buffered_bytes: to_usize(core_buffers.max(config.max_value_bytes * 4)),
         idle_timeout: config.idle_timeout,
         ..defaults

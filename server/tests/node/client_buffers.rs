@@ -1,7 +1,7 @@
 //! Many clients share the memory of a core.
 
-use coronet_net::Status;
 use coronet_net::codec::{PutBody, Request};
+use coronet_net::{ErrorCode, Status};
 
 use crate::support::{Conn, TestNode, build_config};
 
@@ -90,4 +90,20 @@ fn clients_that_read_are_throttled_and_get_all_replies() {
         }
     }
     assert_eq!((served, read_counters(&node)), (8 * 20, (0, 0)));
+}
+
+#[test]
+fn replies_that_are_larger_than_expected_are_refused_instead_of_evicting_their_client() {
+    let node = start_node(2);
+    let conn = node.connect_client(0);
+    let [small, large] = [0, 1].map(|salt| node.find_key(1, salt));
+    conn.put(&large, VALUE);
+    for _ in 0..150 {
+        conn.get(&small);
+    }
+    conn.send_bytes(&encode_gets(&conn, &large, 100));
+    node.settle();
+    let replies = conn.take_replies();
+    let busy = replies.iter().filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
+    assert_eq!((replies.len(), busy.count(), read_counters(&node).1), (100, 68, 0));
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::data_types::find_write_time;
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionMap, merge_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, PutMode};
@@ -110,7 +111,7 @@ impl ChangeLog {
             for [key, object] in fields.as_chunks().0 {
                 let partition = map.partition_of(key).0;
                 let decoded = ObjectRef::decode(object).map_err(|_| segment.to_damage())?;
-                if partitions.contains(&partition) && decoded.latest_hlc().micros() <= until {
+                if partitions.contains(&partition) && find_write_time(&decoded).micros() <= until {
                     let engine_key = [&partition.to_be_bytes(), *key].concat();
                     let known = objects.get(&engine_key).map(Vec::as_slice);
                     let merged = merge_all(known.into_iter().chain([*object]))?;

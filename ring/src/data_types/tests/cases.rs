@@ -144,6 +144,7 @@ fn mutation_without_effect_neither_hides_a_plain_value_nor_reveals_one() {
         a.apply_change(Change { value: Some(b"plain"), ..Change::default() }).unwrap();
         assert_eq!(lagging.mutate(mutation.clone()), Ok(0));
         assert_eq!(count_winners(&a, &lagging), 1);
+        assert!(find_write_time(&lagging.object()) > find_write_time(&a.object()));
         lagging.apply_change(Change::default()).unwrap();
         assert_eq!(lagging.mutate(mutation), Ok(0));
         assert_eq!(count_winners(&a, &lagging), 0, "the deletion is newer");

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::*;
 use crate::causality::update::{self, Attempt, Change, ChangeError, WriteKind};
-use crate::{Dot, Hlc, merge_all};
+use crate::{Dot, merge_all};
 
 #[derive(Clone)]
 struct Replica {

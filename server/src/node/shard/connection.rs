@@ -9,7 +9,6 @@ use coronet_net::front_end::FrontEnd;
 
 use super::access::{ClientSession, PendingLogin};
 use super::explain::PendingExplanation;
-use super::feed::MAX_WATCH_PAGE_BYTES;
 use super::multi;
 use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
@@ -199,10 +198,8 @@ impl Connection {
 
     /// Requests that are not executed yet, and replies that are not sent yet.
     pub(super) fn measure_buffers(&self) -> usize {
-        // A few bytes of the next request retain the whole buffer of a large one.
-        let input = Some(self.input.capacity()).filter(|bytes| *bytes > MAX_IDLE_BUFFER_BYTES);
         let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
-        input.unwrap_or(self.input.len()) + frames + self.output_len() + self.sending_bytes
+        self.input.len() + frames + self.output_len() + self.sending_bytes
     }
 
     /// Whether the front end may translate further requests.
@@ -225,12 +222,17 @@ impl Connection {
         start + self.translated_len() == 0 || self.output_len() <= max_bytes
     }
 
+    /// Whether more than a pipeline of small replies precedes the one that starts at `start`.
+    pub(super) fn has_backlog(&self, start: usize) -> bool {
+        start + self.translated_len() > MAX_IDLE_BUFFER_BYTES
+    }
+
     /// What a request is expected to hold until it has its reply, and the reply until it is sent.
+    /// A WATCH may wait for a second without any data, so its page counts only once it is there.
     pub(super) fn estimate_cost(&self, op: Op, frame_bytes: usize) -> usize {
         let reply_bytes = match op {
             Op::Get | Op::List => self.expected_reply.bytes(),
             Op::MultiGet => multi::MAX_BATCH_BYTES,
-            Op::Watch => MAX_WATCH_PAGE_BYTES,
             Op::Report => EXPECTED_REPORT_BYTES,
             Op::Checkpoint => super::checkpoint_files::MAX_READ_BYTES,
             _ => 0,
@@ -292,6 +294,8 @@ impl Connection {
             }
         } else if used > 0 {
             input.drain(..used);
+            // A few bytes of the next request must not retain the buffer of a large one.
+            input.shrink_to(2 * input.len().max(2 * MAX_IDLE_BUFFER_BYTES));
             // The remaining input counts from now. Otherwise the arrival time of a connection whose
             // input is never empty would never advance.
             self.arrived = now;

@@ -60,6 +60,15 @@ impl Connections {
         }
     }
 
+    /// Whether the last reply of a connection, which starts at `start`, fits its limits. One that
+    /// follows unsent replies must also fit the first half of the core's limit: refusing it does less
+    /// harm than an eviction.
+    pub(super) fn has_room_for_reply(&self, conn: &Connection, start: usize) -> bool {
+        let total = self.buffered_bytes.get() + (conn.output.len() - start);
+        conn.has_room_for_reply(&self.limits, start)
+            && (total <= self.limits.max_buffered_bytes / 2 || !conn.has_backlog(start))
+    }
+
     pub(super) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes.get()
     }

@@ -23,8 +23,8 @@ impl<E: NodeEnv> ShardInner<E> {
             if evicted.is_power_of_two() {
                 self.env.log(&format!(
                     "the buffers of clients have exceeded memory.client_buffers; closed the \
-                     connection with the largest ({evicted} so far); find the clients that do not \
-                     read their replies, or raise the limit"
+                     connection with the largest ({evicted} so far); raise the limit, or find the \
+                     clients that stall or move many large values at once"
                 ));
             }
         }

@@ -54,7 +54,8 @@ impl<E: NodeEnv> ShardInner<E> {
         let start = conn.output.len();
         write(&mut conn.output);
         let bytes = conn.output.len() - start;
-        if to.op == Op::Get.to_u8() && !conn.has_room_for_reply(self.limits(), start) {
+        let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
+        if is_read && !self.connections.has_room_for_reply(&conn, start) {
             conn.output.truncate(start);
             let header = ReplyHeader::new(to.op, to.request_id, ErrorCode::Busy.into());
             let error = RequestError::too_many_unread_bytes(conn.output_len());

@@ -17,7 +17,7 @@ mod watch;
 
 pub(super) use logs::{FeedLogs, switch_off_feed};
 pub(super) use read::send_chunk;
-pub(super) use watch::{MAX_WATCH_PAGE_BYTES, execute_watch, write_watch_page};
+pub(super) use watch::{execute_watch, write_watch_page};
 
 use coronet_lsm::{Error, Result, WriteBatch};
 use coronet_probe::{Bug, seeded};

@@ -21,7 +21,7 @@ use crate::node::shard::reply::RequestError;
 use crate::node::{NodeEnv, PendingReply, to_micros};
 
 /// Bounds the keys and objects of a page, unless it has a single change.
-pub(in crate::node::shard) const MAX_WATCH_PAGE_BYTES: usize = 512 << 10;
+const MAX_WATCH_PAGE_BYTES: usize = 512 << 10;
 
 pub(in crate::node::shard) fn execute_watch<E: NodeEnv>(
     shard: &ShardInner<E>,
