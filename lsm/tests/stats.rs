@@ -271,3 +271,26 @@ fn keyspace_counters_add_up_even_after_a_drop() {
         check_totals(&engine.keyspace_stats()[0].1);
     });
 }
+
+/// An idle keyspace retains the WAL up to its limit, and then releases all of it at once.
+#[test]
+fn wal_with_the_default_reserve_is_zeroed_once() {
+    let sim = Sim::new(1);
+    let env = sim.node_env("a");
+    let reserve_segments = Options::default().reserve_segments;
+    let options = Options { reserve_segments, ..Options::tiny() };
+    sim.block_on(async {
+        let engine = open_engine(&env, options.clone()).await;
+        let idle = engine.create_keyspace(OTHER, KeyspaceOptions::default()).await.unwrap();
+        for n in 0..2000 {
+            if n % 100 == 0 {
+                idle.put(b"rare", b"value").unwrap().await.unwrap();
+            }
+            put_entry(&env, &engine, &make_key(n % KEYS), &make_value(n, 4000)).await;
+        }
+        let stats = engine.stats();
+        assert!(stats.wal_bytes > 15 * options.max_wal_bytes);
+        let zeroed = stats.wal_preallocated_bytes;
+        assert!(zeroed <= 3 * options.max_wal_bytes, "{zeroed} bytes were zeroed");
+    });
+}

@@ -1,7 +1,7 @@
 //! The engine's handle to the WAL.
 
 use super::replay::RecoveredWal;
-use super::segments::MAX_SPARE_SEGMENTS;
+use super::segments::count_max_spares;
 use super::state::{CommitGroup, Phase, WalContext, WalInner, WalState};
 use super::syncer;
 use super::writer::Writer;
@@ -164,7 +164,7 @@ impl<E: Env> Wal<E> {
         let mut state = self.state_mut();
         let Some(floor) = state.pins.raise_floor(floor) else { return Vec::new() };
         let max_spares = match self.inner.reserve_pause(&state) {
-            Duration::ZERO => self.inner.target_spares().max(MAX_SPARE_SEGMENTS),
+            Duration::ZERO => count_max_spares(&self.inner.options),
             _ => self.inner.required_spares(&state),
         };
         let mut removable = Vec::new();

@@ -4,9 +4,7 @@
 //! counted) and damage to acknowledged batches, which fails the replay and is never skipped.
 
 use super::format::{BATCH_HEADER_BYTES, BatchHeader, SegmentHeader};
-use super::segments::{
-    MAX_SPARE_SEGMENTS, SealedSegment, Segment, TARGET_SPARE_SEGMENTS, parse_segment_id,
-};
+use super::segments::{SealedSegment, Segment, count_max_spares, parse_segment_id};
 use super::state::WalContext;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::stats::Counters;
@@ -126,7 +124,7 @@ fn reuse_or_discard_segment<F>(
     segment: Segment<F>,
     options: &Options,
 ) {
-    let max_spares = MAX_SPARE_SEGMENTS.max(TARGET_SPARE_SEGMENTS + options.reserve_segments);
+    let max_spares = count_max_spares(options);
     if segment.len == options.wal_segment_bytes && replayed.spare.len() < max_spares {
         replayed.spare.push(segment);
     } else {

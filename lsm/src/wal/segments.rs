@@ -2,16 +2,22 @@
 
 use super::format::SegmentHeader;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
-use crate::{Error, Result, Seq};
+use crate::{Error, Options, Result, Seq};
 use std::path::{Path, PathBuf};
 
 /// Spare segments prepared in advance. If the disk fills up while the second is being prepared, the
 /// first holds the writes that were already accepted.
 pub const TARGET_SPARE_SEGMENTS: usize = 2;
-/// Spare segments kept for reuse, unless the reserve needs more; further ones are deleted.
-pub const MAX_SPARE_SEGMENTS: usize = 4;
 /// Bytes zeroed per write while a segment is prepared.
 const PREPARE_CHUNK_BYTES: usize = 1 << 20;
+
+/// Spare segments kept for reuse; further ones are deleted. The prepared ones are refilled at once,
+/// and one flush may release the whole WAL: without room for both, every segment is zeroed anew.
+pub fn count_max_spares(options: &Options) -> usize {
+    let wal_segments = usize::try_from(options.max_wal_bytes / options.wal_segment_bytes);
+    (TARGET_SPARE_SEGMENTS + options.reserve_segments)
+        .saturating_add(wal_segments.unwrap_or(usize::MAX))
+}
 
 pub fn build_segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:06}.wal"))
