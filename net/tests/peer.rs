@@ -89,7 +89,7 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
             .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
         (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::find_unchanged(&sums, &sums);
-            ReplicaRequest::ListLeaves { leaves, after }
+            ReplicaRequest::ListLeaves { leaves, is_transfer: after.is_none(), after }
         }),
     ]
 }
@@ -319,14 +319,18 @@ fn leaf_messages_encode_to_known_bytes() {
         keyspace: 4,
         partition: PartitionId(5),
         key: Vec::new(),
-        request: ReplicaRequest::ListLeaves { leaves, after: Some(b"k".to_vec()) },
+        request: ReplicaRequest::ListLeaves {
+            leaves,
+            after: Some(b"k".to_vec()),
+            is_transfer: true,
+        },
     };
     let mut encoded = Vec::new();
     request.write(&mut encoded);
     let mut golden = vec![6, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
     golden.extend([8, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 2]);
     golden.extend([0; 30]);
-    golden.extend([1, 1, 0, 0, 0, b'k', 0]);
+    golden.extend([1, 1, 1, 0, 0, 0, b'k', 0]);
     assert_eq!(encoded, golden);
 
     let entries = vec![KeyDigest { key: b"k".to_vec(), digest: 7, bytes: 8 }];

@@ -80,7 +80,7 @@ impl Replica {
                 self.sum_error = 0;
                 ReplicaResponse::Stored
             }
-            ReplicaRequest::ListLeaves { leaves, after } => {
+            ReplicaRequest::ListLeaves { leaves, after, .. } => {
                 self.listings += 1;
                 if let Some(key) = self.written_on_listing.take() {
                     self.write_key(ME, &key, Some(b"v"));

@@ -58,8 +58,9 @@ pub(super) fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             into.extend_from_slice(&cycle.0.to_le_bytes());
             write_option(after.as_deref(), into, write_bytes);
         }
-        ReplicaRequest::ListLeaves { leaves, after } => {
+        ReplicaRequest::ListLeaves { leaves, after, is_transfer } => {
             leaves.write(into);
+            into.push(u8::from(*is_transfer));
             write_option(after.as_deref(), into, write_bytes);
         }
     }
@@ -132,6 +133,7 @@ pub(super) fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Re
         },
         _ => ReplicaRequest::ListLeaves {
             leaves: require_field(LeafSet::read(reader))?,
+            is_transfer: read_bool(reader, "transfer")?,
             after: read_option(reader, "position", read_bytes)?,
         },
     })

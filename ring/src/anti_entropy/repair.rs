@@ -170,7 +170,11 @@ impl Repair {
                 let after = listing.position.clone();
                 let request = match self.pull {
                     Some(Pull::Garbage(cycle)) => ReplicaRequest::ListGarbage { cycle, after },
-                    _ => ReplicaRequest::ListLeaves { leaves: self.leaves, after },
+                    pull => ReplicaRequest::ListLeaves {
+                        leaves: self.leaves,
+                        after,
+                        is_transfer: pull.is_some(),
+                    },
                 };
                 effects.push(SessionEffect::Send { to: listing.node, key: Vec::new(), request });
             }

@@ -99,6 +99,8 @@ pub enum ReplicaRequest {
         leaves: LeafSet,
         /// Exclusive lower bound; `None` starts at the first key.
         after: Option<Vec<u8>>,
+        /// The sender copies the partition, and will not notice later writes by itself.
+        is_transfer: bool,
     },
     /// List the keys for which the replica recorded garbage in a cycle, each with the digest of
     /// its object. The replica responds with [`LeafKeys`](ReplicaResponse::LeafKeys).

@@ -12,7 +12,8 @@ pub struct LogId {
     pub partition: PartitionId,
 }
 
-/// The position before an entry of a log. The default is the beginning.
+/// The position before an entry of a log. The default is the beginning, unless the log replaces a
+/// lost one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogOffset {
     /// Number of earlier entries.

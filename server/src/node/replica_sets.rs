@@ -46,7 +46,7 @@ pub(super) struct ReplicaSets {
     view: PlacementView,
     /// The sets computed from `view`, keyed by the serving N and the other one.
     cached: RefCell<BTreeMap<(u8, u8), CachedSets>>,
-    /// The latest stage of the topology in which a data core has listed a whole partition.
+    /// The latest stage of the topology in which a data core has listed a partition for a transfer.
     pub listed_in: Cell<u64>,
 }
 

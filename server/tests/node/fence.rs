@@ -55,7 +55,7 @@ fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
 }
 
 fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
-    let list = ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None };
+    let list = ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true };
     match node.send_shard_request(0, build_request(node, topology, list)).pop() {
         Some(ReplicaResponse::LeafKeys(page)) => page.entries,
         other => panic!("expected keys, got {other:?}"),
@@ -63,7 +63,7 @@ fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
 }
 
 #[test]
-fn outdated_write_is_refused_once_an_added_replica_has_listed_the_partition() {
+fn only_an_outdated_write_is_refused_once_an_added_replica_has_listed_the_partition() {
     let node = TestNode::new(1);
     let config = build_config(1);
     let first = Topology::first(place_all_partitions(config.node_id, Epoch(1)));
@@ -73,9 +73,17 @@ fn outdated_write_is_refused_once_an_added_replica_has_listed_the_partition() {
     let counts = [(KeyspaceId::DEFAULT, 2)].into();
     let filling = first.apply(&Command::Begin { target, lost: [].into(), counts }).unwrap();
     publish_topology(&node, &filling);
+    let send = |known, request| node.send_shard_request(0, build_request(&node, known, request));
+    // A relay lists whole partitions at any time.
+    send(
+        &filling,
+        ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: false },
+    );
     assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
     assert_eq!(list_partition(&node, &filling).len(), 1);
     assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+    let read = send(&first, ReplicaRequest::Read { max_inline_bytes: u32::MAX });
+    assert!(matches!(read[..], [ReplicaResponse::Copy(Some(_))]), "the old replicas serve reads");
 }
 
 #[test]

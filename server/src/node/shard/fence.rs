@@ -4,7 +4,6 @@
 //! certain whether a write comes before or after the listing of a transfer.
 
 use coronet_ring::Replication;
-use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
 
@@ -22,8 +21,7 @@ pub(super) fn fence_request(
     replication: Replication,
 ) -> Result<(), ReplicaError> {
     let Some(topology) = sets.topology() else { return Ok(()) };
-    if matches!(request.request, ReplicaRequest::ListLeaves { leaves, .. } if leaves == LeafSet::ALL)
-    {
+    if matches!(request.request, ReplicaRequest::ListLeaves { is_transfer: true, .. }) {
         sets.listed_in.set(topology.placed_since());
     }
     if request.topology >= topology.version() {
@@ -33,14 +31,14 @@ pub(super) fn fence_request(
         ReplicaRequest::Apply { hint_for, .. }
         | ReplicaRequest::Merge { hint_for, .. }
         | ReplicaRequest::MergeDelta { hint_for, .. }
-        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
-        _ => &mut None,
+        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => Some(hint_for),
+        _ => None,
     };
     if request.topology < topology.sized_since() {
         return Err(ReplicaError::NotReplica);
     }
     // Any node can be a fallback replica.
-    if hint_for.is_some() {
+    if matches!(hint_for, Some(Some(_))) {
         return Ok(());
     }
     if request.topology < topology.compatible_since()
@@ -48,13 +46,14 @@ pub(super) fn fence_request(
     {
         return Err(ReplicaError::NotReplica);
     }
-    if Some(request.topology) < topology.changing_since() {
+    if let Some(hint_for) = hint_for
+        && Some(request.topology) < topology.changing_since()
+    {
         // An added replica is not the successor of any node, so no hint would deliver a write that
         // follows its transfer.
         if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
             return Err(ReplicaError::NotReplica);
         }
-
         *hint_for = topology.find_successor(sets.me(), request.partition, replication);
     }
     Ok(())

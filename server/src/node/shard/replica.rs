@@ -168,7 +168,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             ReplicaRequest::ReadFeed(read) => send_chunk(self, rpc_id, &keyspace, read),
             ReplicaRequest::RecountLeaves => self.recount_leaves(rpc_id, keyspace.id, partition),
-            ReplicaRequest::ListLeaves { leaves, after } => {
+            ReplicaRequest::ListLeaves { leaves, after, .. } => {
                 self.list_leaves(rpc_id, keyspace, LeafListing { partition, leaves, after });
             }
             ReplicaRequest::List { prefix, after, limit } => {
