@@ -8,6 +8,7 @@ mod amnesia;
 mod client_buffers;
 mod connections;
 mod data_dir;
+mod feed;
 mod fence;
 mod hints;
 mod http;

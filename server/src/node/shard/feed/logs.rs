@@ -21,6 +21,8 @@ const SLOT_INDEX: u8 = 0;
 const SLOT_STAMP: u8 = 1;
 /// Holds the first index since the feed was last switched off.
 const SLOT_FLOOR: u8 = 2;
+/// Holds the stamp of index 0.
+const SLOT_FIRST_STAMP: u8 = 3;
 
 const MIN_CORE_BYTES: u64 = 256 << 10;
 /// Entries are dropped one flush at a time, so a full feed retains 3/4 of its size or more.
@@ -44,13 +46,32 @@ impl<E: NodeEnv> FeedLogs<E> {
         let tree = open_tree(&shard.engine, id, max_bytes).await?;
         limit_size(&tree, max_bytes).await?;
         let partitions = shard.partition_map.range_of(shard.me);
-        Ok(FeedLogs {
+        let logs = FeedLogs {
             own: PartitionId(partitions.start),
             stored: list_logs(&tree, partitions),
             stamp_step: shard.env.random(),
             reads: RunningReads::default(),
             tree,
-        })
+        };
+        if shard.incomplete.len() > 0 && logs.head(logs.own) == LogOffset::default() {
+            logs.mark_replacement()?;
+        }
+        Ok(logs)
+    }
+
+    /// Lets the log of a replaced disk begin with a random stamp. So a consumer notices the loss even
+    /// if it has read nothing of the previous log.
+    fn mark_replacement(&self) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(self.tree.id());
+        batch.add(self.own.0, SLOT_STAMP, self.stamp_step);
+        batch.add(self.own.0, SLOT_FIRST_STAMP, self.stamp_step);
+        // The WAL makes the batch durable before the rebuild can end.
+        self.tree.write(&batch, SyncMode::Durable).map(drop)
+    }
+
+    pub(super) fn first_offset(&self, log: PartitionId) -> LogOffset {
+        LogOffset { index: 0, stamp: self.tree.sum(log.0, SLOT_FIRST_STAMP) }
     }
 
     pub(super) fn stage_entry(&self, batch: &mut WriteBatch, key: &[u8], object: &[u8]) {

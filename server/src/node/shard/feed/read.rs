@@ -96,7 +96,7 @@ async fn read_chunk<E: NodeEnv>(
         LogStart::At(offset) if offset.index < first.index => chunk.end = ChunkEnd::Gap,
         LogStart::At(offset) if offset != first => {
             chunk.end = ChunkEnd::Rewound;
-            chunk.next = LogOffset::default();
+            chunk.next = feed.first_offset(read.log);
         }
         _ => fill_chunk(&shard.env, &mut scan, read, first.index, &mut chunk).await?,
     }

@@ -1,0 +1,59 @@
+//! What a data core tells a consumer about a feed log that it has lost.
+
+use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
+use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::{Conflicts, Cycle, KeyspaceId, PartitionId};
+use coronet_server::node::{CoreMessage, ShardConfig, ShardRequest};
+
+use crate::support::{TestNode, build_config};
+
+/// Starts a node with an empty disk, whose control core rebuilds nothing.
+fn start_with_feed(is_new_node: bool) -> TestNode {
+    let node = TestNode::with(ShardConfig { is_new_node, ..build_config(1) });
+    let definition = KeyspaceDefinition {
+        name: DEFAULT_NAME.to_owned(),
+        version: 1,
+        author: node.config.node_id,
+        dropped: false,
+        n: 1,
+        r: 1,
+        w: 1,
+        conflicts: Conflicts::Siblings,
+        options: [("feed".to_owned(), "1MiB".to_owned())].into_iter().collect(),
+    };
+    node.cores[0].on_core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
+    node.advance_time(std::time::Duration::from_secs(1));
+    node
+}
+
+fn read_log(node: &TestNode, offset: LogOffset) -> LogChunk {
+    let log = PartitionId(0);
+    let read = LogRead { log, start: LogStart::At(offset), prefix: Vec::new(), max_bytes: 1000 };
+    let request = ShardRequest {
+        rpc_id: 1,
+        keyspace: KeyspaceId::DEFAULT,
+        partition: log,
+        key: Vec::new(),
+        deadline: None,
+        topology: u64::MAX,
+        cycle: Cycle(0),
+        request: ReplicaRequest::ReadFeed(read),
+    };
+    match node.send_shard_request(0, request).pop() {
+        Some(ReplicaResponse::FeedChunk(chunk)) => *chunk,
+        other => panic!("expected a chunk, got {other:?}"),
+    }
+}
+
+#[test]
+fn consumer_that_has_read_nothing_notices_a_replaced_disk_once() {
+    assert_eq!(read_log(&start_with_feed(true), LogOffset::default()).end, ChunkEnd::Head);
+
+    let replaced = start_with_feed(false);
+    let first = read_log(&replaced, LogOffset::default());
+    assert_eq!(first.end, ChunkEnd::Rewound);
+    replaced.connect_client(0).put(b"k", b"v");
+    let second = read_log(&replaced, first.next);
+    assert_eq!((second.end, second.entries.len()), (ChunkEnd::Head, 1));
+}
