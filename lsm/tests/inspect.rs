@@ -6,7 +6,7 @@ use std::path::Path;
 
 const TABLE: &str = "000001.sst";
 /// The first of these WAL segments is full.
-const SEGMENTS: [&str; 2] = ["000134.wal", "000136.wal"];
+const SEGMENTS: [&str; 2] = ["000006.wal", "000010.wal"];
 const MANIFEST: &str = "MANIFEST-000001";
 
 fn read_golden_file(name: &str) -> Vec<u8> {

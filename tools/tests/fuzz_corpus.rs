@@ -130,7 +130,7 @@ fn write_seeds() {
     let read_golden =
         |name: &str| std::fs::read(root.join("lsm/tests/golden/current").join(name)).unwrap();
     let table = read_golden("000001.sst");
-    let wal = read_golden("000134.wal");
+    let wal = read_golden("000006.wal");
     let manifest = read_golden("MANIFEST-000001");
     let footer = table.len() - 4096;
     let u32_at = |at: usize| u32::from_le_bytes(table[at..at + 4].try_into().unwrap()) as usize;

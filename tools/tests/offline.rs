@@ -30,7 +30,7 @@ const COMMANDS: [(&[&str], &str); 5] = [
     (&["sst", "dump"], "000001.sst"),
     (&["sst", "verify"], "000001.sst"),
     (&["sst", "stats"], "000001.sst"),
-    (&["wal", "dump"], "000134.wal"),
+    (&["wal", "dump"], "000006.wal"),
     (&["manifest", "dump"], "MANIFEST-000001"),
 ];
 

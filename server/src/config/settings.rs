@@ -141,7 +141,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Cache of all data cores together; by default 1/8 of the available memory."),
     Setting::new("memory.client_buffers",
         |c, v| set_field(&mut c.client_buffer_bytes, read_size_within(v, 1 << 20, 1 << 44)))
-        .example("4 GiB")
+        .example("8 GiB")
         .help("Unexecuted requests and unsent replies of all connections; beyond it, those with \
                the most are closed. Each data core gets at least 4 times limits.value. The \
                default is 1/8 of the available memory."),
