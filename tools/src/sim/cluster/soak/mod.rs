@@ -103,6 +103,8 @@ fn start_partner(world: &mut World, options: &Options) {
     let millis = u64::try_from(world.chaos_time.as_millis()).ok();
     let mut partner = world.draw_partner(&Options { keys: Some(0), millis, ..options.clone() });
     partner.special_keyspace = world.special_keyspace;
+    // Imported writes advance the hybrid clocks of the first region, which then expire values early.
+    world.history.borrow_mut().has_exact_clocks &= partner.history.borrow().has_exact_clocks;
     partner.bootstrap();
     partner.create_keyspace();
     membership::start_operator(&partner);
