@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_ring::{Conflicts, KeyspaceId};
+use coronet_ring::{Conflicts, Expiry, KeyspaceId, ObjectRef};
 
 use crate::sim::cluster::backups::TARGET_KEYSPACE;
 use crate::sim::cluster::check::{HealedCluster, decode_visible_values};
@@ -77,6 +77,10 @@ async fn find_differences(first: &HealedCluster<'_>, second: &HealedCluster<'_>)
         }
         let mut copies = first.read_copies_in(rules.keyspace, key).await;
         copies.extend(second.read_copies_in(rules.keyspace, key).await);
+        // Anti-entropy skips these items of the queue, whose own check needs one copy per region.
+        if copies.iter().flatten().any(|copy| has_expiring_value(copy)) {
+            continue;
+        }
         let values: Vec<_> = copies
             .iter()
             .map(|copy| decode_visible_values(copy.as_deref(), Conflicts::Siblings))
@@ -87,4 +91,8 @@ async fn find_differences(first: &HealedCluster<'_>, second: &HealedCluster<'_>)
         }
     }
     found
+}
+
+fn has_expiring_value(copy: &[u8]) -> bool {
+    ObjectRef::decode(copy).unwrap_or_default().values().any(|value| value.expiry != Expiry::NEVER)
 }
