@@ -110,7 +110,8 @@ impl Client {
         self.change_keyspace(KeyspaceAction::Drop, name, &[]).await.map(drop)
     }
 
-    /// Lists all keyspaces known to the node this client connected to first, or to another one if that fails.
+    /// Lists all keyspaces known to the node this client connected to first, or to another one
+    /// if that fails.
     ///
     /// ```no_run
     /// # async fn example(client: coronet_net::client::Client)
