@@ -23,6 +23,8 @@ pub enum EventKind {
     Failure,
     /// Bytes from one host to another that concern no client: gossip, handshakes, credit.
     Chatter,
+    /// A line that a node or a relay has logged.
+    Log,
 }
 
 /// A row of the timeline.

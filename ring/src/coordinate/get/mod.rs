@@ -9,7 +9,8 @@
 //! `failover_at` the read is sent to all other replicas, whatever the budget.
 //!
 //! A fallback replica without a copy proves little, because it has only what the replicas missed.
-//! Its "no copy" counts toward R only if no replica can still respond.
+//! Its "no copy" counts toward R only if no replica can still respond. It is read only in place of
+//! a replica that has failed, never as a hedge: each such read postpones garbage collection.
 
 mod slots;
 mod write_back;
@@ -214,7 +215,7 @@ impl GetCoordinator {
             return;
         }
         if now >= self.request.hedge_at && !self.hedged {
-            let has_unsent = self.slots.find_unsent().is_some();
+            let has_unsent = self.slots.has_unsent_replica();
             // At most one hedge per read, so that hedges do not load a cluster that is slow as a
             // whole.
             self.hedged = has_unsent && budgets.hedge.try_withdraw(now);

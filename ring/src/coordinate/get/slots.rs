@@ -114,6 +114,10 @@ impl ReadSlots {
         self.slots.iter().position(|slot| slot.state == SlotState::Unsent)
     }
 
+    pub(super) fn has_unsent_replica(&self) -> bool {
+        self.replicas().iter().any(|slot| slot.state == SlotState::Unsent)
+    }
+
     pub(super) fn find_unsent_fallback(&self) -> Option<usize> {
         self.slots.iter().position(ReadSlot::is_unsent_fallback)
     }

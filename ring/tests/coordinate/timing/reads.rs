@@ -56,6 +56,20 @@ fn slow_read_is_hedged_once_within_the_budget() {
     }
 }
 
+/// A fallback that serves a read stops the collection of tombstones for six cycles.
+#[test]
+fn slow_read_is_never_sent_to_a_fallback() {
+    let mut effects = Vec::new();
+    let mut budgets = build_budgets(5);
+    let request = build_get_request(QuorumSize::Quorum, QuorumMode::Sloppy);
+    let ticks = [request.hedge_at, request.failover_at];
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 1), &mut effects);
+    ticks.into_iter().for_each(|now| get.tick(now, &mut budgets, &mut effects));
+    assert_eq!(take_sent(&mut effects).0, [1, 2]);
+    get.on_failed(NodeId(2), ticks[1], &mut budgets, &mut effects);
+    assert_eq!(take_sent(&mut effects).0, [3], "it takes the place of a replica that has failed");
+}
+
 /// One stuck replica out of three must not fail reads, even when the hedge budget is empty.
 #[test]
 fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {

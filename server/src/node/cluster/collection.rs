@@ -108,9 +108,13 @@ impl<E: NodeEnv> Collection<E> {
         matches!(self.phase, Phase::Saving(..))
     }
 
-    pub(super) fn counters(&self) -> [(&'static str, u64); 2] {
-        let Horizon { cycle, stable_point } = self.cycles.progress().horizon;
-        [("collection_cycle", cycle.0), ("stable_point", stable_point.micros() / 1_000_000)]
+    pub(super) fn counters(&self) -> [(&'static str, u64); 3] {
+        let Progress { horizon, disturbed_in, .. } = self.progress();
+        [
+            ("collection_cycle", horizon.cycle.0),
+            ("disturbed_cycle", disturbed_in.0),
+            ("stable_point", horizon.stable_point.micros() / 1_000_000),
+        ]
     }
 
     /// Discards the planned sessions.

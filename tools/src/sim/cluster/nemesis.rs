@@ -54,7 +54,7 @@ impl Recovery {
         match self {
             Recovery::StartProcess(host) => world.start_process(host),
             Recovery::ResumeProcess(host) => world.resume_process(host),
-            Recovery::HealLinks(links) => world.peer_network.heal_links(&links),
+            Recovery::HealLinks(links) => network_faults::heal_links(world, &links),
             Recovery::NormalConditions => {
                 world.peer_network.set_conditions(world.normal_conditions)
             }

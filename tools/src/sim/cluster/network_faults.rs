@@ -1,7 +1,9 @@
 //! Network faults: cut and slow links, and conditions that lose or corrupt packets.
 
+use coronet_lsm::env::Env;
 use coronet_sim::Rng;
 
+use super::availability::FaultScope;
 use super::fault::Fault;
 use super::nemesis::PlannedFault;
 use super::world::World;
@@ -28,6 +30,15 @@ pub(super) fn disturb_links(
         }
     }
     links
+}
+
+/// Packets that a slow link has delayed hold up their connections until they arrive, up to 10 s
+/// after the fault.
+pub(super) fn heal_links(world: &World, links: &[(usize, usize)]) {
+    world.peer_network.heal_links(links);
+    let now = world.hosts[0].env.now();
+    let until = world.peer_network.find_last_arrival().max(now);
+    world.history.borrow_mut().disturbances.begin(FaultScope::Network, now, Some(until));
 }
 
 /// Separates one host or a random set of hosts from the others, in both directions or in one.

@@ -165,6 +165,6 @@ impl RelayEnv for SimRelayEnv {
 
     fn log(&self, line: &str) {
         let describe = || format!("relay of region {}: {line}", self.home);
-        self.network.recorder.record_instant(EventKind::Fault, Lane::Host(0), describe);
+        self.network.recorder.record_instant(EventKind::Log, Lane::Host(0), describe);
     }
 }

@@ -123,7 +123,9 @@ impl NodeTransport {
     }
 
     pub(super) fn log(&self, core: CoreId, line: &str) {
-        self.log.borrow_mut().push(format!("{core}: {line}"));
+        let line = format!("{core}: {line}");
+        self.peer_network.iter().for_each(|(network, host)| network.record_log_line(*host, &line));
+        self.log.borrow_mut().push(line);
     }
 
     pub(super) fn issue_conn_id(&self) -> ConnId {

@@ -17,7 +17,7 @@ use coronet_server::node::ConnId;
 use coronet_sim::{Rng, SimEnv};
 
 use super::node_transport::{NodeTransport, split_randomly};
-use super::record::Recorder;
+use super::record::{EventKind, Lane, Recorder};
 
 /// Upper bound of a delay, however slow the link: bytes in flight when the network heals must
 /// arrive before the final checks time out.
@@ -164,6 +164,15 @@ impl PeerNetwork {
     /// Multiplies the delays of one direction.
     pub fn slow_down(&self, from: usize, to: usize, factor: u64) {
         self.slowdowns.borrow_mut().insert((from, to), factor.max(1));
+    }
+
+    /// When the last packet that is under way arrives.
+    pub fn find_last_arrival(&self) -> Nanos {
+        self.pipes.borrow().values().flat_map(|pipe| pipe.last_arrival).max().unwrap_or_default()
+    }
+
+    pub(super) fn record_log_line(&self, host: usize, line: &str) {
+        self.recorder.record_instant(EventKind::Log, Lane::Host(host), || line.to_owned());
     }
 
     /// Ends cuts and slowdowns of these links and delivers what they held.
