@@ -118,6 +118,10 @@ pub trait Env: Clone + 'static {
     /// Starts a detached task on this core.
     fn spawn(&self, class: TaskClass, task: impl Future<Output = ()> + 'static);
 
+    /// Raises the share of [`TaskClass::Compaction`]: from its usual one at `urgency` 0 to that of
+    /// [`TaskClass::Foreground`] at 1. Environments without shares ignore it.
+    fn set_compaction_urgency(&self, _urgency: f64) {}
+
     /// Completes after at least `duration`.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
 

@@ -28,6 +28,9 @@ const MAX_IO_BYTES_WITH_READS: usize = 128 << 10;
 /// Largest flush or compaction I/O while no point read goes to the disk, bytes: needs fewer
 /// operations per byte.
 const MAX_IO_BYTES: usize = 512 << 10;
+/// Urgency from which I/O is large even beside point reads. On a saturated core each operation
+/// waits for a turn of the event loop, which limited compactions with small I/O to 20 MB/s.
+const LARGE_IO_URGENCY: f64 = 0.5;
 
 /// Derives the compaction rate from foreground latency and debt.
 #[derive(Debug, Default)]
@@ -61,7 +64,15 @@ impl Pacer {
     pub fn max_io_bytes(&self, now: Nanos) -> usize {
         let has_reads =
             self.last_disk_read.get().is_some_and(|last| now.since(last) < LATENCY_MAX_AGE);
-        if has_reads { MAX_IO_BYTES_WITH_READS } else { MAX_IO_BYTES }
+        match has_reads && self.urgency() < LARGE_IO_URGENCY {
+            true => MAX_IO_BYTES_WITH_READS,
+            false => MAX_IO_BYTES,
+        }
+    }
+
+    /// The highest urgency of all keyspaces, 0 to 1.
+    pub fn urgency(&self) -> f64 {
+        self.urgencies.borrow().values().copied().fold(0.0, f64::max)
     }
 
     /// Sets the debt of a keyspace whose writers are slowed above `l0_slowdown` runs in level 0.
@@ -85,7 +96,7 @@ impl Pacer {
             return None;
         }
         // Continuous at both ends: the full rate at strain 1 and at urgency 1.
-        let urgency = self.urgencies.borrow().values().copied().fold(0.0, f64::max);
+        let urgency = self.urgency();
         let share = (1.0 / (strain * strain)).max(urgency * urgency);
         (share < 1.0).then(|| (MAX_RATE * share).max(MIN_RATE))
     }
@@ -144,6 +155,16 @@ mod tests {
         pacer.record_disk_read(100, NOW);
         assert_eq!(pacer.max_io_bytes(NOW), MAX_IO_BYTES_WITH_READS);
         assert_eq!(pacer.max_io_bytes(NOW.after(LATENCY_MAX_AGE)), MAX_IO_BYTES);
+    }
+
+    #[test]
+    fn io_is_large_despite_point_reads_once_debt_is_urgent() {
+        let sizes = [5, 6].map(|level0_runs| {
+            let pacer = build_pacer(100, level0_runs);
+            pacer.record_disk_read(100, NOW);
+            pacer.max_io_bytes(NOW)
+        });
+        assert_eq!(sizes, [MAX_IO_BYTES_WITH_READS, MAX_IO_BYTES]);
     }
 
     #[test]

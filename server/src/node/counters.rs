@@ -101,6 +101,8 @@ counters! {
     incarnation_renewals,
     /// Requests that took at least `monitor.slow_request`.
     slow_requests,
+    /// Steps of at least 1 ms, for which all requests of a core waited.
+    stalls,
     /// Requests whose quorum included a fallback replica.
     sloppy_requests,
     /// Reads that found different copies.

@@ -49,6 +49,11 @@ pub trait NodeEnv: Env {
         None
     }
 
+    /// Steps so far that kept this core from other work for at least 1 ms.
+    fn stalls(&self) -> u64 {
+        0
+    }
+
     /// Unix time in seconds at which the certificate of this node expires, if it uses TLS.
     fn certificate_expiry(&self) -> Option<u64> {
         None

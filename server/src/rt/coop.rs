@@ -90,7 +90,9 @@ where
             if wake.queued.swap(false, Ordering::Relaxed) {
                 wake.runnable.remove();
             }
+            let started_at = core.now();
             let polled = task.as_mut().poll(&mut Context::from_waker(&waker));
+            core.finish_step(started_at);
             wake_driver_if_needed(&core);
             polled
         })

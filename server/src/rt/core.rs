@@ -7,20 +7,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use coronet_lsm::env::{Nanos, TaskClass};
-use glommio::TaskQueueHandle;
+use coronet_lsm::env::Nanos;
 
 use super::coop::RunnableCount;
 use super::driver_waker::DriverWaker;
 use super::mesh::{Doorbell, MeshPort};
 use super::ring::Ring;
 use super::socket::Sockets;
+use super::task_queues::TaskQueues;
 use super::timers::Timers;
 use super::tls::{TlsSession, TlsThread};
 use super::watchdog::WatchdogHandle;
 use crate::node::{ConnKind, CoreId, CoreMessage};
+
+/// A step of 1 ms or more is a stall: all requests of the core wait for its end.
+const STALL_TIME: Duration = Duration::from_millis(1);
 
 /// A message from one core to another.
 #[derive(Debug)]
@@ -65,26 +68,6 @@ impl ProcessState {
     }
 }
 
-/// glommio's task queue of each task class.
-#[derive(Clone, Copy)]
-pub(super) struct TaskQueues {
-    pub(super) foreground: TaskQueueHandle,
-    pub(super) flush: TaskQueueHandle,
-    pub(super) compaction: TaskQueueHandle,
-    pub(super) background: TaskQueueHandle,
-}
-
-impl TaskQueues {
-    pub(super) fn get(&self, class: TaskClass) -> TaskQueueHandle {
-        match class {
-            TaskClass::Foreground => self.foreground,
-            TaskClass::Flush => self.flush,
-            TaskClass::Compaction => self.compaction,
-            TaskClass::Background => self.background,
-        }
-    }
-}
-
 /// Both clocks at one moment.
 #[derive(Clone, Copy)]
 pub(super) struct ClockReading {
@@ -115,6 +98,8 @@ pub(super) struct Core {
     pub(super) main_done: Cell<bool>,
     /// The time while the driver passes a batch of input to the handler.
     pub(super) batch_time: Cell<Option<ClockReading>>,
+    /// Batches of input and polls of tasks that took at least 1 ms.
+    pub(super) stalls: Cell<u64>,
     /// State of SplitMix64.
     pub(super) random: Cell<u64>,
 }
@@ -137,6 +122,13 @@ impl Core {
         self.batch_time.set(Some(time));
         handle_batch();
         self.batch_time.set(None);
+        self.finish_step(time.monotonic);
+    }
+
+    /// Counts the step as a stall if it was long, also because the kernel ran another thread.
+    pub(super) fn finish_step(&self, started_at: Nanos) {
+        let is_stall = self.read_clock().since(started_at) >= STALL_TIME;
+        self.stalls.update(|stalls| stalls + u64::from(is_stall));
     }
 
     fn read_clock(&self) -> Nanos {

@@ -128,6 +128,10 @@ impl Env for RtEnv {
         }
     }
 
+    fn set_compaction_urgency(&self, urgency: f64) {
+        self.core.queues.set_compaction_urgency(urgency);
+    }
+
     async fn sleep(&self, duration: Duration) {
         Sleep::new(&self.core, duration).await;
     }
@@ -238,6 +242,10 @@ impl NodeEnv for RtEnv {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
         let nanos: u64 = text.split(' ').next()?.parse().ok()?;
         Some(nanos / 1000)
+    }
+
+    fn stalls(&self) -> u64 {
+        self.core.stalls.get()
     }
 
     fn log(&self, line: &str) {

@@ -9,25 +9,23 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use coronet_lsm::env::TaskClass;
 use futures_util::future::{Either, select};
-use glommio::{ExecutorJoinHandle, Latency, LocalExecutorBuilder, Placement, Shares, Task};
+use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, Task};
 
 use super::coop::{RunnableCount, track_runnable};
-use super::core::{Core, Envelope, ProcessState, TaskQueues, draw_random_seed};
+use super::core::{Core, Envelope, ProcessState, draw_random_seed};
 use super::driver::Driver;
 use super::driver_waker::DriverWaker;
 use super::env::RtEnv;
 use super::mesh::{MeshPort, create_mesh};
 use super::ring::Ring;
 use super::socket::Sockets;
+use super::task_queues::TaskQueues;
 use super::timers::{Sleep, Timers};
 use super::watchdog::{Watchdog, WatchdogHandle};
 use crate::node::CoreId;
 
-/// Time slice of a task queue. glommio notices its own timers only between slices; requests do not
-/// wait for them, because long work calls `coop` far more often. Each slice costs a timer interrupt
-/// and two system calls.
-const TIME_SLICE: Duration = Duration::from_millis(4);
 /// Time slice before the core's first step. An executor that is preempted before that step parks
 /// forever, because the watchdog does not have its waker yet.
 const STARTUP_TIME_SLICE: Duration = Duration::from_secs(3600);
@@ -238,7 +236,7 @@ where
         .set(Some(ExitGuard { process: Arc::clone(&slot.process), is_clean: Cell::new(false) }));
     let cpu = slot.cpu;
     let ring_error = move |source| RtError::Ring { cpu, source };
-    let queues = create_task_queues();
+    let queues = TaskQueues::create();
     let driver_waker = Rc::new(DriverWaker::default());
     let ring = Rc::new(Ring::new(cpu, Rc::clone(&driver_waker)).map_err(ring_error)?);
     let sockets = Sockets::new(&ring).map_err(ring_error)?;
@@ -258,6 +256,7 @@ where
         main_done: Cell::new(false),
         random: Cell::new(draw_random_seed()?),
         batch_time: Cell::new(None),
+        stalls: Cell::new(0),
     });
 
     // Not counted as runnable, because it serves the executor, not the core. It never ends: the
@@ -297,23 +296,9 @@ async fn run_driver<T: 'static>(core: &Rc<Core>, main: Task<T>) -> io::Result<T>
 }
 
 fn spawn_foreground<T: 'static>(core: &Core, task: impl Future<Output = T> + 'static) -> Task<T> {
-    match glommio::spawn_local_into(task, core.queues.foreground) {
+    match glommio::spawn_local_into(task, core.queues.get(TaskClass::Foreground)) {
         Ok(task) => task,
         // Task queues live as long as their executor.
         Err(error) => unreachable!("a task queue of this executor is closed: {error}"),
-    }
-}
-
-fn create_task_queues() -> TaskQueues {
-    let executor = glommio::executor();
-    // No I/O runs on glommio's rings, so the latency sets only the time slice.
-    let queue = |shares, name: &str| {
-        executor.create_task_queue(Shares::Static(shares), Latency::Matters(TIME_SLICE), name)
-    };
-    TaskQueues {
-        foreground: queue(1000, "foreground"),
-        flush: queue(400, "flush"),
-        compaction: queue(200, "compaction"),
-        background: queue(50, "background"),
     }
 }

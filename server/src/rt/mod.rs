@@ -4,7 +4,8 @@
 //! received bytes their meaning. No other module names glommio or `io_uring`.
 //!
 //! **Executor.** glommio provides a thread pinned to each CPU and four task queues (foreground,
-//! flush, compaction, background) that share it 1000 : 400 : 200 : 50.
+//! flush, compaction, background) that share it 1000 : 400 : 200 : 50. With its debt, the share of
+//! compaction grows to 1000.
 //!
 //! **Ring.** Everything that waits for the kernel runs on a second `io_uring` per core, which is
 //! ours: glommio's TCP path costs more than twice the CPU
@@ -14,7 +15,7 @@
 //! all of it. If no task is runnable, the driver blocks in that call: a core sleeps nowhere else.
 //! If tasks are runnable and the ring is quiet, the driver parks, and every task checks the ring
 //! when it yields (`Env::coop`) and after each poll. Work that does not yield delays all requests
-//! of its core.
+//! of its core; `node.stalls` counts such steps.
 //!
 //! **Mesh.** Each ordered pair of cores has a single-producer queue of 1024 messages. Messages that
 //! do not fit wait at the sender, in order. An eventfd wakes a receiver that sleeps.
@@ -54,6 +55,7 @@ mod op;
 mod ring;
 mod serve;
 mod socket;
+mod task_queues;
 mod timers;
 mod tls;
 mod watchdog;
