@@ -347,10 +347,9 @@ fn open_sources<E: Env>(
     let total: u64 = job.inputs.iter().map(JobInput::bytes).sum();
     let sources = job.inputs.iter().map(|input| {
         let share = input.bytes() as f64 / total.max(1) as f64;
-        let options = options
-            .clone()
-            .with_expected_bytes((table_bytes as f64 * share) as u64)
-            .with_max_readahead(max_readahead);
+        // The next step has to read the unused rest of a readahead again.
+        let half_share = (table_bytes as f64 * share / 2.0) as usize;
+        let options = options.clone().with_max_readahead(max_readahead.min(half_share));
         open_run_source(&input.run, input.positions.clone(), options)
     });
     sources.collect()

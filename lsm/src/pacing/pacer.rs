@@ -28,9 +28,11 @@ const MAX_IO_BYTES_WITH_READS: usize = 128 << 10;
 /// Largest flush or compaction I/O while no point read goes to the disk, bytes: needs fewer
 /// operations per byte.
 const MAX_IO_BYTES: usize = 512 << 10;
-/// Urgency from which I/O is large even beside point reads. On a saturated core each operation
-/// waits for a turn of the event loop, which limited compactions with small I/O to 20 MB/s.
-const LARGE_IO_URGENCY: f64 = 0.5;
+/// Largest flush or compaction I/O from [`MIN_URGENCY_FOR_LARGE_IO`] on, bytes. On a saturated core
+/// each operation waits for a turn of the event loop, which held 128 KiB to 20 MB/s.
+const MAX_URGENT_IO_BYTES: usize = 2 << 20;
+/// Halfway from the debt that starts a compaction to the debt that slows writers.
+const MIN_URGENCY_FOR_LARGE_IO: f64 = 0.5;
 
 /// Derives the compaction rate from foreground latency and debt.
 #[derive(Debug, Default)]
@@ -62,12 +64,12 @@ impl Pacer {
 
     /// Maximum number of bytes that a flush or compaction may read or write in one operation.
     pub fn max_io_bytes(&self, now: Nanos) -> usize {
+        if self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
+            return MAX_URGENT_IO_BYTES;
+        }
         let has_reads =
             self.last_disk_read.get().is_some_and(|last| now.since(last) < LATENCY_MAX_AGE);
-        match has_reads && self.urgency() < LARGE_IO_URGENCY {
-            true => MAX_IO_BYTES_WITH_READS,
-            false => MAX_IO_BYTES,
-        }
+        if has_reads { MAX_IO_BYTES_WITH_READS } else { MAX_IO_BYTES }
     }
 
     /// The highest urgency of all keyspaces, 0 to 1.
@@ -164,7 +166,7 @@ mod tests {
             pacer.record_disk_read(100, NOW);
             pacer.max_io_bytes(NOW)
         });
-        assert_eq!(sizes, [MAX_IO_BYTES_WITH_READS, MAX_IO_BYTES]);
+        assert_eq!(sizes, [MAX_IO_BYTES_WITH_READS, MAX_URGENT_IO_BYTES]);
     }
 
     #[test]

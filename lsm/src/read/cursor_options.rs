@@ -3,7 +3,7 @@
 use crate::{BlockCache, LeafMask};
 use std::rc::Rc;
 
-const MAX_READAHEAD_BYTES: usize = 256 << 10;
+const DEFAULT_READAHEAD_BYTES: usize = 256 << 10;
 /// Lower bound for the readahead limits of compactions.
 const MIN_READAHEAD_BYTES: usize = 32 << 10;
 
@@ -35,7 +35,7 @@ impl CursorOptions {
         CursorOptions {
             cache: None,
             warm_cache: None,
-            max_readahead: MAX_READAHEAD_BYTES,
+            max_readahead: DEFAULT_READAHEAD_BYTES,
             skips_damaged: true,
             leaves: None,
         }
@@ -51,17 +51,8 @@ impl CursorOptions {
         CursorOptions { warm_cache: Some(cache), ..self }
     }
 
-    /// Limits the readahead to half of the `bytes` after which the reader will leave a table,
-    /// because the next reader has to read the unused rest again.
-    pub fn with_expected_bytes(self, bytes: u64) -> Self {
-        let half = usize::try_from(bytes / 2).unwrap_or(MAX_READAHEAD_BYTES);
-        let max_readahead = half.clamp(MIN_READAHEAD_BYTES, MAX_READAHEAD_BYTES);
-        CursorOptions { max_readahead, ..self }
-    }
-
-    /// Limits the readahead to `bytes`.
+    /// Sets the readahead to `bytes`, or to 32 KiB if that is more.
     pub fn with_max_readahead(self, bytes: usize) -> Self {
-        let max_readahead = self.max_readahead.min(bytes.max(MIN_READAHEAD_BYTES));
-        CursorOptions { max_readahead, ..self }
+        CursorOptions { max_readahead: bytes.max(MIN_READAHEAD_BYTES), ..self }
     }
 }

@@ -32,6 +32,8 @@ const MIN_REWRITE_RATIO: u64 = 4;
 const MAX_EDIT_BYTES: u32 = 1 << 30;
 /// Groups of sums encoded between two yields: at most 128 KiB.
 const GROUPS_PER_YIELD: usize = 64;
+/// Bytes of a record copied and checksummed between two yields.
+const BYTES_PER_YIELD: usize = 128 << 10;
 
 pub fn build_manifest_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("MANIFEST-{number:06}"))
@@ -155,19 +157,32 @@ pub(crate) fn decode_header(bytes: &[u8], path: &Path, number: Option<u64>) -> R
     Ok(Some(read_u64(bytes, 16)))
 }
 
-/// A record with its header, padded to whole pages.
-fn encode_record(uid: u64, index: u64, payload: &[u8]) -> AlignedBuf {
-    let mut record = AlignedBuf::with_capacity(RECORD_HEADER_BYTES + payload.len());
-    record.extend_from_slice(&[0; 4]);
-    record.extend_from_slice(&RECORD_MAGIC.to_le_bytes());
-    record.extend_from_slice(&(payload.len() as u64).to_le_bytes());
-    record.extend_from_slice(&uid.to_le_bytes());
-    record.extend_from_slice(&index.to_le_bytes());
-    record.extend_from_slice(payload);
-    let crc = crc32c::crc32c(&record[4..]);
-    record[..4].copy_from_slice(&crc.to_le_bytes());
-    record.pad_to_page();
-    record
+/// Appends a record with its header, padded to whole pages. Calls `coop` between pieces, because
+/// the sums of 1024 partitions take 2 MiB.
+async fn encode_record(
+    uid: u64,
+    index: u64,
+    payload: &[u8],
+    into: &mut AlignedBuf,
+    coop: impl AsyncFn(),
+) {
+    let start = into.len();
+    into.reserve(RECORD_HEADER_BYTES + payload.len());
+    into.extend_from_slice(&[0; 4]);
+    into.extend_from_slice(&RECORD_MAGIC.to_le_bytes());
+    into.extend_from_slice(&(payload.len() as u64).to_le_bytes());
+    into.extend_from_slice(&uid.to_le_bytes());
+    into.extend_from_slice(&index.to_le_bytes());
+    let mut crc = crc32c::crc32c(&into[start + 4..]);
+    for (n, piece) in payload.chunks(BYTES_PER_YIELD).enumerate() {
+        if n > 0 {
+            coop().await;
+        }
+        into.extend_from_slice(piece);
+        crc = crc32c::crc32c_append(crc, piece);
+    }
+    into[start..start + 4].copy_from_slice(&crc.to_le_bytes());
+    into.pad_to_page();
 }
 
 /// The edit in the record at `at`; `None` if there is no intact record. With `index`, the record
@@ -252,7 +267,7 @@ impl<E: Env> Manifest<E> {
         let mut content = encode_header(uid, number);
         let edit = state.as_edit_without_tables();
         let payload = encode_edit(&env, &edit, state.live_tables()).await;
-        content.extend_from_slice(&encode_record(uid, 0, &payload));
+        encode_record(uid, 0, &payload, &mut content, async || env.coop().await).await;
         let offset = content.len() as u64;
         file.write_at(0, content).await.0.map_err(|e| Error::io("write", &path, &e))?;
         file.sync().await.map_err(|e| Error::io("sync", &path, &e))?;
@@ -295,8 +310,10 @@ impl<E: Env> Manifest<E> {
             return Err(Error::corruption(&path, self.offset, "an earlier append failed"));
         }
         let payload = encode_edit(&self.env, edit, edit.added.iter()).await;
+        let mut record = AlignedBuf::default();
+        let coop = async || self.env.coop().await;
+        encode_record(self.uid, self.index, &payload, &mut record, coop).await;
         self.is_broken = true;
-        let record = encode_record(self.uid, self.index, &payload);
         let len = record.len() as u64;
         let (written, _) = self.file.write_at(self.offset, record).await;
         written.map_err(|e| Error::io("write", &path, &e))?;
@@ -353,6 +370,8 @@ impl<E: Env> Manifest<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+    use std::cell::Cell;
 
     #[test]
     fn manifest_name_contains_its_number() {
@@ -382,8 +401,20 @@ mod tests {
     }
 
     #[test]
+    fn long_record_is_encoded_in_pieces() {
+        let payload: Vec<u8> = (0..=u8::MAX).cycle().take(2 * BYTES_PER_YIELD + 1).collect();
+        let yields = Cell::new(0);
+        let mut bytes = encode_header(5, 1);
+        let coop = async || yields.update(|count| count + 1);
+        encode_record(5, 0, &payload, &mut bytes, coop).now_or_never().unwrap();
+        assert_eq!(yields.get(), 2);
+        assert_eq!(read_record(&bytes, PAGE_BYTES, 5, Some(0)), Some(&payload[..]));
+    }
+
+    #[test]
     fn record_is_valid_only_intact_and_at_its_index() {
-        let record = encode_record(5, 2, b"payload");
+        let mut record = AlignedBuf::default();
+        encode_record(5, 2, b"payload", &mut record, async || {}).now_or_never().unwrap();
         assert_eq!(read_record(&record, 0, 5, Some(2)), Some(&b"payload"[..]));
         assert_eq!(read_record(&record, 0, 5, Some(3)), None);
         assert_eq!(read_record(&record, 0, 6, None), None);
