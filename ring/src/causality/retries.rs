@@ -11,6 +11,7 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::merge::merge_all;
 use super::object::{ObjectRef, Token};
+use super::resolve::{Conflicts, select_visible};
 use super::superseded::{MAX_TOKENS, TOKEN_AGE_MICROS};
 use super::update::{AppliedChange, Attempt, Change, ChangeError, apply};
 use crate::ids::Actor;
@@ -95,6 +96,33 @@ fn write_from_before_the_stable_point_is_refused() {
         let change = Change { attempt, ..build_old_write(12) };
         let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut Vec::new());
         assert_eq!(applied == Err(ChangeError::TooOld), is_refused);
+    }
+}
+
+#[test]
+fn late_write_on_a_stale_replica_is_not_the_last_write() {
+    let empty = CausalContext::default();
+    for later in build_later_writes(&empty, 13) {
+        let mut current = Replica::new(1);
+        current.apply_write(13, &later);
+        let mut stale = Replica::new(2);
+        stale.apply_write(20, &build_old_write(20));
+        stale.receive_copy(&current);
+        let mut visible = select_visible(&stale.object(), Conflicts::LastWriteWins, 0);
+        assert_eq!(visible.next().map(|sibling| sibling.value), later.value);
+    }
+}
+
+#[test]
+fn late_write_is_newer_than_the_stable_point_and_has_its_full_lifetime() {
+    let attempt = Attempt { first: 10 * SECOND, now: 20 * SECOND, stable_point: 25 * SECOND };
+    let ttl = Some(Duration::from_secs(5));
+    for (stable_point, micros) in [(0, 12 * SECOND), (attempt.stable_point, 25 * SECOND + 1)] {
+        let attempt = Some(Attempt { stable_point, ..attempt });
+        let mut replica = Replica::new(1);
+        let applied = replica.apply_write(30, &Change { attempt, ttl, ..build_old_write(20) });
+        assert_eq!(applied.hlc.micros(), micros);
+        assert_eq!(replica.object().values().next().unwrap().expiry, Expiry(35_000));
     }
 }
 

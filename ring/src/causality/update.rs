@@ -50,6 +50,14 @@ impl Attempt {
         self.now > self.first.saturating_add(LATE_WRITE_AGE_MICROS)
     }
 
+    /// The newest timestamp of a late write that replaces others. Its replica may have missed later
+    /// writes, which must still win where the last write wins.
+    fn find_latest_timestamp(self) -> Option<Hlc> {
+        let in_time = self.first.saturating_add(LATE_WRITE_AGE_MICROS);
+        let latest = in_time.max(self.stable_point.saturating_add(1));
+        self.is_late().then(|| Hlc::from_micros(latest))
+    }
+
     /// Whether the write is late and `other` was applied in between. A timestamp in the future
     /// comes from a wrong clock and proves nothing.
     fn is_late_after(self, other: Hlc) -> bool {
@@ -106,6 +114,11 @@ impl Change<'_> {
     /// Whether the sibling is unexpired and outside the client's context.
     pub(crate) fn has_missed(&self, old: &SiblingRef<'_>, now: Hlc) -> bool {
         !self.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
+    }
+
+    fn choose_timestamp(&self, stored: &ObjectRef<'_>, now: Hlc) -> Hlc {
+        let latest = self.attempt.filter(|_| self.replace).and_then(Attempt::find_latest_timestamp);
+        now.min(latest.unwrap_or(now)).max(Hlc(stored.latest_hlc().0.saturating_add(1)))
     }
 
     fn can_undo_later_write(&self, stored: &ObjectRef<'_>, attempt: Attempt) -> bool {
@@ -249,7 +262,7 @@ pub fn apply(
     // Also marks siblings that share a token with one that this write has just superseded.
     superseded.mark_repeated(&mut siblings);
     siblings.extract_if(.., |old| old.repeated).for_each(|old| superseded.add(&old, true));
-    let hlc = now.max(Hlc(stored.latest_hlc().0.saturating_add(1)));
+    let hlc = change.choose_timestamp(&stored, now);
     siblings.push(SiblingRef {
         dot,
         hlc,
@@ -258,7 +271,7 @@ pub fn apply(
         typed: false,
         token: change.token,
         expiry: change.expiry.unwrap_or_else(|| {
-            Expiry::after(hlc, change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
+            Expiry::after(hlc.max(now), change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
         }),
         value: change.value.unwrap_or_default(),
     });
