@@ -70,7 +70,6 @@ struct Progress {
 impl<E: Env> KeyspaceTree<E> {
     /// Writes at most one SSTable. Returns whether the inputs are exhausted.
     pub(super) async fn compact_step(&self, job: &mut CompactionJob<E>) -> Result<bool> {
-        self.env.set_compaction_urgency(self.wal.pacer().urgency());
         let output_run = job.ensure_output_run(|| self.versions.new_table_id().0);
         let id = self.versions.new_table_id();
         let written = self.write_output(job, output_run, id).await;

@@ -192,6 +192,7 @@ impl<E: Env> KeyspaceTree<E> {
         // The pacer also counts inherited debt, because all debt slows reads.
         let l0_slowdown = self.options().l0_slowdown;
         self.wal.pacer().set_debt(self.keyspace, tracker.current(), l0_slowdown);
+        self.env.set_compaction_urgency(self.wal.pacer().urgency());
         self.update_pressure();
     }
 

@@ -1,8 +1,8 @@
 //! Page-aligned byte buffers for direct I/O, without `unsafe`.
 //!
-//! Each thread pools the memory of dropped buffers. Compactions read ahead in pieces of 256 KiB and
-//! write in pieces of 512 KiB, cold reads take one block each, and zeroing new memory for them
-//! costs as much as the checksums.
+//! Each thread pools the memory of dropped buffers. Compactions read ahead in pieces of up to
+//! 1 MiB, cold reads take one block each, and zeroing new memory for them costs as much as the
+//! checksums.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -29,7 +29,7 @@ const MAX_IO_BYTES_WITH_READS: usize = 128 << 10;
 /// operations per byte.
 const MAX_IO_BYTES: usize = 512 << 10;
 /// Largest flush or compaction I/O from [`MIN_URGENCY_FOR_LARGE_IO`] on, bytes. On a saturated core
-/// each operation waits for a turn of the event loop, which held 128 KiB to 20 MB/s.
+/// each operation waits for a turn of the event loop, so small ones limit compactions to 20 MB/s.
 const MAX_URGENT_IO_BYTES: usize = 2 << 20;
 /// Halfway from the debt that starts a compaction to the debt that slows writers.
 const MIN_URGENCY_FOR_LARGE_IO: f64 = 0.5;

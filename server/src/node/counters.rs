@@ -101,8 +101,8 @@ counters! {
     incarnation_renewals,
     /// Requests that took at least `monitor.slow_request`.
     slow_requests,
-    /// Steps of at least 1 ms, for which all requests of a core waited.
-    stalls,
+    /// Steps of a data core that took at least 1 ms, while all its requests waited.
+    long_steps,
     /// Requests whose quorum included a fallback replica.
     sloppy_requests,
     /// Reads that found different copies.

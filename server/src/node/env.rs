@@ -50,7 +50,7 @@ pub trait NodeEnv: Env {
     }
 
     /// Steps so far that kept this core from other work for at least 1 ms.
-    fn stalls(&self) -> u64 {
+    fn long_steps(&self) -> u64 {
         0
     }
 

@@ -48,9 +48,10 @@ pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, NodeEnv};
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
-    AdminCommand, AdminResult, AdminTask, ClientReply, ConnId, ControlMessage, CoordinatedRequest,
-    CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads, KeyspaceCommand, Loss,
-    Operation, PartitionHint, PendingReply, RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
+    AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,
+    CoordinatedRequest, CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads,
+    KeyspaceCommand, Loss, Operation, PartitionHint, PendingReply, RepairCommand, ReplyAddress,
+    ReplyTo, ShardRequest,
 };
 pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};

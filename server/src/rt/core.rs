@@ -22,8 +22,8 @@ use super::tls::{TlsSession, TlsThread};
 use super::watchdog::WatchdogHandle;
 use crate::node::{ConnKind, CoreId, CoreMessage};
 
-/// A step of 1 ms or more is a stall: all requests of the core wait for its end.
-const STALL_TIME: Duration = Duration::from_millis(1);
+/// No step should take 1 ms, because all requests of the core wait for its end.
+const LONG_STEP_TIME: Duration = Duration::from_millis(1);
 
 /// A message from one core to another.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ pub(super) struct Core {
     /// The time while the driver passes a batch of input to the handler.
     pub(super) batch_time: Cell<Option<ClockReading>>,
     /// Batches of input and polls of tasks that took at least 1 ms.
-    pub(super) stalls: Cell<u64>,
+    pub(super) long_steps: Cell<u64>,
     /// State of SplitMix64.
     pub(super) random: Cell<u64>,
 }
@@ -125,10 +125,10 @@ impl Core {
         self.finish_step(time.monotonic);
     }
 
-    /// Counts the step as a stall if it was long, also because the kernel ran another thread.
+    /// Counts the step if it was long, even if only because the kernel ran another thread.
     pub(super) fn finish_step(&self, started_at: Nanos) {
-        let is_stall = self.read_clock().since(started_at) >= STALL_TIME;
-        self.stalls.update(|stalls| stalls + u64::from(is_stall));
+        let is_long = self.read_clock().since(started_at) >= LONG_STEP_TIME;
+        self.long_steps.update(|steps| steps + u64::from(is_long));
     }
 
     fn read_clock(&self) -> Nanos {

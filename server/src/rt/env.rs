@@ -244,8 +244,8 @@ impl NodeEnv for RtEnv {
         Some(nanos / 1000)
     }
 
-    fn stalls(&self) -> u64 {
-        self.core.stalls.get()
+    fn long_steps(&self) -> u64 {
+        self.core.long_steps.get()
     }
 
     fn log(&self, line: &str) {

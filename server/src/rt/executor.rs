@@ -256,7 +256,7 @@ where
         main_done: Cell::new(false),
         random: Cell::new(draw_random_seed()?),
         batch_time: Cell::new(None),
-        stalls: Cell::new(0),
+        long_steps: Cell::new(0),
     });
 
     // Not counted as runnable, because it serves the executor, not the core. It never ends: the

@@ -15,7 +15,7 @@
 //! all of it. If no task is runnable, the driver blocks in that call: a core sleeps nowhere else.
 //! If tasks are runnable and the ring is quiet, the driver parks, and every task checks the ring
 //! when it yields (`Env::coop`) and after each poll. Work that does not yield delays all requests
-//! of its core; `node.stalls` counts such steps.
+//! of its core; `node.long_steps` counts such steps.
 //!
 //! **Mesh.** Each ordered pair of cores has a single-producer queue of 1024 messages. Messages that
 //! do not fit wait at the sender, in order. An eventfd wakes a receiver that sleeps.

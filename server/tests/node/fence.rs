@@ -125,6 +125,27 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
 }
 
 #[test]
+fn fallback_postpones_collection_only_if_it_serves_a_copy() {
+    let node = TestNode::new(1);
+    let topology = Topology::first(place_all_partitions(SUCCESSOR, Epoch(1)));
+    publish_topology(&node, &topology);
+    let send = |request| node.send_shard_request(0, build_request(&node, &topology, request));
+    let read = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+    assert_eq!(send(read.clone()), [ReplicaResponse::Copy(None)]);
+    assert!(!node.take_disturbance());
+
+    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
+    send(ReplicaRequest::Apply {
+        write,
+        durability: Durability::Durable,
+        hint_for: Some(SUCCESSOR),
+    });
+    assert!(node.take_disturbance());
+    assert!(matches!(send(read)[..], [ReplicaResponse::Copy(Some(_))]));
+    assert!(node.take_disturbance());
+}
+
+#[test]
 fn import_that_was_read_before_a_clearance_is_refused() {
     let node = TestNode::new(1);
     let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));

@@ -18,11 +18,11 @@ use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::placement::table::PlacedNode;
-use coronet_ring::{Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
+use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
-    Cluster, ClusterConfig, ConnId, ConnKind, Control, ControlId, ControlMessage, ControlRole,
-    CoordinatedRequest, CoreId, CoreMessage, MemberView, NodeCore, NodeEnv, OutputState,
-    PlacementView, SecondaryControl, Shard, ShardConfig, ShardRequest, StoredCluster,
+    Cluster, ClusterConfig, CollectionTask, ConnId, ConnKind, Control, ControlId, ControlMessage,
+    ControlRole, CoordinatedRequest, CoreId, CoreMessage, MemberView, NodeCore, NodeEnv,
+    OutputState, PlacementView, SecondaryControl, Shard, ShardConfig, ShardRequest, StoredCluster,
     read_stored_cluster,
 };
 use coronet_sim::{Sim, SimEnv};
@@ -214,6 +214,18 @@ impl TestNode {
         }
         self.messages.replace(others);
         taken
+    }
+
+    /// Whether core 0 has recorded a disturbance of garbage collection since the last call.
+    pub fn take_disturbance(&self) -> bool {
+        self.cores[0].on_core_message(CoreMessage::CollectGarbage(CollectionTask::Fence(Cycle(0))));
+        self.advance_time(Duration::from_millis(20));
+        let mut messages = self.messages.borrow_mut();
+        let report = messages.drain(..).find_map(|(_, message)| match message {
+            CoreMessage::Control(ControlMessage::Collected(report)) => Some(report),
+            _ => None,
+        });
+        report.unwrap().is_disturbed
     }
 
     pub fn env(&self) -> &SimEnv {

@@ -10,7 +10,7 @@
 //!
 //! A fallback replica without a copy proves little, because it has only what the replicas missed.
 //! Its "no copy" counts toward R only if no replica can still respond. It is read only in place of
-//! a replica that has failed, never as a hedge: each such read postpones garbage collection.
+//! a replica that has failed, never as a hedge: serving its copy postpones garbage collection.
 
 mod slots;
 mod write_back;

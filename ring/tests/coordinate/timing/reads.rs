@@ -56,7 +56,7 @@ fn slow_read_is_hedged_once_within_the_budget() {
     }
 }
 
-/// A fallback that serves a read stops the collection of tombstones for six cycles.
+/// A fallback that serves its copy stops the collection of tombstones for six cycles.
 #[test]
 fn slow_read_is_never_sent_to_a_fallback() {
     let mut effects = Vec::new();

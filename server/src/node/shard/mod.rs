@@ -514,7 +514,7 @@ impl<E: NodeEnv> Shard<E> {
         node.connections = self.inner.connections.len() as u64;
         node.client_buffer_bytes = self.inner.connections.buffered_bytes() as u64;
         node.incomplete_partitions = self.incomplete_partitions() as u64;
-        node.stalls = self.inner.env.stalls();
+        node.long_steps = self.inner.env.long_steps();
         let keyspaces = self.inner.engine.keyspace_stats().into_iter().collect();
         let latencies = self.inner.monitor.borrow().sum_latencies();
         CoreStats { node, engine: self.inner.engine.stats(), keyspaces, latencies }

@@ -85,15 +85,31 @@ impl<E: NodeEnv> ShardInner<E> {
         if let Err(error) = self.check_cycle(cycle) {
             return self.refuse_rpc(rpc_id, error);
         }
-        let reveals_copy =
-            matches!(request.request, ReplicaRequest::Apply { .. } | ReplicaRequest::Read { .. });
-        if reveals_copy
-            && !self.is_replica(partition, &keyspace)
-            && !self.replica_sets.borrow().is_unattended(partition, keyspace.replication())
-        {
+        if self.can_reveal_ghost(&request, &keyspace) {
             self.garbage.record_disturbance();
         }
         self.start_replica_request(request, keyspace);
+    }
+
+    /// Whether this node is a fallback, and its response may contain a copy whose tombstone it has
+    /// missed.
+    fn can_reveal_ghost(&self, request: &ShardRequest, keyspace: &OpenKeyspace<E>) -> bool {
+        let partition = request.partition;
+        let is_fallback = || {
+            !self.is_replica(partition, keyspace)
+                && !self.replica_sets.borrow().is_unattended(partition, keyspace.replication())
+        };
+        match request.request {
+            // A merge that waits for the lock of the key may bring a copy first.
+            ReplicaRequest::Apply { .. } => is_fallback(),
+            ReplicaRequest::Read { .. } if is_fallback() => {
+                let mut key = Vec::new();
+                write_engine_key(partition, &request.key, &mut key);
+                let has_copy = keyspace.tree.get_cached(&key, |stored| stored.is_some());
+                !matches!(has_copy, Ok(CachedRead::Done(false)))
+            }
+            _ => false,
+        }
     }
 
     fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
