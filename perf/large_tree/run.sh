@@ -7,6 +7,9 @@
 # Environment variables: CACHE (1GiB), RATE (requests per second, 5000), SECONDS_EACH (30), SCRATCH (a
 # directory on the disk to measure), PORT (14720), BIN (a directory with coronet and coronetd;
 # without it they are built).
+#
+# The keys of each partition arrive in order. With CORONET_PARTITIONS=16 few SSTables overlap, so the load is
+# faster and a read probes fewer filters than with the default.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -66,10 +69,12 @@ print(f"GET {get:.0f} us, PUT {put:.0f} us, errors", result["errors"] or 0)')
 }
 
 start
+SECONDS=0
 bench --load-only --durability buffered >/dev/null
 while [ "$(counter compaction_debt_bytes)" -gt 0 ]; do sleep 1; done
 row "$keys keys" "$(($(counter table_bytes) >> 20)) MiB in SSTables"
 row --- ---
+row "load, with its compactions" "$SECONDS s; write amplification $(counter write_amplification_percent) %"
 memory "after the load"
 stop
 # The kernel closes the sockets of an io_uring shortly after the process has ended.
