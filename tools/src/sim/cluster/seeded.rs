@@ -144,7 +144,12 @@ fn choose_options(bug: Bug) -> Options {
             ..with_faults(&[Fault::Power, Fault::SlowDisk])
         },
         // Anti-entropy repairs what a lost hint leaves behind.
-        Bug::HintNotStored | Bug::HintsLostAtStart => Options { without_anti_entropy: true, ..all },
+        Bug::HintNotStored => Options { without_anti_entropy: true, ..all },
+        Bug::HintsLostAtStart => Options {
+            nodes: Some(4),
+            without_anti_entropy: true,
+            ..with_faults(&[Fault::Partition, Fault::Kill])
+        },
         Bug::HintDeletedWhenSent => Options {
             nodes: Some(4),
             without_anti_entropy: true,
