@@ -60,7 +60,8 @@ impl GetCoordinator {
         } else if stored + sent < required {
             let responses = saturate_to_u8(stored);
             let required = saturate_to_u8(required);
-            self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
+            let too_few = CoordinationError::TooFewResponses { responses, required };
+            self.fail_request(self.refusal.map_or(too_few, CoordinationError::Refused), effects);
         }
     }
 }

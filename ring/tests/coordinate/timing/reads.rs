@@ -153,6 +153,22 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
 }
 
 #[test]
+fn monotonic_read_whose_write_back_is_refused_as_busy_is_busy() {
+    let mut effects = Vec::new();
+    let mut budgets = build_budgets(0);
+    let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
+    let request = GetRequest { monotonic: true, ..request };
+    let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
+    let copy = ReplicaResponse::Copy(Some(encode_object(1)));
+    get.on_response(NodeId(1), copy, 1, &mut budgets, &mut effects);
+    assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
+    let busy = ReplicaResponse::Refused(ReplicaError::Busy);
+    get.on_response(NodeId(2), busy, 2, &mut budgets, &mut effects);
+    let busy = CoordinationError::Refused(ReplicaError::Busy);
+    assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)));
+}
+
+#[test]
 fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(5);
