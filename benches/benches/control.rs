@@ -282,7 +282,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
         reply_to: ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None },
         keyspace: KeyspaceId::DEFAULT,
         n: 3,
-        partition: PartitionMap::new(256, 1).unwrap().partition_of(&key),
+        leaf: PartitionMap::new(256, 1).unwrap().locate_key(&key),
         key,
         operation,
     }

@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         for key in 0..SAMPLED_KEYS {
             let key = key.to_le_bytes();
             let hash = key_hash(&key);
-            let partition = map.partition_of(&key);
+            let partition = map.locate_key(&key);
             let old = before.preference_list(partition, 3);
             moved +=
                 after.preference_list(partition, 3).iter().filter(|id| !old.contains(id)).count();

@@ -47,5 +47,6 @@ pub use gossip::keyspace::KeyspaceId;
 pub use hash::key_hash;
 pub use ids::{Actor, CoreId, Epoch, Incarnation, NodeId, PartitionId};
 pub use placement::partition::{PartitionMap, PartitionMapError};
+pub use placement::subpartition::Subpartition;
 pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
 pub use topology::{Replication, Topology};

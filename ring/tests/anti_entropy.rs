@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
+    LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
 };
 use coronet_ring::anti_entropy::session::{
-    Pull, Session, SessionEffect, SessionReport, SessionResponse,
+    Pull, Session, SessionEffect, SessionReport, SessionResponse, SessionScope,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
@@ -20,6 +20,7 @@ use proptest::prelude::*;
 
 const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
+const SCOPE: SessionScope = SessionScope { me: ME, peer: PEER, leaves: LeafSet::ALL };
 /// Small, so that a listing of 20 keys spans several pages.
 const KEYS_PER_PAGE: usize = 5;
 const SECOND: u64 = 1_000_000;
@@ -131,8 +132,8 @@ fn sync_replicas(
 ) -> SessionReport {
     let mut effects = Vec::new();
     let session = match is_full {
-        true => Session::start_full(ME, PEER),
-        false => Session::start(ME, PEER, true, &mut effects),
+        true => Session::start_full(SCOPE),
+        false => Session::start(SCOPE, true, &mut effects),
     };
     run_session(session, effects, replicas, during_pause)
 }
@@ -210,14 +211,27 @@ fn pull_writes_nothing_to_its_source() {
     replicas[1].write_key(PEER, b"both", Some(b"w"));
     replicas[1].write_key(PEER, b"theirs", Some(b"w"));
     let source = replicas[1].objects.clone();
-    let report = run_session(
-        Session::start_pull(ME, PEER, Pull::Transfer),
-        Vec::new(),
-        &mut replicas,
-        |_| {},
-    );
+    let report =
+        run_session(Session::start_pull(SCOPE, Pull::Transfer), Vec::new(), &mut replicas, |_| {});
     assert_eq!(report.keys_repaired, 2);
     assert_eq!(replicas[1].objects, source);
+}
+
+#[test]
+fn session_repairs_only_the_leaves_of_its_scope() {
+    let scope = SessionScope { leaves: LeafSet::from_range(0..=127), ..SCOPE };
+    for is_full in [false, true] {
+        let mut replicas = <[Replica; 2]>::default();
+        replicas[1].write_key(PEER, &find_key_in_leaf(127), Some(b"v"));
+        replicas[1].write_key(PEER, &find_key_in_leaf(128), Some(b"v"));
+        let mut effects = Vec::new();
+        let session = match is_full {
+            true => Session::start_full(scope),
+            false => Session::start(scope, true, &mut effects),
+        };
+        assert!(run_session(session, effects, &mut replicas, |_| {}).is_equal());
+        assert_eq!(Vec::from_iter(replicas[0].objects.keys()), [&find_key_in_leaf(127)]);
+    }
 }
 
 #[test]
@@ -260,7 +274,7 @@ fn written_leaves_are_listed_only_on_demand() {
         let mut replicas = <[Replica; 2]>::default();
         replicas[0].write_key(ME, b"hot", Some(b"1"));
         let mut effects = Vec::new();
-        let session = Session::start(ME, PEER, is_listed, &mut effects);
+        let session = Session::start(SCOPE, is_listed, &mut effects);
         let write_again =
             |replicas: &mut [Replica; 2]| replicas[0].write_key(ME, b"hot", Some(b"2"));
         let report = run_session(session, effects, &mut replicas, write_again);
@@ -295,7 +309,7 @@ fn damaged_key_does_not_block_the_repair_of_others() {
 fn lost_node_aborts_the_session_once() {
     let mut effects = Vec::new();
     let mut throttle = Throttle::new(1);
-    let mut session = Session::start(ME, PEER, false, &mut effects);
+    let mut session = Session::start(SCOPE, false, &mut effects);
     effects.clear();
     session.on_no_response(b"", 0, &mut throttle, &mut effects);
     session.abort(&mut effects);
@@ -308,7 +322,7 @@ fn repair_waits_for_the_throttle() {
     let mut effects = Vec::new();
     let mut throttle = Throttle::new(1);
     throttle.spend(5, 0);
-    let mut session = Session::start_full(ME, PEER);
+    let mut session = Session::start_full(SCOPE);
     session.tick(4 * SECOND, &mut throttle, &mut effects);
     assert!(effects.is_empty());
     session.tick(5 * SECOND, &mut throttle, &mut effects);

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use coronet_ring::placement::table::{PlacedNode, PlacementTable, PlacementTableError};
-use coronet_ring::{Epoch, NodeId, PartitionId, PartitionMap, key_hash};
+use coronet_ring::{Epoch, NodeId, PartitionMap, Subpartition, key_hash};
 use proptest::prelude::*;
 
 fn build_nodes(count: usize, racks: usize) -> Vec<PlacedNode> {
@@ -24,7 +24,7 @@ fn build_placement(partitions: u32, max_replicas: u8, nodes: Vec<PlacedNode>) ->
 /// Preference lists have distinct nodes; a shorter list is the beginning of a longer one; replicas
 /// and fallbacks together are all nodes with a weight.
 fn check_preference_lists(table: &PlacementTable) {
-    for partition in (0..table.partitions()).map(|p| PartitionId(p as u16)) {
+    for partition in table.subpartitions() {
         let list = table.preference_list(partition, table.max_replicas());
         assert_eq!(list.iter().collect::<BTreeSet<_>>().len(), list.len());
         for n in 1..=table.max_replicas() {
@@ -108,7 +108,7 @@ fn join_moves_fewer_keys_than_hash_modulo_nodes() {
         for key in 0..SAMPLED_KEYS {
             let key = key.to_le_bytes();
             let hash = key_hash(&key);
-            let partition = map.partition_of(&key);
+            let partition = map.locate_key(&key);
             let old = before.preference_list(partition, 3);
             moved +=
                 after.preference_list(partition, 3).iter().filter(|id| !old.contains(id)).count();
@@ -326,9 +326,44 @@ fn partitions_of_a_node_cover_its_cores_evenly() {
     let table = build_placement(1024, 3, build_nodes(12, 3));
     for node in table.nodes() {
         for core in 0..8 {
-            let owned = (core * 128..(core + 1) * 128)
-                .filter(|at| table.preference_list(PartitionId(*at), 3).contains(&node.id));
+            let owned = (core * 128..(core + 1) * 128).filter(|at| {
+                table.preference_list(Subpartition::from_index(*at, 0), 3).contains(&node.id)
+            });
             assert!((28..=36).contains(&owned.count()));
         }
     }
+}
+
+#[test]
+fn split_changes_no_replica_or_fallback_of_any_key() {
+    let table = build_placement(64, 3, build_nodes(9, 3));
+    let split = table.split_into(128).unwrap().split_into(1024).unwrap();
+    assert_eq!((split.partitions(), split.splits()), (64, 4));
+    for key in (0..2000_u32).map(u32::to_le_bytes) {
+        let before = table.locate_key(&key);
+        let after = split.locate_key(&key);
+        assert_eq!(table.preference_list(before, 3), split.preference_list(after, 3));
+        assert_eq!(table.rank_fallbacks(before, 3), split.rank_fallbacks(after, 3));
+    }
+    let mut bytes = Vec::new();
+    split.encode(&mut bytes);
+    assert_eq!(PlacementTable::decode(&bytes), Ok(split));
+}
+
+#[test]
+fn split_to_an_invalid_number_is_refused() {
+    let table = build_placement(16, 3, build_nodes(3, 3));
+    for wanted in [0, 8, 48, 8192] {
+        let error = PlacementTableError::Split { wanted, present: 16, max: 4096 };
+        assert_eq!(table.split_into(wanted), Err(error));
+    }
+}
+
+#[test]
+fn split_gives_even_shares_to_more_nodes_than_partitions() {
+    let table = build_placement(16, 3, build_nodes(3, 3)).split_into(1024).unwrap();
+    let grown = table.rebalance(Epoch(2), build_nodes(96, 3)).unwrap();
+    check_preference_lists(&grown);
+    let mut shares = grown.measure_balance().nodes.into_iter().map(|share| share.partitions);
+    assert!(shares.all(|share| (31..=33).contains(&share)));
 }

@@ -221,7 +221,7 @@ fn old_replicas_delete_exactly_the_copies_that_a_fourth_node_takes() {
     let fourth = connect_pinned(&nodes.running[3]).layout().node_id();
     let topology = nodes.fetch_view().0;
     let map = PartitionMap::new(64, 1).unwrap();
-    let partitions = (0..40).map(|n| map.partition_of(&make_key(0, n)));
+    let partitions = (0..40).map(|n| map.locate_key(&make_key(0, n)));
     let moved = partitions
         .filter(|partition| {
             topology.is_copy_needed(fourth, *partition, Replication::new(KeyspaceId::DEFAULT, 3))

@@ -144,7 +144,9 @@ class Topology:
     replicas: int
     members: tuple[Member, ...]
     preference_lists: tuple[tuple[str, ...], ...] = field(repr=False)
-    """The replicas of each partition, best first. Empty until the cluster has bootstrapped."""
+    """The replicas of each subpartition, best first. Empty until the cluster has bootstrapped."""
+    splits: int = 0
+    """Each partition has `2 ** splits` subpartitions."""
 
 
 @dataclass(slots=True)

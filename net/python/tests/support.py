@@ -43,15 +43,17 @@ def find_key(partition: int) -> bytes:
 KEY = find_key(0)
 
 
-def announce_topology(nodes: list[FakeNode], epoch: int = 1, dead: Collection[int] = ()) -> None:
-    """Places partition p on the nodes p and p + 1, modulo their number."""
+def announce_topology(
+    nodes: list[FakeNode], epoch: int = 1, dead: Collection[int] = (), splits: int = 0
+) -> None:
+    """Places subpartition p on the nodes p and p + 1, modulo their number."""
     body = pack("<BBH", 2, 0, len(nodes))
-    table = b"CRPT" + pack("<BBBxQH", 1, 6, 2, epoch, len(nodes))
+    table = b"CRPT" + pack("<BBBBQH", 1, 6 + splits, 2, splits, epoch, len(nodes))
     for node in nodes:
         body += pack("<Q8x?H", node.config.id, node.config.id not in dead, 1)
         body += prefix_length(2, node.address.encode()) + prefix_length(2, b"rack")
         table += pack("<Q8xI", node.config.id, 1) + prefix_length(1, b"rack")
-    for partition in range(PARTITIONS):
+    for partition in range(PARTITIONS << splits):
         table += pack("<HH", partition % len(nodes), (partition + 1) % len(nodes))
     for node in nodes:
         node.config.epoch = epoch

@@ -10,6 +10,7 @@ from coronet import (
     UnknownKeyspaceError,
 )
 from coronet._core.routing import find_partition
+from coronet._core.xxh3 import compute_xxh3
 
 from .fake import PARTITIONS, Received, follow_script, refuse_with
 from .support import KEY, ScriptedTest, announce_topology, find_key
@@ -22,6 +23,14 @@ class RoutingTest(ScriptedTest):
         for partition in range(12):
             response = await client.get(find_key(partition))
             self.assertEqual(int(response.info.node, 16), partition % 4)
+
+    async def test_leaf_selects_the_replicas_in_a_split_partition(self) -> None:
+        nodes = await self.start_cluster(4)
+        announce_topology(nodes, splits=2)
+        client = await self.connect(nodes[2])
+        for key in map(find_key, range(12)):
+            response = await client.get(key)
+            self.assertEqual(int(response.info.node, 16), (compute_xxh3(key) & 0xFF) >> 6)
 
     async def test_pinned_client_uses_only_its_node(self) -> None:
         nodes = await self.start_cluster(4)

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable};
+use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
 use tokio::time::Instant;
 
 use super::address::Address;
@@ -102,14 +102,14 @@ impl ClusterView {
     /// All clients start with the same replica, so that one replica issues the dots of a key.
     pub fn choose_node(&self, target: Target<'_>, tried: &[NodeId]) -> Arc<Node> {
         let Some(topology) = &self.topology else { return Arc::clone(&self.contact) };
-        let partition = match target {
+        let subpartition = match target {
             Target::Core(_) => return Arc::clone(&self.contact),
             Target::AnyNode => None,
-            Target::Key(key) => topology.partition_of(key),
-            Target::Partition(partition) => Some(partition),
+            Target::Key(key) => topology.locate_key(key),
+            Target::Partition(partition) => Some(Subpartition::whole(partition)),
         };
-        let replicas = match partition {
-            Some(partition) => topology.replicas_of(partition),
+        let replicas = match subpartition {
+            Some(subpartition) => topology.preference_list(subpartition),
             None => vec![self.contact.id],
         };
         let mut untried = replicas.iter().filter(|id| !tried.contains(id));
@@ -121,7 +121,8 @@ impl ClusterView {
             let penalty = if self.find_usable_node(*id).is_some() { 0 } else { 2 };
             let preference = replicas.iter().position(|other| other == id).unwrap_or(usize::MAX);
             // Spreads the partitions of a failed node over the others.
-            let mixed = id.0 as u64 ^ u64::from(partition.unwrap_or(PartitionId::NONE).0);
+            let mixed = id.0 as u64
+                ^ u64::from(subpartition.map_or(PartitionId::NONE, |at| at.partition).0);
             (attempts + penalty, preference, mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15))
         };
         let best = self.members.iter().min_by_key(|(id, _)| (rank(id), **id));
@@ -337,7 +338,8 @@ mod tests {
         let view = build_view();
         for partition in (0..64).map(PartitionId) {
             let target = Target::Partition(partition);
-            let replicas = view.topology.as_ref().unwrap().replicas_of(partition);
+            let replicas =
+                view.topology.as_ref().unwrap().preference_list(Subpartition::whole(partition));
             let live: Vec<_> = replicas.iter().copied().filter(|id| *id != NodeId(5)).collect();
             let choose = |tried: &[NodeId]| view.choose_node(target, tried).id;
             assert_eq!(choose(&[]), live[0]);
@@ -352,7 +354,7 @@ mod tests {
             assert!((8..13).contains(&dead), "{order:?}");
         }
         let target = Target::Partition(PartitionId(0));
-        let replicas = view.topology.as_ref().unwrap().replicas_of(PartitionId(0));
+        let replicas = view.topology.as_ref().unwrap().preference_list(Subpartition::default());
         let first = view.choose_node(target, &[]);
         first.back_off();
         let second = view.choose_node(target, &[]);

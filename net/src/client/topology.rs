@@ -1,6 +1,6 @@
 //! The decoded TOPOLOGY reply, by which the client routes requests.
 
-use coronet_ring::{Epoch, NodeId, PartitionId, PartitionMap, PlacementTable};
+use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
 
 use super::ClientError;
 use crate::codec::{TopologyNode, TopologyReply};
@@ -10,10 +10,8 @@ use crate::codec::{TopologyNode, TopologyReply};
 /// ```no_run
 /// # async fn example(client: coronet_net::client::Client)
 /// # -> Result<(), coronet_net::client::ClientError> {
-/// if let Some(topology) = client.topology().await?
-///     && let Some(partition) = topology.partition_of(b"key")
-/// {
-///     for id in topology.replicas_of(partition) {
+/// if let Some(topology) = client.topology().await? {
+///     for id in topology.replicas_of(b"key") {
 ///         println!("{id} at {:?}", topology.node(id).map(|node| &node.address));
 ///     }
 /// }
@@ -54,14 +52,21 @@ impl Topology {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Nodes that hold a partition, the preferred one first. Empty if the partition does not exist.
-    pub fn replicas_of(&self, partition: PartitionId) -> Vec<NodeId> {
-        self.table.as_ref().map_or_else(Vec::new, |t| t.preference_list(partition, self.replicas))
+    /// Nodes that hold a key, the preferred one first. Empty until there is a placement table.
+    pub fn replicas_of(&self, key: &[u8]) -> Vec<NodeId> {
+        self.locate_key(key).map_or_else(Vec::new, |at| self.preference_list(at))
     }
 
     /// Partition of a key. `None` until there is a placement table.
     pub fn partition_of(&self, key: &[u8]) -> Option<PartitionId> {
-        let partitions = self.table.as_ref()?.partitions();
-        Some(PartitionMap::new(partitions, 1).ok()?.partition_of(key))
+        Some(self.locate_key(key)?.partition)
+    }
+
+    pub(super) fn locate_key(&self, key: &[u8]) -> Option<Subpartition> {
+        Some(self.table.as_ref()?.locate_key(key))
+    }
+
+    pub(super) fn preference_list(&self, at: Subpartition) -> Vec<NodeId> {
+        self.table.as_ref().map_or_else(Vec::new, |table| table.preference_list(at, self.replicas))
     }
 }

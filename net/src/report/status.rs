@@ -38,7 +38,10 @@ impl NodeStatus {
 #[serde(default)]
 pub struct RingStatus {
     pub epoch: u64,
+    /// After a split, all numbers of partitions in a status count subpartitions.
     pub partitions: u64,
+    /// The setting `partitions`: their number before any split.
+    pub initial_partitions: u64,
     /// N of keyspaces that do not set their own, at most the number of nodes.
     pub replicas: u64,
     /// Partitions whose replicas differ between the two placements of a running change.

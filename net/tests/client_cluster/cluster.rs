@@ -148,7 +148,7 @@ fn build_placement_table(epoch: u64, count: usize) -> PlacementTable {
 pub fn find_replicas(key: &[u8], count: usize) -> Vec<usize> {
     let table = build_placement_table(1, count);
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
-    table.preference_list(map.partition_of(key), 2).iter().map(|id| id.0 as usize).collect()
+    table.preference_list(map.locate_key(key), 2).iter().map(|id| id.0 as usize).collect()
 }
 
 /// Finds a key whose preference list starts with `first_replicas`.

@@ -3,6 +3,8 @@
 //! A sum changes only with the values that never expire. So replicas that forget tombstones or
 //! expired values at different times still have equal sums.
 
+use std::ops::{BitOr, RangeInclusive};
+
 use coronet_probe::{Bug, seeded};
 
 use crate::bytes::Reader;
@@ -86,6 +88,12 @@ impl LeafSet {
         set
     }
 
+    pub fn from_range(leaves: RangeInclusive<u8>) -> Self {
+        let mut set = LeafSet::default();
+        leaves.for_each(|leaf| set.0[usize::from(leaf) / 64] |= 1 << (leaf % 64));
+        set
+    }
+
     pub fn find_differing(differences: &LeafSums) -> Self {
         LeafSet::select(|leaf| differences[leaf] != 0)
     }
@@ -110,6 +118,10 @@ impl LeafSet {
         self.0[usize::from(leaf) / 64] >> (leaf % 64) & 1 == 1
     }
 
+    pub fn contains_key(&self, key: &[u8]) -> bool {
+        *self == LeafSet::ALL || self.contains(leaf_of(key_hash(key)))
+    }
+
     pub fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
@@ -129,6 +141,14 @@ impl LeafSet {
             *word = reader.u64()?;
         }
         Some(LeafSet(words))
+    }
+}
+
+impl BitOr for LeafSet {
+    type Output = LeafSet;
+
+    fn bitor(self, other: LeafSet) -> LeafSet {
+        LeafSet(std::array::from_fn(|at| self.0[at] | other.0[at]))
     }
 }
 

@@ -7,7 +7,7 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::forgotten::ForgottenListing;
 use super::leaves::LeafSet;
-use super::session::{SessionEffect, SessionReport, SessionResponse};
+use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope};
 use super::throttle::Throttle;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
@@ -95,7 +95,8 @@ pub(super) struct Repair {
 }
 
 impl Repair {
-    pub(super) fn new(me: NodeId, peer: NodeId, leaves: LeafSet) -> Self {
+    pub(super) fn new(scope: SessionScope) -> Self {
+        let SessionScope { me, peer, leaves } = scope;
         let report = SessionReport { leaves: leaves.len(), ..SessionReport::default() };
         let listings = [me, peer].map(Listing::new);
         Repair {
@@ -230,7 +231,11 @@ impl Repair {
                 listing.is_pending = false;
                 listing.is_complete = page.next.is_none();
                 listing.position = page.next;
-                listing.entries.extend(page.entries);
+                // A listing of garbage covers the whole partition.
+                let entries = page.entries.into_iter();
+                listing
+                    .entries
+                    .extend(entries.filter(|entry| self.leaves.contains_key(&entry.key)));
             }
             ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
             ReplicaResponse::Stored => self.on_merged(key),

@@ -90,9 +90,18 @@ pub struct SessionResponse<'a> {
     pub body: ReplicaResponse,
 }
 
+/// Two replicas, and the leaves of a partition that the session compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SessionScope {
+    /// The replica that a pull repairs.
+    pub me: NodeId,
+    pub peer: NodeId,
+    /// Fewer than all only if the partition is split.
+    pub leaves: LeafSet,
+}
+
 pub struct Session {
-    me: NodeId,
-    peer: NodeId,
+    scope: SessionScope,
     phase: Phase,
     lists_written_leaves: bool,
 }
@@ -104,27 +113,26 @@ impl Session {
     /// `lists_written_leaves`: also lists leaves whose difference varies. That is costly, but
     /// otherwise a missed write in a continuously written leaf would never be found.
     pub fn start(
-        me: NodeId,
-        peer: NodeId,
+        scope: SessionScope,
         lists_written_leaves: bool,
         effects: &mut Vec<SessionEffect>,
     ) -> Self {
         let phase = Phase::Compare { own: None, comparison: Comparison::First };
-        let session = Session { me, peer, phase, lists_written_leaves };
-        session.request_sums(me, None, effects);
+        let session = Session { scope, phase, lists_written_leaves };
+        session.request_sums(scope.me, None, effects);
         session
     }
 
-    /// Repairs all leaves, whatever their sums. The first requests follow with the next tick.
-    pub fn start_full(me: NodeId, peer: NodeId) -> Self {
-        let repair = Box::new(Repair::new(me, peer, LeafSet::ALL));
+    /// Repairs all leaves of the scope, whatever their sums. The first requests follow with the next tick.
+    pub fn start_full(scope: SessionScope) -> Self {
+        let repair = Box::new(Repair::new(scope));
         let phase = Phase::Repair { repair, differences: None };
-        Session { me, peer, phase, lists_written_leaves: true }
+        Session { scope, phase, lists_written_leaves: true }
     }
 
     /// Like [`start_full`](Self::start_full), but repairs only this replica.
-    pub fn start_pull(me: NodeId, peer: NodeId, pull: Pull) -> Self {
-        let mut session = Session::start_full(me, peer);
+    pub fn start_pull(scope: SessionScope, pull: Pull) -> Self {
+        let mut session = Session::start_full(scope);
         if let Phase::Repair { repair, .. } = &mut session.phase {
             repair.pull = Some(pull);
         }
@@ -132,7 +140,7 @@ impl Session {
     }
 
     pub fn peer(&self) -> NodeId {
-        self.peer
+        self.scope.peer
     }
 
     /// When a pause ends. Until then the session needs no resources.
@@ -161,12 +169,12 @@ impl Session {
                     return self.abort(effects);
                 };
                 match (own.take(), sums) {
-                    (None, Some(sums)) if response.from == self.me => {
+                    (None, Some(sums)) if response.from == self.scope.me => {
                         let known_total = sum_leaves(&sums);
                         *own = Some(sums);
-                        self.request_sums(self.peer, Some(known_total), effects);
+                        self.request_sums(self.scope.peer, Some(known_total), effects);
                     }
-                    (Some(own), theirs) if response.from == self.peer => {
+                    (Some(own), theirs) if response.from == self.scope.peer => {
                         let theirs = theirs.as_ref().unwrap_or(&own);
                         self.on_compared(subtract_sums(&own, theirs), now, effects);
                     }
@@ -192,6 +200,7 @@ impl Session {
     ) {
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
         let Phase::Compare { comparison, .. } = phase else { return };
+        self.scope.leaves.retain(&mut differences);
         match comparison {
             Comparison::First if differences.iter().all(|difference| *difference == 0) => {
                 self.finish_session(SessionReport::default(), effects);
@@ -211,7 +220,8 @@ impl Session {
                 }
                 mark(Mark::LeavesDiffer);
                 listed.retain(&mut differences);
-                let mut repair = Box::new(Repair::new(self.me, self.peer, listed));
+                let mut repair =
+                    Box::new(Repair::new(SessionScope { leaves: listed, ..self.scope }));
                 repair.report.is_undecided = listed != differing;
                 self.phase = Phase::Repair { repair, differences: Some(differences) };
             }
@@ -228,7 +238,7 @@ impl Session {
     /// The session does not wait for that.
     fn request_recounts(&self, effects: &mut Vec<SessionEffect>) {
         mark(Mark::SumsRecounted);
-        for to in [self.me, self.peer] {
+        for to in [self.scope.me, self.scope.peer] {
             let request = ReplicaRequest::RecountLeaves;
             effects.push(SessionEffect::Send { to, key: Vec::new(), request });
         }
@@ -288,6 +298,6 @@ impl Session {
             _ => return,
         };
         self.phase = Phase::Compare { own: None, comparison };
-        self.request_sums(self.me, None, effects);
+        self.request_sums(self.scope.me, None, effects);
     }
 }

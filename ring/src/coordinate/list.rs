@@ -4,6 +4,9 @@
 //! of the values, and the merged objects decide which keys are live. A replica whose chunk was cut
 //! at the limit says nothing about keys above its last one, so a chunk ends at the lowest such key.
 //!
+//! A partition that is split needs R replicas of each subpartition. A node sends one chunk for all
+//! that it serves, so the order of the keys and the position do not depend on splits.
+//!
 //! A replica that is slow to send its chunk costs a delay, not an error: after [`CHUNK_TIMEOUT`]
 //! all other replicas get the request.
 //!
@@ -17,30 +20,35 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse};
 use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
-use super::quorum::{AckSummary, CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
+use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
+use crate::anti_entropy::leaves::LeafSet;
 use crate::causality::hlc::Hlc;
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
+use crate::placement::subpartition::Subpartition;
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;
+/// A replica ends its chunk once keys and summaries reach 256 KiB.
+pub const MAX_CHUNK_BYTES: usize = 256 << 10;
 
 /// The current replicas of every partition.
 pub trait ReplicaLookup {
     fn partitions(&self) -> u32;
-    fn replicas(&self, partition: PartitionId) -> ReplicaSet;
+    /// Each partition has 2^`splits` subpartitions.
+    fn splits(&self) -> u8;
+    fn replicas(&self, subpartition: Subpartition) -> ReplicaSet;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListRequest {
     pub prefix: Vec<u8>,
     pub from: ListPosition,
-    /// Most keys that a replica returns per chunk. A page has at least this many keys, unless the
-    /// listing ends, replicas fail or the deadline passes, and at most R + 1 times as many, where
-    /// replicas differ.
+    /// A page has at least this many keys, unless the listing ends, replicas fail or the deadline
+    /// passes, and at most R + 1 times as many, where replicas differ.
     pub limit: u32,
     /// Responses required for each partition (R).
     pub quorum: QuorumSize,
@@ -83,6 +91,18 @@ impl ReplicaState {
     fn is_unsent(&self) -> bool {
         matches!(self, ReplicaState::Unsent)
     }
+
+    fn is_requested(&self) -> bool {
+        matches!(self, ReplicaState::Pending | ReplicaState::Keys { .. })
+    }
+}
+
+#[derive(Debug, Clone)]
+struct ListedReplica {
+    peer: Peer,
+    /// The node may have leftovers and fallback copies in the other leaves.
+    leaves: LeafSet,
+    state: ReplicaState,
 }
 
 #[derive(Debug, Clone)]
@@ -92,7 +112,9 @@ pub struct ListCoordinator {
     /// R as a number, for the current partition.
     required: usize,
     /// The replicas of the current partition.
-    replicas: Vec<(Peer, ReplicaState)>,
+    replicas: Vec<ListedReplica>,
+    /// The distinct replica sets of its subpartitions, as positions in `replicas`, best first.
+    sets: Vec<Vec<usize>>,
     /// When all replicas get the request for the current chunk.
     failover_at: Micros,
     /// A replica refused the current chunk because it was busy.
@@ -112,6 +134,7 @@ impl ListCoordinator {
             position: request.from.clone(),
             required: 0,
             replicas: Vec::new(),
+            sets: Vec::new(),
             failover_at: now,
             was_busy: false,
             keys: Vec::new(),
@@ -137,9 +160,8 @@ impl ListCoordinator {
         if self.done || u32::from(partition.0) != self.position.partition {
             return;
         }
-        let Some((_, state)) = self.replicas.iter_mut().find(|(peer, _)| peer.node == from) else {
-            return;
-        };
+        let Some(at) = self.find_replica(from) else { return };
+        let state = &mut self.replicas[at].state;
         match (body, &*state) {
             (ReplicaResponse::Keys { entries, complete }, ReplicaState::Pending) => {
                 // A duplicate response to an earlier chunk starts at or before the position.
@@ -159,27 +181,30 @@ impl ListCoordinator {
             }
             _ => return,
         }
-        if self.replicas.iter().filter(|(_, state)| state.has_keys()).count() >= self.required {
+        if self.count_in_worst_set(ReplicaState::has_keys) >= self.required {
             self.merge_chunk(placement, now, effects);
         }
     }
 
     /// Handles a node that became unreachable.
     pub fn on_failed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
-        let Some((_, state)) = self.replicas.iter_mut().find(|(peer, _)| peer.node == node) else {
-            return;
-        };
+        let Some(at) = self.find_replica(node) else { return };
+        let state = &mut self.replicas[at].state;
         if self.done || state.has_keys() {
             return;
         }
         let was_pending = matches!(state, ReplicaState::Pending);
         *state = ReplicaState::Failed;
         if was_pending {
-            match self.send_next(effects) {
+            match self.request_quorums(effects) {
                 true => mark(Mark::ListFailover),
                 false => self.end_early(effects),
             }
         }
+    }
+
+    fn find_replica(&self, node: NodeId) -> Option<usize> {
+        self.replicas.iter().position(|replica| replica.peer.node == node)
     }
 
     /// Fails over or times out; due at [`next_tick`](ListCoordinator::next_tick).
@@ -190,7 +215,8 @@ impl ListCoordinator {
         if now < self.request.deadline {
             if now >= self.failover_at {
                 self.failover_at = self.request.deadline;
-                while self.send_next(effects) {
+                while let Some(at) = self.replicas.iter().position(|it| it.state.is_unsent()) {
+                    self.request_chunk(at, effects);
                     mark(Mark::ListFailover);
                 }
             }
@@ -199,7 +225,7 @@ impl ListCoordinator {
         if self.position > self.request.from {
             return self.reply_page(Some(self.position.clone()), effects);
         }
-        let responses = self.count_replicas(ReplicaState::has_keys);
+        let responses = saturate_to_u8(self.count_in_worst_set(ReplicaState::has_keys));
         let required = saturate_to_u8(self.required);
         self.fail_request(CoordinationError::TooFewResponses { responses, required }, effects);
     }
@@ -220,32 +246,63 @@ impl ListCoordinator {
         if self.position.partition >= placement.partitions() {
             return self.reply_page(None, effects);
         }
-        let replicas = placement.replicas(self.partition()).replicas;
-        let Some(required) = self.request.quorum.count_required(replicas.len()) else {
-            let error = self.request.quorum.to_out_of_range_error(replicas.len());
-            return self.fail_request(error, effects);
+        self.look_up_replicas(placement);
+        let n = self.sets.first().map_or(0, Vec::len);
+        let Some(required) = self.request.quorum.count_required(n) else {
+            return self.fail_request(self.request.quorum.to_out_of_range_error(n), effects);
         };
         self.required = required;
-        self.replicas = replicas.into_iter().map(|peer| (peer, ReplicaState::new(peer))).collect();
-        for _ in 0..required {
-            if !self.send_next(effects) {
-                return self.end_early(effects);
+        if !self.request_quorums(effects) {
+            self.end_early(effects);
+        }
+    }
+
+    fn look_up_replicas(&mut self, placement: &dyn ReplicaLookup) {
+        self.replicas.clear();
+        self.sets.clear();
+        let splits = if seeded(Bug::ListIgnoresSplit) { 0 } else { placement.splits() };
+        for subpartition in Subpartition::whole(self.partition()).split_to(splits) {
+            let peers = placement.replicas(subpartition).replicas.into_iter();
+            let set = peers.map(|peer| self.add_replica(peer, subpartition.leaves())).collect();
+            if !self.sets.contains(&set) {
+                self.sets.push(set);
             }
         }
     }
 
-    /// Requests the chunk from one more replica; false if there is none.
-    fn send_next(&mut self, effects: &mut Vec<Effect>) -> bool {
-        let next = self.replicas.iter_mut().find(|(_, state)| state.is_unsent());
-        let Some((peer, state)) = next else { return false };
-        *state = ReplicaState::Pending;
+    /// Returns the position of the replica.
+    fn add_replica(&mut self, peer: Peer, leaves: LeafSet) -> usize {
+        let at = self.find_replica(peer.node).unwrap_or(self.replicas.len());
+        match self.replicas.get_mut(at) {
+            Some(known) => known.leaves = known.leaves | leaves,
+            None => {
+                self.replicas.push(ListedReplica { peer, leaves, state: ReplicaState::new(peer) })
+            }
+        }
+        at
+    }
+
+    /// Requests the chunk until R replicas of each set have the request; false if one has too few.
+    fn request_quorums(&mut self, effects: &mut Vec<Effect>) -> bool {
+        for set in 0..self.sets.len() {
+            while self.count_in_set(&self.sets[set], ReplicaState::is_requested) < self.required {
+                let next = self.sets[set].iter().find(|at| self.replicas[**at].state.is_unsent());
+                let Some(&at) = next else { return false };
+                self.request_chunk(at, effects);
+            }
+        }
+        true
+    }
+
+    fn request_chunk(&mut self, at: usize, effects: &mut Vec<Effect>) {
+        let replica = &mut self.replicas[at];
+        replica.state = ReplicaState::Pending;
         let request = ReplicaRequest::List {
             prefix: self.request.prefix.clone(),
             after: self.position.after.clone(),
-            limit: self.request.limit.max(1),
+            limit: self.request.limit.max(1).div_ceil(self.sets.len() as u32), // at most 256
         };
-        effects.push(Effect::Send { to: peer.node, request });
-        true
+        effects.push(Effect::Send { to: replica.peer.node, request });
     }
 
     /// Adds the live keys of a chunk, up to the last key that all R replicas have listed.
@@ -257,7 +314,7 @@ impl ListCoordinator {
     ) {
         let mut copies: BTreeMap<Vec<u8>, Vec<Vec<u8>>> = BTreeMap::new();
         let mut bound: Option<Vec<u8>> = None;
-        for (_, state) in std::mem::take(&mut self.replicas) {
+        for ListedReplica { leaves, state, .. } in std::mem::take(&mut self.replicas) {
             let ReplicaState::Keys { entries, complete } = state else { continue };
             if !complete
                 && let Some(last) = entries.last()
@@ -265,9 +322,13 @@ impl ListCoordinator {
             {
                 bound = Some(last.key.clone());
             }
-            for entry in entries {
+            for entry in entries.into_iter().filter(|entry| leaves.contains_key(&entry.key)) {
                 copies.entry(entry.key).or_default().push(entry.object);
             }
+        }
+        self.sets.clear();
+        if let Some(last) = self.find_size_bound(copies.keys()) {
+            bound = Some(bound.map_or(last.clone(), |bound| bound.min(last.clone())));
         }
         for (key, objects) in copies {
             let skips_last = seeded(Bug::ListSkipsKey);
@@ -288,6 +349,19 @@ impl ListCoordinator {
             true => self.reply_page(Some(self.position.clone()), effects),
             false => self.read_chunk(placement, now, effects),
         }
+    }
+
+    /// The last of `keys` that R replicas could have sent, if more follow: a split partition has
+    /// more replicas.
+    fn find_size_bound<'a>(&self, keys: impl Iterator<Item = &'a Vec<u8>>) -> Option<&'a Vec<u8>> {
+        let max_keys = (self.request.limit.max(1) as usize).saturating_mul(self.required);
+        let mut bytes = 0;
+        let mut keys = keys.enumerate();
+        let (_, last) = keys.find(|(at, key)| {
+            bytes += key.len();
+            at + 1 >= max_keys || bytes >= MAX_CHUNK_BYTES * self.required
+        })?;
+        keys.next().map(|_| last)
     }
 
     /// The key, if the merged object has a value. A key whose object is corrupt is listed without
@@ -317,14 +391,17 @@ impl ListCoordinator {
         if self.was_busy {
             return self.fail_request(CoordinationError::Refused(ReplicaError::Busy), effects);
         }
-        let alive = self.count_replicas(ReplicaState::is_usable);
+        let alive = saturate_to_u8(self.count_in_worst_set(ReplicaState::is_usable));
         let required = saturate_to_u8(self.required);
         self.fail_request(CoordinationError::Unavailable { alive, required }, effects);
     }
 
-    fn count_replicas(&self, is_counted: impl Fn(&ReplicaState) -> bool) -> u8 {
-        let counted = self.replicas.iter().filter(|(_, state)| is_counted(state));
-        AckSummary::count(counted.map(|(peer, _)| (*peer, false))).acknowledgments
+    fn count_in_set(&self, set: &[usize], is_counted: fn(&ReplicaState) -> bool) -> usize {
+        set.iter().filter(|at| is_counted(&self.replicas[**at].state)).count()
+    }
+
+    fn count_in_worst_set(&self, is_counted: fn(&ReplicaState) -> bool) -> usize {
+        self.sets.iter().map(|set| self.count_in_set(set, is_counted)).min().unwrap_or(0)
     }
 
     fn reply_page(&mut self, next: Option<ListPosition>, effects: &mut Vec<Effect>) {

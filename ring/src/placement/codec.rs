@@ -4,9 +4,9 @@
 //! |---|---|
 //! | 4 | `CRPT` |
 //! | 1 | version, 1 |
-//! | 1 | log2 of the number of partitions |
-//! | 1 | slots per partition: the largest N |
-//! | 1 | 0 |
+//! | 1 | log2 of the number of subpartitions |
+//! | 1 | slots per subpartition: the largest N |
+//! | 1 | splits: log2 of the subpartitions per partition, at most 8 |
 //! | 8 | epoch |
 //! | 2 | `n`, nodes |
 //! | `n` times | id (16), weight (4), length of the rack's name (1), name (UTF-8); ascending by id |
@@ -16,6 +16,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::partition::MAX_PARTITIONS;
+use super::subpartition::MAX_SPLITS;
 use super::table::{
     EMPTY_SLOT, MAX_NODES, MAX_RACK_BYTES, MAX_REPLICAS, PlacedNode, PlacementTable,
     PlacementTableError,
@@ -30,8 +31,8 @@ impl PlacementTable {
     pub fn encode(&self, into: &mut Vec<u8>) {
         let start = into.len();
         into.extend_from_slice(MAGIC);
-        let bits = self.partitions().trailing_zeros() as u8; // at most 15
-        into.extend_from_slice(&[VERSION, bits, self.max_replicas, 0]);
+        let bits = self.subpartition_count().trailing_zeros() as u8; // at most 15
+        into.extend_from_slice(&[VERSION, bits, self.max_replicas, self.splits]);
         into.extend_from_slice(&self.epoch.0.to_le_bytes());
         into.extend_from_slice(&(self.nodes.len() as u16).to_le_bytes()); // at most MAX_NODES
         for node in &self.nodes {
@@ -58,9 +59,9 @@ fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     let is_known = reader.array::<4>()? == *MAGIC && reader.u8()? == VERSION;
     let bits = reader.u8()?;
     let max_replicas = reader.u8()?;
-    let zero = reader.u8()?;
-    let partitions = 1_u32.checked_shl(u32::from(bits)).filter(|p| *p <= MAX_PARTITIONS)?;
-    if !is_known || zero != 0 || !(1..=MAX_REPLICAS).contains(&max_replicas) {
+    let splits = reader.u8().filter(|splits| *splits <= bits.min(MAX_SPLITS))?;
+    let lists = 1_u32.checked_shl(u32::from(bits)).filter(|p| *p <= MAX_PARTITIONS)?;
+    if !is_known || !(1..=MAX_REPLICAS).contains(&max_replicas) {
         return None;
     }
     let epoch = Epoch(reader.u64()?);
@@ -79,7 +80,7 @@ fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
         }
         nodes.push(PlacedNode { id, rack, weight });
     }
-    let slot_count = partitions as usize * usize::from(max_replicas);
+    let slot_count = lists as usize * usize::from(max_replicas);
     if reader.len() != slot_count * 2 {
         return None;
     }
@@ -90,7 +91,7 @@ fn read_placement_table(reader: &mut Reader<'_>) -> Option<PlacementTable> {
     let are_valid = slots
         .chunks(usize::from(max_replicas))
         .all(|list| is_valid_preference_list(list, node_count));
-    are_valid.then_some(PlacementTable { epoch, max_replicas, nodes, slots })
+    are_valid.then_some(PlacementTable { epoch, max_replicas, splits, nodes, slots })
 }
 
 /// A valid preference list has distinct, existing nodes, then empty slots.

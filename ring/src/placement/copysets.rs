@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::table::{EMPTY_SLOT, PlacementTable};
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::NodeId;
 
 /// A copyset is the set of the replicas of some partition: its failure loses data.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,8 +30,8 @@ fn to_copyset(preference_list: &[u16]) -> BTreeSet<usize> {
 impl PlacementTable {
     /// The other nodes with which `node` shares a partition of a keyspace with `n` replicas.
     pub fn find_peers(&self, node: NodeId, n: u8) -> BTreeSet<NodeId> {
-        (0..self.partitions())
-            .map(|partition| self.preference_list(PartitionId(partition as u16), n)) // at most 2^15
+        self.subpartitions()
+            .map(|subpartition| self.preference_list(subpartition, n))
             .filter(|replicas| replicas.contains(&node))
             .flatten()
             .filter(|peer| *peer != node)

@@ -1,9 +1,12 @@
 //! Placement: assigns keys to partitions, partitions to nodes, and partitions to the cores of a
 //! node.
 //!
-//! The top bits of a key's hash select one of 2^k partitions; their number never changes. The
+//! The top bits of a key's hash select one of 2^k partitions. The
 //! [`PlacementTable`](table::PlacementTable) lists the nodes of each partition explicitly, best
-//! first. A keyspace with N replicas uses the first N, its preference list, so keyspaces with
+//! first. A table that is *split* has a list for each [`subpartition`] instead; planning and
+//! reports then count each of these as a partition.
+//!
+//! A keyspace with N replicas uses the first N, its preference list, so keyspaces with
 //! different N share one placement table. Within a node each data core owns a contiguous range of
 //! partitions ([`partition`]).
 //!
@@ -21,7 +24,7 @@
 //! previous placement table give the same result on every node. [`report`] measures balance and
 //! movement, so that an operator can preview a change.
 //!
-//! Limits: 2^15 partitions, 4096 nodes, 16 replicas.
+//! Limits: 2^15 partitions or subpartitions, 4096 nodes, 16 replicas.
 
 mod codec;
 pub mod copysets;
@@ -32,4 +35,5 @@ mod plan;
 mod quota;
 pub mod rebalance;
 pub mod report;
+pub mod subpartition;
 pub mod table;

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use thiserror::Error;
 
+use super::subpartition::Subpartition;
 use crate::hash::key_hash;
 use crate::ids::{CoreId, PartitionId};
 
@@ -60,6 +61,13 @@ impl PartitionMap {
     #[inline]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
         self.partition_of_hash(key_hash(key))
+    }
+
+    /// The leaf of a key, by which a placement table finds its replicas.
+    #[inline]
+    pub fn locate_key(&self, key: &[u8]) -> Subpartition {
+        let hash = key_hash(key);
+        Subpartition::of_hash(self.partition_of_hash(hash), hash)
     }
 
     /// The core that owns a partition; the last core for a partition that does not exist.

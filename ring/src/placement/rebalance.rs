@@ -32,7 +32,7 @@ impl PlacementTable {
             return Err(PlacementTableError::Replicas(max_replicas));
         }
         let slots = vec![EMPTY_SLOT; partitions as usize * usize::from(max_replicas)];
-        let empty = PlacementTable { epoch, max_replicas, nodes: Vec::new(), slots };
+        let empty = PlacementTable { epoch, max_replicas, splits: 0, nodes: Vec::new(), slots };
         empty.rebalance(epoch, nodes)
     }
 
@@ -58,14 +58,14 @@ impl PlacementTable {
         for list in self.plan_lists(&nodes) {
             slots.extend(list.into_iter().chain(std::iter::repeat(EMPTY_SLOT)).take(max_replicas));
         }
-        Ok(PlacementTable { epoch, max_replicas: self.max_replicas, nodes, slots })
+        Ok(PlacementTable { epoch, nodes, slots, ..*self })
     }
 
     /// The next preference lists, as indexes of `nodes`.
     fn plan_lists(&self, nodes: &[PlacedNode]) -> Vec<Vec<u16>> {
         let weighted = nodes.iter().filter(|node| node.weight > 0).count();
         let replicas = usize::from(self.max_replicas).min(weighted);
-        let mut lists = vec![Vec::new(); self.partitions() as usize];
+        let mut lists = vec![Vec::new(); self.subpartition_count() as usize];
         for n in LEADING_REPLICAS.min(replicas)..=replicas {
             let mut plan = Plan::new(nodes, self.list_remaining_replicas(nodes, n), lists, n);
             plan.fill_lists();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::quota::compute_quotas;
 use super::table::PlacementTable;
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::NodeId;
 
 /// The replicas that a placement table assigns to one node, compared with its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl PlacementTable {
         let max_replicas = usize::from(self.max_replicas);
         let held = self.count_replicas(max_replicas);
         let first = self.count_replicas(1);
-        let partitions = self.partitions() as usize;
+        let partitions = self.subpartition_count() as usize;
         let quotas = compute_quotas(&self.nodes, partitions, max_replicas, &held);
         let mut nodes = Vec::new();
         for (at, node) in self.nodes.iter().enumerate() {
@@ -80,9 +80,9 @@ impl PlacementTable {
             racks_shared: 0,
             racks_violated: 0,
         };
-        for partition in 0..partitions {
+        for subpartition in self.subpartitions() {
             let mut racks: Vec<_> =
-                self.list(PartitionId(partition as u16)).map(|node| node.rack.as_str()).collect();
+                self.list(subpartition).map(|node| node.rack.as_str()).collect();
             balance.under_replicated += usize::from(racks.len() < max_replicas);
             racks.sort_unstable();
             let largest = racks.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0);
@@ -105,15 +105,14 @@ impl PlacementTable {
         counts
     }
 
-    /// `next` must have the same number of partitions as this placement table.
+    /// `next` must have the partitions of this placement table, and at least as many splits.
     pub fn count_moves_to(&self, next: &PlacementTable) -> Moves {
         let mut moves = Moves::default();
         let mut received = BTreeMap::<NodeId, usize>::new();
         let mut given = BTreeMap::<NodeId, usize>::new();
-        for partition in 0..next.partitions() {
-            let partition = PartitionId(partition as u16); // at most 2^15
-            let old = self.preference_list(partition, self.max_replicas);
-            let new = next.preference_list(partition, next.max_replicas);
+        for subpartition in next.subpartitions() {
+            let old = self.preference_list(subpartition, self.max_replicas);
+            let new = next.preference_list(subpartition, next.max_replicas);
             moves.replicas += new.len();
             moves.first_moved += usize::from(old.first() != new.first());
             for id in new.iter().filter(|id| !old.contains(id)) {

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::partition::MAX_PARTITIONS;
-use crate::ids::{Epoch, NodeId, PartitionId};
+use super::partition::{MAX_PARTITIONS, PartitionMap};
+use super::subpartition::{MAX_SPLITS, Subpartition};
+use crate::ids::{Epoch, NodeId};
 
 /// Most nodes of a cluster; a node's index must fit a 16-bit slot.
 pub const MAX_NODES: usize = 4096;
@@ -33,6 +34,10 @@ pub struct PlacedNode {
 pub enum PlacementTableError {
     #[error("{0} partitions are not supported: use a power of two from 1 to {MAX_PARTITIONS}")]
     Partitions(u32),
+    #[error(
+        "the partitions cannot be split into {wanted}: use a power of two from {present} to {max}"
+    )]
+    Split { wanted: u32, present: u32, max: u32 },
     #[error("{0} replicas are out of range: use 1 to {MAX_REPLICAS}")]
     Replicas(u8),
     /// Too many nodes, a duplicate id, or no node with a weight.
@@ -52,9 +57,11 @@ pub enum PlacementTableError {
 pub struct PlacementTable {
     pub(super) epoch: Epoch,
     pub(super) max_replicas: u8,
+    /// Each partition has 2^`splits` subpartitions.
+    pub(super) splits: u8,
     /// Ascending by id.
     pub(super) nodes: Vec<PlacedNode>,
-    /// `max_replicas` slots per partition: indexes of `nodes`, then [`EMPTY_SLOT`].
+    /// `max_replicas` slots per subpartition: indexes of `nodes`, then [`EMPTY_SLOT`].
     pub(super) slots: Vec<u16>,
 }
 
@@ -72,7 +79,7 @@ impl PlacementTable {
         let max_replicas = n.clamp(1, self.max_replicas);
         let lists = self.slots.chunks(usize::from(self.max_replicas));
         let slots = lists.flat_map(|list| &list[..usize::from(max_replicas)]).copied().collect();
-        PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
+        PlacementTable { max_replicas, nodes: self.nodes.clone(), slots, ..*self }
     }
 
     /// The same placement with room for at least `n` replicas, which
@@ -87,12 +94,52 @@ impl PlacementTable {
                 usize::from(max_replicas - self.max_replicas),
             ));
         }
-        PlacementTable { epoch: self.epoch, max_replicas, nodes: self.nodes.clone(), slots }
+        PlacementTable { max_replicas, nodes: self.nodes.clone(), slots, ..*self }
     }
 
-    /// A power of two, at most 2^15.
+    /// The same placement in `count` subpartitions. Every key retains its replicas.
+    ///
+    /// # Errors
+    /// Unless `count` is a power of two from the present number to 256 per partition and 2^15.
+    pub fn split_into(&self, count: u32) -> Result<PlacementTable, PlacementTableError> {
+        let present = self.subpartition_count();
+        let max = MAX_PARTITIONS.min(self.partitions() << MAX_SPLITS);
+        if !count.is_power_of_two() || !(present..=max).contains(&count) {
+            return Err(PlacementTableError::Split { wanted: count, present, max });
+        }
+        let lists = self.slots.chunks(usize::from(self.max_replicas));
+        let slots = lists.flat_map(|list| list.repeat((count / present) as usize)).collect();
+        let splits = (count / self.partitions()).trailing_zeros() as u8; // at most 8
+        Ok(PlacementTable { splits, nodes: self.nodes.clone(), slots, ..*self })
+    }
+
+    /// A power of two that no split changes.
     pub fn partitions(&self) -> u32 {
+        self.subpartition_count() >> self.splits
+    }
+
+    /// How often the number of preference lists has doubled; at most 8.
+    pub fn splits(&self) -> u8 {
+        self.splits
+    }
+
+    /// The number of preference lists: a power of two, at most 2^15.
+    pub fn subpartition_count(&self) -> u32 {
         (self.slots.len() / usize::from(self.max_replicas)) as u32 // at most 2^15
+    }
+
+    /// Ascending.
+    pub fn subpartitions(&self) -> impl Iterator<Item = Subpartition> + use<> {
+        let splits = self.splits;
+        let count = self.subpartition_count() as u16; // at most 2^15
+        (0..count).map(move |index| Subpartition::from_index(index, splits))
+    }
+
+    /// The subpartition of a key in this table.
+    pub fn locate_key(&self, key: &[u8]) -> Subpartition {
+        // The number of partitions of a table is always valid.
+        let map = PartitionMap::new(self.partitions(), 1);
+        map.map(|map| map.locate_key(key).align_to(self.splits)).unwrap_or_default()
     }
 
     /// The largest N that a keyspace can have.
@@ -110,17 +157,17 @@ impl PlacementTable {
         self.nodes.get(at)
     }
 
-    /// The first `n` nodes of a partition; fewer if the placement table has fewer.
-    pub fn preference_list(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
-        let list = self.list(partition).take(usize::from(n));
+    /// The first `n` nodes of a subpartition; fewer if the placement table has fewer.
+    pub fn preference_list(&self, subpartition: Subpartition, n: u8) -> Vec<NodeId> {
+        let list = self.list(subpartition).take(usize::from(n));
         list.map(|node| node.id).collect()
     }
 
     /// All fallback replicas for the first `n` nodes of a partition, best first: the rest of its
     /// preference list, then every other node with a weight, those on racks without a replica
-    /// before the others.
-    pub fn rank_fallbacks(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
-        let listed: Vec<_> = self.list(partition).collect();
+    /// before the others. A split does not change them, so reads still find the hinted copies.
+    pub fn rank_fallbacks(&self, subpartition: Subpartition, n: u8) -> Vec<NodeId> {
+        let listed: Vec<_> = self.list(subpartition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
         let racks: BTreeSet<&str> = replicas.iter().map(|node| node.rack.as_str()).collect();
         let mut others: Vec<_> = self
@@ -133,7 +180,7 @@ impl PlacementTable {
                 (
                     rest,
                     racks.contains(node.rack.as_str()),
-                    hash_tie_breaker(partition.0, node.id),
+                    hash_tie_breaker(subpartition.partition.0, node.id),
                     node.id,
                 )
             })
@@ -142,10 +189,10 @@ impl PlacementTable {
         others.into_iter().map(|(.., id)| id).collect()
     }
 
-    /// The nodes of a partition, best first.
-    pub fn list(&self, partition: PartitionId) -> impl Iterator<Item = &PlacedNode> {
+    /// The nodes of a subpartition, best first; those of its first leaf if this table splits it.
+    pub fn list(&self, subpartition: Subpartition) -> impl Iterator<Item = &PlacedNode> {
         let len = usize::from(self.max_replicas);
-        let start = partition.index() * len;
+        let start = subpartition.index(self.splits) * len;
         let slots = self.slots.get(start..start + len).unwrap_or_default();
         slots.iter().filter_map(|slot| self.nodes.get(usize::from(*slot)))
     }

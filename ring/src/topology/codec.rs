@@ -11,8 +11,8 @@
 //! the cycle or version 8 of its step, if any.
 //!
 //! Placement tables have a length (4) before their own encoding, lists of nodes a count (4) and ids
-//! (16), lists of partitions a count (2) and ids (2), values of N a count (4) and for each a
-//! keyspace (4) and N (1), all ascending.
+//! (16), lists of subpartitions a count (2), their splits (1) and their indexes in such a table (2),
+//! values of N a count (4) and for each a keyspace (4) and N (1), all ascending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ use crate::bytes::Reader;
 use crate::collection::cycles::Cycle;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::gossip::keyspace::KeyspaceId;
-use crate::ids::{Epoch, NodeId, PartitionId};
+use crate::ids::{Epoch, NodeId};
+use crate::placement::subpartition::{MAX_SPLITS, Subpartition};
 use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
 use crate::region::partners::{RegionCommand, Regions};
 
@@ -212,7 +213,7 @@ fn read_counts(reader: &mut Reader<'_>) -> Option<ReplicaCounts> {
     Some(counts)
 }
 
-fn read_filled(reader: &mut Reader<'_>) -> Option<BTreeMap<NodeId, BTreeSet<PartitionId>>> {
+fn read_filled(reader: &mut Reader<'_>) -> Option<BTreeMap<NodeId, BTreeSet<Subpartition>>> {
     let count = usize::from(reader.u16()?);
     let mut filled = BTreeMap::new();
     for _ in 0..Some(count).filter(|count| *count <= MAX_NODES)? {
@@ -315,16 +316,17 @@ fn read_nodes(reader: &mut Reader<'_>) -> Option<BTreeSet<NodeId>> {
     Some(nodes)
 }
 
-fn write_partitions(partitions: &BTreeSet<PartitionId>, into: &mut Vec<u8>) {
+fn write_partitions(partitions: &BTreeSet<Subpartition>, into: &mut Vec<u8>) {
     into.extend_from_slice(&(partitions.len() as u16).to_le_bytes()); // at most 2^15
-    partitions.iter().for_each(|partition| into.extend_from_slice(&partition.0.to_le_bytes()));
+    let splits = partitions.first().map_or(0, |first| first.splits()); // all are of one table
+    into.push(splits);
+    for subpartition in partitions {
+        into.extend_from_slice(&(subpartition.index(splits) as u16).to_le_bytes()); // below 2^15
+    }
 }
 
-fn read_partitions(reader: &mut Reader<'_>) -> Option<BTreeSet<PartitionId>> {
+fn read_partitions(reader: &mut Reader<'_>) -> Option<BTreeSet<Subpartition>> {
     let count = usize::from(reader.u16()?);
-    let mut partitions = BTreeSet::new();
-    for _ in 0..count {
-        partitions.insert(PartitionId(reader.u16()?));
-    }
-    Some(partitions)
+    let splits = reader.u8().filter(|splits| *splits <= MAX_SPLITS)?;
+    (0..count).map(|_| Some(Subpartition::from_index(reader.u16()?, splits))).collect()
 }

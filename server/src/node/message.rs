@@ -17,7 +17,9 @@ use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::feed::coordinator::FeedRequest;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{
+    Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition,
+};
 
 use super::control_layout::ControlId;
 use super::counters::CoreStats;
@@ -227,8 +229,8 @@ pub struct CoordinatedRequest {
     pub keyspace: KeyspaceId,
     /// N of the keyspace.
     pub n: u8,
-    /// [`PartitionId::NONE`] for listings.
-    pub partition: PartitionId,
+    /// The leaf of the key; in [`PartitionId::NONE`] for listings.
+    pub leaf: Subpartition,
     /// Empty for listings.
     pub key: Vec<u8>,
     pub operation: Operation,
@@ -403,6 +405,16 @@ pub struct ShardRequest {
     /// The cycle in which the operation began.
     pub cycle: Cycle,
     pub request: ReplicaRequest,
+}
+
+impl ShardRequest {
+    /// The leaf of the key, or the whole partition if the request has none.
+    pub fn subpartition(&self) -> Subpartition {
+        match self.key.is_empty() {
+            true => Subpartition::whole(self.partition),
+            false => Subpartition::of_key(self.partition, &self.key),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -1,4 +1,4 @@
-//! The replicas of every partition, as coordinators and data cores see them.
+//! The replicas of every subpartition, as coordinators and data cores see them.
 //!
 //! The control core sends a [`PlacementView`] to the data cores whenever it changes. So a data core
 //! knows locally whether it can serve a request alone, and refuses a write that cannot
@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
-use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Replication, Topology};
+use coronet_ring::{
+    Epoch, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
+};
 
 /// Bounds the search for an equal set to share: a large cluster has thousands of sets.
 const MAX_COMPARED_SETS: usize = 64;
@@ -55,7 +57,7 @@ struct CachedSets {
     /// Sets beyond the first [`MAX_COMPARED_SETS`] may repeat earlier ones.
     distinct: Vec<Rc<ReplicaSet>>,
     /// Positions in `distinct`.
-    by_partition: Vec<Option<u16>>,
+    by_subpartition: Vec<Option<u16>>,
 }
 
 impl ReplicaSets {
@@ -111,10 +113,10 @@ impl ReplicaSets {
     pub fn is_write_target(
         &self,
         node: NodeId,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> bool {
-        let set = self.get(partition, replication);
+        let set = self.get(subpartition, replication);
         contains_node(&set.replicas, node)
             || set.moving.iter().any(|moving| moving.peer.node == node)
     }
@@ -137,6 +139,18 @@ impl ReplicaSets {
         self.placement_table().map_or(0, PlacementTable::partitions)
     }
 
+    pub fn splits(&self) -> u8 {
+        self.topology().map_or(0, Topology::splits)
+    }
+
+    /// The keys of each subpartition have the same replicas.
+    pub fn split_partition(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = Subpartition> + use<> {
+        Subpartition::whole(partition).split_to(self.splits())
+    }
+
     fn placement_table(&self) -> Option<&PlacementTable> {
         self.topology().map(Topology::table)
     }
@@ -149,24 +163,25 @@ impl ReplicaSets {
         self.view.members.iter().find(|member| member.node == node)
     }
 
-    /// The replicas of a partition, in the order in which a coordinator on this node prefers them:
+    /// The replicas of a subpartition, in the order in which a coordinator on this node prefers them:
     /// this node, then reachable nodes, the faster ones first, then the others. Empty before there
     /// is a placement table.
-    pub fn get(&self, partition: PartitionId, replication: Replication) -> Rc<ReplicaSet> {
+    pub fn get(&self, subpartition: Subpartition, replication: Replication) -> Rc<ReplicaSet> {
         let Some(topology) = &self.view.topology else { return Rc::default() };
         let counts = (topology.serving_n(replication), topology.other_n(replication));
+        let splits = topology.splits();
         let mut cached = self.cached.borrow_mut();
         let sets = cached.entry(counts).or_insert_with(|| CachedSets {
             distinct: Vec::new(),
-            by_partition: vec![None; self.partitions() as usize],
+            by_subpartition: vec![None; (self.partitions() as usize) << splits],
         });
-        let Some(known) = sets.by_partition.get_mut(usize::from(partition.0)) else {
-            return Rc::new(self.compute_replicas(partition, replication));
+        let Some(known) = sets.by_subpartition.get_mut(subpartition.index(splits)) else {
+            return Rc::new(self.compute_replicas(subpartition, replication));
         };
         if let Some(at) = *known {
             return Rc::clone(&sets.distinct[usize::from(at)]);
         }
-        let replicas = self.compute_replicas(partition, replication);
+        let replicas = self.compute_replicas(subpartition, replication);
         let mut compared = sets.distinct.iter().take(MAX_COMPARED_SETS);
         let at = compared.position(|other| **other == replicas);
         let at = at.unwrap_or_else(|| {
@@ -177,9 +192,10 @@ impl ReplicaSets {
         Rc::clone(&sets.distinct[at])
     }
 
-    /// False if a single replica serves the partition, and no previous one still gets its writes.
+    /// False if a single replica serves each key, and no previous one still gets its writes.
     pub fn has_other_copies(&self, partition: PartitionId, replication: Replication) -> bool {
-        let set = self.get(partition, replication);
+        // The sets of all subpartitions have the same size.
+        let set = self.get(Subpartition::whole(partition), replication);
         set.replicas.len() != 1
             || (set.moving.len() > 1 && self.topology().is_some_and(Topology::is_settling))
     }
@@ -190,8 +206,8 @@ impl ReplicaSets {
     }
 
     /// See [`Topology::is_unattended`].
-    pub fn is_unattended(&self, partition: PartitionId, replication: Replication) -> bool {
-        self.topology().is_some_and(|known| known.is_unattended(partition, replication))
+    pub fn is_unattended(&self, subpartition: Subpartition, replication: Replication) -> bool {
+        self.topology().is_some_and(|known| known.is_unattended(subpartition, replication))
     }
 
     /// Why this node must not serve the keys of clients.
@@ -208,7 +224,7 @@ impl ReplicaSets {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
     }
 
-    fn compute_replicas(&self, partition: PartitionId, replication: Replication) -> ReplicaSet {
+    fn compute_replicas(&self, subpartition: Subpartition, replication: Replication) -> ReplicaSet {
         let Some(topology) = &self.view.topology else { return ReplicaSet::default() };
         let table = topology.table();
         let n = topology.serving_n(replication);
@@ -218,14 +234,14 @@ impl ReplicaSets {
             alive: self.is_reachable(node),
         };
         let mut replicas: Vec<Peer> =
-            table.preference_list(partition, n).into_iter().map(peer).collect();
+            table.preference_list(subpartition, n).into_iter().map(peer).collect();
         let latency = |node| self.member(node).map_or(0, |member| member.latency_class);
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = match is_majority_enough(topology, &replicas) {
             true => Vec::new(),
-            false => table.rank_fallbacks(partition, n).into_iter().map(peer).collect(),
+            false => table.rank_fallbacks(subpartition, n).into_iter().map(peer).collect(),
         };
-        let mut second = topology.other_replicas(partition, replication);
+        let mut second = topology.other_replicas(subpartition, replication);
         if second.len() == replicas.len()
             && second.iter().all(|node| contains_node(&replicas, *node))
         {
@@ -233,7 +249,7 @@ impl ReplicaSets {
         }
         let moving = |node| MovingReplica {
             peer: peer(node),
-            is_filled: topology.is_filled(node, partition),
+            is_filled: topology.is_filled(node, subpartition),
         };
         ReplicaSet { fallbacks, moving: second.into_iter().map(moving).collect(), replicas }
     }
@@ -250,8 +266,12 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
         self.sets.partitions()
     }
 
-    fn replicas(&self, partition: PartitionId) -> ReplicaSet {
-        self.sets.get(partition, self.replication).as_ref().clone()
+    fn splits(&self) -> u8 {
+        self.sets.splits()
+    }
+
+    fn replicas(&self, subpartition: Subpartition) -> ReplicaSet {
+        self.sets.get(subpartition, self.replication).as_ref().clone()
     }
 }
 

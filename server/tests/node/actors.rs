@@ -41,7 +41,7 @@ fn find_served_key(node: &TestNode, topology: &Topology, id: NodeId) -> Vec<u8> 
         .map(|salt| node.find_key(0, salt))
         .find(|key| {
             let replication = Replication::new(KeyspaceId::DEFAULT, 1);
-            topology.is_copy_needed(id, node.map.partition_of(key), replication)
+            topology.is_copy_needed(id, node.map.locate_key(key), replication)
         })
         .unwrap()
 }

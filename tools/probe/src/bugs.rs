@@ -25,6 +25,10 @@ crate::named_enum! {
         WriteBackSkipped = "write-back-skipped",
         /// A listing skips the last key of an incomplete response.
         ListSkipsKey = "list-skips-key",
+        /// A listing reads a split partition from the replicas of its first subpartition.
+        ListIgnoresSplit = "list-ignores-split",
+        /// A node that gives up a subpartition deletes the whole partition.
+        CleanupIgnoresSplit = "cleanup-ignores-split",
         /// A listing includes deleted keys.
         ListShowsDeleted = "list-shows-deleted",
         /// Merging two copies drops a sibling.

@@ -71,7 +71,10 @@ pub async fn create_backup(
         name: options.name.clone(),
         started_micros,
         ended_micros,
-        partitions: survey.nodes.first().map_or(0, |node| node.status.ring.partitions as u32),
+        partitions: survey
+            .nodes
+            .first()
+            .map_or(0, |node| node.status.ring.initial_partitions as u32),
         keyspaces: survey.collect_keyspaces(),
         nodes,
         feed_positions: options.feed_positions.clone(),

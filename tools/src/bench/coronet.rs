@@ -37,6 +37,13 @@ struct Target {
     first_core: usize,
 }
 
+#[derive(Clone)]
+struct Routes {
+    /// Core that serves each subpartition.
+    cores: Vec<usize>,
+    splits: u8,
+}
+
 /// Drives one server, or all live nodes of its cluster.
 ///
 /// The cores of all nodes are numbered consecutively. A key is sent to the core that owns it on the
@@ -44,8 +51,7 @@ struct Target {
 #[derive(Clone)]
 pub struct CoronetDriver {
     targets: Vec<Target>,
-    /// Core that serves each partition.
-    partition_cores: Vec<usize>,
+    routes: Routes,
     partition_map: PartitionMap,
     get_header: RequestHeader,
     put_header: RequestHeader,
@@ -96,19 +102,22 @@ impl CoronetDriver {
         let cores = u16::try_from(hello.ports.len()).unwrap_or(u16::MAX).max(1);
         let partition_map = PartitionMap::new(hello.partitions, cores).map_err(|e| protocol(&e))?;
         let topology = fetch_topology(&mut stream, hello.limits.max_reply)?;
-        let (targets, partition_cores) = match topology {
+        let (targets, routes) = match topology {
             Some(topology) => assign_partitions(&topology)?,
             None => {
                 let core = |p: u32| usize::from(partition_map.core_of(PartitionId(p as u16)).0);
                 let server = Target { addr: addr.to_owned(), cores, first_core: 0 };
-                (vec![server], (0..hello.partitions).map(core).collect())
+                (
+                    vec![server],
+                    Routes { cores: (0..hello.partitions).map(core).collect(), splits: 0 },
+                )
             }
         };
-        if partition_cores.len() != partition_map.partitions() as usize {
+        let partitions = routes.cores.len() >> routes.splits;
+        if partitions != partition_map.partitions() as usize {
             return Err(BenchError::Protocol(format!(
-                "HELLO reports {} partitions, TOPOLOGY {}",
-                hello.partitions,
-                partition_cores.len()
+                "HELLO reports {} partitions, TOPOLOGY {partitions}",
+                hello.partitions
             )));
         }
         let mode = settings.is_strict.then_some(QuorumMode::Strict);
@@ -125,7 +134,7 @@ impl CoronetDriver {
         token[..8].copy_from_slice(&RandomState::new().hash_one(0).to_le_bytes());
         Ok(CoronetDriver {
             targets,
-            partition_cores,
+            routes,
             partition_map,
             get_header,
             put_header,
@@ -159,8 +168,8 @@ fn fetch_topology(
     })
 }
 
-/// Returns the live nodes and the core that serves each partition.
-fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Vec<usize>), BenchError> {
+/// Returns the live nodes and the core that serves each subpartition.
+fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Routes), BenchError> {
     let table = PlacementTable::decode(&topology.table).map_err(|_| {
         BenchError::Refused(
             "the cluster is not bootstrapped yet: start all of its initial nodes".to_owned(),
@@ -174,21 +183,20 @@ fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Vec<usize
         targets.insert(node.id, Target { addr, cores, first_core });
         first_core += usize::from(cores);
     }
-    let core_of = |partition| {
-        let list = table.preference_list(partition, topology.replicas);
+    let core_of = |subpartition| {
+        let list = table.preference_list(subpartition, topology.replicas);
         let target = list.iter().find_map(|id| targets.get(id)).or(targets.values().next());
         let target = target.ok_or_else(|| {
             BenchError::Refused("no node is alive: see `coronet status`".to_owned())
         })?;
         let map = PartitionMap::new(table.partitions(), target.cores)
             .map_err(|e| BenchError::Protocol(e.to_string()))?;
-        Ok(target.first_core + usize::from(map.core_of(partition).0))
+        Ok(target.first_core + usize::from(map.core_of(subpartition.partition).0))
     };
-    let partitions = (0..table.partitions()).map(|partition| PartitionId(partition as u16));
-    let partition_cores = partitions.map(core_of).collect::<Result<Vec<_>, BenchError>>()?;
+    let cores = table.subpartitions().map(core_of).collect::<Result<Vec<_>, BenchError>>()?;
     let mut targets: Vec<_> = targets.into_values().collect();
     targets.sort_by_key(|target| target.first_core);
-    Ok((targets, partition_cores))
+    Ok((targets, Routes { cores, splits: table.splits() }))
 }
 
 /// Connects and sends HELLO, which requests to be served by `core`.
@@ -286,7 +294,7 @@ impl Driver for CoronetDriver {
     }
 
     fn owner(&self, key: &[u8]) -> usize {
-        self.partition_cores[self.partition_map.partition_of(key).index()]
+        self.routes.cores[self.partition_map.locate_key(key).index(self.routes.splits)]
     }
 
     fn set_quorums(&mut self, quorums: Quorums) {

@@ -121,7 +121,7 @@ fn build_standalone_topology(client: &Client) -> Topology {
 
 fn count_partitions(client: &Client, topology: &Topology) -> u32 {
     let table = topology.table.as_ref();
-    table.map_or_else(|| client.layout().partitions(), |table| table.partitions())
+    table.map_or_else(|| client.layout().partitions(), |table| table.subpartition_count())
 }
 
 fn format_status(topology: &Topology, partitions: u32) -> String {
@@ -239,7 +239,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             epoch: table.epoch().0,
             replicas: topology.replicas,
             replicas_configured: configured,
-            partitions: table.partitions(),
+            partitions: table.subpartition_count(),
             max_quota_gap: balance.max_quota_gap,
             under_replicated: balance.under_replicated,
             racks_shared: balance.racks_shared,
@@ -249,7 +249,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             plan,
         })?;
     } else {
-        let mut text = format_ring(&topology, table.partitions(), &balance);
+        let mut text = format_ring(&topology, table.subpartition_count(), &balance);
         text.push_str(&format_replica_shortfall(&topology, configured));
         if let Some(key) = &key {
             text.push_str(&format_key(key));
@@ -276,7 +276,7 @@ fn find_address(topology: &Topology, id: NodeId) -> &str {
 fn locate_key(topology: &Topology, key: &[u8]) -> KeyJson {
     let partition = topology.partition_of(key).unwrap_or_default();
     let partitions = topology.table.as_ref().map_or(1, |table| table.partitions());
-    let replicas = topology.replicas_of(partition);
+    let replicas = topology.replicas_of(key);
     let nodes = replicas.iter().filter_map(|id| topology.node(*id));
     let replicas = nodes.map(|node| {
         let map = PartitionMap::new(partitions, node.cores.max(1));
@@ -411,7 +411,7 @@ pub(super) mod tests {
         assert!(text.contains("all replicas of each partition are on different racks"));
         let key = locate_key(&topology, b"some key");
         assert_eq!(key.replicas.len(), 2);
-        let ids = topology.replicas_of(topology.partition_of(b"some key").unwrap());
+        let ids = topology.replicas_of(b"some key");
         assert_eq!(key.replicas[0].node.id, ids[0].to_string());
         assert_eq!(format_key(&key).lines().count(), 3);
     }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use coronet_net::client::Topology;
-use coronet_ring::{NodeId, PartitionId};
+use coronet_ring::NodeId;
 use serde::Serialize;
 
 /// Partitions by the number of live replicas, in the default keyspace.
@@ -23,9 +23,8 @@ impl Health {
     pub(super) fn of(topology: &Topology) -> Health {
         let mut health = Health::default();
         let Some(table) = &topology.table else { return health };
-        for partition in 0..table.partitions() {
-            let partition = PartitionId(partition as u16); // at most 2^15
-            let replicas = table.preference_list(partition, topology.replicas);
+        for subpartition in table.subpartitions() {
+            let replicas = table.preference_list(subpartition, topology.replicas);
             let alive = replicas.iter().filter(|id| is_alive(topology, **id)).count();
             match alive {
                 0 => health.without_replica += 1,

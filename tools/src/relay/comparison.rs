@@ -15,7 +15,7 @@ use futures_util::future::try_join;
 use futures_util::{StreamExt, stream};
 
 use super::inflow::{CopyCause, Inflow, MAX_KEYS_IN_FLIGHT};
-use super::route::{RouteEnd, retry_step};
+use super::route::{Route, RouteEnd, retry_step};
 use super::view::KeyspacePartition;
 use super::{RegionView, RelayEnv, RelayError};
 
@@ -101,7 +101,11 @@ async fn close_gap<E: RelayEnv>(
     let route = inflow.open_route()?;
     let keyspace = replica.at.keyspace;
     let serving = route.partner.view.list_serving(replica.at);
-    if !serving.contains(&replica.node) {
+    if replica.at.subpartition.splits() < route.splits() {
+        for at in replica.at.split_to(route.splits()) {
+            inflow.gaps.record_gap(PartnerReplica { at, ..replica });
+        }
+    } else if !serving.contains(&replica.node) {
         // The partition has moved, and with it the writes of the gap.
         serving.iter().for_each(|&node| inflow.gaps.record_gap(PartnerReplica { node, ..replica }));
     } else if !route.partner.view.is_reachable(replica.node) {
@@ -130,8 +134,8 @@ pub(super) async fn run_rounds<E: RelayEnv>(inflow: &Inflow<'_, E>) {
         let depth = if is_thorough { Depth::Differing } else { Depth::Unchanged };
         for keyspace in route.list_shared_keyspaces() {
             let partitions = (0..).map(PartitionId).take(partner.partitions() as usize);
-            let steps = partitions.filter_map(|partition| {
-                let at = KeyspacePartition { keyspace, partition };
+            let whole = partitions.map(|partition| KeyspacePartition::whole(keyspace, partition));
+            let steps = whole.flat_map(|at| at.split_to(route.splits())).filter_map(|at| {
                 let replica = PartnerReplica { node: *partner.list_readable(at).first()?, at };
                 let has_gap = inflow.gaps.open.borrow().contains_key(&replica);
                 (!has_gap).then(|| compare_replica(inflow, replica, depth))
@@ -185,11 +189,20 @@ struct Comparison<'a, E: RelayEnv> {
 }
 
 impl<E: RelayEnv> Comparison<'_, E> {
+    /// Fails after a further split: the replicas may then serve only some of the leaves.
+    fn open_route(&self) -> Result<Route<'_, E>, RelayError> {
+        let route = self.inflow.open_route()?;
+        match route.splits() > self.theirs.at.subpartition.splits() {
+            true => Err(RelayError::Refused(self.ours, ReplicaError::NotReplica)),
+            false => Ok(route),
+        }
+    }
+
     async fn select_leaves(&self, depth: Depth) -> Result<LeafSet, RelayError> {
         let first = self.fetch_differences().await?;
         let differing = LeafSet::find_differing(&first);
         match depth {
-            Depth::All => Ok(LeafSet::ALL),
+            Depth::All => Ok(self.theirs.at.subpartition.leaves()),
             Depth::Unchanged if !differing.is_empty() => {
                 self.inflow.env.sleep(CONFIRMATION_DELAY).await;
                 Ok(LeafSet::find_unchanged(&first, &*self.fetch_differences().await?))
@@ -199,12 +212,14 @@ impl<E: RelayEnv> Comparison<'_, E> {
     }
 
     async fn fetch_differences(&self) -> Result<Box<LeafSums>, RelayError> {
-        let route = self.inflow.open_route()?;
+        let route = self.open_route()?;
         let ours = self.fetch_sums(&route.home, self.ours, None).await?;
         let ours = ours.ok_or(RelayError::Malformed)?;
         let total = Some(sum_leaves(&ours));
         let theirs = self.fetch_sums(&route.partner, self.theirs.node, total).await?;
-        Ok(subtract_sums(&ours, theirs.as_ref().unwrap_or(&ours)))
+        let mut differences = subtract_sums(&ours, theirs.as_ref().unwrap_or(&ours));
+        self.theirs.at.subpartition.leaves().retain(&mut differences);
+        Ok(differences)
     }
 
     async fn fetch_sums(
@@ -244,7 +259,7 @@ impl<E: RelayEnv> Comparison<'_, E> {
         &self,
         request: &ReplicaRequest,
     ) -> Result<(LeafKeysPage, LeafKeysPage), RelayError> {
-        let route = self.inflow.open_route()?;
+        let route = self.open_route()?;
         let at = self.theirs.at;
         let ours = route.home.call_replica(self.ours, at, &[], request.clone());
         let theirs = route.partner.call_replica(self.theirs.node, at, &[], request.clone());

@@ -115,8 +115,9 @@ impl<E: RelayEnv> JournalFollower<'_, E> {
     fn record_gaps(&self, view: &RegionView, core: PartnerCore) {
         for &keyspace in &self.keyspaces {
             for partition in (core.first_partition..core.end_partition).map(PartitionId) {
-                let at = KeyspacePartition { keyspace, partition };
-                if view.list_serving(at).contains(&core.node) {
+                let all =
+                    KeyspacePartition::whole(keyspace, partition).split_to(view.topology.splits());
+                for at in all.filter(|at| view.list_serving(*at).contains(&core.node)) {
                     self.inflow.gaps.record_gap(PartnerReplica { node: core.node, at });
                 }
             }
@@ -129,7 +130,8 @@ impl<E: RelayEnv> JournalFollower<'_, E> {
         let copies = stream::iter(writes).map(|(written, sources)| async move {
             if let Err(error) = inflow.copy_key(sources, written, CopyCause::Written).await {
                 inflow.log_failure(&error);
-                let at = view.locate_key(written.keyspace, &written.key);
+                let mut at = view.locate_key(written.keyspace, &written.key);
+                at.subpartition = at.subpartition.align_to(view.topology.splits());
                 for &node in sources {
                     inflow.gaps.record_gap(PartnerReplica { node, at });
                 }

@@ -46,6 +46,11 @@ impl<'a, E: RelayEnv> Route<'a, E> {
             .all(|end| end.view.state.keyspaces.contains_key(&keyspace))
     }
 
+    /// The keys of a subpartition with this many splits have the same replicas in both regions.
+    pub(super) fn splits(&self) -> u8 {
+        self.home.view.topology.splits().max(self.partner.view.topology.splits())
+    }
+
     pub(super) fn list_shared_keyspaces(&self) -> BTreeSet<KeyspaceId> {
         self.home.view.state.keyspaces.keys().copied().filter(|id| self.is_shared(*id)).collect()
     }
@@ -86,7 +91,7 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
             timeout_us: 0,
             cycle: self.view.state.cycle,
             keyspace: at.keyspace.0,
-            partition: at.partition,
+            partition: at.subpartition.partition,
             key: key.to_vec(),
             request,
         }
@@ -108,7 +113,7 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
         partition: PartitionId,
         request: RelayRequest,
     ) -> Result<KeyPage, RelayError> {
-        let at = KeyspacePartition { keyspace: KeyspaceId::DEFAULT, partition };
+        let at = KeyspacePartition::whole(KeyspaceId::DEFAULT, partition);
         match self.call_replica(node, at, &[], ReplicaRequest::Relay(request)).await? {
             ReplicaResponse::KeyPage(page) => Ok(*page),
             _ => Err(RelayError::Malformed),

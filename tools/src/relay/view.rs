@@ -6,15 +6,25 @@ use coronet_ring::bytes::Reader;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RegionState;
 use coronet_ring::region::partners::{Partner, RegionCommand, Regions};
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap, Topology};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap, Subpartition, Topology};
 
 use super::RelayError;
 
-/// One partition of one keyspace.
+/// One subpartition of one keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct KeyspacePartition {
     pub keyspace: KeyspaceId,
-    pub partition: PartitionId,
+    pub subpartition: Subpartition,
+}
+
+impl KeyspacePartition {
+    pub(super) fn whole(keyspace: KeyspaceId, partition: PartitionId) -> Self {
+        KeyspacePartition { keyspace, subpartition: Subpartition::whole(partition) }
+    }
+
+    pub(super) fn split_to(self, splits: u8) -> impl Iterator<Item = Self> {
+        self.subpartition.split_to(splits).map(move |subpartition| Self { subpartition, ..self })
+    }
 }
 
 pub struct RegionView {
@@ -94,13 +104,13 @@ impl RegionView {
     }
 
     pub(super) fn locate_key(&self, keyspace: KeyspaceId, key: &[u8]) -> KeyspacePartition {
-        KeyspacePartition { keyspace, partition: self.partition_map.partition_of(key) }
+        KeyspacePartition { keyspace, subpartition: self.partition_map.locate_key(key) }
     }
 
     /// The replicas that serve reads, reachable or not.
     pub(super) fn list_serving(&self, at: KeyspacePartition) -> Vec<NodeId> {
         let Some(replication) = self.state.keyspaces.get(&at.keyspace) else { return Vec::new() };
-        self.topology.serving_replicas(at.partition, *replication)
+        self.topology.serving_replicas(at.subpartition, *replication)
     }
 
     pub(super) fn list_readable(&self, at: KeyspacePartition) -> Vec<NodeId> {
@@ -109,10 +119,9 @@ impl RegionView {
 
     /// Whether each write that a majority of its replicas has acknowledged is on a reachable one.
     pub(super) fn can_read_majorities(&self, keyspace: KeyspaceId) -> bool {
-        let mut partitions = (0..).map(PartitionId).take(self.partitions() as usize);
         self.topology.nodes().into_iter().all(|node| self.is_reachable(node))
-            || partitions.all(|partition| {
-                let at = KeyspacePartition { keyspace, partition };
+            || self.topology.table().subpartitions().all(|subpartition| {
+                let at = KeyspacePartition { keyspace, subpartition };
                 self.list_readable(at).len() * 2 >= self.list_serving(at).len()
             })
     }
@@ -120,7 +129,7 @@ impl RegionView {
     /// The old and new replicas, except absent ones: those compare all keys when they return.
     pub(super) fn list_present(&self, at: KeyspacePartition) -> Vec<NodeId> {
         let Some(replication) = self.state.keyspaces.get(&at.keyspace) else { return Vec::new() };
-        let replicas = self.topology.surviving_replicas(at.partition, *replication);
+        let replicas = self.topology.surviving_replicas(at.subpartition, *replication);
         replicas.into_iter().filter(|node| !self.topology.is_absent(*node)).collect()
     }
 }

@@ -98,10 +98,7 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
 
 fn find_key_with_first_replicas(client: &Client, first: NodeId, second: NodeId) -> Vec<u8> {
     let topology = client.topology().unwrap().expect("a cluster");
-    let found = (0..).map(make_key).find(|key| {
-        let partition = topology.partition_of(key).expect("a placement table");
-        topology.replicas_of(partition)[..2] == [first, second]
-    });
+    let found = (0..).map(make_key).find(|key| topology.replicas_of(key)[..2] == [first, second]);
     found.expect("every pair of nodes leads some preference list")
 }
 

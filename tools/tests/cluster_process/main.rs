@@ -313,8 +313,7 @@ fn client_sends_to_replicas_and_avoids_killed_node() {
     assert_eq!(topology.nodes.len(), 3);
     for n in 0..50 {
         let stored = client.put_with(&make_key(n), b"v", &with_quorum(1)).unwrap();
-        let partition = topology.partition_of(&make_key(n)).unwrap();
-        assert!(topology.replicas_of(partition).contains(&stored.info.node));
+        assert!(topology.replicas_of(&make_key(n)).contains(&stored.info.node));
     }
     for n in 50..300 {
         if n == 100 {

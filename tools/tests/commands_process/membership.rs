@@ -35,3 +35,31 @@ fn n_grows_by_plan_and_a_canceled_plan_leaves_it() {
         assert_eq!(run_line(addr, &format!("get {key} --keyspace carts --r 1")), "v");
     }
 }
+
+#[test]
+fn keys_stay_readable_and_listed_after_a_split_and_a_move() {
+    let cluster = Cluster::start_with::<3>(1, &[("CORONET_PARTITIONS", "16")]);
+    let addresses = cluster.addresses();
+    let addr = &addresses[0];
+    let client = cluster.connect_client(0);
+    let keys: Vec<_> = (0..300).map(|n| format!("key-{n:03}")).collect();
+    for key in &keys {
+        client.put(key.as_bytes(), b"v").unwrap();
+    }
+    expect_failure(addr, "cluster plan --partitions 24", 2, "power of two from 16 to 4096");
+    change_until(addr, "cluster commit --partitions 128", "placement of epoch 2");
+    let heavier = format!("cluster commit --weight {}=3", addresses[1]);
+    change_until(addr, &heavier, "placement of epoch 3");
+    assert!(run_line(addr, "ring").contains("128 partitions"));
+    let topology = client.topology().unwrap().unwrap();
+    let client = cluster.connect_client(0);
+    for key in &keys {
+        let found = client.get(key.as_bytes()).unwrap();
+        assert!(found.exists(), "{key}");
+        assert_eq!(topology.replicas_of(key.as_bytes()), [found.info.node], "{key}");
+    }
+    let listing = run_line(addr, "ls key-");
+    let mut listed: Vec<_> = listing.lines().collect();
+    listed.sort_unstable();
+    assert_eq!(listed, keys);
+}

@@ -173,7 +173,7 @@ fn keyspace_with_one_replica_is_unavailable_without_its_node() {
         (0..60).any(|n| single.get_with(&make_key(n), &one).is_err())
     });
     for n in 0..60 {
-        let replica = topology.replicas_of(topology.partition_of(&make_key(n)).unwrap())[0];
+        let replica = topology.replicas_of(&make_key(n))[0];
         match single.get_with(&make_key(n), &one) {
             Ok(found) => assert!(found.exists() && replica != killed, "key {n}"),
             Err(error) => {

@@ -14,6 +14,7 @@ from .requests import Limits
 _TABLE_MAGIC_AND_VERSION = b"CRPT\x01"
 _NO_NODE = 0xFFFF
 _MAX_PARTITIONS = 1 << 15
+_MAX_SPLITS = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,20 +80,20 @@ def decode_topology(reply: Reply) -> Topology | None:
         for _ in range(reader.read_int(2))
     )
     table = reader.read_bytes(4)
-    epoch, preference_lists = _decode_table(table, replicas) if table else (0, ())
-    return Topology(epoch, replicas, members, preference_lists)
+    epoch, splits, preference_lists = _decode_table(table, replicas) if table else (0, 0, ())
+    return Topology(epoch, replicas, members, preference_lists, splits)
 
 
 # Most refreshes receive the same table again.
 @lru_cache(maxsize=4)
-def _decode_table(table: bytes, replicas: int) -> tuple[int, tuple[tuple[str, ...], ...]]:
-    """Returns epoch and preference lists. Skips the table's checksum: the frame has one."""
+def _decode_table(table: bytes, replicas: int) -> tuple[int, int, tuple[tuple[str, ...], ...]]:
+    """Returns epoch, splits and preference lists. Skips the table's checksum: the frame has one."""
     reader = FieldReader(table)
     if reader.read_exactly(len(_TABLE_MAGIC_AND_VERSION)) != _TABLE_MAGIC_AND_VERSION:
         raise ProtocolError("placement table has an unknown format: upgrade this client")
-    partition_bits, list_length, _reserved = reader.read_exactly(3)
+    partition_bits, list_length, splits = reader.read_exactly(3)
     partitions = 1 << partition_bits
-    if partitions > _MAX_PARTITIONS or not list_length:
+    if partitions > _MAX_PARTITIONS or not list_length or splits > _MAX_SPLITS:
         raise ProtocolError(f"placement table has {partitions} lists of {list_length} nodes")
     epoch = reader.read_int(8)
     nodes = []
@@ -102,8 +103,9 @@ def _decode_table(table: bytes, replicas: int) -> tuple[int, tuple[tuple[str, ..
         _rack = reader.read_bytes(1)
     rows = iter_unpack(f"<{list_length}H", reader.read_exactly(2 * list_length * partitions))
     try:
-        return epoch, tuple(
+        lists = tuple(
             tuple(nodes[index] for index in row[:replicas] if index != _NO_NODE) for row in rows
         )
     except IndexError:
         raise ProtocolError("placement table refers to a node that it does not list") from None
+    return epoch, splits, lists

@@ -16,10 +16,17 @@ class Target(NamedTuple):
 
     partition: int = NO_PARTITION
     core: int | None = None
+    leaf: int = 0
+    """The lowest byte of the key's hash, which selects the replicas in a split partition."""
+
+
+def locate_key(key: bytes, partitions: int) -> Target:
+    key_hash = compute_xxh3(key)
+    return Target(key_hash * partitions >> 64, leaf=key_hash & 0xFF)
 
 
 def find_partition(key: bytes, partitions: int) -> int:
-    return compute_xxh3(key) * partitions >> 64
+    return locate_key(key, partitions).partition
 
 
 def find_core(partition: int, partitions: int, cores: int) -> int:
@@ -63,7 +70,8 @@ class Router:
         if self.topology is None or target.core is not None:
             return None
         lists = self.topology.preference_lists
-        replicas = lists[target.partition] if target.partition < len(lists) else ()
+        index = (target.partition << 8 | target.leaf) >> (8 - self.topology.splits)
+        replicas = lists[index] if index < len(lists) else ()
         for node in replicas:
             if node not in tried and self.is_usable(node, now):
                 return node

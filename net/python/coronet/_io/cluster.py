@@ -7,7 +7,7 @@ from time import monotonic
 
 from .._core.address import Address, parse_address
 from .._core.layout import Layout
-from .._core.routing import Router, Target, find_partition
+from .._core.routing import Router, Target, locate_key
 from .._core.settings import ClientSettings
 from ..errors import ConnectError, CoronetError, ProtocolError
 from ..responses import Member, Topology
@@ -48,7 +48,7 @@ class Cluster:
         return (self.router.topology or self.layout).epoch
 
     def locate_key(self, key: bytes) -> Target:
-        return Target(find_partition(key, self.layout.partitions))
+        return locate_key(key, self.layout.partitions)
 
     def choose_node(self, target: Target, tried: list[str]) -> Node:
         node_id = self.router.choose_node(target, tried, monotonic())

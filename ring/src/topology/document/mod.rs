@@ -17,6 +17,7 @@ use thiserror::Error;
 
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
+use crate::placement::subpartition::Subpartition;
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 use crate::region::partners::{RegionCommand, RegionError, Regions};
 pub use replicas::{ReplicaCounts, Replication};
@@ -72,7 +73,7 @@ pub enum Stage {
     /// The new replicas fetch their data.
     Filling {
         /// Partitions whose data a new replica has.
-        filled: BTreeMap<NodeId, BTreeSet<PartitionId>>,
+        filled: BTreeMap<NodeId, BTreeSet<Subpartition>>,
     },
     /// The new placement table serves reads. Nodes that do not know that yet still read from the
     /// previous one, so its replicas get all writes until every node knows the new one.
@@ -86,7 +87,7 @@ pub enum Command {
     /// nodes. Keyspaces that are not in `counts` retain their N.
     Begin { target: PlacementTable, lost: BTreeSet<NodeId>, counts: ReplicaCounts },
     /// A node has the data of partitions that it gains with the placement table of this epoch.
-    Filled { epoch: Epoch, node: NodeId, partitions: BTreeSet<PartitionId> },
+    Filled { epoch: Epoch, node: NodeId, partitions: BTreeSet<Subpartition> },
     /// Every node knows the placement table of this epoch: the previous replicas get no more
     /// writes.
     Finish { epoch: Epoch },
@@ -113,7 +114,7 @@ pub enum CommandError {
     #[error("a node declared lost cannot receive data: remove it from the new placement")]
     LostNodeKept,
     #[error(
-        "the new placement has another number of partitions than the cluster, or shorter \
+        "the new placement has other partitions than the cluster, or fewer or shorter \
          preference lists: make a new plan"
     )]
     OtherShape,
@@ -197,9 +198,22 @@ impl Topology {
         self.change.as_ref().map(|change| &change.other)
     }
 
+    /// The splits of the finer placement table. The keys of such a subpartition have the same
+    /// replicas in both.
+    pub fn splits(&self) -> u8 {
+        self.table.splits().max(self.other_table().map_or(0, PlacementTable::splits))
+    }
+
+    pub fn split_partition(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = Subpartition> + use<> {
+        Subpartition::whole(partition).split_to(self.splits())
+    }
+
     /// The placement table that new replicas fetch their data for, and the partitions that they
     /// have.
-    fn filling(&self) -> Option<(&PlacementTable, &BTreeMap<NodeId, BTreeSet<PartitionId>>)> {
+    fn filling(&self) -> Option<(&PlacementTable, &BTreeMap<NodeId, BTreeSet<Subpartition>>)> {
         match &self.change {
             Some(Change { stage: Stage::Filling { filled }, other, .. }) => Some((other, filled)),
             _ => None,
@@ -234,11 +248,9 @@ impl Topology {
     }
 
     /// Partitions that a node still has to fetch for at least one possible N.
-    pub fn list_unfilled(&self, node: NodeId) -> BTreeSet<PartitionId> {
-        let partitions = (0..)
-            .map(PartitionId)
-            .take(self.target().map_or(0, PlacementTable::partitions) as usize);
-        partitions.filter(|partition| !self.is_filled(node, *partition)).collect()
+    pub fn list_unfilled(&self, node: NodeId) -> BTreeSet<Subpartition> {
+        let subpartitions = self.target().into_iter().flat_map(PlacementTable::subpartitions);
+        subpartitions.filter(|subpartition| !self.is_filled(node, *subpartition)).collect()
     }
 
     /// Number of new partitions that a node has fetched.
@@ -246,10 +258,11 @@ impl Topology {
         self.filling().and_then(|(_, filled)| filled.get(&node)).map_or(0, BTreeSet::len)
     }
 
-    pub fn is_filled(&self, node: NodeId, partition: PartitionId) -> bool {
-        self.filling().is_none_or(|(_, filled)| {
-            !self.is_gaining(node, partition)
-                || filled.get(&node).is_some_and(|filled| filled.contains(&partition))
+    pub fn is_filled(&self, node: NodeId, subpartition: Subpartition) -> bool {
+        self.filling().is_none_or(|(target, filled)| {
+            let subpartition = subpartition.align_to(target.splits());
+            !self.is_gaining(node, subpartition)
+                || filled.get(&node).is_some_and(|filled| filled.contains(&subpartition))
         })
     }
 
@@ -321,7 +334,10 @@ impl Topology {
             return Err(CommandError::Outdated);
         }
         let max = target.max_replicas();
-        if target.partitions() != self.table.partitions() || max < self.table.max_replicas() {
+        if target.partitions() != self.table.partitions()
+            || target.splits() < self.table.splits()
+            || max < self.table.max_replicas()
+        {
             return Err(CommandError::OtherShape);
         }
         if let Some(&n) = counts.values().find(|n| !(1..=max).contains(n)) {
@@ -356,7 +372,7 @@ impl Topology {
         &mut self,
         epoch: Epoch,
         node: NodeId,
-        partitions: &BTreeSet<PartitionId>,
+        partitions: &BTreeSet<Subpartition>,
     ) -> Result<(), CommandError> {
         let unfilled = self.list_unfilled(node);
         match &mut self.change {

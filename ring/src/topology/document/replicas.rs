@@ -6,7 +6,8 @@ use coronet_probe::{Bug, seeded};
 
 use super::Topology;
 use crate::gossip::keyspace::KeyspaceId;
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::NodeId;
+use crate::placement::subpartition::Subpartition;
 use crate::placement::table::PlacementTable;
 
 /// N of the keyspaces for which a change has set it.
@@ -31,11 +32,15 @@ impl Replication {
 
 /// All preference lists of a placement table have the same length.
 fn measure_preference_lists(table: &PlacementTable) -> usize {
-    table.list(PartitionId(0)).count()
+    table.list(Subpartition::default()).count()
 }
 
-fn find_position(table: &PlacementTable, partition: PartitionId, node: NodeId) -> Option<usize> {
-    table.list(partition).position(|replica| replica.id == node)
+fn find_position(
+    table: &PlacementTable,
+    subpartition: Subpartition,
+    node: NodeId,
+) -> Option<usize> {
+    table.list(subpartition).position(|replica| replica.id == node)
 }
 
 impl Topology {
@@ -51,26 +56,30 @@ impl Topology {
 
     pub fn serving_replicas(
         &self,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> Vec<NodeId> {
-        self.table.preference_list(partition, self.serving_n(replication))
+        self.table.preference_list(subpartition, self.serving_n(replication))
     }
 
     /// The second set of replicas that gets all writes; empty without a change.
-    pub fn other_replicas(&self, partition: PartitionId, replication: Replication) -> Vec<NodeId> {
+    pub fn other_replicas(
+        &self,
+        subpartition: Subpartition,
+        replication: Replication,
+    ) -> Vec<NodeId> {
         let Some(other) = self.other_table() else { return Vec::new() };
-        other.preference_list(partition, self.other_n(replication))
+        other.preference_list(subpartition, self.other_n(replication))
     }
 
     /// The replicas of both sets, except those that are declared lost.
     pub fn surviving_replicas(
         &self,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> BTreeSet<NodeId> {
-        let mut nodes = self.serving_replicas(partition, replication);
-        nodes.extend(self.other_replicas(partition, replication));
+        let mut nodes = self.serving_replicas(subpartition, replication);
+        nodes.extend(self.other_replicas(subpartition, replication));
         nodes.into_iter().filter(|node| !self.is_lost(*node)).collect()
     }
 
@@ -93,11 +102,11 @@ impl Topology {
     pub fn find_transfer_sources(
         &self,
         node: NodeId,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> Vec<NodeId> {
-        let mut old = self.serving_replicas(partition, replication);
-        let new = self.other_replicas(partition, replication);
+        let mut old = self.serving_replicas(subpartition, replication);
+        let new = self.other_replicas(subpartition, replication);
         // A smaller set may consist of the very replicas that missed an acknowledged write.
         let is_shrinking = new.len() < old.len() && !seeded(Bug::RemainingReplicasCopyNothing);
         let must_copy = new.contains(&node) && (is_shrinking || !old.contains(&node));
@@ -110,12 +119,12 @@ impl Topology {
 
     /// Whether a node may have to fetch a partition of some keyspace: it enters the preference list
     /// or moves up in it, or the change is [resizing](Self::is_resizing).
-    pub(super) fn is_gaining(&self, node: NodeId, partition: PartitionId) -> bool {
-        let Some(new) = self.target().and_then(|target| find_position(target, partition, node))
+    pub(super) fn is_gaining(&self, node: NodeId, subpartition: Subpartition) -> bool {
+        let Some(new) = self.target().and_then(|target| find_position(target, subpartition, node))
         else {
             return false;
         };
-        find_position(&self.table, partition, node).is_none_or(|old| new < old)
+        find_position(&self.table, subpartition, node).is_none_or(|old| new < old)
             || self.is_resizing()
     }
 }

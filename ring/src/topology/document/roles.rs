@@ -1,7 +1,8 @@
 //! What a change of the placement means for a single node.
 
 use super::{Replication, Stage, Topology};
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::NodeId;
+use crate::placement::subpartition::Subpartition;
 use crate::placement::table::PlacementTable;
 
 impl Topology {
@@ -53,12 +54,12 @@ impl Topology {
     pub fn is_copy_needed(
         &self,
         node: NodeId,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> bool {
-        self.serving_replicas(partition, replication).contains(&node)
-            || self.other_replicas(partition, replication).contains(&node)
-                && self.is_filled(node, partition)
+        self.serving_replicas(subpartition, replication).contains(&node)
+            || self.other_replicas(subpartition, replication).contains(&node)
+                && self.is_filled(node, subpartition)
     }
 
     /// The replica that takes the place of `node`, if the change under way takes the partition from
@@ -66,12 +67,12 @@ impl Topology {
     pub fn find_successor(
         &self,
         node: NodeId,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> Option<NodeId> {
         self.change()?;
-        let mut old = self.serving_replicas(partition, replication);
-        let mut new = self.other_replicas(partition, replication);
+        let mut old = self.serving_replicas(subpartition, replication);
+        let mut new = self.other_replicas(subpartition, replication);
         if self.is_settling() {
             std::mem::swap(&mut old, &mut new);
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{CommandError, Replication, Topology};
 use crate::collection::cycles::Cycle;
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::NodeId;
+use crate::placement::subpartition::Subpartition;
 use crate::region::partners::Regions;
 
 /// A stale node is *absent* until it announces its return, then *returning* until it has dropped
@@ -64,10 +65,10 @@ impl Topology {
 
     /// Whether all replicas are absent. Then no node collects in the partition, so its fallback
     /// copies can wait without becoming ghosts.
-    pub fn is_unattended(&self, partition: PartitionId, replication: Replication) -> bool {
+    pub fn is_unattended(&self, subpartition: Subpartition, replication: Replication) -> bool {
         self.has_stale_nodes()
             && self
-                .surviving_replicas(partition, replication)
+                .surviving_replicas(subpartition, replication)
                 .iter()
                 .all(|node| self.is_absent(*node))
     }
@@ -76,10 +77,10 @@ impl Topology {
     pub fn find_collectors(
         &self,
         marked_in: Cycle,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> Vec<NodeId> {
-        let mut nodes = self.serving_replicas(partition, replication);
+        let mut nodes = self.serving_replicas(subpartition, replication);
         nodes.retain(|node| self.is_collector_since(*node, marked_in));
         nodes
     }

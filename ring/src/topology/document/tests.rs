@@ -71,7 +71,7 @@ fn canceled_change_can_be_replaced_and_its_epoch_is_not_used_again() {
     assert_eq!(filling.apply(&change), Err(CommandError::ChangeUnderWay));
     let canceled = filling.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap();
     assert_eq!(canceled.table().epoch(), Epoch(3));
-    assert_eq!(canceled.table().preference_list(PartitionId(0), 3), [NodeId(1)]);
+    assert_eq!(canceled.table().preference_list(Subpartition::default(), 3), [NodeId(1)]);
     assert_eq!(canceled.apply(&change), Err(CommandError::Outdated));
     assert!(canceled.apply(&plan_change(&canceled, &[1, 2])).is_ok());
     assert!(canceled.has_applied(&Command::Cancel { epoch: Epoch(2) }));
@@ -82,11 +82,11 @@ fn encoded_topologies_and_commands_round_trip() {
     let mut topology = Topology::first(build_placement_table(1, &[1, 2, 3]));
     for nodes in [&[2, 3, 4][..], &[2, 3, 4, 5]] {
         let commands = [plan_change(&topology, nodes)].into_iter().chain((2..=5).map(|node| {
-            let partitions = (0..16).map(PartitionId).collect();
+            let partitions = topology.table().subpartitions().collect();
             Command::Filled { epoch: Epoch(nodes.len() as u64 - 1), node: NodeId(node), partitions }
         }));
         let finish = Command::Finish { epoch: Epoch(nodes.len() as u64 - 1) };
-        for command in commands.chain([finish]) {
+        for command in commands.chain([finish]).collect::<Vec<_>>() {
             let mut bytes = Vec::new();
             command.encode(&mut bytes);
             assert_eq!(Command::decode(&bytes), Some(command.clone()));
@@ -103,12 +103,13 @@ fn encoded_topologies_and_commands_round_trip() {
 #[test]
 fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     let needed = |topology: &Topology| {
-        [1, 2].map(|node| topology.is_copy_needed(NodeId(node), PartitionId(0), define_n(1)))
+        [1, 2]
+            .map(|node| topology.is_copy_needed(NodeId(node), Subpartition::default(), define_n(1)))
     };
     let first = Topology::first(build_placement_table(1, &[1]));
     let filling = first.apply(&plan_change(&first, &[2])).unwrap();
     assert_eq!(needed(&filling), [true, false]);
-    let partitions = BTreeSet::from([PartitionId(0)]);
+    let partitions = BTreeSet::from([Subpartition::default()]);
     let filled = Command::Filled { epoch: Epoch(2), node: NodeId(2), partitions };
     let half = filling.apply(&filled).unwrap();
     assert_eq!(needed(&half), [true, true]);
@@ -117,8 +118,11 @@ fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
     assert_eq!(needed(&settling), [true, true]);
     for stage in [&half, &settling] {
         assert_eq!(stage.changing_since(), Some(filling.version()));
-        assert_eq!(stage.find_successor(NodeId(1), PartitionId(0), define_n(1)), Some(NodeId(2)));
-        assert_eq!(stage.find_successor(NodeId(2), PartitionId(0), define_n(1)), None);
+        assert_eq!(
+            stage.find_successor(NodeId(1), Subpartition::default(), define_n(1)),
+            Some(NodeId(2))
+        );
+        assert_eq!(stage.find_successor(NodeId(2), Subpartition::default(), define_n(1)), None);
         assert!(stage.is_leaving(NodeId(1)));
     }
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
@@ -140,7 +144,7 @@ fn new_n_serves_once_all_nodes_are_filled_and_fences_older_coordinators() {
         topology.encode(&mut bytes);
         assert_eq!(Topology::decode(&bytes).as_ref(), Ok(&topology));
     }
-    assert_eq!(topology.serving_replicas(PartitionId(0), define_n(3)).len(), 5);
+    assert_eq!(topology.serving_replicas(Subpartition::default(), define_n(3)).len(), 5);
     assert_eq!(topology.other_n(define_n(3)), 3);
     assert_eq!(topology.serving_n(Replication::new(KeyspaceId(99), 2)), 2);
     let last = topology.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
@@ -153,7 +157,7 @@ fn remaining_replica_copies_the_others_if_n_or_the_cluster_shrinks() {
     for command in [plan_n(&first, 1), plan_change(&first, &[1])] {
         let filling = first.apply(&command).unwrap();
         assert!(filling.has_applied(&command));
-        for partition in (0..16).map(PartitionId) {
+        for partition in filling.table().subpartitions() {
             let node = filling.other_replicas(partition, define_n(3))[0];
             assert!(!filling.is_filled(node, partition));
             assert_eq!(filling.find_transfer_sources(node, partition, define_n(3)).len(), 2);
@@ -176,9 +180,48 @@ fn interrupted_return_starts_over_and_consults_nodes_that_became_stale_later() {
         assert!(topology.has_applied(&command));
     }
     assert_eq!(topology.stale_node(NodeId(1)).unwrap().marked_in, Cycle(4));
-    assert_eq!(topology.find_collectors(Cycle(4), PartitionId(0), define_n(3)).len(), 2);
-    assert_eq!(topology.find_collectors(Cycle(20), PartitionId(0), define_n(3)), [NodeId(3)]);
+    assert_eq!(topology.find_collectors(Cycle(4), Subpartition::default(), define_n(3)).len(), 2);
+    assert_eq!(
+        topology.find_collectors(Cycle(20), Subpartition::default(), define_n(3)),
+        [NodeId(3)]
+    );
     assert!(topology.apply(&step(3, StaleStep::MarkAbsent(Cycle(20)))).is_err(), "the last node");
     assert!(topology.apply(&step(1, StaleStep::EndReturn(3))).is_err(), "the first return");
     assert!(!topology.apply(&step(1, StaleStep::EndReturn(6))).unwrap().is_stale(NodeId(1)));
+}
+
+fn begin_with(target: PlacementTable) -> Command {
+    Command::Begin { target, lost: BTreeSet::new(), counts: [].into() }
+}
+
+#[test]
+fn split_needs_no_transfer_and_cannot_be_undone() {
+    let first = Topology::first(build_placement_table(1, &[1, 2, 3, 4]));
+    let split = first.table().split_into(32).unwrap().with_epoch(Epoch(2));
+    let settling = first.apply(&begin_with(split)).unwrap();
+    assert!(settling.is_settling() && !settling.is_resizing());
+    let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
+    assert_eq!((last.table().partitions(), last.splits()), (16, 1));
+    let merged = first.table().with_epoch(Epoch(3));
+    assert_eq!(last.apply(&begin_with(merged)), Err(CommandError::OtherShape));
+}
+
+#[test]
+fn subpartitions_are_filled_one_by_one() {
+    let first = Topology::first(build_placement_table(1, &[1, 2, 3]));
+    let nodes = build_placement_table(1, &[1, 2, 3, 4]).nodes().to_vec();
+    let target = first.table().split_into(64).unwrap().rebalance(Epoch(2), nodes).unwrap();
+    let filling = first.apply(&begin_with(target)).unwrap();
+    let node = NodeId(4);
+    let mut unfilled = filling.list_unfilled(node);
+    assert_eq!(unfilled.len(), 48);
+    let done = unfilled.pop_last().unwrap();
+    let report = Command::Filled { epoch: Epoch(2), node, partitions: [done].into() };
+    let mut bytes = Vec::new();
+    filling.apply(&report).unwrap().encode(&mut bytes);
+    let next = Topology::decode(&bytes).unwrap();
+    assert_eq!(next.list_unfilled(node), unfilled);
+    assert!(done.split_to(8).all(|leaf| next.is_filled(node, leaf)));
+    let canceled = next.apply(&Command::Cancel { epoch: Epoch(2) }).unwrap();
+    assert_eq!(canceled.splits(), 0);
 }

@@ -1,6 +1,7 @@
 //! When coordinators reply, retry, hedge and leave hints: driven step by step.
 
 mod reads;
+mod split_listing;
 
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::causality::update::WriteKind;
@@ -16,7 +17,9 @@ use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{
     CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
-use coronet_ring::{Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling};
+use coronet_ring::{
+    Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling, Subpartition,
+};
 
 use crate::world::{DEADLINE, build_get_request, build_put_request};
 

@@ -105,7 +105,11 @@ impl ReplicaLookup for OnePartition {
         1
     }
 
-    fn replicas(&self, _: PartitionId) -> ReplicaSet {
+    fn splits(&self) -> u8 {
+        0
+    }
+
+    fn replicas(&self, _: Subpartition) -> ReplicaSet {
         build_replica_set(3, 0)
     }
 }

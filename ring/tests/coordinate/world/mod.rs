@@ -20,7 +20,8 @@ use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::{
-    Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId, merge,
+    Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId,
+    Subpartition, merge,
 };
 
 /// Deadline of every request, in microseconds; requests start at 0.
@@ -114,14 +115,14 @@ impl World {
     }
 
     pub fn put(&mut self, key: &[u8], request: PutRequest) -> RequestOutcome {
-        let replicas = self.replicas(PartitionId(0));
+        let replicas = self.replicas(Subpartition::default());
         let mut effects = Vec::new();
         let put = PutCoordinator::start(request, &replicas, 0, &mut effects);
         self.run_coordinator(key, Coordinator::Put(put), effects)
     }
 
     pub fn get(&mut self, key: &[u8], request: GetRequest) -> RequestOutcome {
-        let replicas = self.replicas(PartitionId(0));
+        let replicas = self.replicas(Subpartition::default());
         let mut effects = Vec::new();
         let get = GetCoordinator::start(request, &replicas, &mut effects);
         self.run_coordinator(key, Coordinator::Get(get), effects)
@@ -289,7 +290,11 @@ impl ReplicaLookup for World {
         1
     }
 
-    fn replicas(&self, _: PartitionId) -> ReplicaSet {
+    fn splits(&self) -> u8 {
+        0
+    }
+
+    fn replicas(&self, _: Subpartition) -> ReplicaSet {
         let mut replicas = self.list_peers();
         let fallbacks = replicas.split_off(self.replica_count);
         ReplicaSet { replicas, fallbacks, ..ReplicaSet::default() }

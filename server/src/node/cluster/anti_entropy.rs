@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_lsm::CompactionPolicy;
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
+use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::anti_entropy::session::{
-    Pull, Session, SessionEffect, SessionReport, SessionResponse,
+    Pull, Session, SessionEffect, SessionReport, SessionResponse, SessionScope,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, Replication, Subpartition};
 
 use super::ClusterState;
 use super::copies::PartitionCopy;
@@ -48,7 +49,8 @@ pub(super) enum SessionPurpose {
 struct RunningSession {
     session: Session,
     keyspace: KeyspaceId,
-    partition: PartitionId,
+    /// The session of a round compares only some of these leaves if the partition is split.
+    subpartition: Subpartition,
     purpose: SessionPurpose,
     /// The cycle of the request whose response arrived last.
     read_in: Cycle,
@@ -268,37 +270,50 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             let step = self.anti_entropy.round.as_mut().and_then(|round| round.next_step(now));
             let Some(step) = step else { break };
-            let replicas =
-                self.members.replicas(step.partition, Replication::new(step.keyspace, step.n));
-            if !self.members.contains_me(&replicas) {
-                continue;
-            }
-            for peer in replicas.replicas.iter().filter(|peer| peer.node > me) {
-                match peer.alive {
+            for (peer, leaves) in self.find_shared_leaves(&step) {
+                match self.members.is_reachable(peer) {
                     // The stable point advances without a stale node.
-                    _ if self.members.is_absent(peer.node) => {}
-                    true => self.start_session(&step, peer.node),
+                    _ if self.members.is_absent(peer) => {}
+                    true => self.start_session(&step, SessionScope { me, peer, leaves }),
                     false => self.anti_entropy.skip_replica(),
                 }
             }
         }
     }
 
-    fn start_session(&mut self, step: &RoundStep, peer: NodeId) {
+    /// The replicas with higher ids than this node, each with the leaves that both serve.
+    fn find_shared_leaves(&self, step: &RoundStep) -> Vec<(NodeId, LeafSet)> {
+        let replication = Replication::new(step.keyspace, step.n);
+        let mut shared: Vec<(NodeId, LeafSet)> = Vec::new();
+        for subpartition in self.members.split_partition(step.partition) {
+            let set = self.members.replicas(subpartition, replication);
+            if !self.members.contains_me(&set) {
+                continue;
+            }
+            for peer in set.replicas.iter().filter(|peer| peer.node > self.config.node_id()) {
+                match shared.iter_mut().find(|(node, _)| *node == peer.node) {
+                    Some((_, leaves)) => *leaves = *leaves | subpartition.leaves(),
+                    None => shared.push((peer.node, subpartition.leaves())),
+                }
+            }
+        }
+        shared
+    }
+
+    fn start_session(&mut self, step: &RoundStep, scope: SessionScope) {
         let Some(round) = &mut self.anti_entropy.round else { return };
         round.begin_session();
-        let me = self.config.node_id();
         let mut effects = Vec::new();
         let is_thorough = round.is_urgent() || round.number % ROUNDS_PER_THOROUGH_ROUND == 1;
         let session = match round.scope().is_full {
-            true => Session::start_full(me, peer),
-            false => Session::start(me, peer, is_thorough, &mut effects),
+            true => Session::start_full(scope),
+            false => Session::start(scope, is_thorough, &mut effects),
         };
         let purpose = SessionPurpose::Round(round.number);
         let running = RunningSession {
             session,
             keyspace: step.keyspace,
-            partition: step.partition,
+            subpartition: Subpartition::whole(step.partition),
             purpose,
             read_in: Cycle(0),
         };
@@ -313,27 +328,23 @@ impl<E: NodeEnv> ClusterState<E> {
         self.drive_session(id, Session::tick);
     }
 
-    /// Fetches everything that the source has of a partition of a keyspace.
+    /// Fetches everything that the source has of a subpartition of a keyspace.
     pub(super) fn copy_partition(&mut self, copy: PartitionCopy, pull: Pull) {
-        let session = Session::start_pull(self.config.node_id(), copy.source, pull);
-        let purpose = SessionPurpose::Pull(pull);
-        let running = RunningSession {
-            session,
-            keyspace: copy.keyspace,
-            partition: copy.partition,
-            purpose,
-            read_in: Cycle(0),
-        };
-        self.run_session(running, Vec::new());
+        self.start_pull(self.config.node_id(), copy, pull, SessionPurpose::Pull(pull));
     }
 
-    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, source: NodeId) {
+    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, copy: PartitionCopy) {
+        self.start_pull(hint.target, copy, Pull::Transfer, SessionPurpose::Directed(hint));
+    }
+
+    fn start_pull(&mut self, to: NodeId, copy: PartitionCopy, pull: Pull, purpose: SessionPurpose) {
+        let scope = SessionScope { me: to, peer: copy.source, leaves: copy.subpartition.leaves() };
         let running = RunningSession {
-            session: Session::start_pull(hint.target, source, Pull::Transfer),
+            session: Session::start_pull(scope, pull),
+            keyspace: copy.keyspace,
+            subpartition: copy.subpartition,
+            purpose,
             read_in: Cycle(0),
-            keyspace: hint.keyspace,
-            partition: hint.partition,
-            purpose: SessionPurpose::Directed(hint),
         };
         self.run_session(running, Vec::new());
     }
@@ -341,6 +352,11 @@ impl<E: NodeEnv> ClusterState<E> {
     fn end_session(&mut self, id: u64, report: &SessionReport) {
         let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
         self.anti_entropy.record_session(&ended, report);
+        let copy = PartitionCopy {
+            subpartition: ended.subpartition,
+            keyspace: ended.keyspace,
+            source: ended.session.peer(),
+        };
         let copies = match ended.purpose {
             SessionPurpose::Round(_) => return,
             SessionPurpose::Pull(Pull::Garbage(_) | Pull::Return { .. }) => {
@@ -349,13 +365,10 @@ impl<E: NodeEnv> ClusterState<E> {
             SessionPurpose::Pull(Pull::Transfer) => &mut self.transfer.copies,
             SessionPurpose::Pull(Pull::Rebuild | Pull::TakeOver) => &mut self.rebuild.copies,
             SessionPurpose::Directed(hint) => {
-                let source = ended.session.peer();
                 let now = self.env.now();
-                return self.directed_repairs.finish_session(hint, source, report.is_equal(), now);
+                return self.directed_repairs.finish_session(hint, copy, report.is_equal(), now);
             }
         };
-        let source = ended.session.peer();
-        let copy = PartitionCopy { partition: ended.partition, keyspace: ended.keyspace, source };
         copies.finish_copy(copy, report.is_equal(), self.env.now());
     }
 
@@ -407,7 +420,7 @@ impl<E: NodeEnv> ClusterState<E> {
                     let request = OutgoingRequest {
                         cycle,
                         keyspace: running.keyspace,
-                        partition: running.partition,
+                        partition: running.subpartition.partition,
                         key: key.clone(),
                         deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
                         request,

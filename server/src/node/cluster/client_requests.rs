@@ -34,8 +34,8 @@ impl Operation {
 
 impl<E: NodeEnv> Coordination<E> {
     pub(super) fn coordinate_request(&mut self, request: CoordinatedRequest) {
-        let CoordinatedRequest { reply_to, keyspace, n, partition, key, operation, cycle } =
-            request;
+        let CoordinatedRequest { reply_to, keyspace, n, leaf, key, operation, cycle } = request;
+        let partition = leaf.partition;
         let bytes = key.len() + operation.estimate_bytes();
         let is_applied = matches!(operation, Operation::PutApplied { .. });
         let is_excess_watch =
@@ -67,7 +67,7 @@ impl<E: NodeEnv> Coordination<E> {
         let now = to_micros(self.env.now());
         let mut effects = self.requests.take_effect_buffer();
         let replication = Replication::new(keyspace, n);
-        let replicas = self.replica_sets.get(partition, replication);
+        let replicas = self.replica_sets.get(leaf, replication);
         let turn = ExplainedTurn::new(&self.env, &info);
         let turn = turn.map(|turn| turn.with_start(self.me, &operation));
         let mut commit_rpc = None;

@@ -18,7 +18,7 @@ use coronet_net::peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::collection::cycles::{Cycles, Progress};
-use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
+use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId, Replication, Subpartition};
 
 use super::copies::{Copies, PartitionCopy};
 use super::members::Members;
@@ -218,6 +218,24 @@ impl<E: NodeEnv> Collection<E> {
     }
 }
 
+/// One copy from each other replica, in the keyspaces in which this node is a replica.
+fn plan_copies(
+    members: &Members,
+    subpartition: Subpartition,
+    keyspaces: &[Replication],
+) -> Vec<PartitionCopy> {
+    let mut copies = Vec::new();
+    for &replication in keyspaces {
+        let keyspace = replication.keyspace;
+        let set = members.replicas(subpartition, replication);
+        if members.contains_me(&set) {
+            let sources = set.replicas[1..].iter().map(|peer| peer.node);
+            copies.extend(sources.map(|source| PartitionCopy { subpartition, keyspace, source }));
+        }
+    }
+    copies
+}
+
 fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
     let is_ignored = members.is_absent(node)
         || seeded(Bug::GarbageNotFetched)
@@ -307,24 +325,12 @@ impl<E: NodeEnv> ClusterState<E> {
             && let Some(partition) = unplanned.next()
         {
             let partition = PartitionId(partition as u16); // at most 2^15
-            let mut planned = Vec::new();
-            for &replication in &keyspaces {
-                let keyspace = replication.keyspace;
-                let set = self.members.replicas(partition, replication);
-                if self.members.contains_me(&set) {
-                    let sources = set.replicas[1..]
-                        .iter()
-                        .map(|peer| peer.node)
-                        .filter(|node| is_garbage_source(cycles, &self.members, *node));
-                    planned.extend(sources.map(|source| PartitionCopy {
-                        partition,
-                        keyspace,
-                        source,
-                    }));
+            for subpartition in self.members.split_partition(partition) {
+                let mut planned = plan_copies(&self.members, subpartition, &keyspaces);
+                planned.retain(|copy| is_garbage_source(cycles, &self.members, copy.source));
+                if !planned.is_empty() {
+                    copies.insert(subpartition, planned);
                 }
-            }
-            if !planned.is_empty() {
-                copies.insert(partition, planned);
             }
         }
         let Some(cycle) = cycles.fetchable_cycle().filter(|_| !copies.is_empty()) else {

@@ -1,42 +1,42 @@
-//! The partitions that a transfer or a rebuild is copying from other replicas.
+//! The subpartitions that a transfer or a rebuild is copying from other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition};
 
-const MAX_CONCURRENT_PARTITIONS: usize = 16;
+const MAX_CONCURRENT_COPIES: usize = 16;
 /// Pause after a failed copy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// One partition of a keyspace, to be copied from one replica.
+/// One subpartition of a keyspace, to be copied from one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PartitionCopy {
-    pub partition: PartitionId,
+    pub subpartition: Subpartition,
     pub keyspace: KeyspaceId,
     pub source: NodeId,
 }
 
-/// Runs one copy of a partition at a time, so that later ones fetch only what the first source
+/// Runs one copy of a subpartition at a time, so that later ones fetch only what the first source
 /// lacks.
 #[derive(Default)]
 pub(super) struct Copies {
     /// The copies that have not succeeded yet.
-    remaining: BTreeMap<PartitionId, Vec<PartitionCopy>>,
-    running: BTreeSet<PartitionId>,
-    /// Partitions whose copy still runs, but whose result no longer counts.
-    canceled: BTreeSet<PartitionId>,
+    remaining: BTreeMap<Subpartition, Vec<PartitionCopy>>,
+    running: BTreeSet<Subpartition>,
+    /// Subpartitions whose copy still runs, but whose result no longer counts.
+    canceled: BTreeSet<Subpartition>,
     retry_at: Nanos,
 }
 
 impl Copies {
-    /// How many more partitions may start copying. Partitions that wait for an unreachable source
+    /// How many more subpartitions may start copying. Those that wait for an unreachable source
     /// do not count.
     pub(super) fn count_free_slots(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
         let runnable =
             self.remaining.values().filter_map(|copies| find_reachable_copy(copies, &is_reachable));
-        MAX_CONCURRENT_PARTITIONS.saturating_sub(runnable.count())
+        MAX_CONCURRENT_COPIES.saturating_sub(runnable.count())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -44,15 +44,20 @@ impl Copies {
     }
 
     pub(super) fn is_remaining(&self, copy: &PartitionCopy) -> bool {
-        self.remaining.get(&copy.partition).is_some_and(|copies| copies.contains(copy))
+        self.remaining.get(&copy.subpartition).is_some_and(|copies| copies.contains(copy))
     }
 
-    pub(super) fn contains(&self, partition: PartitionId) -> bool {
-        self.remaining.contains_key(&partition)
+    pub(super) fn contains(&self, subpartition: Subpartition) -> bool {
+        self.remaining.contains_key(&subpartition)
     }
 
-    pub(super) fn insert(&mut self, partition: PartitionId, copies: Vec<PartitionCopy>) {
-        self.remaining.insert(partition, copies);
+    pub(super) fn contains_any_of(&self, partition: PartitionId) -> bool {
+        let mut following = self.remaining.range(Subpartition::whole(partition)..);
+        following.next().is_some_and(|(first, _)| first.partition == partition)
+    }
+
+    pub(super) fn insert(&mut self, subpartition: Subpartition, copies: Vec<PartitionCopy>) {
+        self.remaining.insert(subpartition, copies);
     }
 
     pub(super) fn cancel_all(&mut self) {
@@ -71,26 +76,29 @@ impl Copies {
         }
         let next =
             self.remaining.values().filter_map(|copies| find_reachable_copy(copies, &is_reachable));
-        let room = MAX_CONCURRENT_PARTITIONS.saturating_sub(self.running.len());
-        next.filter(|copy| self.running.insert(copy.partition)).take(room).collect()
+        let room = MAX_CONCURRENT_COPIES.saturating_sub(self.running.len());
+        // A canceled copy may date from before a split.
+        let canceled: BTreeSet<_> = self.canceled.iter().map(|old| old.partition).collect();
+        let next = next.filter(|copy| !canceled.contains(&copy.subpartition.partition));
+        next.filter(|copy| self.running.insert(copy.subpartition)).take(room).collect()
     }
 
     pub(super) fn finish_copy(&mut self, copy: PartitionCopy, is_success: bool, now: Nanos) {
-        self.running.remove(&copy.partition);
-        if self.canceled.remove(&copy.partition) {
+        self.running.remove(&copy.subpartition);
+        if self.canceled.remove(&copy.subpartition) {
             return;
         }
         if !is_success {
             self.retry_at = now.after(RETRY_DELAY);
-        } else if let Some(copies) = self.remaining.get_mut(&copy.partition) {
+        } else if let Some(copies) = self.remaining.get_mut(&copy.subpartition) {
             copies.retain(|other| *other != copy);
         }
     }
 
-    /// Removes the partitions whose copies have all succeeded.
-    pub(super) fn take_copied(&mut self) -> Vec<PartitionId> {
+    /// Removes the subpartitions whose copies have all succeeded.
+    pub(super) fn take_copied(&mut self) -> Vec<Subpartition> {
         let copied = self.remaining.extract_if(.., |_, copies| copies.is_empty());
-        copied.map(|(partition, _)| partition).collect()
+        copied.map(|(subpartition, _)| subpartition).collect()
     }
 }
 
@@ -105,11 +113,11 @@ fn find_reachable_copy(
 mod tests {
     use super::*;
 
-    const PARTITION: PartitionId = PartitionId(3);
+    const PARTITION: Subpartition = Subpartition::whole(PartitionId(3));
 
     fn copy_from(source: u128) -> PartitionCopy {
         PartitionCopy {
-            partition: PARTITION,
+            subpartition: PARTITION,
             keyspace: KeyspaceId::DEFAULT,
             source: NodeId(source),
         }
@@ -124,10 +132,10 @@ mod tests {
         copies.finish_copy(copy_from(2), true, Nanos(0));
         assert_eq!(
             copies.count_free_slots(|node| node == NodeId(2)),
-            MAX_CONCURRENT_PARTITIONS,
+            MAX_CONCURRENT_COPIES,
             "it only waits"
         );
-        assert_eq!(copies.count_free_slots(|_| true), MAX_CONCURRENT_PARTITIONS - 1);
+        assert_eq!(copies.count_free_slots(|_| true), MAX_CONCURRENT_COPIES - 1);
         assert_eq!(copies.start_due_copies(Nanos(0), |_| true), [copy_from(1)]);
         copies.finish_copy(copy_from(1), false, Nanos(0));
         assert_eq!(copies.take_copied(), []);
@@ -148,5 +156,20 @@ mod tests {
         copies.finish_copy(copy_from(1), true, Nanos(0));
         assert_eq!(copies.take_copied(), []);
         assert_eq!(copies.start_due_copies(Nanos(0), |_| true), [copy_from(1)]);
+    }
+
+    #[test]
+    fn halves_wait_for_a_canceled_copy_of_the_whole() {
+        let mut copies = Copies::default();
+        copies.insert(PARTITION, vec![copy_from(1)]);
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true).len(), 1);
+        copies.cancel_all();
+        for subpartition in PARTITION.split_to(1) {
+            copies.insert(subpartition, vec![PartitionCopy { subpartition, ..copy_from(1) }]);
+        }
+        assert!(copies.contains_any_of(PartitionId(3)) && !copies.contains_any_of(PartitionId(2)));
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true), []);
+        copies.finish_copy(copy_from(1), true, Nanos(0));
+        assert_eq!(copies.start_due_copies(Nanos(0), |_| true).len(), 2);
     }
 }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::NodeId;
 
 use super::ClusterState;
+use super::copies::PartitionCopy;
 use crate::node::{CoreMessage, NodeEnv, PartitionHint};
 
 const MAX_RUNNING_REPAIRS: usize = 8;
@@ -20,7 +20,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct RepairProgress {
-    copied_sources: Vec<NodeId>,
+    finished_copies: Vec<PartitionCopy>,
     backoff: Duration,
     next_attempt: Nanos,
 }
@@ -40,13 +40,13 @@ impl DirectedRepairs {
     pub(super) fn finish_session(
         &mut self,
         hint: PartitionHint,
-        source: NodeId,
+        copy: PartitionCopy,
         is_success: bool,
         now: Nanos,
     ) {
         let Some(mut progress) = self.running.remove(&hint) else { return };
         if is_success {
-            progress.copied_sources.push(source);
+            progress.finished_copies.push(copy);
         } else {
             progress.backoff = (progress.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
             progress.next_attempt = now.after(progress.backoff);
@@ -85,32 +85,40 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn continue_directed_repair(&mut self, hint: PartitionHint, progress: RepairProgress) {
-        let mut sources = self.find_repair_sources(hint);
-        sources.retain(|source| !progress.copied_sources.contains(source));
-        if sources.is_empty() {
+        let mut copies = self.plan_directed_repair(hint);
+        copies.retain(|copy| !progress.finished_copies.contains(copy));
+        if copies.is_empty() {
             let core = self.partition_map.core_of(hint.partition);
             return self.env.send(core, CoreMessage::PartitionHintDelivered(hint));
         }
         let is_due =
             progress.next_attempt <= self.env.now() && self.members.is_reachable(hint.target);
-        match sources.into_iter().find(|source| self.members.is_reachable(*source)) {
-            Some(source) if is_due => {
+        match copies.into_iter().find(|copy| self.members.is_reachable(copy.source)) {
+            Some(copy) if is_due => {
                 self.directed_repairs.start_repair(hint, progress);
-                self.start_directed_session(hint, source);
+                self.start_directed_session(hint, copy);
             }
             _ => self.directed_repairs.postpone_repair(hint, progress),
         }
     }
 
-    /// The other replicas. Empty if the keyspace was dropped, or if the target is no longer a
-    /// replica: its successor has copied the partition from all of them.
-    fn find_repair_sources(&self, hint: PartitionHint) -> Vec<NodeId> {
+    /// One copy from each other replica. None if the keyspace was dropped, or where the target is no
+    /// longer a replica: its successor has copied from all of them.
+    fn plan_directed_repair(&self, hint: PartitionHint) -> Vec<PartitionCopy> {
         let mut keyspaces = self.list_keyspace_replicas().into_iter();
         let replication = keyspaces.find(|known| known.keyspace == hint.keyspace);
         let Some((replication, topology)) = replication.zip(self.members.topology()) else {
             return Vec::new();
         };
-        let mut nodes = topology.surviving_replicas(hint.partition, replication);
-        if nodes.remove(&hint.target) { nodes.into_iter().collect() } else { Vec::new() }
+        let keyspace = hint.keyspace;
+        let mut copies = Vec::new();
+        for subpartition in topology.split_partition(hint.partition) {
+            let mut nodes = topology.surviving_replicas(subpartition, replication);
+            if nodes.remove(&hint.target) {
+                let to_copy = |source| PartitionCopy { subpartition, keyspace, source };
+                copies.extend(nodes.into_iter().map(to_copy));
+            }
+        }
+        copies
     }
 }

@@ -2,7 +2,7 @@
 
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, Topology};
+use coronet_ring::{CoreId, KeyspaceId, NodeId, Subpartition, Topology};
 
 use super::ClusterState;
 use super::pending_rpc::RpcPurpose;
@@ -49,9 +49,10 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn deliver_hint(&mut self, delivery: HintDelivery) {
-        let target = self.choose_hint_receiver(&delivery);
+        let leaf = Subpartition::of_key(delivery.partition, &delivery.key);
+        let target = self.choose_hint_receiver(&delivery, leaf);
         // The target's successor may have copied the partition already.
-        let hint_for = self.find_successor(target, delivery.keyspace, delivery.partition);
+        let hint_for = self.find_successor(target, delivery.keyspace, leaf);
         let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
@@ -72,21 +73,20 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// The target of a hint, or a reachable replica if the target is absent or no longer a replica.
-    fn choose_hint_receiver(&self, delivery: &HintDelivery) -> NodeId {
+    fn choose_hint_receiver(&self, delivery: &HintDelivery, leaf: Subpartition) -> NodeId {
         let keyspace = delivery.keyspace;
-        let partition = delivery.partition;
         if self.members.topology().is_some_and(Topology::is_settling)
-            && let Some(successor) = self.find_successor(delivery.target, keyspace, partition)
+            && let Some(successor) = self.find_successor(delivery.target, keyspace, leaf)
         {
             return successor;
         }
         let replication = self.replication(keyspace);
-        if self.coordination.replica_sets.is_write_target(delivery.target, partition, replication)
+        if self.coordination.replica_sets.is_write_target(delivery.target, leaf, replication)
             && !self.members.is_absent(delivery.target)
         {
             return delivery.target;
         }
-        let replicas = self.members.replicas(partition, replication);
+        let replicas = self.members.replicas(leaf, replication);
         let mut reachable = replicas
             .replicas
             .iter()
@@ -98,8 +98,8 @@ impl<E: NodeEnv> ClusterState<E> {
         &self,
         node: NodeId,
         keyspace: KeyspaceId,
-        partition: PartitionId,
+        leaf: Subpartition,
     ) -> Option<NodeId> {
-        self.members.topology()?.find_successor(node, partition, self.replication(keyspace))
+        self.members.topology()?.find_successor(node, leaf, self.replication(keyspace))
     }
 }

@@ -16,7 +16,9 @@ use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::Gossip;
-use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, PlacementTable, Replication, Topology};
+use coronet_ring::{
+    Epoch, KeyspaceId, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
+};
 
 use super::ClusterConfig;
 use super::coordination::Coordination;
@@ -250,13 +252,21 @@ impl Members {
         self.replica_sets.contains_me(replicas)
     }
 
+    /// See [`ReplicaSets::split_partition`].
+    pub(super) fn split_partition(
+        &self,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = Subpartition> + use<> {
+        self.replica_sets.split_partition(partition)
+    }
+
     /// See [`ReplicaSets::get`].
     pub(super) fn replicas(
         &self,
-        partition: PartitionId,
+        subpartition: Subpartition,
         replication: Replication,
     ) -> Rc<ReplicaSet> {
-        self.replica_sets.get(partition, replication)
+        self.replica_sets.get(subpartition, replication)
     }
 }
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
-use coronet_ring::PartitionId;
 use coronet_ring::anti_entropy::session::Pull;
+use coronet_ring::{PartitionId, Subpartition};
 
 use super::ClusterState;
 use super::anti_entropy::is_comparable;
@@ -28,7 +28,7 @@ impl Rebuild {
     /// Another loss in the same partition invalidates the copies in progress.
     fn record_loss(&mut self, loss: &Loss) {
         let earlier = self.losses.insert(loss.partition, *loss);
-        if earlier != Some(*loss) && self.copies.contains(loss.partition) {
+        if earlier != Some(*loss) && self.copies.contains_any_of(loss.partition) {
             self.copies.cancel_all();
         }
     }
@@ -62,11 +62,14 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.report_rebuilt_partitions();
         let Rebuild { losses, copies, .. } = &self.rebuild;
-        let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
+        let unplanned =
+            losses.keys().copied().filter(|partition| !copies.contains_any_of(*partition));
         let free_slots = copies.count_free_slots(|node| self.members.is_reachable(node));
         for partition in unplanned.take(free_slots).collect::<Vec<_>>() {
-            let copies = self.plan_rebuild(partition);
-            self.rebuild.copies.insert(partition, copies);
+            for subpartition in self.members.split_partition(partition) {
+                let copies = self.plan_rebuild(subpartition);
+                self.rebuild.copies.insert(subpartition, copies);
+            }
         }
         let copies = &mut self.rebuild.copies;
         for copy in copies.start_due_copies(self.env.now(), |node| self.members.is_reachable(node))
@@ -78,9 +81,9 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Only the first source reveals ghosts: later sources restore any object that the first one
     /// merely lacks.
     fn choose_pull(&self, copy: PartitionCopy) -> Pull {
-        let set = self.members.replicas(copy.partition, self.replication(copy.keyspace));
+        let set = self.members.replicas(copy.subpartition, self.replication(copy.keyspace));
         let mut serving = set.replicas.iter().skip(1).map(|peer| peer.node);
-        let plan = self.plan_rebuild(copy.partition);
+        let plan = self.plan_rebuild(copy.subpartition);
         let is_first = serving
             .clone()
             .map(|source| PartitionCopy { source, ..copy })
@@ -93,8 +96,10 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn report_rebuilt_partitions(&mut self) {
-        for partition in self.rebuild.copies.take_copied() {
-            if let Some(loss) = self.rebuild.losses.remove(&partition) {
+        for Subpartition { partition, .. } in self.rebuild.copies.take_copied() {
+            if !self.rebuild.copies.contains_any_of(partition)
+                && let Some(loss) = self.rebuild.losses.remove(&partition)
+            {
                 self.env.send(self.partition_map.core_of(partition), CoreMessage::Rebuilt(loss));
             }
         }
@@ -104,16 +109,16 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// While the partition moves, its old and new replicas are sources.
-    fn plan_rebuild(&self, partition: PartitionId) -> Vec<PartitionCopy> {
+    fn plan_rebuild(&self, subpartition: Subpartition) -> Vec<PartitionCopy> {
         let Some(topology) = self.members.topology() else { return Vec::new() };
         let me = self.config.node_id();
         let mut copies = Vec::new();
         for replication in self.list_keyspace_replicas() {
             let keyspace = replication.keyspace;
-            let mut sources = topology.surviving_replicas(partition, replication);
+            let mut sources = topology.surviving_replicas(subpartition, replication);
             if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
                 copies.extend(sources.into_iter().map(|source| PartitionCopy {
-                    partition,
+                    subpartition,
                     keyspace,
                     source,
                 }));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{MemberStatus, RingStatus};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, Replication, Topology};
+use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
 use super::Cluster;
 use crate::node::counters::CoordinationCounters;
@@ -114,11 +114,13 @@ impl<E: NodeEnv> Cluster<E> {
         let mut keyspaces = BTreeMap::from([(KeyspaceId::DEFAULT, DEFAULT_NAME.to_owned())]);
         let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
         keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));
+        let initial_partitions = u64::from(state.partition_map.partitions());
         ClusterReport {
             me: state.config.node_id(),
             ring: RingStatus {
                 epoch: state.members.epoch().0,
-                partitions: state.partition_map.partitions().into(),
+                partitions: initial_partitions << topology.map_or(0, Topology::splits),
+                initial_partitions,
                 replicas: state.effective_replicas().into(),
                 moving_partitions,
             },
@@ -134,15 +136,15 @@ impl<E: NodeEnv> Cluster<E> {
     }
 }
 
-/// Returns the number of partitions of each node, and the number of moving partitions.
+/// Returns the number of subpartitions of each node, and the number of moving ones.
 fn count_partitions(topology: &Topology, replication: Replication) -> (BTreeMap<NodeId, u64>, u64) {
     let mut by_node = BTreeMap::new();
     let mut moving = 0;
-    for partition in (0..).map(PartitionId).take(topology.table().partitions() as usize) {
-        let replicas = topology.serving_replicas(partition, replication);
+    for subpartition in topology.target().unwrap_or(topology.table()).subpartitions() {
+        let replicas = topology.serving_replicas(subpartition, replication);
         replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += 1);
         if topology.change().is_some() {
-            let others = topology.other_replicas(partition, replication);
+            let others = topology.other_replicas(subpartition, replication);
             let is_subset = others.iter().all(|node| replicas.contains(node));
             moving += u64::from(others.len() != replicas.len() || !is_subset);
         }

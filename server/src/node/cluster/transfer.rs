@@ -13,7 +13,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, KeyspaceId, PartitionId, Replication};
+use coronet_ring::{Epoch, KeyspaceId, Replication, Subpartition};
 
 use super::ClusterState;
 use super::copies::{Copies, PartitionCopy};
@@ -30,7 +30,7 @@ pub(super) struct Transfer {
     starts_at: Option<Nanos>,
     pub(super) copies: Copies,
     /// Partitions that are completely copied, which the topology may not show yet.
-    filled: BTreeSet<PartitionId>,
+    filled: BTreeSet<Subpartition>,
     /// Number of partitions that are not in `filled` yet.
     remaining: usize,
     /// Size of the objects that transfers and rebuilds have fetched since the latest change began.
@@ -81,25 +81,24 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         let Transfer { filled, copies, .. } = &self.transfer;
         let room = copies.count_free_slots(|node| self.members.can_be_source(node));
-        let unplanned =
-            unfilled.difference(filled).copied().filter(|partition| !copies.contains(*partition));
-        for partition in unplanned.take(room).collect::<Vec<_>>() {
-            let copies = self.plan_copies(partition);
-            self.transfer.copies.insert(partition, copies);
+        let unplanned = unfilled.difference(filled).copied().filter(|it| !copies.contains(*it));
+        for subpartition in unplanned.take(room).collect::<Vec<_>>() {
+            let copies = self.plan_copies(subpartition);
+            self.transfer.copies.insert(subpartition, copies);
         }
         self.continue_transfer();
     }
 
     /// Plans one copy from every old replica, for each keyspace in which this node gains the
     /// partition. A single source may lack writes that others have acknowledged.
-    fn plan_copies(&self, partition: PartitionId) -> Vec<PartitionCopy> {
+    fn plan_copies(&self, subpartition: Subpartition) -> Vec<PartitionCopy> {
         let Some(topology) = self.members.topology() else { return Vec::new() };
         let me = self.config.node_id();
         let mut copies = Vec::new();
         for replication in self.list_keyspace_replicas() {
             let keyspace = replication.keyspace;
-            for source in topology.find_transfer_sources(me, partition, replication) {
-                copies.push(PartitionCopy { partition, keyspace, source });
+            for source in topology.find_transfer_sources(me, subpartition, replication) {
+                copies.push(PartitionCopy { subpartition, keyspace, source });
             }
         }
         copies

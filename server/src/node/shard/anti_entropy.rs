@@ -107,6 +107,7 @@ impl<E: NodeEnv> ShardInner<E> {
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
         self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
+        self.record_fallback_copy(keyspace, key);
         if object.is_deleted() {
             batch.accept_when_full();
         }
@@ -161,8 +162,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let now = self.engine.wall_micros() / 1000;
         // Damaged keys must not block the repair of other keys. But a partition's only replica must
         // not move without its damaged keys before the operator has accepted their loss.
-        let include_quarantined =
-            self.replicas(partition, keyspace.replication()).replicas.len() != 1;
+        let include_quarantined = self.count_replicas(keyspace.replication()) != 1;
         let leaves = to_leaf_mask(&leaves);
         let options = ScanOptions { include_quarantined, leaves, ..build_scan_options(range) };
         let scan = keyspace.tree.scan(options).await;
@@ -197,7 +197,7 @@ impl<E: NodeEnv> ShardInner<E> {
 }
 
 /// `None` for all leaves, so that the scan reads no leaf maps.
-fn to_leaf_mask(leaves: &LeafSet) -> Option<LeafMask> {
+pub(super) fn to_leaf_mask(leaves: &LeafSet) -> Option<LeafMask> {
     (*leaves != LeafSet::ALL).then(|| (0..=u8::MAX).filter(|leaf| leaves.contains(*leaf)).collect())
 }
 

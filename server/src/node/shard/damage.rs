@@ -59,8 +59,11 @@ impl<E: NodeEnv> ShardInner<E> {
     /// A rebuild needs all other replicas. Without them the quarantine stays: it costs a few keys,
     /// not the partition.
     fn can_restore(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
-        let set = self.replicas(partition, keyspace.replication());
-        set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
+        let sets = self.replica_sets.borrow();
+        sets.split_partition(partition).all(|subpartition| {
+            let set = sets.get(subpartition, keyspace.replication());
+            set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
+        })
     }
 
     /// Lifts the quarantine of each range whose partitions are all selected.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::{ChangeFormat, DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{ErrorCode, FrameWriter, RequestHeader, Status};
-use coronet_ring::{PartitionId, Token, key_hash};
+use coronet_ring::{PartitionId, Subpartition, Token, key_hash};
 
 use super::ShardInner;
 use super::checkpoint_files::start_query;
@@ -29,13 +29,20 @@ pub(super) struct DecodedRequest<'a> {
     pub now: Nanos,
 }
 
-/// A user key with its hash and partition.
+/// A user key with its hash and leaf.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HashedKey<'a> {
     pub key: &'a [u8],
     /// Hash of key and keyspace: binds causal contexts to both.
     pub hash: u64,
-    pub partition: PartitionId,
+    pub leaf: Subpartition,
+}
+
+impl HashedKey<'_> {
+    /// For listings and watches.
+    pub(super) fn none(hash: u64) -> Self {
+        HashedKey { key: &[], hash, leaf: Subpartition::whole(PartitionId::NONE) }
+    }
 }
 
 /// A request for one key, on the core that owns the key.
@@ -201,7 +208,7 @@ impl<E: NodeEnv> ShardInner<E> {
             return None;
         }
         let hash = keyspace.id.bind_hash(key_hash);
-        Some(HashedKey { key, hash, partition })
+        Some(HashedKey { key, hash, leaf: Subpartition::of_hash(partition, key_hash) })
     }
 
     /// Sends a request to the core `reply.owner`.
@@ -252,7 +259,7 @@ impl<E: NodeEnv> ShardInner<E> {
             reply_to,
             keyspace: keyspace.id,
             n: keyspace.n,
-            partition: key.partition,
+            leaf: key.leaf,
             key: key.key.to_vec(),
             operation,
         })));

@@ -1,6 +1,6 @@
 //! Engine keys: the partition, big-endian, and the user key. So a partition is one range of keys.
 
-use coronet_ring::PartitionId;
+use coronet_ring::{PartitionId, Subpartition};
 
 /// An engine key with the object that is stored under it.
 #[derive(Clone, Copy)]
@@ -22,4 +22,9 @@ pub(super) fn to_partition(engine_key: &[u8]) -> PartitionId {
 /// The part of an engine key after the partition.
 pub(super) fn to_user_key(engine_key: &[u8]) -> &[u8] {
     &engine_key[2..]
+}
+
+/// The leaf by which a placement table finds the replicas of an engine key.
+pub(super) fn to_leaf(engine_key: &[u8]) -> Subpartition {
+    Subpartition::of_key(to_partition(engine_key), to_user_key(engine_key))
 }

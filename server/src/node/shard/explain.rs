@@ -70,7 +70,7 @@ impl<E: NodeEnv> ShardInner<E> {
             true => ("W", options.quorum),
             false => ("R", self.resolve_read_quorum(header, keyspace)),
         };
-        let n = self.replicas(PartitionId(0), keyspace.replication()).replicas.len();
+        let n = self.count_replicas(keyspace.replication());
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.count_required(n) {
             Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
@@ -79,9 +79,9 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     fn describe_replicas(&self, key: &[u8], replication: Replication) -> Vec<ExplainedReplica> {
-        let partition = self.partition_map.partition_of(key);
-        let set = self.replicas(partition, replication);
-        let describe = |node, role| self.describe_replica(partition, node, role);
+        let leaf = self.partition_map.locate_key(key);
+        let set = self.replicas(leaf, replication);
+        let describe = |node, role| self.describe_replica(leaf.partition, node, role);
         let unreachable = set.replicas.iter().filter(|peer| !peer.alive).count();
         let fallbacks = set.fallbacks.iter().filter(|peer| peer.alive).take(unreachable);
         let replicas = set.replicas.iter().map(|peer| describe(peer.node, "replica"));

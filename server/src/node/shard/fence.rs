@@ -27,6 +27,7 @@ pub(super) fn fence_request(
     if request.topology >= topology.version() {
         return Ok(());
     }
+    let subpartition = request.subpartition();
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. }
         | ReplicaRequest::Merge { hint_for, .. }
@@ -41,8 +42,10 @@ pub(super) fn fence_request(
     if matches!(hint_for, Some(Some(_))) {
         return Ok(());
     }
+    // A request without a key does not say for which subpartitions this node was chosen.
+    let is_target = |each| sets.is_write_target(sets.me(), each, replication);
     if request.topology < topology.compatible_since()
-        && !sets.is_write_target(sets.me(), request.partition, replication)
+        && !subpartition.split_to(topology.splits()).all(is_target)
     {
         return Err(ReplicaError::NotReplica);
     }
@@ -54,7 +57,7 @@ pub(super) fn fence_request(
         if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
             return Err(ReplicaError::NotReplica);
         }
-        *hint_for = topology.find_successor(sets.me(), request.partition, replication);
+        *hint_for = topology.find_successor(sets.me(), subpartition, replication);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use coronet_lsm::env::Nanos;
 use coronet_lsm::{Seq, SyncMode, WriteBatch};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::{NodeId, PartitionId};
+use coronet_ring::{NodeId, Subpartition};
 
 use super::ShardInner;
 use super::fence::fence_request;
@@ -73,10 +73,10 @@ fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
-    fn is_write_target(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
+    fn is_write_target(&self, keyspace: &OpenKeyspace<E>, leaf: Subpartition) -> bool {
         self.replica_sets.borrow().is_write_target(
             self.config.node_id,
-            partition,
+            leaf,
             keyspace.replication(),
         )
     }
@@ -89,7 +89,7 @@ impl<E: NodeEnv> ShardInner<E> {
         engine_key: &[u8],
         object: &[u8],
     ) -> HintValue {
-        let copy_bytes = match self.is_write_target(keyspace, super::to_partition(engine_key)) {
+        let copy_bytes = match self.is_write_target(keyspace, super::to_leaf(engine_key)) {
             true => 0,
             false => engine_key.len() + object.len(),
         };
@@ -122,7 +122,7 @@ impl<E: NodeEnv> ShardInner<E> {
         if let Some(target) = find_hint_target(&request)
             && self.is_at_hint_limit(target)
             && let Some(keyspace) = self.keyspaces.get(request.keyspace)
-            && !self.is_write_target(&keyspace, request.partition)
+            && !self.is_write_target(&keyspace, request.subpartition())
         {
             self.log_hint_overflow(target);
             count(&self.counters.fallback_writes_refused);
@@ -148,7 +148,7 @@ impl<E: NodeEnv> ShardInner<E> {
     fn choose_partition_hint(&self, request: &ShardRequest) -> Option<PartitionHint> {
         let target = find_hint_target(request)?;
         let keyspace = self.keyspaces.get(request.keyspace)?;
-        let set = self.replicas(request.partition, keyspace.replication());
+        let set = self.replicas(request.subpartition(), keyspace.replication());
         // A sloppy quorum counts a new replica that is unreachable, because its hint will reach it.
         let is_serving = set.replicas.iter().any(|peer| peer.node == target);
         let is_replaced = request.key.is_empty() || (is_serving && self.is_at_hint_limit(target));
@@ -207,7 +207,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::KeyspaceId;
+    use coronet_ring::{KeyspaceId, PartitionId};
 
     use super::*;
 

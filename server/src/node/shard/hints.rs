@@ -17,7 +17,7 @@ use coronet_lsm::{
     Engine, KeyspaceOptions, Millis, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::{Hlc, KeyspaceId, NodeId, ObjectRef, PartitionId};
+use coronet_ring::{Hlc, KeyspaceId, NodeId, ObjectRef, PartitionId, Subpartition};
 
 use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
@@ -320,7 +320,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 self.send_partition_hint(PartitionHint { target, keyspace: id, partition });
                 continue;
             }
-            if self.replica_sets.borrow().is_unattended(partition, keyspace.replication()) {
+            let leaf = Subpartition::of_key(partition, key);
+            if self.replica_sets.borrow().is_unattended(leaf, keyspace.replication()) {
                 continue; // no replica can take the object
             }
             if self.is_incomplete(partition, &keyspace) {

@@ -2,22 +2,30 @@
 //!
 //! An object with a hint stays, because it may be the only copy of a write. The control core
 //! decides when to delete, and remembers that it was done (`cluster::cleanup`).
+//!
+//! In a split partition, leftovers lie between the keys that this node serves, and finding them
+//! reads all leaf maps. So a cycle of garbage collection searches such a partition only if a
+//! leftover may have been written since its last search.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::BitOr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Commit, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::anti_entropy::leaves::leaf_of;
-use coronet_ring::{Actor, KeyspaceId, ObjectRef, PartitionId, Topology, key_hash};
+use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
+use coronet_ring::{
+    Actor, KeyspaceId, NodeId, ObjectRef, PartitionId, Replication, Subpartition, Topology,
+    key_hash,
+};
 
-use super::anti_entropy::compute_stored_sum;
+use super::anti_entropy::{compute_stored_sum, to_leaf_mask};
 use super::keyspaces::OpenKeyspace;
 use super::list::build_scan_options;
-use super::{ShardInner, to_user_key};
+use super::{ShardInner, to_leaf, to_user_key};
 use crate::node::counters::count;
 use crate::node::{ControlMessage, NodeEnv};
 
@@ -33,7 +41,13 @@ const ERROR_BACKOFF: Duration = Duration::from_secs(10);
 pub(super) struct Leftovers {
     is_running: Cell<bool>,
     page: RefCell<Option<Page>>,
+    /// The version of placement and stale nodes in which a cycle has searched all partitions.
+    searched_in: Cell<u64>,
+    /// Split partitions that may have got a leftover since.
+    written: RefCell<PartitionSet>,
 }
+
+type PartitionSet = BTreeSet<(KeyspaceId, PartitionId)>;
 
 /// The deletion of some keys of one partition.
 struct Page {
@@ -61,6 +75,19 @@ impl Leftovers {
     }
 }
 
+impl<E: NodeEnv> ShardInner<E> {
+    /// Called for every object that is written.
+    pub(super) fn record_fallback_copy(&self, keyspace: &OpenKeyspace<E>, engine_key: &[u8]) {
+        if self.replica_sets.borrow().splits() == 0 {
+            return;
+        }
+        let leaf = to_leaf(engine_key);
+        if !self.is_replica(leaf, keyspace) {
+            self.leftovers.written.borrow_mut().insert((keyspace.id, leaf.partition));
+        }
+    }
+}
+
 /// Starts this core's cleanup for a stage of the topology. Reports its end to the control core,
 /// which repeats the request until then.
 pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
@@ -78,7 +105,7 @@ pub(super) fn start_cleanup<E: NodeEnv>(shard: &Rc<ShardInner<E>>, stage: u64) {
         let is_done = match topology.is_settling() {
             true if !topology.is_leaving(shard.config.node_id) => shard.incomplete.len() == 0,
             true => shard.wait_for_commits().await && shard.hints.is_drained(),
-            false => sweep.delete_all(&topology).await,
+            false => sweep.delete_all(&topology, None).await,
         };
         shard.leftovers.is_running.set(false);
         if is_done {
@@ -98,9 +125,36 @@ pub(super) async fn delete_fallback_copies<E: NodeEnv>(shard: &Rc<ShardInner<E>>
     }
     shard.leftovers.is_running.set(true);
     let sweep = Sweep::new(shard, topology.placed_since());
-    let is_done = shard.wait_for_commits().await && sweep.delete_all(topology).await;
-    shard.leftovers.is_running.set(false);
-    is_done && !sweep.has_spared.get()
+    let leftovers = &shard.leftovers;
+    let version = topology.collection_version();
+    // Taken before the wait, so that each write is either readable or recorded for the next sweep.
+    let mut written = leftovers.written.take();
+    let selection = (leftovers.searched_in.get() == version).then_some(&written);
+    let is_done = shard.wait_for_commits().await && sweep.delete_all(topology, selection).await;
+    leftovers.is_running.set(false);
+    let is_clean = is_done && !sweep.has_spared.get();
+    match is_clean {
+        true => leftovers.searched_in.set(version),
+        false => leftovers.written.borrow_mut().append(&mut written),
+    }
+    is_clean
+}
+
+/// The leaves of a partition whose objects are leftovers on the node `me`.
+fn find_leftover_leaves(
+    topology: &Topology,
+    me: NodeId,
+    partition: PartitionId,
+    replication: Replication,
+) -> LeafSet {
+    let unneeded = topology.split_partition(partition).filter(|subpartition| {
+        !topology.is_copy_needed(me, *subpartition, replication)
+            && !topology.is_unattended(*subpartition, replication)
+    });
+    match unneeded.map(Subpartition::leaves).reduce(LeafSet::bitor) {
+        Some(_) if seeded(Bug::CleanupIgnoresSplit) => LeafSet::ALL,
+        leaves => leaves.unwrap_or_default(),
+    }
 }
 
 /// One pass over the partitions of a core.
@@ -122,25 +176,22 @@ impl<E: NodeEnv> Sweep<E> {
         stage == Some(self.stage) && !self.shard.is_draining.get()
     }
 
-    /// Returns whether all leftovers are deleted durably.
-    async fn delete_all(&self, topology: &Topology) -> bool {
+    /// Returns whether all leftovers are deleted durably. `selection`: which of the partitions that
+    /// this node serves in part may have leftovers; `None` searches all.
+    async fn delete_all(&self, topology: &Topology, selection: Option<&PartitionSet>) -> bool {
         let shard = &self.shard;
+        let me = shard.config.node_id;
         for keyspace in shard.keyspaces.all() {
             for partition in shard.own_partitions().map(PartitionId) {
-                let is_needed = topology.is_copy_needed(
-                    shard.config.node_id,
-                    partition,
-                    keyspace.replication(),
-                );
-                if is_needed
-                    || topology.is_unattended(partition, keyspace.replication())
-                    || seeded(Bug::LeftoversKept)
-                {
+                let leaves = find_leftover_leaves(topology, me, partition, keyspace.replication());
+                let is_selected = leaves == LeafSet::ALL
+                    || selection.is_none_or(|set| set.contains(&(keyspace.id, partition)));
+                if leaves.is_empty() || !is_selected || seeded(Bug::LeftoversKept) {
                     continue;
                 }
-                if let Err(error) = self.delete_partition(&keyspace, partition).await {
+                if let Err(error) = self.delete_leaves(&keyspace, partition, leaves).await {
                     shard.env.log(&format!(
-                        "cannot delete {partition}, which this node does not serve: {error}; \
+                        "cannot delete the keys of {partition} that this node does not serve: {error}; \
                          retrying; until then this node fetches no partitions; check the disk"
                     ));
                     shard.env.sleep(ERROR_BACKOFF).await;
@@ -152,14 +203,15 @@ impl<E: NodeEnv> Sweep<E> {
         self.is_current()
     }
 
-    async fn delete_partition(
+    async fn delete_leaves(
         &self,
         keyspace: &Rc<OpenKeyspace<E>>,
         partition: PartitionId,
+        leaves: LeafSet,
     ) -> coronet_lsm::Result<()> {
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         while self.is_current() {
-            let keys = read_page(keyspace, range.clone()).await?;
+            let keys = read_page(keyspace, range.clone(), leaves).await?;
             let Some(last) = keys.last() else { break };
             let next = [&last[..], &[0]].concat(); // the smallest greater key
             let deleted = self.delete_page(keyspace, partition, keys).await;
@@ -230,12 +282,14 @@ impl<E: NodeEnv> Sweep<E> {
     }
 }
 
-/// The first engine keys of a range.
+/// The first engine keys of some leaves in a range.
 async fn read_page<E: NodeEnv>(
     keyspace: &OpenKeyspace<E>,
     range: ScanRange,
+    leaves: LeafSet,
 ) -> coronet_lsm::Result<Vec<Vec<u8>>> {
-    let options = ScanOptions { include_quarantined: true, ..build_scan_options(range) };
+    let leaves = to_leaf_mask(&leaves);
+    let options = ScanOptions { include_quarantined: true, leaves, ..build_scan_options(range) };
     let mut scan = keyspace.tree.scan(options).await?;
     let mut keys = Vec::new();
     let mut bytes = 0;

@@ -16,7 +16,9 @@ use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::outcome::ListPosition;
-use coronet_ring::{Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, select_visible};
+use coronet_ring::{
+    Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, Subpartition, select_visible,
+};
 
 use super::ShardInner;
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
@@ -84,7 +86,7 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         reply.partition = start.partition;
         reply.owner = self.partition_map.core_of(start.partition);
-        self.require_replicas(start.partition, keyspace)?;
+        self.require_replicas(Subpartition::whole(start.partition), keyspace)?;
         if !self.has_only_copies(keyspace, reply.owner) {
             count(&self.counters.lists);
             let operation = Operation::List(ListRequest {
@@ -101,7 +103,7 @@ impl<E: NodeEnv> ShardInner<E> {
             });
             reply.partition = PartitionId::NONE;
             reply.owner = CoreId::ANY;
-            let key = HashedKey { key: &[], hash: 0, partition: PartitionId::NONE };
+            let key = HashedKey::none(0);
             let client = request.build_client_reply(keyspace, key.hash, reply);
             self.start_coordinator(client.into(), keyspace, key, operation);
             return Ok(ReplyState::Pending);
@@ -137,8 +139,9 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Whether the partitions of a core have no replica on another node.
     fn has_only_copies(&self, keyspace: &OpenKeyspace<E>, core: CoreId) -> bool {
         let sets = self.replica_sets.borrow();
-        self.partition_map.range_of(core).all(|partition| {
-            let replicas = sets.get(PartitionId(partition), keyspace.replication());
+        let partitions = self.partition_map.range_of(core).map(PartitionId);
+        partitions.flat_map(|partition| sets.split_partition(partition)).all(|subpartition| {
+            let replicas = sets.get(subpartition, keyspace.replication());
             sets.contains_me(&replicas) && replicas.replicas.len() == 1
         })
     }

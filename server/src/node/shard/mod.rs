@@ -84,7 +84,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::{
     CoreId, Dot, Hlc, HybridClock, Incarnation, NodeId, PartitionId, PartitionMap,
-    PartitionMapError, Replication, Topology,
+    PartitionMapError, Replication, Subpartition, Topology,
 };
 
 use super::access::{ClientOrigin, UserDirectory};
@@ -100,7 +100,7 @@ use actors::Actors;
 use commits::CommitQueue;
 use connection::Connection;
 use connections::Connections;
-use engine_key::{StoredEntry, to_partition, to_user_key, write_engine_key};
+use engine_key::{StoredEntry, to_leaf, to_partition, to_user_key, write_engine_key};
 use expiring::ExpiringKeyspaces;
 use garbage::GarbageIndex;
 use hint_counts::HintCounts;
@@ -551,8 +551,13 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Empty until the cluster is bootstrapped.
-    fn replicas(&self, partition: PartitionId, replication: Replication) -> Rc<ReplicaSet> {
-        self.replica_sets.borrow().get(partition, replication)
+    fn replicas(&self, subpartition: Subpartition, replication: Replication) -> Rc<ReplicaSet> {
+        self.replica_sets.borrow().get(subpartition, replication)
+    }
+
+    /// The same for all keys.
+    fn count_replicas(&self, replication: Replication) -> usize {
+        self.replicas(Subpartition::default(), replication).replicas.len()
     }
 
     fn stable_point(&self) -> Hlc {
@@ -588,7 +593,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let layout = self.config.control_layout();
         let control = match &message {
             ControlMessage::Coordinate(request) => {
-                layout.choose_control_core(request.partition, self.me)
+                layout.choose_control_core(request.leaf.partition, self.me)
             }
             ControlMessage::Response { rpc_id, .. } | ControlMessage::ResponseLost { rpc_id } => {
                 ControlId::of_rpc(*rpc_id)

@@ -18,7 +18,7 @@ use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
-use coronet_ring::{Conflicts, CoreId, key_hash};
+use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
 
 use super::ShardInner;
 use super::dispatch::{DecodedRequest, HashedKey, ReplyState};
@@ -263,14 +263,15 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             let hash = key_hash(&key);
             let partition = self.partition_map.partition_of_hash(hash);
-            let replicas = self.replicas(partition, keyspace.replication());
+            let leaf = Subpartition::of_hash(partition, hash);
+            let replicas = self.replicas(leaf, keyspace.replication());
             let path = match self.is_incomplete(partition, &keyspace) {
                 true => ReadPath::Remote,
                 false => self.choose_read_path(&request, &replicas),
             };
             let own_copy = match path {
                 ReadPath::Remote => None,
-                _ => self.read_cached_copy(&keyspace, HashedKey { key: &key, hash, partition }),
+                _ => self.read_cached_copy(&keyspace, HashedKey { key: &key, hash, leaf }),
             };
             bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
             match (path, own_copy) {
@@ -282,7 +283,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
                 (_, own_copy) => {
                     let operation = Operation::Get { request: request.clone(), own_copy };
-                    let key = HashedKey { key: &key, hash, partition };
+                    let key = HashedKey { key: &key, hash, leaf };
                     self.start_coordinator(reply_to, &keyspace, key, operation);
                 }
             }

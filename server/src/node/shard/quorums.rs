@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::{ErrorCode, Quorum, RequestHeader};
-use coronet_ring::PartitionId;
+use coronet_ring::Subpartition;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
 use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
@@ -115,13 +115,13 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// The replicas of a partition. Fails until this node knows the placement.
+    /// Fails until this node knows the placement.
     pub(super) fn require_replicas(
         &self,
-        partition: PartitionId,
+        subpartition: Subpartition,
         keyspace: &OpenKeyspace<E>,
     ) -> Result<Rc<ReplicaSet>, RequestError> {
-        let replicas = self.replicas(partition, keyspace.replication());
+        let replicas = self.replicas(subpartition, keyspace.replication());
         if replicas.replicas.is_empty() {
             let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
             return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
@@ -129,9 +129,13 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(replicas)
     }
 
-    pub(super) fn is_replica(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
+    pub(super) fn is_replica(
+        &self,
+        subpartition: Subpartition,
+        keyspace: &OpenKeyspace<E>,
+    ) -> bool {
         let sets = self.replica_sets.borrow();
-        sets.contains_me(&sets.get(partition, keyspace.replication()))
+        sets.contains_me(&sets.get(subpartition, keyspace.replication()))
     }
 
     pub(super) fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {

@@ -51,9 +51,9 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         count(&self.counters.gets);
-        let replicas = self.require_replicas(key.partition, keyspace)?;
+        let replicas = self.require_replicas(key.leaf, keyspace)?;
         let get = self.build_get_request(request.header, keyspace, reply.to.arrived, request.now);
-        let path = match self.is_incomplete(key.partition, keyspace) {
+        let path = match self.is_incomplete(key.leaf.partition, keyspace) {
             true => ReadPath::Remote,
             false => self.choose_read_path(&get, &replicas),
         };
@@ -71,7 +71,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let view = self.build_object_view(key.hash, conflicts, request.now);
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
-        write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
         let read =
             keyspace.tree.get_cached(&scratch.key, |stored| write_reply(reply, view, stored, out));
         let has_others = replicas.replicas.len() > 1;
@@ -104,7 +104,7 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Option<Option<Vec<u8>>> {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
-        write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
         let copy = keyspace.tree.get_cached(&scratch.key, |stored| stored.map(<[u8]>::to_vec));
         match copy {
             Ok(CachedRead::Done(copy)) => Some(copy),
@@ -134,7 +134,7 @@ impl<E: NodeEnv> ShardInner<E> {
                         let key = HashedKey {
                             key: super::to_user_key(&engine_key),
                             hash: client.hash,
-                            partition: reply.partition,
+                            leaf: super::to_leaf(&engine_key),
                         };
                         let get = Operation::Get { request, own_copy: None };
                         return self.start_coordinator(client.into(), &keyspace, key, get);

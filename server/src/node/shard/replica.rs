@@ -13,6 +13,7 @@ use coronet_ring::causality::resolve::summarize;
 use coronet_ring::causality::update::Change;
 use coronet_ring::collection::garbage::has_only_extra_ghosts;
 use coronet_ring::coordinate::delta::apply_delta;
+use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
@@ -30,9 +31,6 @@ use super::{ShardInner, StoredEntry, relay, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
-
-/// A `Keys` response ends once its keys and summaries reach 256 KiB.
-const MAX_LIST_RESPONSE_BYTES: usize = 256 << 10;
 
 /// A write that waits for its commit.
 #[derive(Debug)]
@@ -96,8 +94,9 @@ impl<E: NodeEnv> ShardInner<E> {
     fn can_reveal_ghost(&self, request: &ShardRequest, keyspace: &OpenKeyspace<E>) -> bool {
         let partition = request.partition;
         let is_fallback = || {
-            !self.is_replica(partition, keyspace)
-                && !self.replica_sets.borrow().is_unattended(partition, keyspace.replication())
+            let leaf = request.subpartition();
+            !self.is_replica(leaf, keyspace)
+                && !self.replica_sets.borrow().is_unattended(leaf, keyspace.replication())
         };
         match request.request {
             // A merge that waits for the lock of the key may bring a copy first.
@@ -433,7 +432,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut bytes = 0;
         let mut entries_read = 0_u32;
         let complete = loop {
-            if entries.len() >= listing.limit as usize || bytes >= MAX_LIST_RESPONSE_BYTES {
+            if entries.len() >= listing.limit as usize || bytes >= MAX_CHUNK_BYTES {
                 break false;
             }
             entries_read = entries_read.wrapping_add(1);

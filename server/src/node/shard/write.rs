@@ -153,11 +153,11 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         let write = self.parse_write(routed, context, reply)?;
         self.count_write(&write, value);
-        let replicas = self.require_replicas(key.partition, keyspace)?;
+        let replicas = self.require_replicas(key.leaf, keyspace)?;
         let path = self.choose_write_path(&write.options, &replicas);
         let mut scratch = self.scratch.borrow_mut();
         scratch.key.clear();
-        write_engine_key(key.partition, key.key, &mut scratch.key);
+        write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
         let local = LocalWrite { keyspace: keyspace.as_ref(), write: &write, value };
         let operation = match path {
             WritePath::Alone => {
@@ -180,8 +180,8 @@ impl<E: NodeEnv> ShardInner<E> {
                     Err(_) => None,
                 }
             }
-            WritePath::First if self.is_incomplete(key.partition, keyspace) => None,
-            WritePath::First => self.apply_as_issuer(&mut scratch, &local, key.partition)?,
+            WritePath::First if self.is_incomplete(key.leaf.partition, keyspace) => None,
+            WritePath::First => self.apply_as_issuer(&mut scratch, &local, key.leaf.partition)?,
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.

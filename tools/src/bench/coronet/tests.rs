@@ -6,7 +6,7 @@ use coronet_ring::{Epoch, Expiry, Hlc, PlacedNode};
 fn build_driver() -> CoronetDriver {
     CoronetDriver {
         targets: vec![Target { addr: "unused".into(), cores: 4, first_core: 0 }],
-        partition_cores: vec![0; 64],
+        routes: Routes { cores: vec![0; 64], splits: 0 },
         partition_map: PartitionMap::new(64, 4).unwrap(),
         get_header: RequestHeader::new(Op::Get, 0),
         put_header: RequestHeader::new(Op::Put, 0),
@@ -107,16 +107,17 @@ fn partition_is_assigned_to_core_of_first_live_replica() {
     let mut topology = TopologyReply { replicas: 2, nodes, ..TopologyReply::default() };
     let without_table = assign_partitions(&topology);
     assert!(matches!(without_table, Err(BenchError::Refused(_))), "no placement table yet");
+    let table = table.split_into(256).unwrap();
     table.encode(&mut topology.table);
-    let (targets, partition_cores) = assign_partitions(&topology).unwrap();
+    let (targets, routes) = assign_partitions(&topology).unwrap();
     let targets: Vec<_> = targets.iter().map(|t| (t.addr.as_str(), t.first_core)).collect();
     assert_eq!(targets, [("host-1", 0), ("host-3", 2)]);
     let map = PartitionMap::new(64, 2).unwrap();
-    for (partition, core) in partition_cores.into_iter().enumerate() {
-        let partition = PartitionId(partition as u16);
-        let live = table.preference_list(partition, 2).into_iter().find(|id| *id != NodeId(2));
+    assert_eq!((routes.cores.len(), routes.splits), (256, 2));
+    for (subpartition, core) in table.subpartitions().zip(routes.cores) {
+        let live = table.preference_list(subpartition, 2).into_iter().find(|id| *id != NodeId(2));
         let first_core = if live == Some(NodeId(1)) { 0 } else { 2 };
-        assert_eq!(core, first_core + map.core_of(partition).index());
+        assert_eq!(core, first_core + map.core_of(subpartition.partition).index());
     }
 }
 

@@ -68,6 +68,13 @@ pub struct ChangeArgs {
     /// Give a keyspace another number of replicas, such as default=5. Can be repeated.
     #[arg(long, value_name = "KEYSPACE=N")]
     pub replicas: Vec<String>,
+    /// Split the partitions into this many, so that more nodes get even shares: twice the present
+    /// number, or a higher power of two. Moves no data by itself.
+    #[arg(long, value_name = "NUMBER")]
+    pub partitions: Option<u32>,
+    /// Even out the shares of the nodes after a split. All other changes do so anyway.
+    #[arg(long)]
+    pub rebalance: bool,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

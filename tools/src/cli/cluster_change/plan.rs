@@ -13,6 +13,8 @@ use crate::cli::exit::CliError;
 type Nodes = BTreeMap<NodeId, PlacedNode>;
 
 pub(super) struct ChangePlan {
+    /// The present placement, with the splits of the target.
+    pub source: PlacementTable,
     pub target: PlacementTable,
     pub lost: BTreeSet<NodeId>,
     /// The keyspaces whose N changes.
@@ -48,12 +50,18 @@ impl ChangePlan {
             }
         }
         let counts = parse_counts(view, &nodes, &args.replicas)?;
-        if nodes.values().eq(table.nodes()) && lost.is_empty() && counts.is_empty() {
-            return Ok(None);
-        }
-        let table = table.widened_to(counts.values().copied().max().unwrap_or(0));
-        let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes.into_values().collect());
-        Ok(Some(ChangePlan { target: target.map_err(CliError::usage)?, lost, counts }))
+        let count = args.partitions.unwrap_or(table.subpartition_count());
+        let source = table.split_into(count).map_err(CliError::usage)?;
+        let is_unchanged = nodes.values().eq(table.nodes()) && lost.is_empty() && counts.is_empty();
+        let epoch = Epoch(table.epoch().0 + 1);
+        let target = if is_unchanged && !args.rebalance {
+            source.with_epoch(epoch)
+        } else {
+            let widened = source.widened_to(counts.values().copied().max().unwrap_or(0));
+            widened.rebalance(epoch, nodes.into_values().collect()).map_err(CliError::usage)?
+        };
+        let has_effect = !is_unchanged || target != table.with_epoch(epoch);
+        Ok(has_effect.then_some(ChangePlan { source, target, lost, counts }))
     }
 
     pub fn has_lost_all(&self, replicas: &[NodeId]) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, PlacementTable};
+use coronet_ring::{KeyspaceId, NodeId, PlacementTable, Subpartition};
 use serde::Serialize;
 
 use super::plan::ChangePlan;
@@ -15,6 +15,9 @@ use crate::cli::ring_plan::RingPlan;
 /// one; bytes and time cover all keyspaces.
 #[derive(Debug, Serialize)]
 pub(super) struct Preview {
+    /// Present if the change splits the partitions: their number before and after.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    split: Option<(u32, u32)>,
     resizes: Vec<Resize>,
     #[serde(flatten)]
     moves: RingPlan,
@@ -45,7 +48,10 @@ impl Preview {
         let shown = plan.counts.keys().next().unwrap_or(&KeyspaceId::DEFAULT);
         let (old, new) = derive_placements(view, plan, *shown);
         let copysets = new.analyze_copysets();
+        let before = view.topology.table().subpartition_count();
+        let after = new.subpartition_count();
         Preview {
+            split: (after > before).then_some((before, after)),
             moves: RingPlan::new(old.count_moves_to(&new), &new.measure_balance(), |id| {
                 view.name(id)
             }),
@@ -79,6 +85,9 @@ impl Preview {
             racks => format!("some keys lose their quorum if {racks} fails"),
         };
         let mut text: String = self.resizes.iter().map(|resize| format!("{resize}\n")).collect();
+        if let Some((before, after)) = self.split {
+            text += &format!("{before} partitions become {after}; this cannot be undone\n");
+        }
         text += &format!(
             "{}data: {data}\nracks: {racks}\ncopysets: {}; losing {} random nodes at once loses data with \
              a probability of {:.2} %; a node shares data with up to {} others\n",
@@ -101,7 +110,7 @@ fn derive_placements(
 ) -> (PlacementTable, PlacementTable) {
     let n = view.replicas.get(&keyspace).copied().unwrap_or(1);
     let new_n = plan.counts.get(&keyspace).copied().unwrap_or(n);
-    (view.topology.table().limited_to(n), plan.target.limited_to(new_n))
+    (plan.source.limited_to(n), plan.target.limited_to(new_n))
 }
 
 fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -> Option<Volume> {
@@ -111,14 +120,14 @@ fn estimate_volume(view: &ClusterView, plan: &ChangePlan, stats: &StatsByNode) -
         let (old, new) = derive_placements(view, plan, *keyspace);
         let partition_bytes = estimate_partition_bytes(&old, *keyspace, stats)?;
         // The rate covers what both sides read to compare a partition, once per old replica.
-        let passes = 2 * old.list(PartitionId(0)).count() as u64;
+        let passes = 2 * old.list(Subpartition::default()).count() as u64;
         for (node, partitions) in old.count_moves_to(&new).receivers {
             let received = partition_bytes * partitions as u64;
             bytes += received;
             *throttled_bytes.entry(node).or_default() += received * passes;
         }
         // If the set shrinks, the remaining replicas compare themselves with the others.
-        if new.list(PartitionId(0)).count() < old.list(PartitionId(0)).count() {
+        if new.list(Subpartition::default()).count() < old.list(Subpartition::default()).count() {
             for share in new.measure_balance().nodes {
                 let compared = partition_bytes * share.partitions as u64;
                 *throttled_bytes.entry(share.id).or_default() += compared * (passes - 2);
@@ -162,8 +171,8 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
         warnings.push(format!("{} {advice}", view.name(node.id)));
     }
     let n = view.replicas.values().copied().min().unwrap_or(1);
-    let partitions = (0..).map(PartitionId).take(table.partitions() as usize);
-    let lost = partitions.filter(|id| plan.has_lost_all(&table.preference_list(*id, n))).count();
+    let lists = plan.source.subpartitions().map(|at| plan.source.preference_list(at, n));
+    let lost = lists.filter(|list| plan.has_lost_all(list)).count();
     if lost > 0 {
         warnings.push(format!(
             "keyspaces with N = {n} lose all data of {lost} partitions: use --leave for nodes \

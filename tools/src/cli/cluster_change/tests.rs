@@ -77,6 +77,23 @@ fn waiting_node_that_is_down_does_not_join_and_can_be_removed() {
 }
 
 #[test]
+fn split_moves_nothing_until_a_rebalance() {
+    let mut view = build_view();
+    let nodes = (1..=5).map(|id| PlacedNode { id: NodeId(id), rack: "rack".into(), weight: 1 });
+    view.topology =
+        Topology::first(PlacementTable::create(Epoch(1), 16, 3, nodes.collect()).unwrap());
+    let split_into = |count| ChangeArgs { partitions: Some(count), ..ChangeArgs::default() };
+    assert!(ChangePlan::new(&view, &split_into(16)).unwrap().is_none());
+    assert_eq!(ChangePlan::new(&view, &split_into(8)).err().map(|it| it.exit), Some(Exit::Usage));
+    let split = plan_change(&view, &split_into(256));
+    let text = Preview::new(&view, &split, &StatsByNode::new()).format_text("moves");
+    assert!(text.contains("16 partitions become 256") && text.contains("moves 0 of 768"), "{text}");
+    let balanced = plan_change(&view, &ChangeArgs { rebalance: true, ..split_into(256) });
+    assert!(split.target.measure_balance().max_quota_gap > 1);
+    assert!(balanced.target.measure_balance().max_quota_gap <= 1);
+}
+
+#[test]
 fn preview_has_bytes_time_and_warnings() {
     let mut view = build_view();
     let stats =

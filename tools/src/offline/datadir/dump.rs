@@ -8,7 +8,7 @@ use coronet_lsm::inspect::Finding;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus};
 use coronet_ring::gossip::snapshot::Snapshot;
-use coronet_ring::{Conflicts, PartitionId, PlacementTable, Topology};
+use coronet_ring::{Conflicts, PlacementTable, Topology};
 use coronet_server::data_dir::{FileError, Identity};
 use coronet_server::inspect::{Content, FileKind};
 use serde::Serialize;
@@ -206,7 +206,7 @@ fn emit_view(
     let Some(table) = table else { return };
     emit(Item::Placement {
         epoch: table.epoch().0,
-        partitions: table.partitions(),
+        partitions: table.subpartition_count(),
         replicas: table.max_replicas(),
     });
     for node in table.nodes() {
@@ -216,9 +216,8 @@ fn emit_view(
             weight: node.weight,
         });
     }
-    let partitions = table.partitions() as u16; // at most 2^15
-    for partition in 0..partitions {
-        let nodes = table.preference_list(PartitionId(partition), table.max_replicas());
+    for (partition, subpartition) in (0..).zip(table.subpartitions()) {
+        let nodes = table.preference_list(subpartition, table.max_replicas());
         let nodes = nodes.iter().map(ToString::to_string).collect();
         emit(Item::Partition { partition, nodes });
     }

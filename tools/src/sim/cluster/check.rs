@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::Quorum;
-use coronet_ring::{
-    Conflicts, KeyspaceId, NodeId, ObjectRef, PartitionMap, PlacementTable, select_visible,
-};
+use coronet_ring::{Conflicts, KeyspaceId, NodeId, ObjectRef, PlacementTable, select_visible};
 use coronet_sim::SimEnv;
 
 use super::clients::KEY_PREFIX;
@@ -123,11 +121,7 @@ impl<'a> HealedCluster<'a> {
 
     fn preference_list(&self, key: &[u8]) -> Vec<NodeId> {
         let replicas = self.history.borrow().replicas;
-        let map = PartitionMap::new(PARTITIONS, 1);
-        map.map_or_else(
-            |_| Vec::new(),
-            |map| self.placement_table.preference_list(map.partition_of(key), replicas),
-        )
+        self.placement_table.preference_list(self.placement_table.locate_key(key), replicas)
     }
 
     fn evaluate_staleness(&self, delays: &[u64]) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
-use coronet_ring::{KeyspaceId, PartitionId, PartitionMap, key_hash};
+use coronet_ring::{KeyspaceId, Subpartition, key_hash};
 
 use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
@@ -15,8 +15,8 @@ use super::world::PARTITIONS;
 /// A briefly suspected replica is not compared until the next round.
 const MAX_REPAIR_ROUNDS: usize = 5;
 
-/// Leaf sums by keyspace, partition and position of the replica in the preference list.
-type Sums = BTreeMap<(KeyspaceId, PartitionId, usize), Box<LeafSums>>;
+/// Leaf sums by keyspace, subpartition and position of the replica in the preference list.
+type Sums = BTreeMap<(KeyspaceId, Subpartition, usize), Box<LeafSums>>;
 
 impl HealedCluster<'_> {
     pub(super) async fn check_anti_entropy(&self) -> Vec<String> {
@@ -97,12 +97,12 @@ impl HealedCluster<'_> {
             }
             keyspaces.insert(rules.keyspace);
             let hash = key_hash(key);
-            let partition = find_partition(key);
+            let subpartition = self.placement_table.locate_key(key);
             let mut values = BTreeSet::new();
             for (at, copy) in self.read_copies(key).await.iter().enumerate() {
                 let value = compute_contribution(hash, copy.as_deref());
                 values.insert(value);
-                let sums = expected.entry((rules.keyspace, partition, at));
+                let sums = expected.entry((rules.keyspace, subpartition, at));
                 let sum =
                     &mut sums.or_insert_with(|| Box::new([0; LEAVES]))[usize::from(leaf_of(hash))];
                 *sum = sum.wrapping_add(value);
@@ -113,8 +113,8 @@ impl HealedCluster<'_> {
             }
         }
         for keyspace in keyspaces {
-            for partition in (0..PARTITIONS as u16).map(PartitionId) {
-                found.extend(self.compare_sums(keyspace, partition, &expected).await);
+            for subpartition in self.placement_table.subpartitions() {
+                found.extend(self.compare_sums(keyspace, subpartition, &expected).await);
             }
         }
         found
@@ -123,27 +123,25 @@ impl HealedCluster<'_> {
     async fn compare_sums(
         &self,
         keyspace: KeyspaceId,
-        partition: PartitionId,
+        subpartition: Subpartition,
         expected: &Sums,
     ) -> Option<String> {
         let n = self.history.borrow().replicas;
-        for (at, node) in self.placement_table.preference_list(partition, n).into_iter().enumerate()
+        for (at, node) in
+            self.placement_table.preference_list(subpartition, n).into_iter().enumerate()
         {
             let member = self.members.iter().find(|member| member.id == node)?;
-            let sums = member.network.fetch_leaf_sums(PARTITIONS, keyspace, partition);
-            let sums = with_timeout(self.env, RESPONSE_TIMEOUT, sums).await.flatten();
-            let expected = expected.get(&(keyspace, partition, at));
+            let sums = member.network.fetch_leaf_sums(PARTITIONS, keyspace, subpartition.partition);
+            let mut sums = with_timeout(self.env, RESPONSE_TIMEOUT, sums).await.flatten();
+            sums.iter_mut().for_each(|sums| subpartition.leaves().retain(sums));
+            let expected = expected.get(&(keyspace, subpartition, at));
             let expected = expected.map_or([0; LEAVES], |sums| **sums);
             if sums.as_deref() != Some(&expected) {
                 return Some(format!(
-                    "equality: the sums of {partition} on node {node} do not match its copies"
+                    "equality: the sums of {subpartition} on node {node} do not match its copies"
                 ));
             }
         }
         None
     }
-}
-
-fn find_partition(key: &[u8]) -> PartitionId {
-    PartitionMap::new(PARTITIONS, 1).map_or(PartitionId(0), |map| map.partition_of(key))
 }

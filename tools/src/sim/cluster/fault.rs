@@ -50,7 +50,8 @@ pub enum Fault {
     /// A disk silently corrupts or misplaces blocks of SSTables on write or read. It is replaced
     /// in the end.
     Rot,
-    /// An operator gives the nodes other weights, so that partitions move between them.
+    /// An operator gives the nodes other weights, so that partitions move between them, and may
+    /// split the partitions.
     Rebalance,
     /// A new node joins.
     Join,

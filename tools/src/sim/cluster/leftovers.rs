@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_ring::{PartitionMap, Replication, Topology};
+use coronet_ring::{Replication, Topology};
 
 use super::history::History;
 use super::world::{PARTITIONS, World};
@@ -42,9 +42,9 @@ async fn find_leftover(
 ) -> Option<String> {
     let id = node.node_id()?;
     let rules = history.rules(key);
-    let partition = PartitionMap::new(PARTITIONS, 1).ok()?.partition_of(key);
+    let subpartition = topology.table().locate_key(key);
     if topology
-        .serving_replicas(partition, Replication::new(rules.keyspace, history.defined_n))
+        .serving_replicas(subpartition, Replication::new(rules.keyspace, history.defined_n))
         .contains(&id)
     {
         return None;
@@ -52,8 +52,9 @@ async fn find_leftover(
     if node.fetch_copy(PARTITIONS, rules.keyspace, key).await?.is_some() {
         return Some(format!("leftover: node {id} is not a replica, but has a copy"));
     }
-    let sums = node.fetch_leaf_sums(PARTITIONS, rules.keyspace, partition).await?;
+    let mut sums = node.fetch_leaf_sums(PARTITIONS, rules.keyspace, subpartition.partition).await?;
+    subpartition.leaves().retain(&mut sums);
     // FIFO compaction drops objects without changing the sums.
     (!rules.is_fifo && sums.iter().any(|sum| *sum != 0))
-        .then(|| format!("leftover: node {id} is not a replica, but has sums of {partition}"))
+        .then(|| format!("leftover: node {id} is not a replica, but has sums of {subpartition}"))
 }

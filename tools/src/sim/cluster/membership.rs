@@ -13,7 +13,7 @@ use coronet_net::codec::ClusterRequest;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionId, PlacedNode, Replication, Topology};
+use coronet_ring::{Epoch, KeyspaceId, NodeId, PlacedNode, Replication, Subpartition, Topology};
 use coronet_sim::SimEnv;
 
 use super::clients::Directory;
@@ -193,7 +193,7 @@ pub(super) fn wait_until_settled(world: &mut World) {
     let mut history = world.history.borrow_mut();
     if let Some(view) = operator.borrow().view.as_ref().filter(|_| history.is_resizing) {
         let replication = Replication::new(KeyspaceId::DEFAULT, history.defined_n);
-        let replicas = view.topology.serving_replicas(PartitionId(0), replication);
+        let replicas = view.topology.serving_replicas(Subpartition::default(), replication);
         history.replicas = replicas.len() as u8; // at most 16
     }
 }

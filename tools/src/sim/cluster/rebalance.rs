@@ -2,6 +2,7 @@
 //!
 //! Nodes get new weights. A node with weight 0 hands over all its partitions and may gain
 //! partitions later. At least N nodes retain a positive weight, unless the run changes N.
+//! Some changes also split the partitions.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,6 +23,10 @@ use crate::sim::{Client, NodeTransport};
 
 /// Chance that the operator cancels a change that is under way.
 const CANCEL_PERCENT: u64 = 20;
+/// Chance that a change splits the partitions, into 2 to 8 times as many.
+const SPLIT_PERCENT: u64 = 40;
+/// More subpartitions would make runs slower without reaching other code.
+const MAX_SUBPARTITIONS: u32 = 128;
 
 #[derive(Clone, Copy)]
 enum Goal {
@@ -77,6 +82,10 @@ fn plan_change(table: &PlacementTable, goal: Goal, rng: &mut Rng) -> Option<Comm
             table = table.widened_to(n);
             counts.extend([(KeyspaceId::DEFAULT, n), (KeyspaceId::of(KEYSPACE_NAME), n)]);
         }
+    }
+    if rng.below(100) < SPLIT_PERCENT {
+        let count = table.subpartition_count() << rng.range(1, 3);
+        table = table.split_into(count.min(MAX_SUBPARTITIONS)).ok()?;
     }
     let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).ok()?;
     Some(Command::Begin { target, lost: BTreeSet::new(), counts })

@@ -136,6 +136,12 @@ fn choose_options(bug: Bug) -> Options {
             repair_interval: Some(3),
             ..with_faults(&[Fault::Kill])
         },
+        Bug::ListIgnoresSplit | Bug::CleanupIgnoresSplit => Options {
+            nodes: Some(6),
+            clients: Some(2),
+            millis: Some(8_000),
+            ..with_faults(&[Fault::Rebalance])
+        },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),

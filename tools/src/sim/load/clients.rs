@@ -8,7 +8,7 @@ use coronet_lsm::env::{Env, Nanos};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{Op, RequestHeader, Status};
-use coronet_ring::{CoreId, PartitionId, PartitionMap};
+use coronet_ring::{CoreId, PartitionMap};
 use coronet_sim::{Rng, Sim, SimEnv};
 use futures_util::future::join_all;
 
@@ -73,8 +73,8 @@ impl Clients {
         let hosts = Vec::from_iter(0..options.nodes);
         let ids: Vec<_> = hosts.iter().map(|host| cluster.transport(*host)?.node_id()).collect();
         let find_host = |node| ids.iter().position(|id| *id == Some(node));
-        let replicas = (0..).map(PartitionId).take(table.partitions() as usize).map(|partition| {
-            table.preference_list(partition, n).into_iter().filter_map(find_host).collect()
+        let replicas = table.subpartitions().map(|whole| {
+            table.preference_list(whole, n).into_iter().filter_map(find_host).collect()
         });
         let mut rng = cluster.sim.rng();
         let mut value = vec![0; options.value_bytes];

@@ -128,18 +128,17 @@ impl<E: NodeEnv> Collection<E> {
             && let Some(partition) = unplanned.next()
         {
             let partition = PartitionId(partition as u16); // at most 2^15
-            let mut planned = Vec::new();
-            for replication in keyspaces {
-                for source in topology.find_collectors(marked_in, partition, *replication) {
-                    planned.push(PartitionCopy {
-                        partition,
-                        keyspace: replication.keyspace,
-                        source,
-                    });
+            for subpartition in topology.split_partition(partition) {
+                let mut planned = Vec::new();
+                for &replication in keyspaces {
+                    let keyspace = replication.keyspace;
+                    for source in topology.find_collectors(marked_in, subpartition, replication) {
+                        planned.push(PartitionCopy { subpartition, keyspace, source });
+                    }
                 }
-            }
-            if !planned.is_empty() {
-                self.copies.insert(partition, planned);
+                if !planned.is_empty() {
+                    self.copies.insert(subpartition, planned);
+                }
             }
         }
     }
@@ -157,7 +156,7 @@ impl<E: NodeEnv> Collection<E> {
         let add_pull = |copy: PartitionCopy| {
             let replication = keyspaces.iter().find(|known| known.keyspace == copy.keyspace);
             let is_replica = replication
-                .is_some_and(|known| topology.is_copy_needed(self.me, copy.partition, *known));
+                .is_some_and(|known| topology.is_copy_needed(self.me, copy.subpartition, *known));
             (copy, Pull::Return { cycle, is_replica })
         };
         Some(due.into_iter().map(add_pull).collect())

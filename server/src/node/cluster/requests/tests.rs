@@ -1,6 +1,6 @@
-use coronet_ring::CoreId;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::{CoreId, Subpartition};
 
 use super::*;
 use crate::node::cluster::pending_rpc::BACKGROUND_RPC_TIMEOUT;
@@ -12,7 +12,11 @@ impl ReplicaLookup for ThreeReplicas {
         1
     }
 
-    fn replicas(&self, _: PartitionId) -> ReplicaSet {
+    fn splits(&self) -> u8 {
+        0
+    }
+
+    fn replicas(&self, _: Subpartition) -> ReplicaSet {
         let peer = |node| Peer { node: NodeId(node), rack: 0, alive: true };
         let replicas = (1..=3).map(peer).collect();
         ReplicaSet { replicas, ..ReplicaSet::default() }
@@ -29,7 +33,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
         failover_at: 1_000,
     };
     let partition = PartitionId(0);
-    let replicas = ThreeReplicas.replicas(partition);
+    let replicas = ThreeReplicas.replicas(Subpartition::whole(partition));
     let get = Coordinator::Get(GetCoordinator::start(get, &replicas, &mut Vec::new()));
     let reply_to = ReplyTo::MultiGet { core: CoreId(0), multi_get: 0, index: 0, explained: None };
     let info = RequestInfo {

@@ -68,8 +68,8 @@ pub(super) fn choose_logging<E: NodeEnv>(
     if keyspace.settings.feed_bytes.is_none() || seeded(Bug::FeedOmitsMerges) {
         return Logging::Skipped;
     }
-    let partition = super::to_partition(engine_key);
+    let leaf = super::to_leaf(engine_key);
     let is_logged = is_copy_logged(written, shard.garbage.horizon().stable_point)
-        || shard.is_replica(partition, keyspace) && !shard.is_incomplete(partition, keyspace);
+        || shard.is_replica(leaf, keyspace) && !shard.is_incomplete(leaf.partition, keyspace);
     if is_logged { Logging::Logged } else { Logging::Skipped }
 }

@@ -9,7 +9,7 @@ use coronet_ring::coordinate::outcome::FeedPage;
 use coronet_ring::feed::coordinator::{FeedCluster, FeedRequest};
 use coronet_ring::feed::log::LogEntry;
 use coronet_ring::feed::position::{FeedPosition, TopologySummary};
-use coronet_ring::{ObjectError, ObjectRef, PartitionId, Topology, key_hash};
+use coronet_ring::{ObjectError, ObjectRef, Subpartition, Topology, key_hash};
 
 use crate::node::message::{ClientReply, Operation};
 use crate::node::object_view::ObjectView;
@@ -56,7 +56,7 @@ pub(in crate::node::shard) fn execute_watch<E: NodeEnv>(
         wait_until: arrived + wait.min(timeout / 2),
         deadline: arrived + timeout / 4 * 3,
     }));
-    let key = HashedKey { key: &[], hash: binding, partition: PartitionId::NONE };
+    let key = HashedKey::none(binding);
     let mut client = request.build_client_reply(keyspace, binding, reply);
     client.change_format = watch.format;
     shard.start_coordinator(client.into(), keyspace, key, operation);
@@ -67,7 +67,7 @@ fn describe_cluster<E: NodeEnv>(
     shard: &ShardInner<E>,
     keyspace: &OpenKeyspace<E>,
 ) -> Result<FeedCluster, RequestError> {
-    let replicas = shard.require_replicas(PartitionId(0), keyspace)?.replicas.len();
+    let replicas = shard.require_replicas(Subpartition::default(), keyspace)?.replicas.len();
     let sets = shard.replica_sets.borrow();
     let tables = sets.topology().map(|known| [Some(known.table()), known.other_table()]);
     let nodes = tables.into_iter().flatten().flatten().flat_map(|table| table.nodes());

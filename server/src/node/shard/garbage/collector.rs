@@ -8,7 +8,7 @@ use coronet_lsm::{Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
 use coronet_ring::coordinate::message::hash_object;
-use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId};
+use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId, Subpartition};
 
 use super::forgotten::{ForgottenRecords, delete_records};
 use super::index::{CANDIDATES, Candidate, ObjectStamp, build_cycle_range};
@@ -157,9 +157,8 @@ fn start_candidate<E: NodeEnv>(
     records: SharedRecords,
 ) -> Result<()> {
     let keyspace = shard.keyspaces.get(candidate.keyspace);
-    let Some(keyspace) =
-        keyspace.filter(|keyspace| shard.is_replica(candidate.partition, keyspace))
-    else {
+    let leaf = Subpartition::of_key(candidate.partition, &candidate.key);
+    let Some(keyspace) = keyspace.filter(|keyspace| shard.is_replica(leaf, keyspace)) else {
         return shard
             .engine
             .write(&build_candidate_deletion(&candidate), SyncMode::Buffered)
