@@ -7,8 +7,8 @@ use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
-    ReplicaResponse,
+    ClientWrite, Durability, KeyDigest, KeyObject, KeySummary, KnownKeys, LeafKeysPage,
+    ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
@@ -89,7 +89,9 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
             .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
         (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::find_unchanged(&sums, &sums);
-            ReplicaRequest::ListLeaves { leaves, is_transfer: after.is_none(), after }
+            let known = KnownKeys { until: after.clone(), hashes: sums.iter().copied().collect() };
+            let known = sums[0].is_multiple_of(2).then(|| Box::new(known));
+            ReplicaRequest::ListLeaves { leaves, is_transfer: after.is_none(), after, known }
         }),
     ]
 }
@@ -157,8 +159,15 @@ fn generate_sums() -> impl Strategy<Value = Box<[u64; LEAVES]>> {
 fn generate_leaf_keys() -> impl Strategy<Value = LeafKeysPage> {
     let entry = (generate_bytes(), any::<u64>(), any::<u32>());
     let entry = entry.prop_map(|(key, digest, bytes)| KeyDigest { key, digest, bytes });
-    (vec(entry, 0..5), proptest::option::of(generate_bytes()), any::<u64>())
-        .prop_map(|(entries, next, read_bytes)| LeafKeysPage { entries, next, read_bytes })
+    let object =
+        (generate_bytes(), generate_bytes()).prop_map(|(key, object)| KeyObject { key, object });
+    (vec(entry, 0..5), vec(object, 0..3), proptest::option::of(generate_bytes()), any::<u64>())
+        .prop_map(|(entries, objects, next, read_bytes)| LeafKeysPage {
+            entries,
+            objects,
+            next,
+            read_bytes,
+        })
 }
 
 fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
@@ -323,6 +332,7 @@ fn leaf_messages_encode_to_known_bytes() {
             leaves,
             after: Some(b"k".to_vec()),
             is_transfer: true,
+            known: Some(Box::new(KnownKeys { until: None, hashes: [6].into() })),
         },
     };
     let mut encoded = Vec::new();
@@ -330,15 +340,17 @@ fn leaf_messages_encode_to_known_bytes() {
     let mut golden = vec![6, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
     golden.extend([8, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 2]);
     golden.extend([0; 30]);
-    golden.extend([1, 1, 1, 0, 0, 0, b'k', 0]);
+    golden.extend([1, 1, 1, 0, 0, 0, b'k', 1, 0, 1, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(encoded, golden);
 
     let entries = vec![KeyDigest { key: b"k".to_vec(), digest: 7, bytes: 8 }];
-    let page = LeafKeysPage { entries, next: None, read_bytes: 9 };
+    let objects = vec![KeyObject { key: b"l".to_vec(), object: b"o".to_vec() }];
+    let page = LeafKeysPage { entries, objects, next: None, read_bytes: 9 };
     let response = PeerMessage::Response { rpc_id: 1, response: ReplicaResponse::LeafKeys(page) };
     let mut encoded = Vec::new();
     response.write(&mut encoded);
     let mut golden = vec![23, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, b'k'];
-    golden.extend([7, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0]);
+    golden.extend([7, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
+    golden.extend([1, 0, 0, 0, 1, 0, 0, 0, b'l', 1, 0, 0, 0, b'o', 0]);
     assert_eq!(encoded, golden);
 }

@@ -12,10 +12,10 @@ use coronet_ring::anti_entropy::session::{
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::message::{
-    KeyDigest, LeafKeysPage, ReplicaError, ReplicaRequest, ReplicaResponse,
+    KeyDigest, KeyObject, LeafKeysPage, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::{Actor, Dot, Hlc, NodeId, key_hash, merge};
-use proptest::collection::vec;
+use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 const ME: NodeId = NodeId(1);
@@ -27,6 +27,8 @@ const SECOND: u64 = 1_000_000;
 
 #[derive(Default, Clone)]
 struct Replica {
+    /// Reads of single keys.
+    reads: usize,
     objects: BTreeMap<Vec<u8>, Vec<u8>>,
     last_counter: u64,
     /// Reads of these keys fail.
@@ -81,12 +83,15 @@ impl Replica {
                 self.sum_error = 0;
                 ReplicaResponse::Stored
             }
-            ReplicaRequest::ListLeaves { leaves, after, .. } => {
+            ReplicaRequest::ListLeaves { leaves, after, known, .. } => {
                 self.listings += 1;
                 if let Some(key) = self.written_on_listing.take() {
                     self.write_key(ME, &key, Some(b"v"));
                 }
                 let remaining = self.objects.keys().filter(|key| Some(*key) > after.as_ref());
+                let until = known.as_ref().and_then(|known| known.until.clone());
+                let remaining =
+                    remaining.filter(|key| until.as_ref().is_none_or(|end| *key <= end));
                 let covered: Vec<_> = remaining.take(KEYS_PER_PAGE).collect();
                 let entries = covered.iter().filter(|key| leaves.contains(leaf_of(key_hash(key))));
                 let entries = entries.filter(|key| !self.damaged.contains(key));
@@ -95,12 +100,22 @@ impl Replica {
                     digest: compute_digest(key_hash(key), &self.objects[*key], 0),
                     bytes: 1,
                 });
-                let entries = entries.filter(|entry| entry.digest != 0).collect();
+                let (lacking, entries): (Vec<_>, _) =
+                    entries.filter(|entry| entry.digest != 0).partition(|entry| {
+                        known
+                            .as_ref()
+                            .is_some_and(|known| !known.hashes.contains(&key_hash(&entry.key)))
+                    });
+                let objects = lacking.into_iter().map(|KeyDigest { key, .. }| KeyObject {
+                    object: self.objects[&key].clone(),
+                    key,
+                });
                 let next =
                     (covered.len() == KEYS_PER_PAGE).then(|| covered[KEYS_PER_PAGE - 1].clone());
                 ReplicaResponse::LeafKeys(LeafKeysPage {
                     entries,
-                    next,
+                    objects: objects.collect(),
+                    next: next.or(until),
                     read_bytes: self.read_bytes,
                 })
             }
@@ -108,6 +123,7 @@ impl Replica {
                 ReplicaResponse::Refused(ReplicaError::Corrupt)
             }
             ReplicaRequest::Fetch | ReplicaRequest::Read { .. } => {
+                self.reads += 1;
                 ReplicaResponse::Copy(self.objects.get(key).cloned())
             }
             ReplicaRequest::Merge { object, .. } => {
@@ -191,6 +207,23 @@ proptest! {
         prop_assert_eq!(replicas[0].compute_sums(), replicas[1].compute_sums());
         let again = sync_replicas(&mut replicas, false, |_| {});
         prop_assert_eq!(again, SessionReport::default(), "a second session finds nothing");
+    }
+
+    #[test]
+    fn pull_reads_only_the_keys_that_both_replicas_have(
+        ours in btree_set(0..60_u8, 0..40),
+        theirs in btree_set(0..60_u8, 0..40),
+    ) {
+        let mut replicas = <[Replica; 2]>::default();
+        ours.iter().for_each(|key| replicas[0].write_key(ME, &[*key], Some(b"v")));
+        theirs.iter().for_each(|key| replicas[1].write_key(PEER, &[*key], Some(b"w")));
+        let mut expected = replicas[0].clone();
+        replicas[1].objects.iter().for_each(|(key, object)| expected.merge_object(key, object));
+        let session = Session::start_pull(SCOPE, Pull::Transfer);
+        let report = run_session(session, Vec::new(), &mut replicas, |_| {});
+        prop_assert_eq!(report.keys_repaired, theirs.len() as u64);
+        prop_assert_eq!(&replicas[0].objects, &expected.objects);
+        prop_assert_eq!(replicas[1].reads, ours.intersection(&theirs).count());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest};
+use coronet_ring::coordinate::message::{ClientWrite, Durability, KnownKeys, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
@@ -58,10 +58,11 @@ pub(super) fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             into.extend_from_slice(&cycle.0.to_le_bytes());
             write_option(after.as_deref(), into, write_bytes);
         }
-        ReplicaRequest::ListLeaves { leaves, after, is_transfer } => {
+        ReplicaRequest::ListLeaves { leaves, after, is_transfer, known } => {
             leaves.write(into);
             into.push(u8::from(*is_transfer));
             write_option(after.as_deref(), into, write_bytes);
+            write_option(known.as_deref(), into, write_known_keys);
         }
     }
 }
@@ -135,6 +136,7 @@ pub(super) fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Re
             leaves: require_field(LeafSet::read(reader))?,
             is_transfer: read_bool(reader, "transfer")?,
             after: read_option(reader, "position", read_bytes)?,
+            known: read_option(reader, "known keys", read_known_keys)?.map(Box::new),
         },
     })
 }
@@ -149,4 +151,16 @@ fn write_dots(dots: &[Dot], into: &mut Vec<u8>) {
 
 fn read_dots(reader: &mut Reader<'_>) -> Option<Vec<Dot>> {
     (0..reader.u32()?).map(|_| Some(Dot::new(Actor(reader.u64()?), reader.u64()?))).collect()
+}
+
+fn write_known_keys(known: &KnownKeys, into: &mut Vec<u8>) {
+    write_option(known.until.as_deref(), into, write_bytes);
+    into.extend_from_slice(&(known.hashes.len() as u32).to_le_bytes()); // the keys of one page
+    known.hashes.iter().for_each(|hash| into.extend_from_slice(&hash.to_le_bytes()));
+}
+
+fn read_known_keys(reader: &mut Reader<'_>) -> DecodeResult<KnownKeys> {
+    let until = read_option(reader, "bound", read_bytes)?;
+    let hashes = (0..require_field(reader.u32())?).map(|_| reader.u64()).collect();
+    Ok(KnownKeys { until, hashes: require_field(hashes)? })
 }

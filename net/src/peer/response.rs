@@ -4,7 +4,7 @@ use coronet_ring::Hlc;
 use coronet_ring::anti_entropy::leaves::LEAVES;
 use coronet_ring::bytes::Reader;
 use coronet_ring::coordinate::message::{
-    KeyDigest, KeySummary, LeafKeysPage, ReplicaError, ReplicaResponse,
+    KeyDigest, KeyObject, KeySummary, LeafKeysPage, ReplicaError, ReplicaResponse,
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::region::message::KeyPage;
@@ -84,6 +84,11 @@ pub(super) fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
             }
             write_option(page.next.as_deref(), into, write_bytes);
             into.extend_from_slice(&page.read_bytes.to_le_bytes());
+            into.extend_from_slice(&(page.objects.len() as u32).to_le_bytes());
+            for sent in &page.objects {
+                write_bytes(&sent.key, into);
+                write_bytes(&sent.object, into);
+            }
         }
         ReplicaResponse::Refused(ReplicaError::TooLarge { bytes, limit }) => {
             into.push(REFUSED_TOO_LARGE);
@@ -172,5 +177,10 @@ fn read_leaf_keys(reader: &mut Reader<'_>) -> DecodeResult<LeafKeysPage> {
         entries.push(KeyDigest { key, digest, bytes: require_field(reader.u32())? });
     }
     let next = read_option(reader, "position", read_bytes)?;
-    Ok(LeafKeysPage { entries, next, read_bytes: require_field(reader.u64())? })
+    let disk_bytes = require_field(reader.u64())?;
+    let mut objects = Vec::new();
+    for _ in 0..require_field(reader.u32())? {
+        objects.push(KeyObject { key: read_bytes(reader)?, object: read_bytes(reader)? });
+    }
+    Ok(LeafKeysPage { entries, objects, next, read_bytes: disk_bytes })
 }

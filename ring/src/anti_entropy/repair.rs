@@ -1,4 +1,7 @@
 //! Lists the keys of some leaves on two replicas and repairs those that differ.
+//!
+//! A pull that may have to copy everything tells its source which keys it has. The source sends the
+//! other objects with its pages, which saves two reads per key (decision 0068).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,14 +15,14 @@ use super::throttle::Throttle;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
-    Durability, KeyDigest, ReplicaError, ReplicaRequest, ReplicaResponse,
+    Durability, KeyDigest, KeyObject, KnownKeys, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
-use crate::{Cycle, NodeId};
+use crate::{Cycle, NodeId, key_hash};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
 /// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.
 const MAX_COUNTED_BYTES: u64 = 64 << 20;
-/// Most keys that one session reads or merges at once; bounds the copies in memory.
+/// With 32 keys in repair, a session requests no further copy or page of objects.
 const MAX_KEYS_IN_REPAIR: usize = 32;
 
 /// The keys of one replica, page by page.
@@ -45,6 +48,19 @@ impl Listing {
 
     fn is_exhausted(&self) -> bool {
         self.is_complete && self.entries.is_empty()
+    }
+
+    fn needs_page(&self) -> bool {
+        self.entries.is_empty() && !self.is_complete && !self.is_pending
+    }
+
+    fn is_ahead_of(&self, other: &Listing) -> bool {
+        self.is_complete || self.position > other.position
+    }
+
+    fn to_known_keys(&self) -> KnownKeys {
+        let hashes = self.entries.iter().map(|entry| key_hash(&entry.key)).collect();
+        KnownKeys { until: self.position.clone(), hashes }
     }
 
     /// Whether the pages received so far reach `key`, so that a missing entry means a missing key.
@@ -92,6 +108,10 @@ pub(super) struct Repair {
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
     pub(super) report: SessionReport,
+}
+
+fn build_merge(object: Vec<u8>) -> ReplicaRequest {
+    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None }
 }
 
 impl Repair {
@@ -163,24 +183,48 @@ impl Repair {
         if self.has_compared_fallback_copies() {
             return self.keys.is_empty();
         }
-        for listing in &mut self.listings {
-            let needs_page =
-                listing.entries.is_empty() && !listing.is_complete && !listing.is_pending;
-            if needs_page && throttle.is_open(now) {
-                listing.is_pending = true;
-                let after = listing.position.clone();
-                let request = match self.pull {
-                    Some(Pull::Garbage(cycle)) => ReplicaRequest::ListGarbage { cycle, after },
-                    pull => ReplicaRequest::ListLeaves {
-                        leaves: self.leaves,
-                        after,
-                        is_transfer: pull.is_some(),
-                    },
-                };
-                effects.push(SessionEffect::Send { to: listing.node, key: Vec::new(), request });
-            }
+        if throttle.is_open(now) {
+            self.request_pages(effects);
         }
         self.keys.is_empty() && self.listings.iter().all(Listing::is_exhausted)
+    }
+
+    fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
+        let [ours, theirs] = &self.listings;
+        let is_bulk = matches!(self.pull, Some(Pull::Transfer | Pull::Rebuild | Pull::TakeOver));
+        let can_take_objects = ours.is_ahead_of(theirs) && self.keys.len() < MAX_KEYS_IN_REPAIR;
+        let is_source_due = theirs.needs_page() && (!is_bulk || can_take_objects);
+        let known = (is_source_due && is_bulk).then(|| Box::new(ours.to_known_keys()));
+        if ours.needs_page() {
+            effects.push(self.request_page(0, None));
+        }
+        if is_source_due {
+            effects.push(self.request_page(1, known));
+        }
+    }
+
+    fn request_page(&mut self, at: usize, known: Option<Box<KnownKeys>>) -> SessionEffect {
+        let listing = &mut self.listings[at];
+        listing.is_pending = true;
+        let after = listing.position.clone();
+        let request = match self.pull {
+            Some(Pull::Garbage(cycle)) => ReplicaRequest::ListGarbage { cycle, after },
+            pull => ReplicaRequest::ListLeaves {
+                leaves: self.leaves,
+                after,
+                is_transfer: pull.is_some(),
+                known,
+            },
+        };
+        SessionEffect::Send { to: listing.node, key: Vec::new(), request }
+    }
+
+    /// Does not wait for the throttle: a merge counts as old as the latest response of its session.
+    fn merge_objects(&mut self, objects: Vec<KeyObject>, effects: &mut Vec<SessionEffect>) {
+        for KeyObject { key, object } in objects {
+            self.keys.insert(key.clone(), KeyRepair { pending_merges: 1, ..KeyRepair::default() });
+            effects.push(SessionEffect::Send { to: self.me(), key, request: build_merge(object) });
+        }
     }
 
     /// The next key whose digests differ, and the size of its copies. `None` until further pages
@@ -236,6 +280,7 @@ impl Repair {
                 listing
                     .entries
                     .extend(entries.filter(|entry| self.leaves.contains_key(&entry.key)));
+                self.merge_objects(page.objects, effects);
             }
             ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
             ReplicaResponse::Stored => self.on_merged(key),
@@ -296,11 +341,7 @@ impl Repair {
             let sent = if self.pull.is_some() { theirs } else { &merged };
             if let Some(object) = sent.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;
-                let request = ReplicaRequest::Merge {
-                    object: object.clone(),
-                    durability: Durability::Durable,
-                    hint_for: None,
-                };
+                let request = build_merge(object.clone());
                 let key = key.to_vec();
                 effects.push(SessionEffect::Send { to: listing.node, key, request });
             }

@@ -3,6 +3,8 @@
 //! The coordinator passes contexts and tokens on without decoding them. The issuing replica
 //! validates them, because a forged context could make it drop siblings.
 
+use std::collections::BTreeSet;
+
 use thiserror::Error;
 
 use crate::anti_entropy::leaves::{LeafSet, LeafSums};
@@ -101,6 +103,8 @@ pub enum ReplicaRequest {
         after: Option<Vec<u8>>,
         /// The sender copies the partition, and will not notice later writes by itself.
         is_transfer: bool,
+        /// Lets the replica send the objects of all other keys with the page.
+        known: Option<Box<KnownKeys>>,
     },
     /// List the keys for which the replica recorded garbage in a cycle, each with the digest of
     /// its object. The replica responds with [`LeafKeys`](ReplicaResponse::LeafKeys).
@@ -188,10 +192,26 @@ pub struct KeyDigest {
     pub bytes: u32,
 }
 
+/// The keys that the sender of a listing has, from the position of the listing up to a bound.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct KnownKeys {
+    /// Inclusive; the page ends there. `None`: the end of the partition.
+    pub until: Option<Vec<u8>>,
+    pub hashes: BTreeSet<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyObject {
+    pub key: Vec<u8>,
+    pub object: Vec<u8>,
+}
+
 /// One page of the keys of a partition, ascending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeafKeysPage {
     pub entries: Vec<KeyDigest>,
+    /// Objects of keys that are not [known](KnownKeys); these keys have no entry.
+    pub objects: Vec<KeyObject>,
     /// The page covers all keys up to this one; `None`: the rest of the partition.
     pub next: Option<Vec<u8>>,
     /// Bytes that the replica has read for the page.
@@ -199,9 +219,15 @@ pub struct LeafKeysPage {
 }
 
 impl LeafKeysPage {
-    /// Approximate encoded size: each key plus 16 bytes.
+    /// Approximate encoded size: the objects, and each key plus 16 bytes.
     pub fn bytes(&self) -> usize {
-        self.entries.iter().map(|entry| entry.key.len() + 16).sum()
+        let keys = self.entries.iter().map(|entry| &entry.key);
+        let keys = keys.chain(self.objects.iter().map(|sent| &sent.key));
+        keys.map(|key| key.len() + 16).sum::<usize>() + self.object_bytes()
+    }
+
+    pub fn object_bytes(&self) -> usize {
+        self.objects.iter().map(|sent| sent.object.len()).sum()
     }
 }
 

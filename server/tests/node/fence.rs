@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeyDigest, ReplicaError, ReplicaRequest, ReplicaResponse,
+    ClientWrite, Durability, KeyDigest, KnownKeys, LeafKeysPage, ReplicaError, ReplicaRequest,
+    ReplicaResponse,
 };
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
@@ -55,7 +56,12 @@ fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
 }
 
 fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
-    let list = ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true };
+    let list = ReplicaRequest::ListLeaves {
+        leaves: LeafSet::ALL,
+        after: None,
+        is_transfer: true,
+        known: None,
+    };
     match node.send_shard_request(0, build_request(node, topology, list)).pop() {
         Some(ReplicaResponse::LeafKeys(page)) => page.entries,
         other => panic!("expected keys, got {other:?}"),
@@ -77,7 +83,12 @@ fn only_an_outdated_write_is_refused_once_an_added_replica_has_listed_the_partit
     // A relay lists whole partitions at any time.
     send(
         &filling,
-        ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: false },
+        ReplicaRequest::ListLeaves {
+            leaves: LeafSet::ALL,
+            after: None,
+            is_transfer: false,
+            known: None,
+        },
     );
     assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
     assert_eq!(list_partition(&node, &filling).len(), 1);
@@ -166,4 +177,27 @@ fn import_that_was_read_before_a_clearance_is_refused() {
     };
     assert_eq!(import(&paired), ReplicaResponse::Refused(ReplicaError::Outdated));
     assert_eq!(import(&cleared), ReplicaResponse::Stored);
+}
+
+#[test]
+fn listing_sends_the_objects_that_the_new_replica_lacks() {
+    let node = TestNode::new(1);
+    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    assert_eq!(write_key(&node, &topology), ReplicaResponse::Stored);
+    let list = |until: &[u8], hashes: &[u64]| -> LeafKeysPage {
+        let known =
+            KnownKeys { until: Some(until.into()), hashes: hashes.iter().copied().collect() };
+        let known = Some(Box::new(known));
+        let leaves = LeafSet::ALL;
+        let list = ReplicaRequest::ListLeaves { leaves, after: None, is_transfer: true, known };
+        match node.send_shard_request(0, build_request(&node, &topology, list)).pop() {
+            Some(ReplicaResponse::LeafKeys(page)) => page,
+            other => panic!("expected keys, got {other:?}"),
+        }
+    };
+    let count = |page: &LeafKeysPage| (page.entries.len(), page.objects.len());
+    assert_eq!(count(&list(b"k", &[])), (0, 1));
+    assert_eq!(count(&list(b"k", &[coronet_ring::key_hash(b"k")])), (1, 0));
+    let before = list(b"j", &[]);
+    assert_eq!((count(&before), before.next), ((0, 0), Some(b"j".to_vec())));
 }

@@ -241,7 +241,8 @@ impl<E: RelayEnv> Comparison<'_, E> {
         let mut result = Ok(());
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let request = ReplicaRequest::ListLeaves { leaves, after, is_transfer: false };
+            let request =
+                ReplicaRequest::ListLeaves { leaves, after, is_transfer: false, known: None };
             let (ours, theirs) = retry_step(self.inflow.env, || self.fetch_pages(&request)).await?;
             // Both pages cover the keys up to the earlier end.
             after = ours.next.iter().chain(&theirs.next).min().cloned();

@@ -459,9 +459,12 @@ impl<E: NodeEnv> ClusterState<E> {
             purpose,
             Some(SessionPurpose::Pull(Pull::Transfer | Pull::Rebuild | Pull::TakeOver))
         ) && from != self.config.node_id()
-            && let ReplicaResponse::Copy(Some(object)) = &response
         {
-            self.transfer.fetched_bytes += object.len() as u64;
+            self.transfer.fetched_bytes += match &response {
+                ReplicaResponse::Copy(Some(object)) => object.len() as u64,
+                ReplicaResponse::LeafKeys(page) => page.object_bytes() as u64,
+                _ => 0,
+            };
         }
         self.drive_session(id, |session, now, throttle, effects| {
             let response = SessionResponse { from, key, body: response };

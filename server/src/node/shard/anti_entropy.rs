@@ -1,30 +1,15 @@
-//! The replica side of anti-entropy: sums and keys of a partition's leaves.
+//! The replica side of anti-entropy: the sums of a partition's leaves.
 
-use std::rc::Rc;
-
-use coronet_lsm::env::TaskClass;
-use coronet_lsm::{LeafMask, Millis, ScanOptions, ScanRange, WriteBatch};
-use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of,
-};
+use coronet_lsm::{Millis, WriteBatch};
+use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
 use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::coordinate::message::{
-    self, KeyDigest, LeafKeysPage, ReplicaError, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{self, ReplicaResponse};
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::garbage::ObjectStamp;
 use super::keyspaces::OpenKeyspace;
-use super::list::{ENTRIES_PER_YIELD, build_scan_options};
-use super::reply::to_replica_error;
 use super::{ShardInner, to_user_key};
 use crate::node::NodeEnv;
-
-/// A page ends once its entries reach 64 KiB.
-const MAX_PAGE_BYTES: usize = 64 << 10;
-/// A page ends once 1 MiB was read for it, so that the throttle of the session that requests
-/// the pages can limit the load on the disk.
-const MAX_PAGE_READ_BYTES: u64 = 1 << 20;
 
 /// An object that replaces the stored one.
 #[derive(Clone, Copy)]
@@ -35,14 +20,6 @@ pub(super) struct ObjectWrite<'a> {
     pub bytes: &'a [u8],
     /// The result of [`compute_stored_sum`] for the replaced object.
     pub stored_sum: u64,
-}
-
-/// Selects one page of the keys of some leaves.
-pub(super) struct LeafListing {
-    pub partition: PartitionId,
-    pub leaves: LeafSet,
-    /// Exclusive lower bound of the keys.
-    pub after: Option<Vec<u8>>,
 }
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
@@ -122,83 +99,6 @@ impl<E: NodeEnv> ShardInner<E> {
         let is_known = known_total == Some(keyspace.tree.total(partition.0));
         ReplicaResponse::LeafSums((!is_known).then(|| keyspace.leaf_sums(partition)))
     }
-
-    /// Responds with a page of keys, from a task of the background class.
-    pub(super) fn list_leaves(
-        self: &Rc<Self>,
-        rpc_id: u64,
-        keyspace: Rc<OpenKeyspace<E>>,
-        listing: LeafListing,
-    ) {
-        let shard = Rc::clone(self);
-        self.env.spawn(TaskClass::Background, async move {
-            let page = shard.read_leaf_keys(&keyspace, listing).await;
-            let response = page.map_or_else(ReplicaResponse::Refused, ReplicaResponse::LeafKeys);
-            shard.send_response(rpc_id, response);
-        });
-    }
-
-    async fn read_leaf_keys(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        listing: LeafListing,
-    ) -> Result<LeafKeysPage, ReplicaError> {
-        let LeafListing { partition, leaves, after } = listing;
-        if after.is_none() {
-            // Updates that wait for the disk have passed the fence under an earlier topology.
-            self.key_locks.wait_for_updates(&self.env, partition).await;
-        }
-        // A transfer must not miss a write that is acknowledged later, but must be able to read
-        // from a full disk.
-        if after.is_none() && !self.wait_for_commits().await && self.engine.check_writable().is_ok()
-        {
-            return Err(ReplicaError::Busy);
-        }
-        let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
-        if let Some(after) = after {
-            range.start.extend_from_slice(&after);
-            range.start.push(0); // the smallest greater key
-        }
-        let now = self.engine.wall_micros() / 1000;
-        // Damaged keys must not block the repair of other keys. But a partition's only replica must
-        // not move without its damaged keys before the operator has accepted their loss.
-        let include_quarantined = self.count_replicas(keyspace.replication()) != 1;
-        let leaves = to_leaf_mask(&leaves);
-        let options = ScanOptions { include_quarantined, leaves, ..build_scan_options(range) };
-        let scan = keyspace.tree.scan(options).await;
-        let mut scan = scan.map_err(|error| to_replica_error(&error))?;
-        let mut page = LeafKeysPage::default();
-        let mut entry_bytes = 0;
-        let mut entries_read = 0_u32;
-        while let Some((engine_key, object)) = scan.entry() {
-            let key = to_user_key(engine_key);
-            page.read_bytes += (key.len() + object.len()) as u64;
-            let digest = compute_digest(key_hash(key), object, now);
-            if digest != 0 {
-                let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
-                entry_bytes += key.len() + size_of::<KeyDigest>();
-                page.entries.push(KeyDigest { key: key.to_vec(), digest, bytes });
-            }
-            if entry_bytes >= MAX_PAGE_BYTES
-                || page.read_bytes + scan.excluded_bytes() >= MAX_PAGE_READ_BYTES
-            {
-                page.next = Some(key.to_vec());
-                break;
-            }
-            entries_read = entries_read.wrapping_add(1);
-            if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
-                self.env.coop().await;
-            }
-            scan.advance().await.map_err(|error| to_replica_error(&error))?;
-        }
-        page.read_bytes += scan.excluded_bytes();
-        Ok(page)
-    }
-}
-
-/// `None` for all leaves, so that the scan reads no leaf maps.
-pub(super) fn to_leaf_mask(leaves: &LeafSet) -> Option<LeafMask> {
-    (*leaves != LeafSet::ALL).then(|| (0..=u8::MAX).filter(|leaf| leaves.contains(*leaf)).collect())
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 }
 
-fn has_damage<E: NodeEnv>(tree: &Keyspace<E>) -> bool {
+pub(super) fn has_damage<E: NodeEnv>(tree: &Keyspace<E>) -> bool {
     !tree.quarantined_ranges(1).is_empty()
 }
 

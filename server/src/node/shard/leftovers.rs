@@ -22,8 +22,9 @@ use coronet_ring::{
     key_hash,
 };
 
-use super::anti_entropy::{compute_stored_sum, to_leaf_mask};
+use super::anti_entropy::compute_stored_sum;
 use super::keyspaces::OpenKeyspace;
+use super::leaf_listing::to_leaf_mask;
 use super::list::build_scan_options;
 use super::{ShardInner, to_leaf, to_user_key};
 use crate::node::counters::count;

@@ -16,7 +16,7 @@
 //!    Updates of one key run one after the other (`key_locks`).
 //! 6. If other replicas are needed, the control core gets the request together with this core's
 //!    part. It sends back the outcome (`outcome`), and requests of other nodes' coordinators
-//!    (`replica`) and of anti-entropy (`anti_entropy`).
+//!    (`replica`) and of anti-entropy (`anti_entropy`, `leaf_listing`).
 //! 7. The reply goes to the output of the connection, through its core if the request was
 //!    forwarded. The shell takes the output when [`Shard::next_dirty`] reports the connection.
 //!
@@ -54,6 +54,7 @@ mod intake;
 mod journal;
 mod key_locks;
 mod keyspaces;
+mod leaf_listing;
 mod leftovers;
 mod list;
 mod monitor;

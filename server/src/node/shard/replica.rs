@@ -19,11 +19,12 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::{CausalContext, Cycle, MergeOutcome, NodeId, PartitionId, key_hash, merge};
 
-use super::anti_entropy::{LeafListing, ObjectWrite};
+use super::anti_entropy::ObjectWrite;
 use super::feed::{Logging, choose_logging, send_chunk, stage_change};
 use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
 use super::hint_format::{HintLocation, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
+use super::leaf_listing::LeafListing;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
 use super::write::{CommitWaiter, build_delta, to_sync_mode};
@@ -183,8 +184,9 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             ReplicaRequest::ReadFeed(read) => send_chunk(self, rpc_id, &keyspace, read),
             ReplicaRequest::RecountLeaves => self.recount_leaves(rpc_id, keyspace.id, partition),
-            ReplicaRequest::ListLeaves { leaves, after, .. } => {
-                self.list_leaves(rpc_id, keyspace, LeafListing { partition, leaves, after });
+            ReplicaRequest::ListLeaves { leaves, after, known, .. } => {
+                let listing = LeafListing { partition, leaves, after, known };
+                listing.start(self, rpc_id, keyspace);
             }
             ReplicaRequest::List { prefix, after, limit } => {
                 let shard = Rc::clone(self);

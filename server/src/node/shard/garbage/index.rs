@@ -256,6 +256,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         let next = page.last().map(|last| last.key.clone());
         let to_entry =
             |found: Candidate| KeyDigest { key: found.key, digest: found.digest, bytes: 0 };
-        Ok(LeafKeysPage { entries: page.into_iter().map(to_entry).collect(), next, read_bytes: 0 })
+        let entries = page.into_iter().map(to_entry).collect();
+        Ok(LeafKeysPage { entries, next, ..LeafKeysPage::default() })
     }
 }
