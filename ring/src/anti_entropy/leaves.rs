@@ -118,6 +118,10 @@ impl LeafSet {
         self.0[usize::from(leaf) / 64] >> (leaf % 64) & 1 == 1
     }
 
+    pub fn contains_all(&self, other: LeafSet) -> bool {
+        *self | other == *self
+    }
+
     pub fn contains_key(&self, key: &[u8]) -> bool {
         *self == LeafSet::ALL || self.contains(leaf_of(key_hash(key)))
     }

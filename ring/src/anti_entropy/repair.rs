@@ -24,6 +24,8 @@ use crate::{Cycle, NodeId, key_hash};
 const MAX_COUNTED_BYTES: u64 = 64 << 20;
 /// With 32 keys in repair, a session requests no further copy or page of objects.
 const MAX_KEYS_IN_REPAIR: usize = 32;
+/// A page with more objects ends the session. The 64 KiB of keys in a page allow for 1,600.
+const MAX_PAGE_OBJECTS: usize = 2048;
 
 /// The keys of one replica, page by page.
 struct Listing {
@@ -96,6 +98,13 @@ pub enum Pull {
         /// If false, only the keys of this node's fallback copies are compared.
         is_replica: bool,
     },
+}
+
+impl Pull {
+    /// Whether the replica may lack all keys, so that the source sends objects with its pages.
+    pub fn is_bulk(self) -> bool {
+        matches!(self, Pull::Transfer | Pull::Rebuild | Pull::TakeOver)
+    }
 }
 
 pub(super) struct Repair {
@@ -191,9 +200,13 @@ impl Repair {
 
     fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
         let [ours, theirs] = &self.listings;
-        let is_bulk = matches!(self.pull, Some(Pull::Transfer | Pull::Rebuild | Pull::TakeOver));
-        let can_take_objects = ours.is_ahead_of(theirs) && self.keys.len() < MAX_KEYS_IN_REPAIR;
-        let is_source_due = theirs.needs_page() && (!is_bulk || can_take_objects);
+        let is_bulk = self.pull.is_some_and(Pull::is_bulk);
+        let is_source_due = theirs.needs_page()
+            && match self.pull {
+                Some(Pull::Return { is_replica: false, .. }) => !ours.entries.is_empty(),
+                _ if is_bulk => ours.is_ahead_of(theirs) && self.keys.len() < MAX_KEYS_IN_REPAIR,
+                _ => true,
+            };
         let known = (is_source_due && is_bulk).then(|| Box::new(ours.to_known_keys()));
         if ours.needs_page() {
             effects.push(self.request_page(0, None));
@@ -217,6 +230,13 @@ impl Repair {
             },
         };
         SessionEffect::Send { to: listing.node, key: Vec::new(), request }
+    }
+
+    fn can_merge(&self, objects: &[KeyObject]) -> bool {
+        let max = if self.pull.is_some_and(Pull::is_bulk) { MAX_PAGE_OBJECTS } else { 0 };
+        let is_valid =
+            |sent: &KeyObject| !sent.key.is_empty() && self.leaves.contains_key(&sent.key);
+        objects.len() <= max && objects.iter().all(is_valid)
     }
 
     /// Does not wait for the throttle: a merge counts as old as the latest response of its session.
@@ -267,6 +287,7 @@ impl Repair {
             ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
                 self.forgotten.on_page(page);
             }
+            ReplicaResponse::LeafKeys(page) if !self.can_merge(&page.objects) => return false,
             ReplicaResponse::LeafKeys(page) => {
                 let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;
                 throttle.spend(bytes, now);

@@ -4,13 +4,18 @@
 //! and covers all keys. A floor alone would be too coarse: a client that reaches both sides of a
 //! network partition passes dots of the stale node on in its contexts.
 //!
+//! Each subpartition has its own records: an actor's later dots may reach this replica through one
+//! while its earlier ones in another are only on stale nodes.
+//!
 //! | record | key (big endian) | value |
 //! |---|---|---|
-//! | floor | actor u64 | counter |
-//! | dot | actor u64, counter u64, hash u64 of the user key, inverted for a single dot | counter |
+//! | floor | subpartition u16, actor u64 | counter |
+//! | dot | subpartition u16, actor u64, counter u64, hash u64 of the user key, inverted for a single dot | counter |
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::anti_entropy::leaves::leaf_of;
+use crate::placement::subpartition::MAX_SPLITS;
 use crate::{Actor, Dot, key_hash};
 
 const MAX_DOTS_PER_ACTOR: usize = 64;
@@ -38,14 +43,40 @@ struct ActorDots {
     highest: BTreeSet<(u64, u64)>,
 }
 
+impl ActorDots {
+    fn contains(&self, key: &[u8], counter: u64) -> bool {
+        let hash = Coverage::UpToDot.hash_key(key);
+        counter <= self.floor
+            || self.highest.contains(&(counter, Coverage::SingleDot.hash_key(key)))
+            || self.highest.range((counter, 0)..).any(|(_, other)| *other == hash)
+    }
+}
+
+/// Numbers the subpartitions of all sizes: the whole partition is 1, the halves of `n` are `2n` and
+/// `2n + 1`.
+fn number_subpartition(key: &[u8], splits: u8) -> u16 {
+    (256 | u16::from(leaf_of(key_hash(key)))) >> (MAX_SPLITS - splits)
+}
+
 #[derive(Debug, Default)]
-pub struct ForgottenDots(BTreeMap<Actor, ActorDots>);
+pub struct ForgottenDots {
+    by_actor: BTreeMap<(u16, Actor), ActorDots>,
+    /// Of the topology by which further dots are recorded.
+    splits: u8,
+}
 
 impl ForgottenDots {
+    /// `splits` is that of the serving placement table.
+    pub fn new(splits: u8) -> Self {
+        ForgottenDots { by_actor: BTreeMap::new(), splits: splits.min(MAX_SPLITS) }
+    }
+
     /// Ignores a malformed key.
     pub fn load_record(&mut self, record_key: &[u8], counter: u64) {
-        let Some((actor, rest)) = record_key.split_first_chunk() else { return };
-        let dots = self.0.entry(Actor(u64::from_be_bytes(*actor))).or_default();
+        let Some((subpartition, rest)) = record_key.split_first_chunk() else { return };
+        let Some((actor, rest)) = rest.split_first_chunk() else { return };
+        let id = (u16::from_be_bytes(*subpartition), Actor(u64::from_be_bytes(*actor)));
+        let dots = self.by_actor.entry(id).or_default();
         if let Some(hash) = rest.last_chunk() {
             dots.highest.insert((counter, u64::from_be_bytes(*hash)));
         } else {
@@ -62,9 +93,12 @@ impl ForgottenDots {
         coverage: Coverage,
         mut write_record: impl FnMut(Vec<u8>, Option<u64>),
     ) {
-        let encode_key =
-            |counter, hash| [dot.actor.0, counter, hash].map(u64::to_be_bytes).concat();
-        let dots = self.0.entry(dot.actor).or_default();
+        let subpartition = number_subpartition(key, self.splits);
+        let floor_key = [&subpartition.to_be_bytes()[..], &dot.actor.0.to_be_bytes()].concat();
+        let encode_key = |counter: u64, hash: u64| {
+            [&floor_key[..], &counter.to_be_bytes(), &hash.to_be_bytes()].concat()
+        };
+        let dots = self.by_actor.entry((subpartition, dot.actor)).or_default();
         let hash = coverage.hash_key(key);
         dots.highest.insert((dot.counter, hash));
         write_record(encode_key(dot.counter, hash), Some(dot.counter));
@@ -73,22 +107,19 @@ impl ForgottenDots {
         {
             dots.floor = dots.floor.max(counter);
             write_record(encode_key(counter, hash), None);
-            write_record(dot.actor.0.to_be_bytes().to_vec(), Some(dots.floor));
+            write_record(floor_key.clone(), Some(dots.floor));
         }
     }
 
     /// Leaves only the dots that were certainly collected.
     pub fn clear_floors(&mut self) {
-        self.0.values_mut().for_each(|dots| dots.floor = 0);
+        self.by_actor.values_mut().for_each(|dots| dots.floor = 0);
     }
 
     /// True for every write that a collected object covered, and for others below the floor.
     pub fn contains(&self, key: &[u8], dot: Dot) -> bool {
-        let Some(dots) = self.0.get(&dot.actor) else { return false };
-        let hash = Coverage::UpToDot.hash_key(key);
-        dot.counter <= dots.floor
-            || dots.highest.contains(&(dot.counter, Coverage::SingleDot.hash_key(key)))
-            || dots.highest.range((dot.counter, 0)..).any(|(_, other)| *other == hash)
+        let ids = (0..=MAX_SPLITS).map(|splits| (number_subpartition(key, splits), dot.actor));
+        ids.filter_map(|id| self.by_actor.get(&id)).any(|dots| dots.contains(key, dot.counter))
     }
 }
 
@@ -104,6 +135,21 @@ mod tests {
             [5, 6].map(|counter| dots.contains(b"k", Dot::new(Actor(7), counter))),
             [false, true]
         );
+    }
+
+    #[test]
+    fn floor_of_one_half_covers_no_key_of_the_other() {
+        let keys = (0..1000_u64).map(u64::to_be_bytes);
+        let (first, second): (Vec<_>, Vec<_>) = keys.partition(|key| leaf_of(key_hash(key)) < 128);
+        let mut dots = ForgottenDots::new(1);
+        let mut loaded = ForgottenDots::default();
+        for (counter, key) in (2..100).zip(&first) {
+            dots.insert(key, Dot::new(Actor(7), counter), Coverage::UpToDot, |key, value| {
+                value.into_iter().for_each(|value| loaded.load_record(&key, value));
+            });
+        }
+        assert!(loaded.contains(&first[200], Dot::new(Actor(7), 1)));
+        assert!(!loaded.contains(&second[0], Dot::new(Actor(7), 1)));
     }
 
     #[test]

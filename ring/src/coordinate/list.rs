@@ -22,7 +22,7 @@ use super::message::{KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse};
 use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
-use crate::anti_entropy::leaves::LeafSet;
+use crate::anti_entropy::leaves::{LEAVES, LeafSet};
 use crate::causality::hlc::Hlc;
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectRef;
@@ -32,6 +32,8 @@ use crate::placement::subpartition::Subpartition;
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;
+/// A replica of few leaves still sends up to 16 keys, or the whole page if that is less.
+const MIN_CHUNK_KEYS: u64 = 16;
 /// A replica ends its chunk once keys and summaries reach 256 KiB.
 pub const MAX_CHUNK_BYTES: usize = 256 << 10;
 
@@ -297,10 +299,14 @@ impl ListCoordinator {
     fn request_chunk(&mut self, at: usize, effects: &mut Vec<Effect>) {
         let replica = &mut self.replicas[at];
         replica.state = ReplicaState::Pending;
+        // Twice the replica's share of a page, because the chunk ends with the shortest response.
+        let share =
+            u64::from(self.request.limit) * u64::from(replica.leaves.len()) * 2 / LEAVES as u64;
+        let limit = share.max(MIN_CHUNK_KEYS).min(self.request.limit.max(1).into());
         let request = ReplicaRequest::List {
             prefix: self.request.prefix.clone(),
             after: self.position.after.clone(),
-            limit: self.request.limit.max(1).div_ceil(self.sets.len() as u32), // at most 256
+            limit: limit as u32, // at most that of the request
         };
         effects.push(Effect::Send { to: replica.peer.node, request });
     }

@@ -17,6 +17,9 @@ use coronet_ring::{
 
 /// Bounds the search for an equal set to share: a large cluster has thousands of sets.
 const MAX_COMPARED_SETS: usize = 64;
+/// A set has 8 more reachable fallbacks than replicas. With all nodes in each set, the sets of 500
+/// nodes would take 500 MB per core.
+const SPARE_FALLBACKS: usize = 8;
 
 /// What a coordinator needs to know of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -239,7 +242,10 @@ impl ReplicaSets {
         replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = match is_majority_enough(topology, &replicas) {
             true => Vec::new(),
-            false => table.rank_fallbacks(subpartition, n).into_iter().map(peer).collect(),
+            false => {
+                let ranked = table.rank_fallbacks(subpartition, n).into_iter().map(peer);
+                take_reachable(ranked, usize::from(n) + SPARE_FALLBACKS)
+            }
         };
         let mut second = topology.other_replicas(subpartition, replication);
         if second.len() == replicas.len()
@@ -281,6 +287,16 @@ fn is_majority_enough(topology: &Topology, replicas: &[Peer]) -> bool {
     let absent = replicas.iter().filter(|peer| topology.is_absent(peer.node)).count();
     (1..replicas.len().div_ceil(2)).contains(&absent)
         && replicas.iter().all(|peer| peer.alive || topology.is_absent(peer.node))
+}
+
+/// The first peers, up to the one with which `count` are reachable.
+fn take_reachable(peers: impl Iterator<Item = Peer>, count: usize) -> Vec<Peer> {
+    let mut reachable = 0;
+    let is_needed = |peer: &Peer| {
+        reachable += usize::from(peer.alive);
+        reachable <= count
+    };
+    peers.take_while(is_needed).collect()
 }
 
 fn contains_node(peers: &[Peer], node: NodeId) -> bool {

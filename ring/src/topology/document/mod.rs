@@ -390,7 +390,8 @@ impl Topology {
     /// Lets the target serve reads once every new replica has its data.
     fn switch_if_filled(&mut self) {
         let Some(target) = self.target() else { return };
-        if target.nodes().iter().all(|node| self.list_unfilled(node.id).is_empty())
+        let is_filled = |at| target.list(at).all(|node| self.is_filled(node.id, at));
+        if target.subpartitions().all(is_filled)
             && let Some(change) = &mut self.change
         {
             std::mem::swap(&mut self.table, &mut change.other);

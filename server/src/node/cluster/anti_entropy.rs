@@ -18,10 +18,10 @@ use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::{Cycle, KeyspaceId, NodeId, Replication, Subpartition};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
 
 use super::ClusterState;
-use super::copies::PartitionCopy;
+use super::copies::CopyBatch;
 use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose, SessionRpc};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
@@ -42,24 +42,31 @@ const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 pub(super) enum SessionPurpose {
     /// Part of the round with this number.
     Round(u64),
-    Pull(Pull),
-    Directed(PartitionHint),
+    Pull(CopyBatch),
+    Directed(PartitionHint, CopyBatch),
 }
 
 struct RunningSession {
     session: Session,
     keyspace: KeyspaceId,
-    /// The session of a round compares only some of these leaves if the partition is split.
-    subpartition: Subpartition,
+    partition: PartitionId,
     purpose: SessionPurpose,
     /// The cycle of the request whose response arrived last.
     read_in: Cycle,
 }
 
 impl RunningSession {
+    /// `None` unless the session repairs this node only.
+    fn pull(&self) -> Option<Pull> {
+        match self.purpose {
+            SessionPurpose::Pull(batch) => Some(batch.pull),
+            SessionPurpose::Round(_) | SessionPurpose::Directed(..) => None,
+        }
+    }
+
     fn has_participant(&self, node: NodeId) -> bool {
         self.session.peer() == node
-            || matches!(self.purpose, SessionPurpose::Directed(hint) if hint.target == node)
+            || matches!(self.purpose, SessionPurpose::Directed(hint, _) if hint.target == node)
     }
 }
 
@@ -169,7 +176,7 @@ impl AntiEntropy {
     fn record_session(&mut self, session: &RunningSession, report: &SessionReport) {
         let counters = &mut self.counters;
         counters.sessions += 1;
-        if !matches!(session.purpose, SessionPurpose::Pull(Pull::Garbage(_))) {
+        if !matches!(session.pull(), Some(Pull::Garbage(_))) {
             counters.leaves += u64::from(report.leaves);
             counters.keys_repaired += report.keys_repaired;
         }
@@ -282,19 +289,14 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// The replicas with higher ids than this node, each with the leaves that both serve.
-    fn find_shared_leaves(&self, step: &RoundStep) -> Vec<(NodeId, LeafSet)> {
-        let replication = Replication::new(step.keyspace, step.n);
-        let mut shared: Vec<(NodeId, LeafSet)> = Vec::new();
-        for subpartition in self.members.split_partition(step.partition) {
-            let set = self.members.replicas(subpartition, replication);
-            if !self.members.contains_me(&set) {
-                continue;
-            }
-            for peer in set.replicas.iter().filter(|peer| peer.node > self.config.node_id()) {
-                match shared.iter_mut().find(|(node, _)| *node == peer.node) {
-                    Some((_, leaves)) => *leaves = *leaves | subpartition.leaves(),
-                    None => shared.push((peer.node, subpartition.leaves())),
-                }
+    fn find_shared_leaves(&self, step: &RoundStep) -> BTreeMap<NodeId, LeafSet> {
+        let peers =
+            self.members.list_peers(step.partition, Replication::new(step.keyspace, step.n));
+        let mut shared = BTreeMap::<NodeId, LeafSet>::new();
+        for (subpartition, peer) in peers {
+            if peer > self.config.node_id() {
+                let leaves = shared.entry(peer).or_default();
+                *leaves = *leaves | subpartition.leaves();
             }
         }
         shared
@@ -313,7 +315,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let running = RunningSession {
             session,
             keyspace: step.keyspace,
-            subpartition: Subpartition::whole(step.partition),
+            partition: step.partition,
             purpose,
             read_in: Cycle(0),
         };
@@ -328,21 +330,21 @@ impl<E: NodeEnv> ClusterState<E> {
         self.drive_session(id, Session::tick);
     }
 
-    /// Fetches everything that the source has of a subpartition of a keyspace.
-    pub(super) fn copy_partition(&mut self, copy: PartitionCopy, pull: Pull) {
-        self.start_pull(self.config.node_id(), copy, pull, SessionPurpose::Pull(pull));
+    /// Fetches everything that the source has of some leaves of a partition.
+    pub(super) fn copy_partition(&mut self, batch: CopyBatch) {
+        self.start_pull(self.config.node_id(), batch, SessionPurpose::Pull(batch));
     }
 
-    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, copy: PartitionCopy) {
-        self.start_pull(hint.target, copy, Pull::Transfer, SessionPurpose::Directed(hint));
+    pub(super) fn start_directed_session(&mut self, hint: PartitionHint, batch: CopyBatch) {
+        self.start_pull(hint.target, batch, SessionPurpose::Directed(hint, batch));
     }
 
-    fn start_pull(&mut self, to: NodeId, copy: PartitionCopy, pull: Pull, purpose: SessionPurpose) {
-        let scope = SessionScope { me: to, peer: copy.source, leaves: copy.subpartition.leaves() };
+    fn start_pull(&mut self, to: NodeId, batch: CopyBatch, purpose: SessionPurpose) {
+        let scope = SessionScope { me: to, peer: batch.source, leaves: batch.leaves };
         let running = RunningSession {
-            session: Session::start_pull(scope, pull),
-            keyspace: copy.keyspace,
-            subpartition: copy.subpartition,
+            session: Session::start_pull(scope, batch.pull),
+            keyspace: batch.keyspace,
+            partition: batch.partition,
             purpose,
             read_in: Cycle(0),
         };
@@ -352,24 +354,21 @@ impl<E: NodeEnv> ClusterState<E> {
     fn end_session(&mut self, id: u64, report: &SessionReport) {
         let Some(ended) = self.anti_entropy.sessions.remove(&id) else { return };
         self.anti_entropy.record_session(&ended, report);
-        let copy = PartitionCopy {
-            subpartition: ended.subpartition,
-            keyspace: ended.keyspace,
-            source: ended.session.peer(),
-        };
-        let copies = match ended.purpose {
-            SessionPurpose::Round(_) => return,
-            SessionPurpose::Pull(Pull::Garbage(_) | Pull::Return { .. }) => {
-                &mut self.collection.copies
+        let now = self.env.now();
+        match ended.purpose {
+            SessionPurpose::Round(_) => {}
+            SessionPurpose::Pull(batch) => {
+                let copies = match batch.pull {
+                    Pull::Garbage(_) | Pull::Return { .. } => &mut self.collection.copies,
+                    Pull::Transfer => &mut self.transfer.copies,
+                    Pull::Rebuild | Pull::TakeOver => &mut self.rebuild.copies,
+                };
+                copies.finish_batch(batch, report.is_equal(), now);
             }
-            SessionPurpose::Pull(Pull::Transfer) => &mut self.transfer.copies,
-            SessionPurpose::Pull(Pull::Rebuild | Pull::TakeOver) => &mut self.rebuild.copies,
-            SessionPurpose::Directed(hint) => {
-                let now = self.env.now();
-                return self.directed_repairs.finish_session(hint, copy, report.is_equal(), now);
+            SessionPurpose::Directed(hint, batch) => {
+                self.directed_repairs.finish_session(hint, batch, report.is_equal(), now);
             }
-        };
-        copies.finish_copy(copy, report.is_equal(), self.env.now());
+        }
     }
 
     /// Passes an input to a session and carries out its effects.
@@ -393,7 +392,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(running) = sessions.get_mut(&id) else { return effects };
         let throttle = match running.purpose {
             SessionPurpose::Round(_) => throttle.as_mut(),
-            SessionPurpose::Pull(_) | SessionPurpose::Directed(_) => Some(transfer_throttle),
+            SessionPurpose::Pull(_) | SessionPurpose::Directed(..) => Some(transfer_throttle),
         };
         if let Some(throttle) = throttle {
             input(&mut running.session, now, throttle, &mut effects);
@@ -412,15 +411,15 @@ impl<E: NodeEnv> ClusterState<E> {
                         request,
                         ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. }
                     );
-                    let cycle = match running.purpose {
-                        SessionPurpose::Pull(Pull::Return { cycle, .. }) => cycle,
+                    let cycle = match running.pull() {
+                        Some(Pull::Return { cycle, .. }) => cycle,
                         _ if has_copy => running.read_in,
                         _ => self.collection.cycle(),
                     };
                     let request = OutgoingRequest {
                         cycle,
                         keyspace: running.keyspace,
-                        partition: running.subpartition.partition,
+                        partition: running.partition,
                         key: key.clone(),
                         deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
                         request,
@@ -454,12 +453,8 @@ impl<E: NodeEnv> ClusterState<E> {
         if let Some(running) = self.anti_entropy.sessions.get_mut(&id) {
             running.read_in = rpc.cycle;
         }
-        let purpose = self.anti_entropy.sessions.get(&id).map(|running| running.purpose);
-        if matches!(
-            purpose,
-            Some(SessionPurpose::Pull(Pull::Transfer | Pull::Rebuild | Pull::TakeOver))
-        ) && from != self.config.node_id()
-        {
+        let pull = self.anti_entropy.sessions.get(&id).and_then(RunningSession::pull);
+        if pull.is_some_and(Pull::is_bulk) && from != self.config.node_id() {
             self.transfer.fetched_bytes += match &response {
                 ReplicaResponse::Copy(Some(object)) => object.len() as u64,
                 ReplicaResponse::LeafKeys(page) => page.object_bytes() as u64,

@@ -18,7 +18,7 @@ use coronet_net::peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::collection::cycles::{Cycles, Progress};
-use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId, Replication, Subpartition};
+use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
 
 use super::copies::{Copies, PartitionCopy};
 use super::members::Members;
@@ -218,24 +218,6 @@ impl<E: NodeEnv> Collection<E> {
     }
 }
 
-/// One copy from each other replica, in the keyspaces in which this node is a replica.
-fn plan_copies(
-    members: &Members,
-    subpartition: Subpartition,
-    keyspaces: &[Replication],
-) -> Vec<PartitionCopy> {
-    let mut copies = Vec::new();
-    for &replication in keyspaces {
-        let keyspace = replication.keyspace;
-        let set = members.replicas(subpartition, replication);
-        if members.contains_me(&set) {
-            let sources = set.replicas[1..].iter().map(|peer| peer.node);
-            copies.extend(sources.map(|source| PartitionCopy { subpartition, keyspace, source }));
-        }
-    }
-    copies
-}
-
 fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
     let is_ignored = members.is_absent(node)
         || seeded(Bug::GarbageNotFetched)
@@ -254,7 +236,7 @@ impl<E: NodeEnv> ClusterState<E> {
         if topology.is_some_and(|known| known.is_stale(self.collection.me)) {
             let keyspaces = self.list_keyspace_replicas();
             let sessions = self.collection.continue_return(&self.members, &keyspaces);
-            sessions.into_iter().flatten().for_each(|(copy, pull)| self.copy_partition(copy, pull));
+            sessions.into_iter().flatten().for_each(|batch| self.copy_partition(batch));
         } else if self.collection.follow_cluster() {
             self.advance_cycle();
         }
@@ -325,19 +307,25 @@ impl<E: NodeEnv> ClusterState<E> {
             && let Some(partition) = unplanned.next()
         {
             let partition = PartitionId(partition as u16); // at most 2^15
-            for subpartition in self.members.split_partition(partition) {
-                let mut planned = plan_copies(&self.members, subpartition, &keyspaces);
-                planned.retain(|copy| is_garbage_source(cycles, &self.members, copy.source));
-                if !planned.is_empty() {
-                    copies.insert(subpartition, planned);
+            let mut planned = Vec::new();
+            for &replication in &keyspaces {
+                let keyspace = replication.keyspace;
+                for (subpartition, source) in self.members.list_peers(partition, replication) {
+                    if is_garbage_source(cycles, &self.members, source) {
+                        planned.push(PartitionCopy { subpartition, keyspace, source });
+                    }
                 }
+            }
+            if !planned.is_empty() {
+                copies.insert(partition, planned);
             }
         }
         let Some(cycle) = cycles.fetchable_cycle().filter(|_| !copies.is_empty()) else {
             return self.collection.start_phase(Phase::Collecting, Duration::ZERO);
         };
-        for copy in copies.start_due_copies(self.env.now(), |_| true) {
-            self.copy_partition(copy, Pull::Garbage(cycle));
+        for batch in copies.start_due_copies(self.env.now(), |_| true, |_, _| Pull::Garbage(cycle))
+        {
+            self.copy_partition(batch);
         }
     }
 }

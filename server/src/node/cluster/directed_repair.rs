@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_ring::NodeId;
+use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::anti_entropy::session::Pull;
 
 use super::ClusterState;
-use super::copies::PartitionCopy;
+use super::copies::{CopyBatch, PartitionCopy};
 use crate::node::{CoreMessage, NodeEnv, PartitionHint};
 
 const MAX_RUNNING_REPAIRS: usize = 8;
@@ -20,9 +23,17 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct RepairProgress {
-    finished_copies: Vec<PartitionCopy>,
+    /// The leaves that were copied from each source.
+    copied: BTreeMap<NodeId, LeafSet>,
     backoff: Duration,
     next_attempt: Nanos,
+}
+
+impl RepairProgress {
+    fn has_copied(&self, copy: &PartitionCopy) -> bool {
+        let leaves = self.copied.get(&copy.source);
+        leaves.is_some_and(|leaves| leaves.contains_all(copy.subpartition.leaves()))
+    }
 }
 
 /// Holds at most one repair per partition hint of the data cores.
@@ -40,13 +51,14 @@ impl DirectedRepairs {
     pub(super) fn finish_session(
         &mut self,
         hint: PartitionHint,
-        copy: PartitionCopy,
+        batch: CopyBatch,
         is_success: bool,
         now: Nanos,
     ) {
         let Some(mut progress) = self.running.remove(&hint) else { return };
         if is_success {
-            progress.finished_copies.push(copy);
+            let leaves = progress.copied.entry(batch.source).or_default();
+            *leaves = *leaves | batch.leaves;
         } else {
             progress.backoff = (progress.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
             progress.next_attempt = now.after(progress.backoff);
@@ -86,17 +98,20 @@ impl<E: NodeEnv> ClusterState<E> {
 
     fn continue_directed_repair(&mut self, hint: PartitionHint, progress: RepairProgress) {
         let mut copies = self.plan_directed_repair(hint);
-        copies.retain(|copy| !progress.finished_copies.contains(copy));
+        copies.retain(|copy| !progress.has_copied(copy));
         if copies.is_empty() {
             let core = self.partition_map.core_of(hint.partition);
             return self.env.send(core, CoreMessage::PartitionHintDelivered(hint));
         }
         let is_due =
             progress.next_attempt <= self.env.now() && self.members.is_reachable(hint.target);
-        match copies.into_iter().find(|copy| self.members.is_reachable(copy.source)) {
+        match copies.iter().find(|copy| self.members.is_reachable(copy.source)) {
             Some(copy) if is_due => {
                 self.directed_repairs.start_repair(hint, progress);
-                self.start_directed_session(hint, copy);
+                self.start_directed_session(
+                    hint,
+                    CopyBatch::gather(*copy, &copies, |_| Pull::Transfer),
+                );
             }
             _ => self.directed_repairs.postpone_repair(hint, progress),
         }

@@ -138,6 +138,10 @@ impl Members {
         messages
     }
 
+    pub(super) fn me(&self) -> NodeId {
+        self.me
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
         self.gossip.members()
     }
@@ -248,16 +252,22 @@ impl Members {
         self.replica_sets.find_exclusion()
     }
 
-    pub(super) fn contains_me(&self, replicas: &ReplicaSet) -> bool {
-        self.replica_sets.contains_me(replicas)
-    }
-
-    /// See [`ReplicaSets::split_partition`].
-    pub(super) fn split_partition(
+    /// The other serving replicas of each subpartition that this node serves.
+    pub(super) fn list_peers(
         &self,
         partition: PartitionId,
-    ) -> impl Iterator<Item = Subpartition> + use<> {
-        self.replica_sets.split_partition(partition)
+        replication: Replication,
+    ) -> Vec<(Subpartition, NodeId)> {
+        let Some(topology) = self.topology() else { return Vec::new() };
+        let mut peers = Vec::new();
+        for subpartition in topology.split_partition(partition) {
+            let nodes = topology.serving_replicas(subpartition, replication);
+            if nodes.contains(&self.me) {
+                let others = nodes.into_iter().filter(|node| *node != self.me);
+                peers.extend(others.map(|node| (subpartition, node)));
+            }
+        }
+        peers
     }
 
     /// See [`ReplicaSets::get`].

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::{PartitionId, Subpartition};
+use coronet_ring::{PartitionId, Replication, Subpartition};
 
 use super::ClusterState;
 use super::anti_entropy::is_comparable;
 use super::copies::{Copies, PartitionCopy};
+use super::members::Members;
 use crate::node::message::Loss;
 use crate::node::{CoreMessage, NodeEnv};
 
@@ -28,7 +29,7 @@ impl Rebuild {
     /// Another loss in the same partition invalidates the copies in progress.
     fn record_loss(&mut self, loss: &Loss) {
         let earlier = self.losses.insert(loss.partition, *loss);
-        if earlier != Some(*loss) && self.copies.contains_any_of(loss.partition) {
+        if earlier != Some(*loss) && self.copies.contains(loss.partition) {
             self.copies.cancel_all();
         }
     }
@@ -36,6 +37,25 @@ impl Rebuild {
     pub(super) fn is_running(&self) -> bool {
         !self.losses.is_empty()
     }
+}
+
+/// Only the first source reveals ghosts: later sources restore any object that the first one merely
+/// lacks. `remaining` includes `copy`.
+fn choose_pull(
+    members: &Members,
+    default_n: u8,
+    copy: PartitionCopy,
+    remaining: &[PartitionCopy],
+) -> Pull {
+    let Some(topology) = members.topology() else { return Pull::Rebuild };
+    let definition = members.keyspace(copy.keyspace);
+    let replication = Replication::new(copy.keyspace, definition.map_or(default_n, |it| it.n));
+    let serving = topology.serving_replicas(copy.subpartition, replication);
+    let mut sources = serving.iter().filter(|it| **it != members.me() && !topology.is_lost(**it));
+    let is_first = sources.all(|&source| remaining.contains(&PartitionCopy { source, ..copy }));
+    let do_both_serve = serving.contains(&members.me()) && serving.contains(&copy.source);
+    let has_same_keys = definition.is_none_or(is_comparable);
+    if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
 }
 
 impl<E: NodeEnv> ClusterState<E> {
@@ -61,45 +81,27 @@ impl<E: NodeEnv> ClusterState<E> {
             self.rebuild.copies.cancel_all();
         }
         self.report_rebuilt_partitions();
+        let Some(topology) = self.members.topology() else { return };
         let Rebuild { losses, copies, .. } = &self.rebuild;
-        let unplanned =
-            losses.keys().copied().filter(|partition| !copies.contains_any_of(*partition));
+        let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
         let free_slots = copies.count_free_slots(|node| self.members.is_reachable(node));
         for partition in unplanned.take(free_slots).collect::<Vec<_>>() {
-            for subpartition in self.members.split_partition(partition) {
-                let copies = self.plan_rebuild(subpartition);
-                self.rebuild.copies.insert(subpartition, copies);
-            }
+            let copies = topology.split_partition(partition).flat_map(|it| self.plan_rebuild(it));
+            self.rebuild.copies.insert(partition, copies.collect());
         }
-        let copies = &mut self.rebuild.copies;
-        for copy in copies.start_due_copies(self.env.now(), |node| self.members.is_reachable(node))
-        {
-            self.copy_partition(copy, self.choose_pull(copy));
-        }
-    }
-
-    /// Only the first source reveals ghosts: later sources restore any object that the first one
-    /// merely lacks.
-    fn choose_pull(&self, copy: PartitionCopy) -> Pull {
-        let set = self.members.replicas(copy.subpartition, self.replication(copy.keyspace));
-        let mut serving = set.replicas.iter().skip(1).map(|peer| peer.node);
-        let plan = self.plan_rebuild(copy.subpartition);
-        let is_first = serving
-            .clone()
-            .map(|source| PartitionCopy { source, ..copy })
-            .filter(|other| plan.contains(other))
-            .all(|other| self.rebuild.copies.is_remaining(&other));
-        let do_both_serve =
-            self.members.contains_me(&set) && serving.any(|node| node == copy.source);
-        let has_same_keys = self.members.keyspace(copy.keyspace).is_none_or(is_comparable);
-        if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
+        let members = &self.members;
+        let default_n = self.config.replicas;
+        let due = self.rebuild.copies.start_due_copies(
+            self.env.now(),
+            |node| members.is_reachable(node),
+            |copy, remaining| choose_pull(members, default_n, copy, remaining),
+        );
+        due.into_iter().for_each(|batch| self.copy_partition(batch));
     }
 
     fn report_rebuilt_partitions(&mut self) {
-        for Subpartition { partition, .. } in self.rebuild.copies.take_copied() {
-            if !self.rebuild.copies.contains_any_of(partition)
-                && let Some(loss) = self.rebuild.losses.remove(&partition)
-            {
+        for partition in self.rebuild.copies.take_copied() {
+            if let Some(loss) = self.rebuild.losses.remove(&partition) {
                 self.env.send(self.partition_map.core_of(partition), CoreMessage::Rebuilt(loss));
             }
         }

@@ -7,13 +7,13 @@
 //! hint. It reports the partition to the topology log; a restart or a lost connection repeats at
 //! most the comparison, not the copying.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, KeyspaceId, Replication, Subpartition};
+use coronet_ring::{Epoch, KeyspaceId, PartitionId, Replication, Subpartition};
 
 use super::ClusterState;
 use super::copies::{Copies, PartitionCopy};
@@ -29,17 +29,21 @@ pub(super) struct Transfer {
     /// When copying may start; `None` until all reachable nodes know the new replicas.
     starts_at: Option<Nanos>,
     pub(super) copies: Copies,
-    /// Partitions that are completely copied, which the topology may not show yet.
+    /// What this node had to fetch when it learned of the epoch, and has not copied yet.
+    unfilled: BTreeMap<PartitionId, Vec<Subpartition>>,
+    /// Completely copied; the topology may not show that yet.
     filled: BTreeSet<Subpartition>,
-    /// Number of partitions that are not in `filled` yet.
-    remaining: usize,
     /// Size of the objects that transfers and rebuilds have fetched since the latest change began.
     pub(super) fetched_bytes: u64,
 }
 
 impl Transfer {
-    fn begin_epoch(&mut self, epoch: Epoch) {
+    fn begin_epoch(&mut self, epoch: Epoch, unfilled: BTreeSet<Subpartition>) {
         self.epoch = epoch;
+        self.unfilled.clear();
+        for subpartition in unfilled {
+            self.unfilled.entry(subpartition.partition).or_default().push(subpartition);
+        }
         self.starts_at = None;
         self.filled.clear();
         self.fetched_bytes = 0;
@@ -51,7 +55,8 @@ impl Transfer {
     pub(super) fn counters(&self, now: Nanos) -> [(&'static str, u64); 2] {
         let elapsed = self.starts_at.map_or(Duration::ZERO, |at| now.since(at));
         let per_partition = elapsed.checked_div(self.filled.len() as u32).unwrap_or_default();
-        let left = per_partition.as_secs_f64() * self.remaining as f64;
+        let remaining: usize = self.unfilled.values().map(Vec::len).sum();
+        let left = per_partition.as_secs_f64() * remaining as f64;
         [("transfer_bytes", self.fetched_bytes), ("transfer_seconds_left", left.ceil() as u64)]
     }
 }
@@ -62,15 +67,13 @@ impl<E: NodeEnv> ClusterState<E> {
         let now = self.env.now();
         let Some(topology) = self.members.topology() else { return };
         let Some(epoch) = topology.target().map(|target| target.epoch()) else {
-            self.transfer.remaining = 0;
+            self.transfer.unfilled.clear();
             return self.transfer.copies.cancel_all();
         };
         if epoch != self.transfer.epoch {
-            self.transfer.begin_epoch(epoch);
+            self.transfer.begin_epoch(epoch, topology.list_unfilled(self.config.node_id()));
         }
-        let unfilled = topology.list_unfilled(self.config.node_id());
-        self.transfer.remaining = unfilled.difference(&self.transfer.filled).count();
-        if unfilled.is_empty() || !self.cleanup.is_done(topology) {
+        if self.transfer.unfilled.is_empty() || !self.cleanup.is_done(topology) {
             return;
         }
         if self.transfer.starts_at.is_none() && self.is_placement_known() {
@@ -79,12 +82,13 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.transfer.starts_at.is_none_or(|at| now < at) {
             return;
         }
-        let Transfer { filled, copies, .. } = &self.transfer;
+        let Transfer { unfilled, copies, .. } = &self.transfer;
         let room = copies.count_free_slots(|node| self.members.can_be_source(node));
-        let unplanned = unfilled.difference(filled).copied().filter(|it| !copies.contains(*it));
-        for subpartition in unplanned.take(room).collect::<Vec<_>>() {
-            let copies = self.plan_copies(subpartition);
-            self.transfer.copies.insert(subpartition, copies);
+        let unplanned = unfilled.keys().copied().filter(|partition| !copies.contains(*partition));
+        for partition in unplanned.take(room).collect::<Vec<_>>() {
+            let subpartitions = self.transfer.unfilled[&partition].iter();
+            let copies = subpartitions.flat_map(|each| self.plan_copies(*each)).collect();
+            self.transfer.copies.insert(partition, copies);
         }
         self.continue_transfer();
     }
@@ -117,11 +121,13 @@ impl<E: NodeEnv> ClusterState<E> {
     /// Starts the next copies of the partitions in progress. The transfer waits for an unreachable
     /// replica, unless the operator declares it lost.
     pub(super) fn continue_transfer(&mut self) {
-        self.transfer.filled.extend(self.transfer.copies.take_copied());
-        let copies = &mut self.transfer.copies;
-        for copy in copies.start_due_copies(self.env.now(), |node| self.members.can_be_source(node))
-        {
-            self.copy_partition(copy, Pull::Transfer);
+        let Transfer { unfilled, filled, copies, .. } = &mut self.transfer;
+        for partition in copies.take_copied() {
+            filled.extend(unfilled.remove(&partition).unwrap_or_default());
+        }
+        let is_ready = |node| self.members.can_be_source(node);
+        for batch in copies.start_due_copies(self.env.now(), is_ready, |_, _| Pull::Transfer) {
+            self.copy_partition(batch);
         }
     }
 
@@ -130,9 +136,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let Some(topology) = self.members.topology() else { return };
         let node = self.config.node_id();
         let epoch = self.transfer.epoch;
-        let unfilled = topology.list_unfilled(node);
-        let partitions: BTreeSet<_> =
-            self.transfer.filled.intersection(&unfilled).copied().collect();
+        let filled = self.transfer.filled.iter().copied();
+        let partitions: BTreeSet<_> = filled.filter(|it| !topology.is_filled(node, *it)).collect();
         if !partitions.is_empty() {
             // An error means that the change has been canceled.
             let _ = self.propose_command(&Command::Filled { epoch, node, partitions });

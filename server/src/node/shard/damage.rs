@@ -12,7 +12,7 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Keyspace, Result, ScanRange};
 use coronet_probe::{Mark, mark};
-use coronet_ring::PartitionId;
+use coronet_ring::{PartitionId, Subpartition};
 
 use super::actors::ACTORS;
 use super::garbage::{CANDIDATES, reindex_partition};
@@ -60,8 +60,14 @@ impl<E: NodeEnv> ShardInner<E> {
     /// not the partition.
     fn can_restore(&self, keyspace: &OpenKeyspace<E>, partition: PartitionId) -> bool {
         let sets = self.replica_sets.borrow();
-        sets.split_partition(partition).all(|subpartition| {
-            let set = sets.get(subpartition, keyspace.replication());
+        let replication = keyspace.replication();
+        let mut rebuilt: Vec<_> = sets.split_partition(partition).collect();
+        rebuilt.retain(|subpartition| sets.is_write_target(sets.me(), *subpartition, replication));
+        if rebuilt.is_empty() {
+            rebuilt.push(Subpartition::whole(partition)); // the damaged keys are fallback copies
+        }
+        rebuilt.into_iter().all(|subpartition| {
+            let set = sets.get(subpartition, replication);
             set.replicas.len() > 1 && set.replicas.iter().all(|replica| replica.alive)
         })
     }

@@ -13,7 +13,7 @@ use coronet_ring::{Cycle, Horizon, NodeId, PartitionId, Replication, Topology};
 
 use super::{Collection, Phase};
 use crate::node::NodeEnv;
-use crate::node::cluster::copies::PartitionCopy;
+use crate::node::cluster::copies::{CopyBatch, PartitionCopy};
 use crate::node::cluster::members::Members;
 use crate::node::message::CollectionTask;
 
@@ -48,7 +48,7 @@ impl<E: NodeEnv> Collection<E> {
         &mut self,
         members: &Members,
         keyspaces: &[Replication],
-    ) -> Option<Vec<(PartitionCopy, Pull)>> {
+    ) -> Option<Vec<CopyBatch>> {
         if self.running_tasks > 0 || matches!(self.phase, Phase::Saving(..) | Phase::CatchingUp(_))
         {
             self.follow_cluster();
@@ -128,17 +128,17 @@ impl<E: NodeEnv> Collection<E> {
             && let Some(partition) = unplanned.next()
         {
             let partition = PartitionId(partition as u16); // at most 2^15
+            let mut planned = Vec::new();
             for subpartition in topology.split_partition(partition) {
-                let mut planned = Vec::new();
                 for &replication in keyspaces {
                     let keyspace = replication.keyspace;
                     for source in topology.find_collectors(marked_in, subpartition, replication) {
                         planned.push(PartitionCopy { subpartition, keyspace, source });
                     }
                 }
-                if !planned.is_empty() {
-                    self.copies.insert(subpartition, planned);
-                }
+            }
+            if !planned.is_empty() {
+                self.copies.insert(partition, planned);
             }
         }
     }
@@ -148,18 +148,16 @@ impl<E: NodeEnv> Collection<E> {
         members: &Members,
         keyspaces: &[Replication],
         cycle: Cycle,
-    ) -> Option<Vec<(PartitionCopy, Pull)>> {
+    ) -> Option<Vec<CopyBatch>> {
         let topology = members.topology()?;
-        let due = self.copies.start_due_copies(self.env.now(), |node| {
-            is_ready_source(&self.cycles, members, topology, node)
-        });
-        let add_pull = |copy: PartitionCopy| {
+        let is_ready = |node| is_ready_source(&self.cycles, members, topology, node);
+        let choose_pull = |copy: PartitionCopy, _: &[PartitionCopy]| {
             let replication = keyspaces.iter().find(|known| known.keyspace == copy.keyspace);
             let is_replica = replication
                 .is_some_and(|known| topology.is_copy_needed(self.me, copy.subpartition, *known));
-            (copy, Pull::Return { cycle, is_replica })
+            Pull::Return { cycle, is_replica }
         };
-        Some(due.into_iter().map(add_pull).collect())
+        Some(self.copies.start_due_copies(self.env.now(), is_ready, choose_pull))
     }
 }
 

@@ -115,7 +115,8 @@ async fn prepare_records<E: NodeEnv>(
         return Ok(None);
     };
     if topology.has_stale_nodes() && !seeded(Bug::ForgottenDotsNotRecorded) {
-        return ForgottenRecords::load(&shard.garbage, partition).await.map(Some);
+        let splits = topology.table().splits();
+        return ForgottenRecords::load(&shard.garbage, partition, splits).await.map(Some);
     }
     if topology.stale_version() > 0 {
         delete_records(shard, partition).await?;

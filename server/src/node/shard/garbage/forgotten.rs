@@ -20,21 +20,29 @@ fn build_record_range(partition: PartitionId) -> ScanRange {
 }
 
 /// The records of one partition.
-pub(super) struct ForgottenRecords(BTreeMap<KeyspaceId, ForgottenDots>);
+pub(super) struct ForgottenRecords {
+    dots: BTreeMap<KeyspaceId, ForgottenDots>,
+    splits: u8,
+}
 
 impl ForgottenRecords {
     pub(super) async fn load<E: NodeEnv>(
         index: &GarbageIndex<E>,
         partition: PartitionId,
+        splits: u8,
     ) -> Result<Self> {
-        let mut dots = BTreeMap::<_, ForgottenDots>::new();
+        let mut records = ForgottenRecords { dots: BTreeMap::new(), splits };
         let mut range = build_record_range(partition);
         while let Some(page) = index.read_page(&mut range).await? {
             for record in page {
-                dots.entry(record.keyspace).or_default().load_record(&record.key, record.digest);
+                records.open_dots(record.keyspace).load_record(&record.key, record.digest);
             }
         }
-        Ok(ForgottenRecords(dots))
+        Ok(records)
+    }
+
+    fn open_dots(&mut self, keyspace: KeyspaceId) -> &mut ForgottenDots {
+        self.dots.entry(keyspace).or_insert_with(|| ForgottenDots::new(self.splits))
     }
 
     /// Adds the dots of an object to the batch that collects it.
@@ -45,7 +53,7 @@ impl ForgottenRecords {
         object: &ObjectRef<'_>,
     ) {
         batch.in_keyspace(CANDIDATES);
-        let dots = self.0.entry(candidate.keyspace).or_default();
+        let dots = self.open_dots(candidate.keyspace);
         let vector = object.vector_entries().map(|dot| (dot, Coverage::UpToDot));
         let singles = object.dot_entries().map(|dot| (dot, Coverage::SingleDot));
         for (dot, coverage) in vector.chain(singles) {
