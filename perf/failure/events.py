@@ -42,6 +42,10 @@ def shrink_to_four(cluster):
     return fetched, 1
 
 
+def split_partitions(cluster):
+    commit_change(cluster, "--partitions", 2048)
+
+
 def kill_nodes(cluster, nodes):
     for node in nodes:
         cluster.stop(node)
@@ -118,6 +122,7 @@ def restart_in_turn(cluster):
 EVENTS = {
     "1 → 3 nodes": grow_to_three,
     "3 → 6 nodes": grow_to_six,
+    "1024 → 2048 partitions": split_partitions,
     "kill -9 and back": lambda cluster: kill_nodes(cluster, [1]),
     "empty disk": replace_disk,
     "rack killed and back": lambda cluster: kill_nodes(cluster, [1, 4]),

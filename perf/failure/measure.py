@@ -5,6 +5,7 @@ import contextlib
 import datetime
 import fcntl
 import json
+import os
 import pathlib
 import signal
 import socket
@@ -25,7 +26,8 @@ SIOCSIFFLAGS = 0x8914
 HEAD = """# Nodes fail, join and leave under load
 
 {machine}; `perf/failure/run.sh`, binaries from `{bin}`.
-N = 3 on three racks, sloppy R = W = 2, {args.keys} keys of 4 KiB, {args.rate} requests/s, 90 % reads. Faults last {args.down} s.
+N = 3 on three racks, sloppy R = W = 2, {args.keys} keys of 4 KiB, {args.rate} requests/s, 90 % reads. Faults last {args.down} s;
+`cluster.transfer_rate` is {args.transfer_rate}.
 
 - *Failed* and *lost* are those of a client that uses a node once `/readyz` succeeds, and tries another if one does not
   respond. A read that misses an acknowledged key counts as failed, which is expected while the network is cut.
@@ -44,6 +46,7 @@ def parse_args():
     parser.add_argument("--down", type=float, default=60, help="seconds that a fault lasts")
     parser.add_argument("--calm", type=float, default=5, help="seconds before and after each event")
     parser.add_argument("--rate", type=int, help="requests/s; default: half of what six nodes can do")
+    parser.add_argument("--transfer-rate", default="256MiB", help="cluster.transfer_rate of the nodes")
     parser.add_argument("--port", type=int, default=15920, help="first of 53 ports")
     parser.add_argument("--scratch", default="/var/tmp", help="directory on the disk to measure")
     parser.add_argument("--out", default=f"perf/results/{datetime.date.today()}-failure.md")
@@ -133,6 +136,7 @@ def main():
         with socket.socket() as any_socket:  # the loopback interface of a new namespace is down
             fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", 1))
     args.rate = args.rate or round(measure_capacity(args) / 2)
+    os.environ["CORONET_CLUSTER_TRANSFER_RATE"] = args.transfer_rate
     with start_cluster(args) as cluster, open(args.out, "w") as out:
 
         def report(text):
