@@ -21,6 +21,8 @@ pub struct Issuer {
     pub last_dot: Dot,
     pub now: Hlc,
     pub max_value_bytes: usize,
+    /// Whether the cluster has or had a partner region.
+    pub can_have_imports: bool,
 }
 
 /// Whether the write is a mutation, or deletes an object with typed siblings and no plain value.
@@ -259,8 +261,10 @@ impl<'a> TypedWrite<'a> {
             is_retry: self.is_retry(),
         };
         self.state.receipts.by_dot.insert(self.dot, receipt);
-        // Anti-entropy skips values that expire, so the stable point says nothing of their twins.
-        let attempt = self.change.attempt.filter(|_| expiry == Expiry::NEVER);
+        // The stable point says nothing of twins in other regions, or of values that expire, which
+        // anti-entropy skips.
+        let is_covered = expiry == Expiry::NEVER && !self.issuer.can_have_imports;
+        let attempt = self.change.attempt.filter(|_| is_covered);
         let stable_point = attempt.map_or(0, |attempt| attempt.stable_point);
         self.state.trim_history(self.hlc, stable_point);
     }

@@ -30,6 +30,8 @@ pub struct FeedCluster {
     /// Number of replicas of each partition.
     pub replicas: u8,
     pub horizon: Horizon,
+    /// Whether the cluster has or had a partner region.
+    pub can_have_imports: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -155,7 +157,7 @@ impl FeedCoordinator {
         }
         let lost = cluster.topology.departures.saturating_sub(position.topology.departures);
         position.topology = cluster.topology;
-        position.record_lost_nodes(lost, cluster.horizon)
+        position.record_lost_nodes(lost, cluster)
     }
 
     fn start_poll(&mut self, now: Micros, effects: &mut Vec<Effect>) {
@@ -288,7 +290,7 @@ impl FeedCoordinator {
             chunks.push((log, chunk));
         }
         let FeedRequest { position, cluster, max_bytes, .. } = &mut self.request;
-        position.record_lost_nodes(lost.len() as u64, cluster.horizon)?;
+        position.record_lost_nodes(lost.len() as u64, cluster)?;
         let interleaved = interleave_chunks(chunks, position, *max_bytes);
         for (node, known) in &mut position.nodes {
             known.is_unstarted &= missing.contains(node);

@@ -12,7 +12,8 @@
 //! A log can vanish unread, with its node or its disk. That loses nothing while fewer than N nodes
 //! have lost theirs: a write older than the stable point has reached N logs, and a newer one is
 //! logged again by the replica that takes over. After more losses, a position stays valid only if
-//! no tombstone can have been collected since its consumer last caught up.
+//! no tombstone can have been collected since its consumer last caught up, and no write can have
+//! come from another region.
 //!
 //! Invariants: an offset passes an entry only when the entry is in a page, repeats one that is, or
 //! has another prefix. The entries of a log stay in their order. A gap is an error, never silence.

@@ -10,6 +10,7 @@ use coronet_probe::{Bug, seeded};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::coordinator::FeedCluster;
 use super::is_copy_logged;
 use super::log::{LogId, LogOffset, LogStart};
 use crate::bytes::Reader;
@@ -115,12 +116,15 @@ impl FeedPosition {
     pub(super) fn record_lost_nodes(
         &mut self,
         nodes: u64,
-        now: Horizon,
+        cluster: &FeedCluster,
     ) -> Result<(), CoordinationError> {
+        let now = cluster.horizon;
         self.copies = self.copies.saturating_sub(u8::try_from(nodes).unwrap_or(u8::MAX));
         let cycles = now.cycle.0.saturating_sub(self.caught_up_at.cycle.0);
-        // Unread writes are newer than the stable point of that time, whatever the clocks show.
-        let is_logged_again = cycles <= MAX_CYCLES_WITHOUT_COLLECTION
+        // Unread writes are newer than the stable point of that time, whatever the clocks show,
+        // unless they were imported.
+        let is_logged_again = !cluster.can_have_imports
+            && cycles <= MAX_CYCLES_WITHOUT_COLLECTION
             && is_copy_logged(self.caught_up_at.stable_point, now.stable_point);
         match nodes == 0 || self.copies > 0 || is_logged_again {
             true => Ok(()),

@@ -145,6 +145,18 @@ fn position_is_too_old_after_n_nodes_have_left_and_tombstones_were_collected() {
 }
 
 #[test]
+fn position_is_too_old_after_n_nodes_have_left_a_cluster_with_imports() {
+    let mut scenario = Scenario::new();
+    scenario.request.cluster.can_have_imports = true;
+    scenario.catch_up().unwrap();
+    scenario.request.cluster.topology.departures = 2;
+    assert!(scenario.read_page().is_ok());
+    scenario.catch_up().unwrap();
+    scenario.request.cluster.topology.departures = 5;
+    assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
+}
+
+#[test]
 fn consumer_is_not_caught_up_while_the_last_old_log_is_missing() {
     let mut scenario = Scenario::new();
     scenario.catch_up().unwrap();

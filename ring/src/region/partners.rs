@@ -84,6 +84,12 @@ impl Regions {
         self.partners.iter().find(|(_, partner)| partner.name == name).map(|(id, _)| *id)
     }
 
+    /// Whether the cluster has or had a partner. An imported write can be older than the stable
+    /// point although some replicas lack it.
+    pub fn can_have_imports(&self) -> bool {
+        self.paired_since > 0
+    }
+
     /// The newest cycle to collect, if this region alone could collect up to `local`.
     pub fn limit_collection(&self, local: Cycle) -> Option<Cycle> {
         if self.partners.is_empty() || seeded(Bug::PartnersNotAwaited) {

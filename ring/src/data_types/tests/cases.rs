@@ -65,6 +65,23 @@ fn receipts_before_the_stable_point_are_evicted_unless_the_value_expires() {
 }
 
 #[test]
+fn twin_from_another_region_counts_once_after_the_stable_point() {
+    let [mut first, mut second, mut remote] = create_replicas();
+    remote.can_have_imports = true;
+    let increment = Mutation::increment(1);
+    first.send_attempt(&increment, 1).unwrap();
+    second.send_attempt(&increment, 1).unwrap();
+    remote.merge_copy(&second);
+
+    let now = 200_000_000;
+    remote.clock.set(now);
+    let attempt = Some(Attempt { first: now, now, stable_point: now - 1 });
+    remote.mutate_with(&increment, Change { attempt, ..Change::default() }).unwrap();
+    remote.merge_copy(&first);
+    assert_eq!(remote.value(), Some(TypedValue::Counter(2)));
+}
+
+#[test]
 fn deletion_leaves_a_concurrent_addition_and_anti_entropy_notices_it() {
     let [mut a, mut b] = create_replicas();
     a.mutate(Mutation::add_members(["old"])).unwrap();

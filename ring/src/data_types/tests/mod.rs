@@ -16,6 +16,7 @@ struct Replica {
     copy: Option<Vec<u8>>,
     /// Microseconds, shared by all replicas; also the source of counters and tokens.
     clock: Rc<Cell<u64>>,
+    can_have_imports: bool,
 }
 
 fn create_replicas<const N: usize>() -> [Replica; N] {
@@ -24,6 +25,7 @@ fn create_replicas<const N: usize>() -> [Replica; N] {
         actor: Actor(at as u64),
         copy: None,
         clock: Rc::clone(&clock),
+        can_have_imports: false,
     })
 }
 
@@ -36,7 +38,12 @@ impl Replica {
     fn apply_change(&mut self, change: Change<'_>) -> Result<i64, ChangeError> {
         let now = Hlc::from_micros(self.advance_clock());
         let last_dot = Dot::new(self.actor, self.clock.get());
-        let issuer = Issuer { last_dot, now, max_value_bytes: 20_000 };
+        let issuer = Issuer {
+            last_dot,
+            now,
+            max_value_bytes: 20_000,
+            can_have_imports: self.can_have_imports,
+        };
         let stored = self.copy.as_deref();
         let mut object = Vec::new();
         let applied = match is_typed_write(stored, &change) {

@@ -561,6 +561,10 @@ impl<E: NodeEnv> ShardInner<E> {
         self.replicas(Subpartition::default(), replication).replicas.len()
     }
 
+    fn can_have_imports(&self) -> bool {
+        self.replica_sets.borrow().topology().is_some_and(|it| it.regions().can_have_imports())
+    }
+
     fn stable_point(&self) -> Hlc {
         self.garbage.horizon().stable_point
     }

@@ -285,7 +285,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let max_value_bytes = self.limits().max_value_bytes;
         let applied = match data_types::is_typed_write(stored, change) {
             true => {
-                data_types::apply(stored, change, Issuer { last_dot, now, max_value_bytes }, into)?
+                let can_have_imports = self.can_have_imports();
+                let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
+                data_types::apply(stored, change, issuer, into)?
             }
             false => update::apply(stored, change, last_dot, now, into)?,
         };

@@ -78,6 +78,7 @@ fn describe_cluster<E: NodeEnv>(
         nodes,
         replicas: replicas as u8, // at most 16
         horizon: shard.garbage.horizon(),
+        can_have_imports: shard.can_have_imports(),
     })
 }
 
