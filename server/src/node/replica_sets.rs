@@ -244,7 +244,7 @@ impl ReplicaSets {
             true => Vec::new(),
             false => {
                 let ranked = table.rank_fallbacks(subpartition, n).into_iter().map(peer);
-                take_reachable(ranked, usize::from(n) + SPARE_FALLBACKS)
+                ranked.filter(|peer| peer.alive).take(usize::from(n) + SPARE_FALLBACKS).collect()
             }
         };
         let mut second = topology.other_replicas(subpartition, replication);
@@ -287,16 +287,6 @@ fn is_majority_enough(topology: &Topology, replicas: &[Peer]) -> bool {
     let absent = replicas.iter().filter(|peer| topology.is_absent(peer.node)).count();
     (1..replicas.len().div_ceil(2)).contains(&absent)
         && replicas.iter().all(|peer| peer.alive || topology.is_absent(peer.node))
-}
-
-/// The first peers, up to the one with which `count` are reachable.
-fn take_reachable(peers: impl Iterator<Item = Peer>, count: usize) -> Vec<Peer> {
-    let mut reachable = 0;
-    let is_needed = |peer: &Peer| {
-        reachable += usize::from(peer.alive);
-        reachable <= count
-    };
-    peers.take_while(is_needed).collect()
 }
 
 fn contains_node(peers: &[Peer], node: NodeId) -> bool {
