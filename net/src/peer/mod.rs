@@ -34,8 +34,8 @@ pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 
 /// Newest peer protocol version this crate speaks.
-pub const PEER_VERSION: u8 = 5;
+pub const PEER_VERSION: u8 = 6;
 /// Oldest peer protocol version this crate speaks.
-pub const MIN_PEER_VERSION: u8 = 5;
+pub const MIN_PEER_VERSION: u8 = 6;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;

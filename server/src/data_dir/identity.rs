@@ -12,7 +12,8 @@ use super::DataDirError;
 use super::file_error::{FileError, FileErrorKind};
 
 pub(crate) const MAGIC: &[u8; 8] = b"CORONETN";
-pub(crate) const VERSION: u32 = 2;
+/// Also covers the formats in the data directory that have no version of their own.
+pub(crate) const VERSION: u32 = 3;
 const CHECKSUMMED_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -190,8 +191,8 @@ mod tests {
     #[test]
     fn newer_version_is_reported() {
         let mut page = build_identity().encode();
-        page[8] = 3;
+        page[8] = 9;
         let error = Identity::decode(Path::new("node"), &page).unwrap_err().to_string();
-        assert!(error.contains("version 3"), "{error}");
+        assert!(error.contains("version 9"), "{error}");
     }
 }
