@@ -149,3 +149,19 @@ fn keyspaces_share_the_memory_of_flushed_memtables() {
         assert!(stats.memtable_bytes < 1 << 20, "empty memtables hold memory");
     });
 }
+
+#[test]
+fn compaction_frees_the_cached_blocks_of_its_inputs() {
+    let sim = Sim::new(4);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, build_options(64 << 20)).await;
+        let mut cached = Vec::new();
+        for _ in 0..8 {
+            fill_engine(&env, &engine).await;
+            cached.push(read_keys(&engine).await.cache_bytes);
+        }
+        // Each round replaces all keys; the cache has room for the blocks of every round.
+        assert!(cached[7] < cached[0] * 4, "{cached:?}");
+    });
+}

@@ -1,6 +1,7 @@
 //! The clock by which entries expire.
 
 use crate::env::Nanos;
+use coronet_probe::{Bug, seeded};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ impl ExpiryClock {
         let expected = self.extrapolate(monotonic);
         let is_ahead = wall_micros > expected;
         let distance = wall_micros.abs_diff(expected);
-        let next = if distance <= to_micros(MAX_STEP) {
+        let next = if distance <= to_micros(MAX_STEP) || seeded(Bug::ClockSpikeTrusted) {
             let wall_micros = wall_micros.max(last.wall_micros);
             Reading { monotonic, wall_micros, step: None }
         } else {

@@ -53,6 +53,8 @@ crate::named_enum! {
         RetryShownTwice = "retry-shown-twice",
         /// A late retry of a blind write undoes what others have written since.
         RetryUndoesLaterWrite = "retry-undoes-later-write",
+        /// The clock by which values expire follows a brief jump of the wall clock.
+        ClockSpikeTrusted = "clock-spike-trusted",
         /// Values do not expire.
         ExpirySkipped = "expiry-skipped",
         /// A node issues dots a second time after values have expired.

@@ -61,6 +61,8 @@ pub enum Fault {
     Remove,
     /// An operator changes the N of all keyspaces; no disk is lost then. Only on request.
     Replicas,
+    /// A wall clock is an hour ahead for up to a second. No check excuses that. Only on request.
+    ClockSpike,
 }
 
 /// The faults that change the set of nodes.
@@ -134,6 +136,7 @@ impl Fault {
             | Fault::EmptyDisk
             | Fault::Skew
             | Fault::Drift
+            | Fault::ClockSpike
             | Fault::Rebalance
             | Fault::Join
             | Fault::Leave

@@ -22,6 +22,8 @@ pub(super) const MIN_REPLACEMENT_TIME: Duration = Duration::from_millis(50);
 const SSTABLE_SUFFIXES: &str = ".sst|.blob";
 /// Upper bound of the space that a full disk has left, bytes.
 const MAX_FREE_BYTES: u64 = 64 << 10;
+const CLOCK_SPIKE_MICROS: i64 = 3_600_000_000;
+const MAX_CLOCK_SPIKE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct PlannedFault {
@@ -47,6 +49,7 @@ pub enum Recovery {
     HealLinks(Vec<(usize, usize)>),
     NormalConditions,
     RepairDisk(usize),
+    CorrectClock(usize),
 }
 
 impl Recovery {
@@ -59,6 +62,7 @@ impl Recovery {
                 world.peer_network.set_conditions(world.normal_conditions)
             }
             Recovery::RepairDisk(host) => world.repair_disk(host),
+            Recovery::CorrectClock(host) => world.hosts[host].env.set_wall_offset(0),
         }
     }
 }
@@ -199,6 +203,11 @@ impl Nemesis {
                 let by = by - i64::try_from(max_offset).unwrap_or(0);
                 world.hosts[host].env.set_wall_offset(by);
                 None
+            }
+            Fault::ClockSpike => {
+                world.hosts[host].env.set_wall_offset(CLOCK_SPIKE_MICROS);
+                let end = world.sim.elapsed() + planned.duration.min(MAX_CLOCK_SPIKE_TIME);
+                return self.schedule(end, Recovery::CorrectClock(host));
             }
             Fault::Drift => {
                 let ppm = i64::try_from(rng.below(100_000)).unwrap_or(0) - 50_000;

@@ -142,6 +142,9 @@ fn choose_options(bug: Bug) -> Options {
             millis: Some(8_000),
             ..with_faults(&[Fault::Rebalance])
         },
+        Bug::ClockSpikeTrusted => {
+            Options { nodes: Some(1), millis: Some(8_000), ..with_faults(&[Fault::ClockSpike]) }
+        }
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),

@@ -14,6 +14,7 @@ use super::Report;
 use super::activity::Activity;
 use super::clients::{Clients, Directory};
 use super::data_types::TypedClients;
+use super::fault::Fault;
 use super::history::History;
 use super::hosts::Host;
 use super::keyspaces::SpecialKeyspace;
@@ -166,6 +167,9 @@ impl World {
         for at in 0..self.hosts.len() {
             self.resume_process(at);
             self.hosts[at].env.hang_disk(Duration::ZERO);
+            if self.nemesis.has_any(&[Fault::ClockSpike]) {
+                self.hosts[at].env.set_wall_offset(0);
+            }
             self.repair_disk(at);
             self.start_process(at);
         }
