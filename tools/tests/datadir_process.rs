@@ -112,7 +112,7 @@ fn dump_and_verify_accept_an_intact_data_directory() {
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(err, "");
     for words in [
-        "node: identity of a data directory, format 2",
+        "node: identity of a data directory, format 3",
         "generation 1: the engines are in gen-000001",
         "clean_shutdown: clean shutdown record, format 1",
         " UTC (",

@@ -1,5 +1,7 @@
 //! Changes of the cluster from the command line.
 
+use coronet_net::client::blocking::Client;
+
 use crate::cluster::{Cluster, wait_until};
 use crate::support::run_coronet;
 use crate::{expect_failure, run_line};
@@ -51,8 +53,8 @@ fn keys_stay_readable_and_listed_after_a_split_and_a_move() {
     let heavier = format!("cluster commit --weight {}=3", addresses[1]);
     change_until(addr, &heavier, "placement of epoch 3");
     assert!(run_line(addr, "ring").contains("128 partitions"));
+    let client = Client::connect(addr.as_str()).unwrap();
     let topology = client.topology().unwrap().unwrap();
-    let client = cluster.connect_client(0);
     for key in &keys {
         let found = client.get(key.as_bytes()).unwrap();
         assert!(found.exists(), "{key}");
