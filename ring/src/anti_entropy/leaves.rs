@@ -40,7 +40,13 @@ pub fn subtract_sums(ours: &LeafSums, theirs: &LeafSums) -> Box<LeafSums> {
 /// What the object of the key with this hash adds to the sum of its leaf. An undecodable object
 /// adds 0.
 pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
-    sum_dots(hash, object, |object, sibling| {
+    let Some(Ok(object)) = object.map(ObjectRef::decode) else { return 0 };
+    sum_lasting_dots(hash, &object)
+}
+
+/// [`compute_contribution`] of a decoded object.
+pub fn sum_lasting_dots(hash: u64, object: &ObjectRef<'_>) -> u64 {
+    sum_dots(hash, object, |sibling| {
         // Beside a value, a typed tombstone changes what readers see, and is never collected.
         sibling.is_lasting()
             && (!sibling.tombstone || (sibling.typed && object.has_lasting_value()))
@@ -52,16 +58,12 @@ pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
 ///
 /// Includes tombstones: a new replica without them would accept deleted values from a late hint.
 pub fn compute_digest(hash: u64, object: &[u8], now: u64) -> u64 {
-    sum_dots(hash, Some(object), |_, sibling| !sibling.expiry.has_passed(now))
+    let Ok(object) = ObjectRef::decode(object) else { return 0 };
+    sum_dots(hash, &object, |sibling| !sibling.expiry.has_passed(now))
 }
 
-fn sum_dots(
-    hash: u64,
-    object: Option<&[u8]>,
-    includes: impl Fn(&ObjectRef<'_>, &SiblingRef<'_>) -> bool,
-) -> u64 {
-    let Some(Ok(object)) = object.map(ObjectRef::decode) else { return 0 };
-    let siblings = object.current().filter(|sibling| includes(&object, sibling));
+fn sum_dots(hash: u64, object: &ObjectRef<'_>, includes: impl Fn(&SiblingRef<'_>) -> bool) -> u64 {
+    let siblings = object.current().filter(includes);
     siblings.fold(0, |sum, sibling| sum.wrapping_add(hash_dot(hash, sibling.dot)))
 }
 

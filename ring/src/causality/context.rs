@@ -247,6 +247,8 @@ pub(super) fn encode_entries(
     write: impl FnOnce(&mut Vec<u8>),
 ) -> usize {
     let start = into.len();
+    let entries = usize::from(counts.vector) + usize::from(counts.dots);
+    into.reserve(HEADER_BYTES + entries * DOT_BYTES + CHECK_BYTES);
     into.extend_from_slice(&[VERSION, 0]);
     into.extend_from_slice(&counts.vector.to_le_bytes());
     into.extend_from_slice(&counts.dots.to_le_bytes());

@@ -12,7 +12,7 @@
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::object::{self, ObjectError, ObjectRef, SiblingRef};
+use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
 
 /// The result of a merge, from the local copy's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,8 +77,8 @@ fn merge_objects(
     let our_context = ours.context();
     let their_context = theirs.context();
     let mut superseded = ours.superseded();
-    superseded.merge(theirs.superseded());
-    let mut siblings = Vec::with_capacity(ours.len() + theirs.len());
+    superseded.merge(&theirs.superseded());
+    let mut siblings = SiblingList::with_capacity(ours.len() + theirs.len());
     let mut theirs = theirs.siblings().peekable();
     let mut ours = ours.siblings().peekable();
     while let Some(dot) = ours.peek().into_iter().chain(theirs.peek()).map(|next| next.dot).min() {

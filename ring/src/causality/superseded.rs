@@ -28,6 +28,7 @@
 //! | 3 | expiry u64 of the last superseded sibling, unless a present sibling expires later |
 
 use coronet_probe::{Bug, seeded};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::Expiry;
@@ -69,8 +70,8 @@ struct SupersededToken {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupersededWrites {
-    /// Ascending by time, each write once.
-    tokens: Vec<SupersededToken>,
+    /// Ascending by time, each write once. A write adds one before it drops the oldest.
+    tokens: SmallVec<[SupersededToken; MAX_TOKENS + 1]>,
     /// The newest token that was dropped because of [`MAX_TOKENS`]; 0 if that no longer matters.
     forgotten: Hlc,
     /// The latest expiry of a superseded sibling; 0 unless it is later than those of the siblings.
@@ -79,7 +80,7 @@ pub struct SupersededWrites {
 
 impl Default for SupersededWrites {
     fn default() -> Self {
-        SupersededWrites { tokens: Vec::new(), forgotten: Hlc(0), keep_until: Expiry(0) }
+        SupersededWrites { tokens: SmallVec::new(), forgotten: Hlc(0), keep_until: Expiry(0) }
     }
 }
 
@@ -125,10 +126,10 @@ impl SupersededWrites {
     }
 
     /// Adds what another copy remembers.
-    pub(super) fn merge(&mut self, other: SupersededWrites) {
+    pub(super) fn merge(&mut self, other: &SupersededWrites) {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.keep_until = self.keep_until.max(other.keep_until);
-        other.tokens.into_iter().for_each(|token| self.insert(token));
+        other.tokens.iter().for_each(|token| self.insert(*token));
     }
 
     /// Marks siblings whose write a later one has superseded under another dot. The mark stays when
@@ -173,11 +174,11 @@ impl SupersededWrites {
     pub(super) fn validate(kind: u8, body: &[u8]) -> Result<bool, ExtensionError> {
         let is_valid = match kind {
             EXTENSION_TOKENS => {
-                let flags = body.iter().skip(ENTRY_BYTES - 1).step_by(ENTRY_BYTES);
-                body.len().is_multiple_of(ENTRY_BYTES)
-                    && (1..=MAX_TOKENS).contains(&(body.len() / ENTRY_BYTES))
+                let (entries, rest) = body.as_chunks::<ENTRY_BYTES>();
+                rest.is_empty()
+                    && (1..=MAX_TOKENS).contains(&entries.len())
+                    && entries.iter().all(|[.., flags]| *flags <= FLAG_LATER)
                     && read_tokens(body).is_sorted_by(|a, b| a < b)
-                    && flags.max() <= Some(&FLAG_LATER)
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             _ => return Ok(false),

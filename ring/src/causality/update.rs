@@ -21,7 +21,7 @@ use super::context::{CausalContext, ContextError};
 use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::object::{self, ObjectError, ObjectRef, SiblingRef, Token};
+use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
 
@@ -244,7 +244,7 @@ pub fn apply(
         return Err(ChangeError::Changed);
     }
     let (mut context, dot) = issue_dot(stored.context(), change, last_dot)?;
-    let mut siblings = Vec::with_capacity(stored.len() + 1);
+    let mut siblings = SiblingList::with_capacity(stored.len() + 1);
     for old in stored.siblings() {
         let is_later = change.is_later_than(&old);
         // A later write removes a tombstone, whose dot stays in the context. An earlier write
@@ -261,7 +261,8 @@ pub fn apply(
     }
     // Also marks siblings that share a token with one that this write has just superseded.
     superseded.mark_repeated(&mut siblings);
-    siblings.extract_if(.., |old| old.repeated).for_each(|old| superseded.add(&old, true));
+    siblings.iter().filter(|old| old.repeated).for_each(|old| superseded.add(old, true));
+    siblings.retain(|old| !old.repeated);
     let hlc = change.choose_timestamp(&stored, now);
     siblings.push(SiblingRef {
         dot,

@@ -1,5 +1,7 @@
 //! Version vectors: the highest counter seen of each actor.
 
+use smallvec::SmallVec;
+
 use super::dot::Dot;
 use crate::ids::Actor;
 
@@ -7,17 +9,19 @@ use crate::ids::Actor;
 /// search: a vector has one entry per actor that issued writes, at most 256 when stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct VersionVector {
-    entries: Vec<Dot>,
+    /// Inline up to 4 entries: one per replica, and one spare.
+    entries: SmallVec<[Dot; 4]>,
 }
 
 impl VersionVector {
-    pub const fn new() -> Self {
-        Self { entries: Vec::new() }
+    pub fn new() -> Self {
+        Self::default()
     }
 
     /// `entries` must ascend strictly by actor and have counters from 1.
-    pub(crate) fn from_sorted(entries: Vec<Dot>) -> Self {
-        debug_assert!(entries.is_sorted_by(|a, b| a.actor < b.actor));
+    pub(crate) fn from_sorted(entries: impl IntoIterator<Item = Dot>) -> Self {
+        let entries: SmallVec<_> = entries.into_iter().collect();
+        debug_assert!(entries.is_sorted_by(|a: &Dot, b| a.actor < b.actor));
         Self { entries }
     }
 

@@ -1,5 +1,6 @@
 //! Quorum sizes, replica sets, and the errors of a request.
 
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::message::ReplicaError;
@@ -132,14 +133,15 @@ pub struct AckSummary {
 
 impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
-    pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)> + Clone) -> AckSummary {
+    pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
         let mut acks = AckSummary::default();
+        let mut earlier = SmallVec::<[Peer; 8]>::new();
         // Quadratic in at most 48 nodes.
-        for (at, (peer, is_fallback)) in nodes.clone().enumerate() {
-            let earlier = || nodes.clone().take(at).map(|(other, _)| other);
-            acks.acknowledgments += u8::from(earlier().all(|other| other.node != peer.node));
-            acks.racks += u8::from(earlier().all(|other| other.rack != peer.rack));
+        for (peer, is_fallback) in nodes {
+            acks.acknowledgments += u8::from(earlier.iter().all(|other| other.node != peer.node));
+            acks.racks += u8::from(earlier.iter().all(|other| other.rack != peer.rack));
             acks.sloppy |= is_fallback;
+            earlier.push(peer);
         }
         acks
     }

@@ -28,6 +28,7 @@ mod owned;
 
 pub use owned::{Object, Sibling};
 
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::context::{CausalContext, EntryCounts, MAX_DOTS, MAX_VECTOR_ENTRIES, encode_entries};
@@ -108,6 +109,9 @@ pub struct SiblingRef<'a> {
     /// Empty for a tombstone, unless it is typed.
     pub value: &'a [u8],
 }
+
+/// The siblings of a new object, inline up to 2.
+pub(super) type SiblingList<'a> = SmallVec<[SiblingRef<'a>; 2]>;
 
 impl<'a> SiblingRef<'a> {
     #[inline]
@@ -303,7 +307,7 @@ impl<'a> ObjectRef<'a> {
     }
 
     pub fn vector(&self) -> VersionVector {
-        VersionVector::from_sorted(self.vector_entries().collect())
+        VersionVector::from_sorted(self.vector_entries())
     }
 
     /// The newest timestamp of any sibling.

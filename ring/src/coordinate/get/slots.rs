@@ -168,7 +168,7 @@ impl ReadSlots {
     }
 
     /// The nodes whose responses count toward R.
-    pub(super) fn list_counted(&self) -> impl Iterator<Item = &ReadSlot> + Clone {
+    pub(super) fn list_counted(&self) -> impl Iterator<Item = &ReadSlot> {
         self.slots.iter().filter(|slot| self.is_counted(slot))
     }
 

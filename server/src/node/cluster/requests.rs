@@ -14,6 +14,7 @@ use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::feed::log::{LogEntry, LogId};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
+use smallvec::SmallVec;
 
 use super::lanes::LaneId;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
@@ -71,7 +72,7 @@ struct RunningRequest {
     coordinator: Coordinator,
     /// The key of the request's entry in [`Requests::timers`].
     next_tick: Option<Micros>,
-    pending_rpcs: Vec<u64>,
+    pending_rpcs: SmallVec<[u64; 4]>,
     /// Approximate size of the key, the value and the received copies.
     bytes: usize,
     /// Size of the client's request until it has its reply, then 0.
@@ -171,7 +172,7 @@ impl Requests {
             info,
             coordinator,
             next_tick: None,
-            pending_rpcs: Vec::new(),
+            pending_rpcs: SmallVec::new(),
             bytes,
             unanswered_bytes: bytes,
         };

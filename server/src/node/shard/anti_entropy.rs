@@ -1,7 +1,9 @@
 //! The replica side of anti-entropy: the sums of a partition's leaves.
 
 use coronet_lsm::{Millis, WriteBatch};
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
+use coronet_ring::anti_entropy::leaves::{
+    LEAVES, LeafSums, compute_contribution, leaf_of, sum_lasting_dots,
+};
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message::{self, ReplicaResponse};
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
@@ -29,10 +31,10 @@ pub(super) fn compute_stored_sum(engine_key: &[u8], stored: Option<&[u8]>) -> u6
 }
 
 /// Adds the difference that an object makes to the batch that stores it.
-fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &[u8], stored_sum: u64) {
+fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &ObjectRef<'_>, stored_sum: u64) {
     let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { return };
     let hash = key_hash(key);
-    let difference = compute_contribution(hash, Some(object)).wrapping_sub(stored_sum);
+    let difference = sum_lasting_dots(hash, object).wrapping_sub(stored_sum);
     if difference != 0 {
         batch.add(u16::from_be_bytes(*partition), leaf_of(hash), difference);
     }
@@ -64,8 +66,8 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Option<Millis> {
         let ObjectWrite { key, bytes, stored_sum } = write;
         batch.in_keyspace(keyspace.tree.id());
-        update_sum(batch, key, bytes, stored_sum);
         let object = ObjectRef::decode(bytes).unwrap_or_default();
+        update_sum(batch, key, &object, stored_sum);
         let expiry = object.expiry();
         let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
         match expiry {
