@@ -89,6 +89,14 @@ fn deleted_queue_items_are_collected_and_never_return() {
 }
 
 #[test]
+fn large_values_and_many_hints_pass_links_of_limited_bandwidth() {
+    for_each_seed(0..3, |seed| {
+        let report = run(seed, &Options { is_bulk: true, ..Options::default() });
+        assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
+    });
+}
+
+#[test]
 fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
     for_each_seed(0..3, |seed| {
         let options = Options {

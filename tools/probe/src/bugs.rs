@@ -74,6 +74,14 @@ crate::named_enum! {
         HintDeletedWhenSent = "hint-deleted-when-sent",
         /// A node loses its hints at a restart.
         HintsLostAtStart = "hints-lost-at-start",
+        /// A data core delivers 128 hints per second, however fast their target stores them.
+        HintsTrickle = "hints-trickle",
+        /// A replica whose link has no credit left counts as unreachable.
+        FullWindowIsFailure = "full-window-is-failure",
+        /// A node drops its responses while 4 MiB are on their way to the coordinator.
+        ResponsesDropped = "responses-dropped",
+        /// A link counts as stalled while a large message arrives slowly.
+        SlowMessageIsStall = "slow-message-is-stall",
         /// A merge does not update the sums that anti-entropy compares.
         SumsIgnoreMerges = "sums-ignore-merges",
         /// Anti-entropy compares only every second leaf.

@@ -67,6 +67,10 @@ pub struct SimArgs {
     /// Run all workloads for some 40 minutes per seed: bursts of faults, with quiet spans between.
     #[arg(long, group = "long_run", conflicts_with = "without_anti_entropy")]
     pub soak: bool,
+    /// Move large values and many hints over links of limited bandwidth; check that no request
+    /// fails.
+    #[arg(long, conflicts_with_all = ["long_run", "nodes", "faults", "feed", "data_types", "backups"])]
+    pub bulk: bool,
     /// Follow the change feed; check that it misses no acknowledged write.
     #[arg(long)]
     pub feed: bool,
@@ -164,6 +168,7 @@ impl SimArgs {
             without_anti_entropy: self.without_anti_entropy,
             is_queue: self.queue,
             is_soak: self.soak,
+            is_bulk: self.bulk,
             has_feed: self.feed,
             has_data_types: self.data_types,
             repair_interval: self.repair_interval,
@@ -201,6 +206,7 @@ pub(super) fn format_command(seed: u64, options: &Options) -> String {
     add("without-anti-entropy", options.without_anti_entropy.then(String::new));
     add("queue", options.is_queue.then(String::new));
     add("soak", options.is_soak.then(String::new));
+    add("bulk", options.is_bulk.then(String::new));
     add("feed", options.has_feed.then(String::new));
     add("data-types", options.has_data_types.then(String::new));
     add("regions", options.has_regions.then(String::new));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{Batch, Credit, Frame, FrameKind, PeerMessage, begin_batch, finish_frame};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::{CoreId, NodeId};
 
 use crate::node::access::ClientOrigin;
@@ -135,6 +136,7 @@ impl PeerLink {
         matches!(self.direction, LinkDirection::Inbound)
             && is_open
             && self.consumed != self.reported
+            && (self.input.is_empty() || !seeded(Bug::SlowMessageIsStall))
     }
 
     /// Whether more than 1/4 of the window is unreported, so that the sender may soon have to wait.

@@ -23,11 +23,12 @@ use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::peer::{
     Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
 };
+use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaError;
 
 use super::dialing::{Dial, DialState, DialTarget};
-use super::link::{LinkDirection, PeerLink};
+use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
 use super::requests::MAX_UNANSWERED_BYTES;
 use crate::node::access::Impersonation;
 use crate::node::shard::OutputState;
@@ -142,6 +143,9 @@ impl PeerLinks {
     /// the link is down and does not wait for it.
     pub(super) fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let Some((conn, link)) = self.outbound_link(to) else { return };
+        if seeded(Bug::ResponsesDropped) && link.undelivered_bytes() > WINDOW_BYTES / 4 {
+            return;
+        }
         link.send_message(|into| message.write(into));
         self.mark_dirty(conn);
     }
@@ -157,6 +161,9 @@ impl PeerLinks {
         let Some((conn, link)) = self.outbound_link(to) else {
             return Err(ReplicaError::ShuttingDown);
         };
+        if seeded(Bug::FullWindowIsFailure) && link.queued_bytes() > 0 {
+            return Err(ReplicaError::ShuttingDown);
+        }
         if link.queued_bytes() > MAX_QUEUED_BYTES {
             return Err(ReplicaError::Busy);
         }

@@ -300,6 +300,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let mut scan = self.hints.engine.keyspace(HINTS)?.scan(range).await?;
         let mut found = 0;
         while batch.bytes < max_bytes {
+            if seeded(Bug::HintsTrickle) && batch.deliveries.len() >= 128 {
+                return Ok(found + 1);
+            }
             let Some((hint_key, value)) = scan.next().await? else { break };
             let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
             found += 1;

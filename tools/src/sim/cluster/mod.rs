@@ -26,6 +26,7 @@
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * `data_types`: clients of counters and sets, and their checks.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
+//! * `bulk`: large values and many hints on links of limited bandwidth.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
 //! * `backups`: an operator takes backups and restores them.
 //! * `relays`: the relays between two regions.
@@ -36,6 +37,7 @@
 pub mod activity;
 pub mod availability;
 mod backups;
+mod bulk;
 pub mod cart;
 pub mod check;
 pub mod clients;
@@ -106,6 +108,8 @@ pub struct Options {
     pub is_queue: bool,
     /// Runs all workloads in bursts, with quiet spans of minutes between them.
     pub is_soak: bool,
+    /// Moves large values and many hints over links of limited bandwidth, without other faults.
+    pub is_bulk: bool,
     /// Adds writers and consumers of a change feed.
     pub has_feed: bool,
     /// Adds clients of counters and sets.
@@ -157,6 +161,7 @@ pub struct Report {
 pub fn run(seed: u64, options: &Options) -> Report {
     let options = &match options.is_soak {
         true => soak::complete_options(seed, options),
+        false if options.is_bulk => bulk::complete_options(seed, options),
         false => options.clone(),
     };
     let mut world = World::new(seed, options);
@@ -164,6 +169,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         true if options.has_regions => queue::regions::run(&mut world, options),
         true => queue::run(&mut world, options.stale_after.is_some()),
         false if options.is_soak => soak::run(&mut world, options),
+        false if options.is_bulk => bulk::run(&mut world),
         false => world.run(),
     }));
     let mut report = world.build_report();

@@ -11,14 +11,14 @@ use coronet_probe::Bug;
 use super::fault::Fault;
 use super::{Options, Report, run};
 
-/// The bugs that the checkers must find. A cluster cannot show the others, because the node does
-/// not use the damaged part of the engine yet; `lsm/tests` find them.
+/// The bugs that the checkers must find. `lsm/tests/sums_crash.rs` finds the remaining one.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     Bug::ALL.iter().copied().filter(|bug| *bug != Bug::FlushLosesSums)
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 31] = [
+const CHECKERS: [(&str, &str); 32] = [
+    ("bulk", "bulk: "),
     ("feed", "feed: "),
     ("data type", "data type: "),
     ("garbage", "garbage: "),
@@ -145,6 +145,10 @@ fn choose_options(bug: Bug) -> Options {
         Bug::ClockSpikeTrusted => {
             Options { nodes: Some(1), millis: Some(8_000), ..with_faults(&[Fault::ClockSpike]) }
         }
+        Bug::FullWindowIsFailure
+        | Bug::ResponsesDropped
+        | Bug::SlowMessageIsStall
+        | Bug::HintsTrickle => Options { is_bulk: true, ..all },
         Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
@@ -238,6 +242,9 @@ fn format_arguments(options: &Options) -> String {
     }
     if options.is_queue {
         text.push_str(" --queue");
+    }
+    if options.is_bulk {
+        text.push_str(" --bulk");
     }
     if options.has_feed {
         text.push_str(" --feed");

@@ -239,6 +239,7 @@ fn draw_conditions(rng: &mut Rng) -> NetworkConditions {
         late_factor: LATE_FACTOR,
         reset: 0,
         corrupt: 0,
+        bandwidth: None,
     }
 }
 

@@ -27,8 +27,14 @@ const PARTITIONS: u32 = 1024;
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(10);
 
 /// One data center: 25 to 75 µs one way, and ten times that for one send in 1000.
-const NETWORK: NetworkConditions =
-    NetworkConditions { delay: 50, late: 1_000, late_factor: 10, reset: 0, corrupt: 0 };
+const NETWORK: NetworkConditions = NetworkConditions {
+    delay: 50,
+    late: 1_000,
+    late_factor: 10,
+    reset: 0,
+    corrupt: 0,
+    bandwidth: None,
+};
 
 /// An SSD that writes in 40 µs and syncs in 200; one operation in 1000 takes ten times as long.
 fn build_disk_latency() -> Latency {

@@ -1,4 +1,4 @@
-//! The network between nodes: connections with delays, resets, slow links and partitions.
+//! The network between nodes: connections with delays, bandwidth, resets and partitions.
 //!
 //! Each direction between two hosts can be cut separately. Bytes sent over a cut link are held and
 //! arrive when the cut ends, unless the connection is reset first. A killed process resets its
@@ -22,6 +22,8 @@ use super::record::{EventKind, Lane, Recorder};
 /// Upper bound of a delay, however slow the link: bytes in flight when the network heals must
 /// arrive before the final checks time out.
 const MAX_DELAY: Duration = Duration::from_secs(10);
+/// With a limited bandwidth, bytes arrive in segments of this size.
+const SEGMENT_BYTES: usize = 32 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PipeEnd {
@@ -93,6 +95,8 @@ pub struct NetworkConditions {
     pub reset: u32,
     /// Sends per million in which one bit flips.
     pub corrupt: u32,
+    /// Bytes per second in each direction of a connection; `None` is unlimited.
+    pub bandwidth: Option<u32>,
 }
 
 pub struct PeerNetwork {
@@ -297,7 +301,10 @@ impl PeerNetwork {
             return self.reset(from.pipe);
         }
         let whole = self.recorder.is_recording().then(|| bytes.clone());
-        let pieces = split_randomly(&mut self.rng.borrow_mut(), bytes);
+        let pieces = match self.conditions.get().bandwidth {
+            Some(_) => bytes.chunks(SEGMENT_BYTES).map(<[u8]>::to_vec).collect(),
+            None => split_randomly(&mut self.rng.borrow_mut(), bytes),
+        };
         pieces.into_iter().for_each(|piece| self.enqueue(from, Packet::Bytes(piece)));
         self.sample_delay(from);
         if let Some(bytes) = whole {
@@ -323,10 +330,15 @@ impl PeerNetwork {
             None => return,
         };
         let due = self.env.now().after(self.draw_delay(sender, receiver));
+        let transmission = match (&packet, self.conditions.get().bandwidth) {
+            (Packet::Bytes(bytes), Some(rate)) => Duration::from_secs(bytes.len() as u64) / rate,
+            _ => Duration::ZERO,
+        };
         let at = match self.pipes.borrow_mut().get_mut(&from.pipe) {
             Some(pipe) => {
-                pipe.last_arrival[from.side] = due.max(pipe.last_arrival[from.side]);
-                pipe.last_arrival[from.side]
+                let last_arrival = &mut pipe.last_arrival[from.side];
+                *last_arrival = due.max(*last_arrival).after(transmission);
+                *last_arrival
             }
             None => return,
         };
