@@ -22,9 +22,13 @@ pub fn run_job(job: &Job) -> Result<Outcome, BenchError> {
     let measurement = match job.subject {
         Subject::Coronet | Subject::CoronetTiered => coronet::run_job(job)?,
         #[cfg(feature = "rocksdb")]
-        Subject::Rocksdb => measure_workload(&crate::rocks::Rocks::open(job)?, job)?,
+        Subject::Rocksdb | Subject::RocksdbAsync => {
+            measure_workload(&crate::rocks::Rocks::open(job)?, job)?
+        }
         #[cfg(not(feature = "rocksdb"))]
-        Subject::Rocksdb => return Err("built without RocksDB: omit --no-rocksdb".into()),
+        Subject::Rocksdb | Subject::RocksdbAsync => {
+            return Err("built without RocksDB: omit --no-rocksdb".into());
+        }
         Subject::Fjall => measure_workload(&Fjall::open(job)?, job)?,
     };
     let recorder = &measurement.recorder;

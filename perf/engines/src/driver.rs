@@ -141,6 +141,7 @@ fn select_medians(workload: Workload, rounds: Vec<Outcome>) -> Vec<Outcome> {
 }
 
 fn build_data_dir_path(plan: &Plan, subject: Subject, deep: bool) -> PathBuf {
+    let subject = if subject == Subject::RocksdbAsync { Subject::Rocksdb } else { subject };
     plan.scratch.join(format!("{}{}", subject.name(), if deep { "-deep" } else { "" }))
 }
 

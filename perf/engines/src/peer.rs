@@ -19,6 +19,10 @@ pub const WRITER_INTERVAL: Duration = Duration::from_millis(2);
 pub trait Peer: Sync {
     /// Returns whether the key exists.
     fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, BenchError>;
+    /// Returns the number of keys that exist.
+    fn multi_get(&self, keys: &[[u8; KEY_BYTES]]) -> Result<usize, BenchError> {
+        keys.iter().map(|key| self.get(key).map(usize::from)).sum()
+    }
     /// Returns before the write is synced.
     fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), BenchError>;
     /// Reads up to `steps` entries and returns their number.
@@ -98,7 +102,9 @@ fn execute_op(peer: &impl Peer, op: &Op, values: &mut Values) -> Result<usize, B
     match op {
         Op::Put(index) => peer.put(&build_key(*index), values.next()).map(|()| 0),
         Op::Get(index) => peer.get(&build_key(*index)).map(usize::from),
-        Op::MultiGet(_) => Err("this engine has no multi-get: use --engines coronet".into()),
+        Op::MultiGet(indexes) => {
+            peer.multi_get(&indexes.iter().copied().map(build_key).collect::<Vec<_>>())
+        }
         Op::Modify(index) => {
             let found = peer.get(&build_key(*index))?;
             peer.put(&build_key(*index), values.next())?;

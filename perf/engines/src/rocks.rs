@@ -2,26 +2,49 @@
 //! defaults.
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options, WaitForCompactOptions,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DEFAULT_COLUMN_FAMILY_NAME, LogLevel, Options, ReadOptions, WaitForCompactOptions,
 };
 
 use crate::BenchError;
 use crate::keys::KEY_BYTES;
 use crate::peer::Peer;
-use crate::spec::Job;
+use crate::spec::{Job, Subject};
 
 /// All three engines use filters of 10 bits per key.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 
-pub struct Rocks(DB);
+/// RocksDB reads through io_uring only if the program defines this symbol.
+#[allow(unsafe_code)]
+// SAFETY: no other symbol has this name, and RocksDB declares it with this signature.
+#[unsafe(no_mangle)]
+extern "C" fn RocksDbIOUringEnable() -> bool {
+    true
+}
+
+pub struct Rocks {
+    db: DB,
+    has_async_io: bool,
+}
 
 impl Rocks {
     pub fn open(job: &Job) -> Result<Self, BenchError> {
-        Ok(Rocks(DB::open(&build_options(job), &job.dir)?))
+        let options = build_options(job);
+        // The batched MultiGet needs a handle of the column family.
+        let family = ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone());
+        let db = DB::open_cf_descriptors(&options, &job.dir, [family])?;
+        let has_async_io = job.subject == Subject::RocksdbAsync;
+        Ok(Rocks { db, has_async_io })
+    }
+
+    fn build_read_options(&self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        options.set_async_io(self.has_async_io);
+        options
     }
 
     fn read_property(&self, property: &str) -> u64 {
-        self.0.property_int_value(property).ok().flatten().unwrap_or(0)
+        self.db.property_int_value(property).ok().flatten().unwrap_or(0)
     }
 }
 
@@ -47,15 +70,22 @@ fn build_options(job: &Job) -> Options {
 
 impl Peer for Rocks {
     fn get(&self, key: &[u8; KEY_BYTES]) -> Result<bool, BenchError> {
-        Ok(self.0.get_pinned(key)?.is_some())
+        Ok(self.db.get_pinned(key)?.is_some())
+    }
+
+    fn multi_get(&self, keys: &[[u8; KEY_BYTES]]) -> Result<usize, BenchError> {
+        let family = self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).ok_or("no column family")?;
+        let options = self.build_read_options();
+        let values = self.db.batched_multi_get_cf_opt(family, keys, false, &options);
+        values.into_iter().map(|value| Ok(usize::from(value?.is_some()))).sum()
     }
 
     fn put(&self, key: &[u8; KEY_BYTES], value: &[u8]) -> Result<(), BenchError> {
-        Ok(self.0.put(key, value)?)
+        Ok(self.db.put(key, value)?)
     }
 
     fn scan(&self, from: &[u8; KEY_BYTES], steps: usize) -> Result<usize, BenchError> {
-        let mut entries = self.0.raw_iterator();
+        let mut entries = self.db.raw_iterator_opt(self.build_read_options());
         entries.seek(from);
         let mut found = 0;
         while found < steps && entries.item().is_some() {
@@ -67,12 +97,12 @@ impl Peer for Rocks {
     }
 
     fn sync(&self) -> Result<(), BenchError> {
-        Ok(self.0.flush_wal(true)?)
+        Ok(self.db.flush_wal(true)?)
     }
 
     fn settle(&self) -> Result<(), BenchError> {
-        self.0.flush()?;
-        Ok(self.0.wait_for_compact(&WaitForCompactOptions::default())?)
+        self.db.flush()?;
+        Ok(self.db.wait_for_compact(&WaitForCompactOptions::default())?)
     }
 
     fn format_notes(&self) -> Vec<String> {

@@ -14,6 +14,8 @@ pub enum Subject {
     Coronet,
     /// RocksDB, leveled.
     Rocksdb,
+    /// RocksDB with `async_io`, on the same data; only for multi-gets and scans, which it affects.
+    RocksdbAsync,
     /// fjall, leveled.
     Fjall,
     /// Coronet's engine, tiered with the same fan-out; only where tiered and leveled are compared.
@@ -22,13 +24,14 @@ pub enum Subject {
 
 impl Subject {
     fn is_built_in(self) -> bool {
-        cfg!(feature = "rocksdb") || self != Subject::Rocksdb
+        cfg!(feature = "rocksdb") || !matches!(self, Subject::Rocksdb | Subject::RocksdbAsync)
     }
 
     pub fn name(self) -> &'static str {
         match self {
             Subject::Coronet => "coronet",
             Subject::Rocksdb => "rocksdb",
+            Subject::RocksdbAsync => "rocksdb-async",
             Subject::Fjall => "fjall",
             Subject::CoronetTiered => "coronet-tiered",
         }
@@ -75,7 +78,7 @@ pub enum Workload {
     YcsbD,
     /// 95 % scans of up to 100 entries, 5 % inserts, Zipf.
     YcsbE,
-    /// Random point reads in calls of 32 keys, where the engine has such a call.
+    /// Random point reads in calls of 32 keys; fjall reads them one by one.
     MultiGet32,
     /// `FillRandom` with memtables small enough for a tree of three or four levels, where tiered
     /// and leveled are compared; in a separate directory.
@@ -153,7 +156,11 @@ impl Workload {
     /// Number of runs, of which the report shows the median. Workloads that have a target and
     /// depend on the disk run three times.
     pub fn rounds(self) -> usize {
-        if self == Workload::ColdRead32 || self.has_writer() { 3 } else { 1 }
+        if matches!(self, Workload::ColdRead32 | Workload::MultiGet32) || self.has_writer() {
+            3
+        } else {
+            1
+        }
     }
 
     /// Whether the cache has no room for data blocks.
@@ -165,9 +172,9 @@ impl Workload {
         match subject {
             Subject::CoronetTiered => self.is_deep(),
             Subject::Fjall | Subject::Rocksdb if self.is_deep() => false,
-            // fjall has no multi-get. That of RocksDB 11.8 with io_uring and direct I/O never
-            // returns, with or without `async_io`.
-            Subject::Fjall | Subject::Rocksdb => self != Workload::MultiGet32,
+            Subject::RocksdbAsync => {
+                matches!(self, Workload::MultiGet32 | Workload::SeekRandom | Workload::ShortScan)
+            }
             _ => true,
         }
     }
@@ -184,7 +191,7 @@ impl Workload {
             Workload::FillSeq | Workload::FillRandom | Workload::Overwrite => match subject {
                 Subject::Coronet | Subject::CoronetTiered if value_bytes < 512 => 256,
                 Subject::Coronet | Subject::CoronetTiered => 128,
-                Subject::Rocksdb | Subject::Fjall => 1,
+                Subject::Rocksdb | Subject::RocksdbAsync | Subject::Fjall => 1,
             },
             ReadRandom1 | ColdRead1 | SeekRandom | ShortScan => 1,
             MultiGet32 => 1,

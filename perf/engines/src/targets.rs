@@ -29,7 +29,7 @@ impl Bound {
     }
 }
 
-const TARGETS: [Target; 11] = [
+const TARGETS: [Target; 12] = [
     Target {
         what: "fillrandom, operations per CPU second, Coronet / RocksDB",
         bound: Bound::AtLeast(1.5),
@@ -70,6 +70,13 @@ const TARGETS: [Target; 11] = [
         bound: Bound::AtLeast(4.0),
         ours: ("coronet", Workload::ColdRead32),
         theirs: ("rocksdb", Workload::ColdRead1),
+        value: Outcome::throughput,
+    },
+    Target {
+        what: "multi-gets of 32 keys, Coronet / RocksDB with io_uring and async_io",
+        bound: Bound::AtLeast(1.0),
+        ours: ("coronet", Workload::MultiGet32),
+        theirs: ("rocksdb-async", Workload::MultiGet32),
         value: Outcome::throughput,
     },
     Target {
