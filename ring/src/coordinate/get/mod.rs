@@ -376,7 +376,10 @@ impl GetCoordinator {
                     && slot.write_back == WriteBackState::Unsent;
                 if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
                     mark(Mark::ReadRepair);
-                    effects.push(Effect::Repair { to: slot.peer.node, object: merged.to_vec() });
+                    effects.push(Effect::Repair {
+                        to: slot.peer.node,
+                        object: merged.as_ref().into(),
+                    });
                 }
             }
         }

@@ -34,7 +34,7 @@ impl GetCoordinator {
                     self.repaired |= matches!(slot.state, SlotState::Copy(_));
                     self.slots[at].write_back = WriteBackState::Sent;
                     let request = ReplicaRequest::Merge {
-                        object: object.clone(),
+                        object: object.as_slice().into(),
                         durability: Durability::Durable,
                         hint_for: None,
                     };

@@ -22,6 +22,8 @@ mod start;
 
 pub use start::{IssuerResponse, PutOptions, PutRequest};
 
+use std::sync::Arc;
+
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
@@ -39,7 +41,7 @@ const MIN_BUSY_BACKOFF: Micros = 10_000;
 /// The issuing replica's response.
 #[derive(Debug, Clone)]
 struct AppliedWrite {
-    object: Vec<u8>,
+    object: Arc<[u8]>,
     delta: Option<Vec<u8>>,
     context: Vec<u8>,
     hlc: Hlc,
@@ -295,7 +297,7 @@ impl PutCoordinator {
         let slot = &mut self.slots[at];
         slot.state = SlotState::Pending;
         let request = ReplicaRequest::Merge {
-            object: applied.object.clone(),
+            object: Arc::clone(&applied.object),
             durability: self.options.durability,
             hint_for: slot.hint_for(),
         };
@@ -337,7 +339,7 @@ impl PutCoordinator {
     fn send_hint(&self, at: usize, effects: &mut Vec<Effect>) {
         if let Some(applied) = &self.applied {
             let target = self.slots[at].replica.node;
-            effects.push(Effect::Hint { target, object: applied.object.clone() });
+            effects.push(Effect::Hint { target, object: Arc::clone(&applied.object) });
         }
     }
 

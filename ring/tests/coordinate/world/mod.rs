@@ -164,14 +164,16 @@ impl World {
                     Effect::Send { to, request } => {
                         self.send_message(Message::Request(to, request), &mut queue)
                     }
-                    Effect::Repair { to, object } => queue.push(Message::Repair(to, object)),
+                    Effect::Repair { to, object } => {
+                        queue.push(Message::Repair(to, object.to_vec()))
+                    }
                     Effect::Reply(reply) => {
                         assert!(outcome.replace(reply).is_none(), "the coordinator replied twice");
                     }
                     Effect::Hint { target, object } => {
                         let me = self.me;
                         let hints = &mut self.nodes.get_mut(&me).unwrap().hints;
-                        hints.entry(target).or_default().push((key.to_vec(), object));
+                        hints.entry(target).or_default().push((key.to_vec(), object.to_vec()));
                     }
                     Effect::Done => {
                         assert!(!is_done, "the coordinator finished twice");

@@ -101,7 +101,7 @@ impl Node {
         vec![
             ReplicaResponse::Applied {
                 delta: None,
-                object,
+                object: object.into(),
                 context,
                 hlc: applied.hlc,
                 siblings: applied.siblings as u16,

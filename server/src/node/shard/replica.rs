@@ -258,7 +258,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.send_response(
             options.rpc_id,
             ReplicaResponse::Applied {
-                object: object.clone(),
+                object: object.as_slice().into(),
                 delta: build_delta(write.kind, stored, &object),
                 context,
                 hlc: applied.hlc,
