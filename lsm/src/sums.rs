@@ -16,6 +16,7 @@
 //! Sums follow the writes, not the entries: what expires, or is dropped by a FIFO policy or a
 //! compaction filter, leaves them as they are.
 
+use crate::prefetch::prefetch;
 use std::fmt;
 
 /// Number of sums in a group.
@@ -43,6 +44,12 @@ impl Sums {
     pub fn add(&mut self, addition: Addition) {
         let sum = &mut self.group_mut(addition.group)[usize::from(addition.slot)];
         *sum = sum.wrapping_add(addition.delta);
+    }
+
+    pub fn prefetch(&self, group: u16, slot: u8) {
+        if let Some(Some(sums)) = self.groups.get(usize::from(group)) {
+            prefetch(&sums[usize::from(slot)]);
+        }
     }
 
     pub fn add_all(&mut self, deltas: &Sums) {

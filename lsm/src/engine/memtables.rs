@@ -1,5 +1,6 @@
 //! The memtables of one keyspace: the active one, and immutable ones that wait for their flush.
 
+use crate::leaves::leaf_of_key;
 use crate::memtable::ChunkPool;
 use crate::sums::{Addition, GroupSums, Sums};
 use crate::version::WriteTimes;
@@ -95,6 +96,15 @@ impl MemtableSet {
     fn apply_addition(&mut self, addition: Addition) {
         self.sums.add(addition);
         self.active_deltas.add(addition);
+    }
+
+    /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
+    pub fn prefetch_sums(&self, key: &[u8]) {
+        let Some(partition) = key.first_chunk() else { return };
+        let group = u16::from_be_bytes(*partition);
+        let slot = leaf_of_key(key);
+        self.sums.prefetch(group, slot);
+        self.active_deltas.prefetch(group, slot);
     }
 
     /// The sums of a group, committed or not; `None` if all of them are zero.

@@ -5,7 +5,9 @@
 //! within one node. Keys are never removed.
 
 use super::arena::Segments;
+use crate::prefetch::prefetch_bytes;
 use std::cmp::Ordering;
+use zerocopy::IntoBytes;
 
 const FANOUT: usize = 64;
 
@@ -137,6 +139,9 @@ impl OrderedIndex {
             at = inner.children[child];
         }
         let leaf = &self.leaves[at];
+        // A binary search would miss the processor cache at each step, one after the other.
+        prefetch_bytes(leaf.prefixes.as_bytes());
+        prefetch_bytes(leaf.keys.as_bytes());
         let rank = leaf.find_rank(prefix, &mut order);
         let before = leaf.key_before(rank);
         let mut split = self.insert_leaf(at, rank, prefix, key);
