@@ -10,9 +10,10 @@ import time
 PORT = os.environ.get("PORT", "16020")
 # After the load, the nodes clear the pages of their memory reserve; that is no cost of a read.
 SETTLE_SECONDS = 3
+KEYS = 50_000
 SHAPES = {
-    1: "--connections 50 --depth 16 --keys 50000 --pin 1",
-    3: "--connections 24 --depth 8 --keys 50000",
+    1: "--connections 50 --depth 16 --pin 1",
+    3: "--connections 24 --depth 8",
 }
 # By number of nodes and name: options of `coronet bench`, seconds of warm-up, seconds of measurement.
 LOADS = {
@@ -26,20 +27,21 @@ LOADS = {
 
 
 class Nodes:
-    def __init__(self, build):
+    def __init__(self, build, port=PORT):
         """`build` is a directory with a coronetd and a coronet that speaks its protocol."""
         self.build = build
+        self.port = int(port)
         self.pids = []
 
     def build_command(self, arguments, node=0):
-        return [self.build / "coronet", "--addr", f"127.0.0.1:{int(PORT) + 10 * node}", *arguments.split()]
+        return [self.build / "coronet", "--addr", f"127.0.0.1:{self.port + 10 * node}", *arguments.split()]
 
     def run_command(self, arguments, check=True, node=0):
         return subprocess.run(self.build_command(arguments, node), capture_output=True, check=check)
 
     def build_bench(self, options):
         pids = ",".join(self.pids)
-        shape = SHAPES[len(self.pids)]
+        shape = SHAPES[len(self.pids)] + ("" if "--keys" in options else f" --keys {KEYS}")
         return self.build_command(f"bench --json --quiet --strict --server-pid {pids} {shape} {options}")
 
     def run_bench(self, options):
@@ -53,10 +55,10 @@ class Nodes:
 
 
 @contextlib.contextmanager
-def start_empty_nodes(build, count, cores=1, settings=None):
+def start_empty_nodes(build, count, cores=1, settings=None, port=PORT):
     """Yields nodes that serve. `settings` maps environment variables to their values."""
-    nodes = Nodes(build)
-    command = [build / "coronetd", "dev", "--nodes", str(count), "--cores", str(cores), "--port", PORT]
+    nodes = Nodes(build, port)
+    command = [build / "coronetd", "dev", "--nodes", str(count), "--cores", str(cores), "--port", str(port)]
     environment = os.environ | (settings or {})
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as parent:
         try:
@@ -73,9 +75,9 @@ def start_empty_nodes(build, count, cores=1, settings=None):
 
 
 @contextlib.contextmanager
-def start_nodes(build, count):
+def start_nodes(build, count, port=PORT):
     """Yields nodes that have all keys."""
-    with start_empty_nodes(build, count) as nodes:
+    with start_empty_nodes(build, count, port=port) as nodes:
         nodes.run_bench("--load-only --w all")
         time.sleep(SETTLE_SECONDS)
         yield nodes

@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Compares builds under the loads of perf/peers and perf/cluster, in turn, and prints a table.
+"""Compares builds under the loads of perf/peers and perf/cluster, and prints a table.
 
     perf/builds/run.py DIR DIR...      each DIR has a coronetd and a coronet that speaks its protocol
 
-Environment variables: ROUNDS (3), PORT (16020). Takes about a minute per build and round.
+The nodes of all builds exist at once and take turns of about a second, so that the builds share the
+machine's noise. Between its turns a node is stopped, and its compactions wait.
+
+Environment variables: ROUNDS (12), PORT (16020). Takes about 10 s per build and round.
 """
 
-import collections
+import contextlib
 import os
 import pathlib
 import signal
@@ -15,38 +18,74 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
-from local_nodes import LOADS, start_nodes
+from local_nodes import LOADS, PORT, start_nodes
+
+ROUNDS = int(os.environ.get("ROUNDS", 12))
+WARMUP_SECONDS = 0.3
+TURN_SECONDS = 1
+NEW_KEYS = "--read-percent 0 --value-size 100 --keys 50000000 --prefix new:"
 
 
-def measure_loads(build, count):
-    with start_nodes(build, count) as nodes:
-        for name, load in LOADS[count].items():
-            yield f"{count} | {name}", nodes.measure_cost(load)
+def signal_nodes(nodes, number):
+    for pid in nodes.pids:
+        os.kill(int(pid), number)
 
 
-def measure_last_replica(build):
+def take_turn(nodes, options):
+    signal_nodes(nodes, signal.SIGCONT)
+    micros = nodes.measure_cost((options, WARMUP_SECONDS, TURN_SECONDS))
+    signal_nodes(nodes, signal.SIGSTOP)
+    return micros
+
+
+def format_cell(costs, first_costs):
+    cell = f"{statistics.median(costs):.2f}"
+    if costs is first_costs:
+        return cell
+    low, median, high = statistics.quantiles(cost / first for cost, first in zip(costs, first_costs))
+    return f"{cell}; {median:.2f} ({low:.2f} to {high:.2f})"
+
+
+def print_row(heading, clusters, options):
+    rounds = [[take_turn(nodes, options) for nodes in clusters] for _ in range(ROUNDS)]
+    columns = list(zip(*rounds))
+    print("|", heading, "|", " | ".join(format_cell(costs, columns[0]) for costs in columns), "|", flush=True)
+
+
+@contextlib.contextmanager
+def start_stopped_clusters(builds, count):
+    with contextlib.ExitStack() as stack:
+        clusters = []
+        for number, build in enumerate(builds):
+            clusters.append(stack.enter_context(start_nodes(build, count, int(PORT) + 100 * number)))
+            signal_nodes(clusters[-1], signal.SIGSTOP)
+            stack.callback(signal_nodes, clusters[-1], signal.SIGCONT)
+        yield clusters
+
+
+def kill_all_but_one(nodes):
     """Without the other two, a replica has the load and the CPU of a single node."""
-    with start_nodes(build, 3) as nodes:
-        while len(nodes.pids) > 1:
-            os.kill(int(nodes.pids.pop()), signal.SIGKILL)
-        time.sleep(1)
-        yield "1 of 3 | GET, R = 1", nodes.measure_cost(LOADS[3]["GET, R = 1"])
+    while len(nodes.pids) > 1:
+        os.kill(int(nodes.pids.pop()), signal.SIGKILL)
+    signal_nodes(nodes, signal.SIGCONT)
+    time.sleep(1)
+    signal_nodes(nodes, signal.SIGSTOP)
 
 
 def main(builds):
-    costs = collections.defaultdict(lambda: collections.defaultdict(list))
-    measurements = [lambda build: measure_loads(build, 1), measure_last_replica, lambda build: measure_loads(build, 3)]
-    for _ in range(int(os.environ.get("ROUNDS", 3))):
-        for measure in measurements:
-            for build in builds:
-                for row, micros in measure(build):
-                    costs[row][build].append(micros)
-    print("CPU of all nodes per request in microseconds: median (least to most).\n")
+    print("Median CPU of all nodes per request in microseconds; its ratio to the first build, with quartiles.\n")
     print("| nodes | load |", " | ".join(build.name for build in builds), "|")
     print("|---" * (len(builds) + 2) + "|")
-    for row, runs in costs.items():
-        cells = (f"{statistics.median(r):.2f} ({min(r):.2f} to {max(r):.2f})" for r in runs.values())
-        print("|", row, "|", " | ".join(cells), "|")
+    for count, loads in LOADS.items():
+        with start_stopped_clusters(builds, count) as clusters:
+            for name, (options, _, _) in loads.items():
+                print_row(f"{count} | {name}", clusters, options)
+            if count == 1:
+                print_row("1 | PUT of 100 bytes, new keys", clusters, NEW_KEYS)
+    with start_stopped_clusters(builds, 3) as clusters:
+        for nodes in clusters:
+            kill_all_but_one(nodes)
+        print_row("1 of 3 | GET, R = 1", clusters, LOADS[3]["GET, R = 1"][0])
 
 
 if __name__ == "__main__":

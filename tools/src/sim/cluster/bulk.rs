@@ -46,6 +46,12 @@ pub(super) fn complete_options(seed: u64, options: &Options) -> Options {
     }
 }
 
+/// A bulk run uses none of the drawn clients, keys and faults.
+pub(super) fn describe_setting(world: &World) -> String {
+    let bug = world.bug.map(|bug| format!(", bug {bug}")).unwrap_or_default();
+    format!("{} nodes, N={REPLICAS}, bulk{bug}", world.hosts.len())
+}
+
 pub(super) fn run(world: &mut World) {
     for host in &mut world.hosts {
         host.set_replicas(REPLICAS);

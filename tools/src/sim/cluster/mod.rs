@@ -173,6 +173,9 @@ pub fn run(seed: u64, options: &Options) -> Report {
         false => world.run(),
     }));
     let mut report = world.build_report();
+    if options.is_bulk {
+        report.setting = bulk::describe_setting(&world);
+    }
     if let Err(panic) = outcome {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

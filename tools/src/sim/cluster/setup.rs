@@ -83,7 +83,7 @@ impl World {
         let has_low_limit = rng.below(8) == 0 && !(options.is_soak && options.has_regions);
         let max_value_bytes = has_low_limit.then_some(LOW_MAX_VALUE_BYTES);
         // In a fifth of the short runs garbage is collected while the clients work.
-        let has_short_cycles = seed % 5 == 4 && !options.is_soak;
+        let has_short_cycles = seed % 5 == 4 && !options.is_soak && !options.is_bulk;
         let repair_interval = options.repair_interval.or(has_short_cycles.then_some(3));
         let repair_interval =
             repair_interval.map_or(ClusterSettings::default().repair_interval, Duration::from_secs);
