@@ -267,7 +267,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
                 apply_timeout: deadline,
             },
             applied: ReplicaResponse::Applied {
-                object: object.into(),
+                object: object.to_vec(),
                 delta: None,
                 context: vec![0; 24],
                 hlc: Hlc(1),

@@ -63,7 +63,7 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
         ),
         (generate_bytes(), generate_durability(), generate_hint()).prop_map(
             |(object, durability, hint_for)| {
-                ReplicaRequest::Merge { object: object.into(), durability, hint_for }
+                ReplicaRequest::Merge { object, durability, hint_for }
             }
         ),
         (generate_bytes(), generate_durability(), generate_hint()).prop_map(
@@ -203,7 +203,7 @@ fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
     prop_oneof![
         applied.prop_map(|(object, context, hlc, siblings, stored)| ReplicaResponse::Applied {
             delta: object.get(20..).map(<[u8]>::to_vec),
-            object: object.into(),
+            object,
             context,
             hlc: Hlc(hlc),
             siblings,

@@ -27,12 +27,8 @@ pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
 }
 
 pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
-    read_slice(reader).map(<[u8]>::to_vec)
-}
-
-pub(super) fn read_slice<'a>(reader: &mut Reader<'a>) -> DecodeResult<&'a [u8]> {
     let len = require_field(reader.u32())?;
-    require_field(reader.take(len as usize))
+    Ok(require_field(reader.take(len as usize))?.to_vec())
 }
 
 pub(super) fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> DecodeResult<bool> {

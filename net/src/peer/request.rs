@@ -7,8 +7,7 @@ use coronet_ring::region::message::RelayRequest;
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
 use super::fields::{
-    DecodeResult, read_bool, read_bytes, read_option, read_slice, require_field, write_bytes,
-    write_option,
+    DecodeResult, read_bool, read_bytes, read_option, require_field, write_bytes, write_option,
 };
 use super::message::MessageError;
 use super::{feed, kinds};
@@ -29,12 +28,9 @@ pub(super) fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
             write_option(write.token.as_ref(), into, |token, into| into.extend_from_slice(token));
             write_durability_and_hint(*durability, *hint_for, into);
         }
-        ReplicaRequest::Merge { object, durability, hint_for } => {
+        ReplicaRequest::Merge { object, durability, hint_for }
+        | ReplicaRequest::MergeDelta { delta: object, durability, hint_for } => {
             write_bytes(object, into);
-            write_durability_and_hint(*durability, *hint_for, into);
-        }
-        ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
-            write_bytes(delta, into);
             write_durability_and_hint(*durability, *hint_for, into);
         }
         ReplicaRequest::Read { max_inline_bytes } => {
@@ -98,7 +94,7 @@ pub(super) fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Re
             }
         }
         kinds::REQUEST_MERGE => ReplicaRequest::Merge {
-            object: read_slice(reader)?.into(),
+            object: read_bytes(reader)?,
             durability: read_durability(reader)?,
             hint_for: read_hint_target(reader)?,
         },

@@ -10,8 +10,7 @@ use coronet_ring::data_types::MutationError;
 use coronet_ring::region::message::KeyPage;
 
 use super::fields::{
-    DecodeResult, read_bool, read_bytes, read_option, read_slice, require_field, write_bytes,
-    write_option,
+    DecodeResult, read_bool, read_bytes, read_option, require_field, write_bytes, write_option,
 };
 use super::message::MessageError;
 use super::{feed, kinds};
@@ -154,7 +153,7 @@ pub(super) fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<R
 }
 
 fn read_applied(reader: &mut Reader<'_>) -> DecodeResult<ReplicaResponse> {
-    let object = read_slice(reader)?.into();
+    let object = read_bytes(reader)?;
     let context = read_bytes(reader)?;
     let hlc = Hlc(require_field(reader.u64())?);
     let siblings = require_field(reader.u16())?;

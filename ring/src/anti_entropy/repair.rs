@@ -120,7 +120,7 @@ pub(super) struct Repair {
 }
 
 fn build_merge(object: Vec<u8>) -> ReplicaRequest {
-    ReplicaRequest::Merge { object: object.into(), durability: Durability::Durable, hint_for: None }
+    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None }
 }
 
 impl Repair {

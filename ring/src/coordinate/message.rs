@@ -4,7 +4,6 @@
 //! validates them, because a forged context could make it drop siblings.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use thiserror::Error;
 
@@ -67,8 +66,7 @@ pub enum ReplicaRequest {
     },
     /// Merge an encoded object. The replica responds with [`Stored`](ReplicaResponse::Stored).
     Merge {
-        /// Shared by the requests to all replicas.
-        object: Arc<[u8]>,
+        object: Vec<u8>,
         durability: Durability,
         /// The unreachable replica that the receiver is a fallback for.
         hint_for: Option<NodeId>,
@@ -238,7 +236,7 @@ pub enum ReplicaResponse {
     /// The write has its dot and is applied, but not durable unless `stored` is set.
     Applied {
         /// The encoded object for the other replicas to merge.
-        object: Arc<[u8]>,
+        object: Vec<u8>,
         /// The object as a [delta](super::delta) from the issuing replica's previous copy.
         delta: Option<Vec<u8>>,
         /// The client's next context, or the result of a mutation; encoded.

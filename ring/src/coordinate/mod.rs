@@ -30,8 +30,6 @@ pub mod outcome;
 pub mod put;
 pub mod quorum;
 
-use std::sync::Arc;
-
 use crate::ids::NodeId;
 use message::ReplicaRequest;
 use outcome::RequestOutcome;
@@ -70,9 +68,9 @@ pub enum Effect {
     /// Reply to the client. Occurs exactly once.
     Reply(RequestOutcome),
     /// Send an encoded object to be merged. No response is awaited.
-    Repair { to: NodeId, object: Arc<[u8]> },
+    Repair { to: NodeId, object: Vec<u8> },
     /// Store an encoded object for a replica that missed it, until it is reachable again.
-    Hint { target: NodeId, object: Arc<[u8]> },
+    Hint { target: NodeId, object: Vec<u8> },
     /// The coordinator has finished and can be dropped.
     Done,
 }

@@ -74,7 +74,7 @@ impl MovingWrite {
         Object::default().encode(&mut object).unwrap();
         let applied = ReplicaResponse::Applied {
             delta: None,
-            object: object.into(),
+            object,
             context: Vec::new(),
             hlc: Hlc(1),
             siblings: 1,

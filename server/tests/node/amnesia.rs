@@ -63,14 +63,14 @@ fn apply_write_in(
     let write = ClientWrite { value, context, ..ClientWrite::default() };
     let request = ReplicaRequest::Apply { write, durability: Durability::Buffered, hint_for: None };
     match send_request_in(node, keyspace, key, request).into_iter().next() {
-        Some(ReplicaResponse::Applied { object, context, .. }) => (object.to_vec(), context),
+        Some(ReplicaResponse::Applied { object, context, .. }) => (object, context),
         other => panic!("{other:?}"),
     }
 }
 
 fn merge_object(node: &TestNode, key: &[u8], object: &[u8]) {
     let request = ReplicaRequest::Merge {
-        object: object.into(),
+        object: object.to_vec(),
         durability: Durability::Buffered,
         hint_for: None,
     };
@@ -230,11 +230,8 @@ fn object_dropped_by_age_is_not_a_lost_write() {
         // The node's counter is above the old dot.
         (0..5).for_each(|n| drop(apply_write(&node, format!("k{n}").as_bytes(), b"v", b"")));
         node.advance_time(hour * 2);
-        let request = ReplicaRequest::Merge {
-            object: old.into(),
-            durability: Durability::Buffered,
-            hint_for: None,
-        };
+        let request =
+            ReplicaRequest::Merge { object: old, durability: Durability::Buffered, hint_for: None };
         // The keyspace has no copy of the key, as if the engine had dropped it.
         send_request_in(&node, keyspace, b"k", request);
         assert_eq!(count_renewals(&node), renewals, "{options:?}");

@@ -170,7 +170,7 @@ fn import_that_was_read_before_a_clearance_is_refused() {
     let ReplicaResponse::Applied { object, .. } = send(build_write()) else { panic!("no write") };
     let import = |read_in: &Topology| {
         send(ReplicaRequest::Relay(RelayRequest::Import {
-            object: object.to_vec(),
+            object: object.clone(),
             regions_version: read_in.regions().version,
             hint_for: None,
         }))

@@ -71,7 +71,7 @@ fn hints_of_a_relay_become_partition_hints_at_the_limit() {
         let written = send_request(&node, n, build_write(None)).remove(0);
         let ReplicaResponse::Applied { object, .. } = written else { panic!("{written:?}") };
         let hint_for = Some(NodeId(101));
-        let import = RelayRequest::Import { object: object.to_vec(), regions_version: 0, hint_for };
+        let import = RelayRequest::Import { object, regions_version: 0, hint_for };
         assert_eq!(
             send_request(&node, n, ReplicaRequest::Relay(import)),
             [ReplicaResponse::Stored]

@@ -376,10 +376,7 @@ impl GetCoordinator {
                     && slot.write_back == WriteBackState::Unsent;
                 if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
                     mark(Mark::ReadRepair);
-                    effects.push(Effect::Repair {
-                        to: slot.peer.node,
-                        object: merged.as_ref().into(),
-                    });
+                    effects.push(Effect::Repair { to: slot.peer.node, object: merged.to_vec() });
                 }
             }
         }

@@ -34,7 +34,7 @@ impl GetCoordinator {
                     self.repaired |= matches!(slot.state, SlotState::Copy(_));
                     self.slots[at].write_back = WriteBackState::Sent;
                     let request = ReplicaRequest::Merge {
-                        object: object.as_slice().into(),
+                        object: object.clone(),
                         durability: Durability::Durable,
                         hint_for: None,
                     };

@@ -22,8 +22,6 @@ mod start;
 
 pub use start::{IssuerResponse, PutOptions, PutRequest};
 
-use std::sync::Arc;
-
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
@@ -41,7 +39,7 @@ const MIN_BUSY_BACKOFF: Micros = 10_000;
 /// The issuing replica's response.
 #[derive(Debug, Clone)]
 struct AppliedWrite {
-    object: Arc<[u8]>,
+    object: Vec<u8>,
     delta: Option<Vec<u8>>,
     context: Vec<u8>,
     hlc: Hlc,
@@ -297,7 +295,7 @@ impl PutCoordinator {
         let slot = &mut self.slots[at];
         slot.state = SlotState::Pending;
         let request = ReplicaRequest::Merge {
-            object: Arc::clone(&applied.object),
+            object: applied.object.clone(),
             durability: self.options.durability,
             hint_for: slot.hint_for(),
         };
@@ -339,7 +337,7 @@ impl PutCoordinator {
     fn send_hint(&self, at: usize, effects: &mut Vec<Effect>) {
         if let Some(applied) = &self.applied {
             let target = self.slots[at].replica.node;
-            effects.push(Effect::Hint { target, object: Arc::clone(&applied.object) });
+            effects.push(Effect::Hint { target, object: applied.object.clone() });
         }
     }
 

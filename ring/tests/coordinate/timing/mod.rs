@@ -53,7 +53,7 @@ fn encode_object(counter: u64) -> Vec<u8> {
 fn build_applied(stored: bool) -> ReplicaResponse {
     ReplicaResponse::Applied {
         delta: None,
-        object: encode_object(1).into(),
+        object: encode_object(1),
         context: vec![1],
         hlc: Hlc(1),
         siblings: 1,
@@ -130,7 +130,7 @@ fn put_replies_at_w_and_late_replicas_get_hints() {
     );
     assert_eq!(put.next_tick(), Some(DEADLINE));
     put.tick(DEADLINE, &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1).into() };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done]);
     assert_eq!(put.next_tick(), None);
 }
@@ -225,7 +225,7 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
     put.tick(put.next_tick().unwrap(), &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1).into() };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done], "the client has its reply, so a hint is enough");
 }
 
@@ -261,7 +261,7 @@ fn late_responses_are_awaited_for_two_seconds() {
     assert_eq!(put.next_tick(), Some(2_000_005));
     effects.clear();
     put.tick(2_000_005, &mut effects);
-    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1).into() };
+    let hint = Effect::Hint { target: NodeId(3), object: encode_object(1) };
     assert_eq!(effects, [hint, Effect::Done]);
 
     let request = GetRequest { deadline: minute, ..build_get_request(quorum, mode) };

@@ -197,7 +197,7 @@ fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Read { acks, .. }) if !acks.repaired));
     get.on_response(NodeId(1), ReplicaResponse::Copy(None), 4, &mut budgets, &mut effects);
-    let repair = Effect::Repair { to: NodeId(1), object: encode_object(2).into() };
+    let repair = Effect::Repair { to: NodeId(1), object: encode_object(2) };
     assert_eq!(effects, [repair, Effect::Done]);
 }
 

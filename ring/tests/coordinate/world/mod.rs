@@ -164,16 +164,14 @@ impl World {
                     Effect::Send { to, request } => {
                         self.send_message(Message::Request(to, request), &mut queue)
                     }
-                    Effect::Repair { to, object } => {
-                        queue.push(Message::Repair(to, object.to_vec()))
-                    }
+                    Effect::Repair { to, object } => queue.push(Message::Repair(to, object)),
                     Effect::Reply(reply) => {
                         assert!(outcome.replace(reply).is_none(), "the coordinator replied twice");
                     }
                     Effect::Hint { target, object } => {
                         let me = self.me;
                         let hints = &mut self.nodes.get_mut(&me).unwrap().hints;
-                        hints.entry(target).or_default().push((key.to_vec(), object.to_vec()));
+                        hints.entry(target).or_default().push((key.to_vec(), object));
                     }
                     Effect::Done => {
                         assert!(!is_done, "the coordinator finished twice");

@@ -101,7 +101,7 @@ impl Node {
         vec![
             ReplicaResponse::Applied {
                 delta: None,
-                object: object.into(),
+                object,
                 context,
                 hlc: applied.hlc,
                 siblings: applied.siblings as u16,

@@ -60,7 +60,7 @@ impl<E: NodeEnv> ClusterState<E> {
             key: delivery.key.clone(),
             cycle: delivery.cycle,
             deadline: None,
-            request: build_merge_request(delivery.object.as_slice().into(), hint_for),
+            request: build_merge_request(delivery.object.clone(), hint_for),
         };
         let delivery = Box::new(delivery);
         if seeded(Bug::HintDeletedWhenSent) {

@@ -420,7 +420,7 @@ mod tests {
             keyspace: 0,
             partition: PartitionId(0),
             key: b"k".to_vec(),
-            request: ReplicaRequest::Merge { object: object.into(), durability, hint_for: None },
+            request: ReplicaRequest::Merge { object, durability, hint_for: None },
         }
     }
 

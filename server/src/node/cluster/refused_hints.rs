@@ -76,7 +76,7 @@ mod tests {
             key: b"k".to_vec(),
             deadline: None,
             request: ReplicaRequest::Merge {
-                object: vec![0; bytes].into(),
+                object: vec![0; bytes],
                 durability: Durability::Durable,
                 hint_for: Some(NodeId(2)),
             },

@@ -416,8 +416,9 @@ impl Requests {
 /// Bytes of the objects in a response.
 pub(super) fn count_object_bytes(response: &ReplicaResponse) -> usize {
     match response {
-        ReplicaResponse::Applied { object, .. } => object.len(),
-        ReplicaResponse::Copy(Some(object)) => object.len(),
+        ReplicaResponse::Applied { object, .. } | ReplicaResponse::Copy(Some(object)) => {
+            object.len()
+        }
         ReplicaResponse::Keys { entries, .. } => {
             entries.iter().map(|entry| entry.key.len() + entry.object.len()).sum()
         }

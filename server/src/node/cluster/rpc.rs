@@ -1,7 +1,5 @@
 //! Requests to replicas, on this node and on others, and their responses.
 
-use std::sync::Arc;
-
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::coordinate::message::{
@@ -29,11 +27,7 @@ pub(super) struct OutgoingRequest {
 
 impl OutgoingRequest {
     /// Merges an object into the copy of a replica, or into that of this node with a hint.
-    pub(super) fn for_merge(
-        info: &RequestInfo,
-        object: Arc<[u8]>,
-        hint_for: Option<NodeId>,
-    ) -> Self {
+    pub(super) fn for_merge(info: &RequestInfo, object: Vec<u8>, hint_for: Option<NodeId>) -> Self {
         OutgoingRequest {
             keyspace: info.keyspace,
             partition: info.partition,
@@ -52,7 +46,7 @@ impl OutgoingRequest {
             key: Vec::new(),
             cycle: Cycle(u64::MAX), // without an object it is never outdated
             deadline: None,
-            request: build_merge_request(Arc::default(), Some(hint.target)),
+            request: build_merge_request(Vec::new(), Some(hint.target)),
         }
     }
 
@@ -80,7 +74,7 @@ impl OutgoingRequest {
     }
 }
 
-pub(super) fn build_merge_request(object: Arc<[u8]>, hint_for: Option<NodeId>) -> ReplicaRequest {
+pub(super) fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
     ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for }
 }
 

@@ -258,7 +258,7 @@ impl<E: NodeEnv> ShardInner<E> {
         self.send_response(
             options.rpc_id,
             ReplicaResponse::Applied {
-                object: object.as_slice().into(),
+                object: object.clone(),
                 delta: build_delta(write.kind, stored, &object),
                 context,
                 hlc: applied.hlc,

@@ -376,7 +376,7 @@ impl<E: NodeEnv> ShardInner<E> {
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: None });
         self.commit_queue(sync_mode).push(commit, deadline, waiter);
         let applied = ReplicaResponse::Applied {
-            object: scratch.object.as_slice().into(),
+            object: scratch.object.clone(),
             delta,
             context,
             hlc: applied.hlc,
