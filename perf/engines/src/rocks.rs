@@ -14,13 +14,12 @@ use crate::spec::{Job, Subject};
 /// All three engines use filters of 10 bits per key.
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 
-/// RocksDB reads through io_uring only if the program defines this symbol.
+// Links the system's liburing ahead of the version 2.0 that glommio bundles. RocksDB is compiled
+// with the system's headers and reads fields that 2.0 does not set, so its MultiGet would spin.
 #[allow(unsafe_code)]
-// SAFETY: no other symbol has this name, and RocksDB declares it with this signature.
-#[unsafe(no_mangle)]
-extern "C" fn RocksDbIOUringEnable() -> bool {
-    true
-}
+#[link(name = "liburing.so.2", modifiers = "+verbatim")]
+// SAFETY: the block declares nothing.
+unsafe extern "C" {}
 
 pub struct Rocks {
     db: DB,
