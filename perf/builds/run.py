@@ -6,7 +6,7 @@
 The nodes of all builds exist at once and take turns of about a second, so that the builds share the
 machine's noise. Between its turns a node is stopped, and its compactions wait.
 
-Environment variables: ROUNDS (12), PORT (16020). Takes about 10 s per build and round.
+Environment variables: ROUNDS (12, at least 3), PORT (16020). Takes about 10 s per build and round.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import LOADS, PORT, start_nodes
 
-ROUNDS = int(os.environ.get("ROUNDS", 12))
+ROUNDS = max(int(os.environ.get("ROUNDS", 12)), 3)
 WARMUP_SECONDS = 0.3
 TURN_SECONDS = 1
 NEW_KEYS = "--read-percent 0 --value-size 100 --keys 50000000 --prefix new:"
@@ -28,7 +28,8 @@ NEW_KEYS = "--read-percent 0 --value-size 100 --keys 50000000 --prefix new:"
 
 def signal_nodes(nodes, number):
     for pid in nodes.pids:
-        os.kill(int(pid), number)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), number)
 
 
 def take_turn(nodes, options):
@@ -73,6 +74,8 @@ def kill_all_but_one(nodes):
 
 
 def main(builds):
+    # Unwinds, so that no node stays stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     print("Median CPU of all nodes per request in microseconds; its ratio to the first build, with quartiles.\n")
     print("| nodes | load |", " | ".join(build.name for build in builds), "|")
     print("|---" * (len(builds) + 2) + "|")

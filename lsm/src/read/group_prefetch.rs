@@ -96,7 +96,6 @@ impl<E: Env> KeyspaceTree<E> {
             chains.iter().flatten().for_each(|chain| memtable.prefetch_slot(chain.hash));
         });
         for chain in chains.iter().flatten() {
-            self.memtables.borrow().prefetch_sums(chain.key);
             find_candidates(version, chain.key)
                 .for_each(|(_, live)| live.file().prefetch_filter(chain.hash));
         }

@@ -128,6 +128,10 @@ fn run_benchmark(args: RunArgs) -> Result<(), BenchError> {
         cpu: args.cpu,
         limit: Duration::from_secs(args.limit.unwrap_or(default_limit)),
     };
+    let has_engine = |subject| plan.subjects.contains(&subject);
+    if has_engine(Subject::RocksdbAsync) && !has_engine(Subject::Rocksdb) {
+        return Err("rocksdb-async reads the data of rocksdb: add that to --engines".into());
+    }
     fs::create_dir_all(&plan.scratch)?;
     if let Some(dir) = args.out.parent() {
         fs::create_dir_all(dir)?;

@@ -14,7 +14,7 @@ pub enum Subject {
     Coronet,
     /// RocksDB, leveled.
     Rocksdb,
-    /// RocksDB with `async_io`, on the same data; only for multi-gets and scans, which it affects.
+    /// RocksDB with `async_io`, for multi-gets and scans; reads the data of `rocksdb`.
     RocksdbAsync,
     /// fjall, leveled.
     Fjall,

@@ -69,7 +69,10 @@ pub struct SimArgs {
     pub soak: bool,
     /// Move large values and many hints over links of limited bandwidth; check that no request
     /// fails.
-    #[arg(long, conflicts_with_all = ["long_run", "nodes", "faults", "feed", "data_types", "backups"])]
+    #[arg(long, conflicts_with_all = [
+        "long_run", "nodes", "faults", "fault_ids", "clients", "keys", "seconds", "operations",
+        "feed", "data_types", "backups", "gossip_only", "minimize",
+    ])]
     pub bulk: bool,
     /// Follow the change feed; check that it misses no acknowledged write.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! What the shell calls for the connections of clients.
+//! The shell's interface to client connections.
 
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::CoreId;

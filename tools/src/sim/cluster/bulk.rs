@@ -28,7 +28,7 @@ const LARGE_VALUES: usize = 64;
 const LARGE_VALUE_BYTES: usize = 1 << 20;
 /// One large value takes 10 s, twice the time after which a silent link is closed.
 const SLOW_BYTES_PER_SECOND: u32 = 100 << 10;
-const MISSED_WRITES: usize = 4000;
+const WRITES_DURING_OUTAGE: usize = 4000;
 /// From the start of a node until it has the writes that it missed.
 const MAX_HANDOFF_TIME: Duration = Duration::from_secs(5);
 /// The deadline of each request, and the time for which it is repeated while the node is busy.
@@ -83,7 +83,7 @@ fn run_episodes(world: &mut World) -> Result<(), String> {
     limit_bandwidth(world, bandwidth);
     check_handoff(world, &client)?;
     let mut history = world.history.borrow_mut();
-    history.acknowledged += (LARGE_VALUES + 1 + MISSED_WRITES) as u64;
+    history.acknowledged += (LARGE_VALUES + 1 + WRITES_DURING_OUTAGE) as u64;
     history.reads += LARGE_VALUES as u64;
     Ok(())
 }
@@ -94,7 +94,7 @@ fn check_handoff(world: &mut World, client: &BulkClient) -> Result<(), String> {
     let table = table.ok_or("the coordinator reports no placement")?;
     world.stop_process(RESTARTED_HOST, false);
     world.run_for(Duration::from_secs(1));
-    let keys = build_keys("missed", MISSED_WRITES);
+    let keys = build_keys("missed", WRITES_DURING_OUTAGE);
     run_all(world, keys.iter().map(|key| client.put(key, b"small", Quorum::MAJORITY)))?;
     world.start_process(RESTARTED_HOST);
     world.run_for(MAX_HANDOFF_TIME);
@@ -104,8 +104,12 @@ fn check_handoff(world: &mut World, client: &BulkClient) -> Result<(), String> {
         let replicas = table.preference_list(table.locate_key(key), REPLICAS);
         replicas.into_iter().any(|node| Some(node) == network.node_id())
     };
-    // A sample, because hints continue to arrive during the check.
-    let probes = keys.iter().filter(is_own).step_by(50).map(async |key| {
+    // A sample shows the speed of the handoff; ordinary runs check that no hint is lost.
+    let sample: Vec<_> = keys.iter().filter(is_own).step_by(20).collect();
+    if sample.is_empty() {
+        return Err("the restarted node is a replica of no key".to_owned());
+    }
+    let probes = sample.into_iter().map(async |key| {
         let copy = network.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key).await.flatten();
         let key = key.escape_ascii();
         copy.map(drop).ok_or(format!("a node lacks {key} {MAX_HANDOFF_TIME:?} after its start"))
@@ -146,8 +150,9 @@ impl BulkClient {
 
     async fn put(&self, key: &[u8], value: &[u8], w: Quorum) -> Result<(), String> {
         let request = Request::Put(PutBody { key, context: b"", value });
-        let reply =
-            self.call(&request, RequestHeader { w, ..RequestHeader::new(Op::Put, 0) }).await;
+        let reply = self
+            .send_request(&request, RequestHeader { w, ..RequestHeader::new(Op::Put, 0) })
+            .await;
         reply.map(drop).map_err(|why| format!("the write of {} {why}", key.escape_ascii()))
     }
 
@@ -155,14 +160,19 @@ impl BulkClient {
     async fn expect_value(&self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let describe = |why: &str| format!("the read of {} {why}", key.escape_ascii());
         let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
-        let reply = self.call(&Request::Get { key }, header).await.map_err(|why| describe(&why))?;
+        let reply =
+            self.send_request(&Request::Get { key }, header).await.map_err(|why| describe(&why))?;
         match GetReply::decode(&reply.body) {
             Ok(siblings) if siblings.iter().map(|sibling| sibling.value).eq([value]) => Ok(()),
             _ => Err(describe("returns another value")),
         }
     }
 
-    async fn call(&self, request: &Request<'_>, header: RequestHeader) -> Result<Reply, String> {
+    async fn send_request(
+        &self,
+        request: &Request<'_>,
+        header: RequestHeader,
+    ) -> Result<Reply, String> {
         let header = RequestHeader {
             consistency: build_strict_consistency(),
             deadline_us: REQUEST_TIMEOUT.as_micros() as u32, // 60 s fit
