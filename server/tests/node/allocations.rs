@@ -83,10 +83,10 @@ fn get_from_memory_allocates_nothing() {
 }
 
 #[test]
-fn put_allocates_fewer_than_8_times() {
+fn put_allocates_fewer_than_3_times() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
     let put = Request::Put(PutBody { key: b"k", context: b"", value: &[1; 16] });
     let allocations = count_allocations(&node, &conn, &put, Status::Ok);
-    assert!((1.0..8.0).contains(&allocations), "{allocations} allocations per PUT");
+    assert!((1.0..3.0).contains(&allocations), "{allocations} allocations per PUT");
 }
