@@ -16,9 +16,9 @@ use crate::output::{Output, WrittenTable};
 use crate::signal::Signal;
 use crate::version::set::{Change, FlushedMemtable};
 use crate::version::{PlacedTable, RunId};
-use crate::{BlockCache, EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
+use crate::{EntryKind, EntryRef, Error, Memtable, Millis, Pos, Result, TableId};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(crate) struct Flusher {
     /// Notified when a memtable becomes immutable or the policy changes.
     pub wake: Signal,
     pub health: Health,
+    /// The SSTable that is being written, and so the number of its run.
+    pub pending_table: Cell<Option<TableId>>,
 }
 
 impl Flusher {
@@ -55,7 +57,9 @@ pub(crate) async fn run_flushes<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             tree.wait_for_immutable(epoch).await;
             continue;
         };
-        match tree.flush_memtable(&memtable).await {
+        let flushed = tree.flush_memtable(&memtable).await;
+        flusher.pending_table.set(None);
+        match flushed {
             Ok(()) => flusher.health.record_success(),
             Err(error) => {
                 tree.record_failure(&flusher.health, error);
@@ -160,6 +164,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// WAL.
     async fn write_run(&self, memtable: &ImmutableMemtable) -> Result<(RunId, WrittenTable<E>)> {
         let id = self.versions.new_table_id();
+        self.flusher.pending_table.set(Some(id));
         let written = match self.write_table(id, memtable).await {
             Ok(table) => self.wal.wait_synced(memtable.last).await.map(|()| table),
             failed => failed,
@@ -176,11 +181,10 @@ impl<E: Env> KeyspaceTree<E> {
         table: Option<PlacedTable<E>>,
     ) -> Result<()> {
         let floor = self.engine.compute_wal_floor(FloorChange::Flushed(self.keyspace))?;
-        let deltas =
-            if seeded(Bug::FlushLosesSums) { Rc::default() } else { memtable.deltas.clone() };
         let change = Change {
             added: table.into_iter().collect(),
-            flushed: Some(FlushedMemtable { through: memtable.last, wal_floor: floor, deltas }),
+            flushed: Some(FlushedMemtable { through: memtable.last, wal_floor: floor }),
+            deltas: (!seeded(Bug::FlushLosesSums)).then(|| memtable.deltas.clone()),
             ..Change::default()
         };
         let retry = async |error| self.wait_manifest_retry(self.flush_health(), error).await;
@@ -209,7 +213,7 @@ impl<E: Env> KeyspaceTree<E> {
             match pause {
                 Pause::Yield => {}
                 Pause::Drain => flush.output.drain().await?,
-                Pause::LargeValue(pos) => flush.add_blob(memtable, pos, &self.cache).await?,
+                Pause::LargeValue(pos) => flush.add_blob(self, memtable, pos).await?,
             }
             self.env.coop().await;
             self.extend_reserve_release(self.flush_health());
@@ -217,7 +221,7 @@ impl<E: Env> KeyspaceTree<E> {
                 return Err(Error::Closed);
             }
         }
-        flush.output.finish(immutable.written).await
+        flush.output.finish(self, immutable.written).await
     }
 }
 
@@ -231,14 +235,14 @@ enum Pause {
 }
 
 /// Progress of writing one memtable to an SSTable.
-struct TableFlush<'a, E: Env> {
-    output: Output<'a, E>,
+struct TableFlush<E: Env> {
+    output: Output<E>,
     now: Millis,
     next: Option<Pos>,
     previous: Option<Pos>,
 }
 
-impl<E: Env> TableFlush<'_, E> {
+impl<E: Env> TableFlush<E> {
     /// Writes the newest version of each key, up to [`YIELD_BYTES`].
     fn push_slice(&mut self, memtable: &Memtable) -> Result<Pause> {
         let mut bytes = 0;
@@ -270,14 +274,18 @@ impl<E: Env> TableFlush<'_, E> {
 
     async fn add_blob(
         &mut self,
+        tree: &KeyspaceTree<E>,
         memtable: &RefCell<Memtable>,
         pos: Pos,
-        cache: &BlockCache,
     ) -> Result<()> {
-        let written = self.output.write_blob(|writer| {
+        let written = self.output.write_blob(tree, |writer| {
             let memtable = memtable.borrow();
             let entry = memtable.entry(pos);
-            writer.push_piece(&entry, entry.visible(Millis(0)).unwrap_or_default(), Some(cache))
+            writer.push_piece(
+                &entry,
+                entry.visible(Millis(0)).unwrap_or_default(),
+                Some(&tree.cache),
+            )
         });
         let handle = written.await?;
         let kind = EntryKind::Blob;

@@ -51,7 +51,7 @@ mod write;
 pub use block::Codec;
 pub use cache::{BlockCache, CacheStats};
 pub use compaction::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
-pub use engine::{Checkpoint, CompactionFilter, Engine, FilterDecision, Keyspace};
+pub use engine::{Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace};
 pub use error::{Error, Result};
 pub use keyspace::{KeyspaceId, KeyspaceOptions};
 pub use leaves::{LeafMask, leaf_of_key};

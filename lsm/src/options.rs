@@ -16,6 +16,9 @@ pub struct Options {
     /// Immutable memtables that may wait for their flush. When there are this many, commits slow
     /// down as the active memtable fills, and writes fail as busy when it exceeds twice its size.
     pub max_immutable_memtables: usize,
+    /// An [`Ingestion`](crate::Ingestion) of fewer bytes goes through the WAL: each run in level 0
+    /// brings the next compaction closer, however small it is.
+    pub min_ingested_bytes: usize,
     /// Size of a WAL segment, bytes; a multiple of 4096.
     pub wal_segment_bytes: u64,
     /// WAL segments in reserve for a full disk: deletes are written to them, and their space goes
@@ -84,6 +87,7 @@ impl Default for Options {
         Options {
             memtable_bytes: 64 << 20,
             max_immutable_memtables: 2,
+            min_ingested_bytes: 2 << 20,
             wal_segment_bytes: 32 << 20,
             reserve_segments: 3,
             sync_interval: Duration::from_millis(50),
@@ -118,6 +122,7 @@ impl Options {
     pub fn tiny() -> Self {
         Options {
             memtable_bytes: 32 << 10,
+            min_ingested_bytes: 1 << 10,
             wal_segment_bytes: 64 << 10,
             reserve_segments: 0,
             block_bytes: 4 << 10,

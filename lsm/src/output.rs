@@ -1,4 +1,4 @@
-//! What a flush or a compaction step writes: one SSTable and at most one blob file.
+//! What a flush, a compaction step or an ingestion writes: one SSTable and at most one blob file.
 
 use crate::blob::{Blob, BlobFile, BlobRef, BlobWriter, TableBlobs};
 use crate::engine::KeyspaceTree;
@@ -14,8 +14,7 @@ use std::rc::Rc;
 const MAX_BLOB_FILES: usize = 128;
 
 /// The files being written. After an error the caller removes the SSTable's file.
-pub(crate) struct Output<'a, E: Env> {
-    tree: &'a KeyspaceTree<E>,
+pub(crate) struct Output<E: Env> {
     id: TableId,
     table: TableWriter<E>,
     expiry: ExpiryBuilder,
@@ -34,8 +33,8 @@ pub(crate) struct WrittenTable<E: Env> {
     pub bytes: u64,
 }
 
-impl<'a, E: Env> Output<'a, E> {
-    pub async fn create(tree: &'a KeyspaceTree<E>, id: TableId, level: usize) -> Result<Self> {
+impl<E: Env> Output<E> {
+    pub async fn create(tree: &KeyspaceTree<E>, id: TableId, level: usize) -> Result<Self> {
         let uid = TableUid(tree.env.random());
         let path = build_table_path(tree.dir(), id);
         let options = tree.options();
@@ -45,7 +44,6 @@ impl<'a, E: Env> Output<'a, E> {
             .with_warm_cache(tree.cache.clone())
             .with_write_size(tree.wal.pacer().max_io_bytes(tree.env.now()));
         Ok(Output {
-            tree,
             id,
             table,
             expiry: ExpiryBuilder::default(),
@@ -97,16 +95,17 @@ impl<'a, E: Env> Output<'a, E> {
     /// is a closure because a memtable must not stay borrowed during a wait.
     pub async fn write_blob(
         &mut self,
+        tree: &KeyspaceTree<E>,
         mut push_piece: impl FnMut(&mut BlobWriter<E>) -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>> {
         let writer = match &mut self.new_blobs {
             Some(writer) => writer,
-            none => none.insert(BlobWriter::create(self.tree).await?),
+            none => none.insert(BlobWriter::create(tree).await?),
         };
         loop {
             let handle = push_piece(writer);
             writer.drain().await?;
-            self.tree.env.coop().await;
+            tree.env.coop().await;
             if let Some(handle) = handle {
                 return Ok(handle);
             }
@@ -119,8 +118,11 @@ impl<'a, E: Env> Output<'a, E> {
     }
 
     /// Makes the files durable and opens the SSTable, which must have an entry.
-    pub async fn finish(mut self, written: WriteTimes) -> Result<WrittenTable<E>> {
-        let tree = self.tree;
+    pub async fn finish(
+        mut self,
+        tree: &KeyspaceTree<E>,
+        written: WriteTimes,
+    ) -> Result<WrittenTable<E>> {
         let info = self.table.finish().await?;
         let mut bytes = info.file_bytes;
         if let Some(writer) = self.new_blobs {

@@ -101,8 +101,10 @@ stats! {
     torn_tail_bytes,
     /// Memtables flushed.
     flushes,
-    /// Bytes written by flushes.
+    /// Bytes of SSTables and blob files written by flushes and ingestions.
     flush_bytes,
+    /// SSTables written by ingestions.
+    ingested_tables,
     /// Finished compactions that rewrote SSTables.
     compactions,
     /// Compaction steps, each of which writes at most one SSTable and trims the inputs accordingly.

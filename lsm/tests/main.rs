@@ -24,6 +24,7 @@ mod full_disk;
 mod golden;
 mod golden_support;
 mod index_blocks;
+mod ingestion;
 mod inspect;
 mod keyspaces;
 mod late_writes;

@@ -40,6 +40,8 @@ struct Replica {
     written_on_listing: Option<Vec<u8>>,
     /// The `read_bytes` that each page reports.
     read_bytes: u64,
+    /// Ingested objects, until the last page commits them.
+    uncommitted: Vec<KeyObject>,
 }
 
 impl Replica {
@@ -59,6 +61,19 @@ impl Replica {
         if !merged.is_empty() {
             self.objects.insert(key.to_vec(), merged);
         }
+    }
+
+    /// Returns every second object for a merge.
+    fn ingest_objects(&mut self, objects: Vec<KeyObject>, is_last: bool) -> Vec<KeyObject> {
+        let (taken, rest): (Vec<_>, _) =
+            objects.into_iter().partition(|sent| key_hash(&sent.key).is_multiple_of(2));
+        self.uncommitted.extend(taken);
+        if is_last {
+            for KeyObject { key, object } in std::mem::take(&mut self.uncommitted) {
+                self.merge_object(&key, &object);
+            }
+        }
+        rest
     }
 
     fn compute_sums(&self) -> LeafSums {
@@ -172,6 +187,10 @@ fn run_session(
                 let body = replicas[usize::from(to == PEER)].handle_request(&key, request);
                 let response = SessionResponse { from: to, key: &key, body };
                 session.on_response(response, now, &mut throttle, &mut effects);
+            }
+            Some(SessionEffect::Ingest { objects, is_last }) => {
+                let rest = replicas[0].ingest_objects(objects, is_last);
+                session.on_ingested(rest, now, &mut throttle, &mut effects);
             }
             None => {
                 if let Some(act) = pause.take() {
@@ -360,4 +379,24 @@ fn repair_waits_for_the_throttle() {
     assert!(effects.is_empty());
     session.tick(5 * SECOND, &mut throttle, &mut effects);
     assert_eq!(effects.len(), 2, "one page of each replica: {effects:?}");
+}
+
+#[test]
+fn aborted_pull_ends_its_ingestion() {
+    let mut source = Replica::default();
+    (0..20).for_each(|key| source.write_key(PEER, &[key], Some(b"v")));
+    let mut replicas = [Replica::default(), source];
+    let mut session = Session::start_pull(SCOPE, Pull::Transfer);
+    let mut throttle = Throttle::new(u64::MAX);
+    let mut effects = Vec::new();
+    session.tick(0, &mut throttle, &mut effects);
+    while let SessionEffect::Send { to, key, request } = effects.remove(0) {
+        let body = replicas[usize::from(to == PEER)].handle_request(&key, request);
+        let response = SessionResponse { from: to, key: &key, body };
+        session.on_response(response, 0, &mut throttle, &mut effects);
+    }
+    assert_eq!(effects, [], "the next page waits for the ingestion of the first");
+    session.abort(&mut effects);
+    assert_eq!(effects[0], SessionEffect::Ingest { objects: Vec::new(), is_last: true });
+    assert!(matches!(effects[1..], [SessionEffect::Done(report)] if report.is_aborted));
 }

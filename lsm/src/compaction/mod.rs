@@ -202,7 +202,12 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     pub fn pick_job(&self, unreadable: &BTreeSet<TableId>) -> Option<CompactionPick> {
-        let shape = self.versions.with(Shape::of);
+        let mut shape = self.versions.with(Shape::of);
+        // An ingestion may overtake a flush. Its run must not take in older runs, which would put
+        // their entries above those of the flush.
+        if let Some(pending) = self.flusher.pending_table.get() {
+            shape.levels[0].retain(|run| run.number < pending.0);
+        }
         let positions = self.compactor.positions();
         let policy = self.compactor.policy();
         let context = PickContext {

@@ -114,15 +114,15 @@ impl<E: Env> KeyspaceTree<E> {
         let through = progress.through.as_deref();
         let inputs = job.inputs.iter().flat_map(|input| select_consumed_tables(input, through));
         let written = inputs.map(|live| live.written).reduce(WriteTimes::cover).unwrap_or_default();
-        Ok((Some(output.finish(written).await?), progress))
+        Ok((Some(output.finish(self, written).await?), progress))
     }
 
-    async fn fill_output<'a>(
-        &'a self,
+    async fn fill_output(
+        &self,
         job: &CompactionJob<E>,
         output_run: RunId,
         id: TableId,
-        output: &mut Option<Output<'a, E>>,
+        output: &mut Option<Output<E>>,
     ) -> Result<Progress> {
         let table_bytes = job.policy.tree().map_or(DEFAULT_TABLE_BYTES, |tree| tree.table_bytes);
         // Reads ahead half of the pacer's I/O limit, because several inputs read at about the same
@@ -194,7 +194,7 @@ impl<E: Env> KeyspaceTree<E> {
 
 impl<E: Env> StepState<'_, E> {
     /// Moves entries from the inputs to the output without waiting.
-    fn compact_entries(&mut self, mut output: Option<&mut Output<'_, E>>) -> Result<Pause> {
+    fn compact_entries(&mut self, mut output: Option<&mut Output<E>>) -> Result<Pause> {
         let mut compacted_bytes = 0;
         loop {
             let Some(entry) = self.cursor.entry() else {
@@ -286,7 +286,7 @@ impl<E: Env> StepState<'_, E> {
     }
 
     /// Adds the current entry with its value in the new blob file, and advances the cursor.
-    async fn write_blob(&mut self, output: &mut Output<'_, E>) -> Result<()> {
+    async fn write_blob(&mut self, output: &mut Output<E>) -> Result<()> {
         let Some(entry) = self.cursor.entry() else { return Ok(()) };
         let tree = self.tree;
         let relocated;
@@ -300,7 +300,8 @@ impl<E: Env> StepState<'_, E> {
             }
             None => entry.visible(Millis(0)).unwrap_or_default(),
         };
-        let handle = output.write_blob(|writer| writer.push_piece(&entry, value, None)).await?;
+        let handle =
+            output.write_blob(tree, |writer| writer.push_piece(&entry, value, None)).await?;
         let is_warm = self.cursor.is_warm();
         output.push(EntryRef { kind: EntryKind::Blob, value: &handle, ..entry }, is_warm)?;
         output.drain().await?;

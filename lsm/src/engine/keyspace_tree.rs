@@ -48,7 +48,10 @@ pub(crate) struct KeyspaceTree<E: Env> {
     pub progress: Signal,
     /// Set when the engine closes or the keyspace is dropped; never cleared.
     pub closing: Cell<bool>,
+    /// The background tasks, and the calls of ingestions that write files.
     running_tasks: Cell<usize>,
+    /// SSTables that ingestions have begun and not committed.
+    pub open_ingestions: Cell<usize>,
     /// Size of the active memtable as last reported to the engine.
     reported_bytes: Cell<usize>,
 }
@@ -80,6 +83,7 @@ impl<E: Env> KeyspaceTree<E> {
             progress: Signal::default(),
             closing: Cell::new(false),
             running_tasks: Cell::new(TASKS_PER_KEYSPACE),
+            open_ingestions: Cell::new(0),
             reported_bytes: Cell::new(0),
         };
         tree.report_active_bytes();
@@ -196,6 +200,11 @@ impl<E: Env> KeyspaceTree<E> {
         self.update_pressure();
     }
 
+    /// Whether `runs` more runs in level 0 would leave writers at full speed.
+    pub fn has_room_for_runs(&self, runs: usize) -> bool {
+        self.debt.get().without_inherited().has_room(runs, self.options().l0_slowdown)
+    }
+
     /// Makes the active memtable immutable and requests its flush, unless
     /// [`Options::max_immutable_memtables`] is reached.
     pub fn rotate_memtable_if_room(&self) {
@@ -272,6 +281,10 @@ impl<E: Env> KeyspaceTree<E> {
         self.compactor.wake_task();
         self.scrubber.wake_task();
         self.progress.notify();
+    }
+
+    pub fn on_task_start(&self) {
+        self.running_tasks.set(self.running_tasks.get() + 1);
     }
 
     pub fn on_task_end(&self) {

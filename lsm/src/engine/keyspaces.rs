@@ -131,8 +131,8 @@ impl<E: Env> EngineInner<E> {
 /// Handle to one keyspace. The engine stays open while it exists. After the keyspace was dropped,
 /// every call fails.
 pub struct Keyspace<E: Env> {
-    engine: Engine<E>,
-    tree: Rc<KeyspaceTree<E>>,
+    pub(super) engine: Engine<E>,
+    pub(super) tree: Rc<KeyspaceTree<E>>,
 }
 
 impl<E: Env> Clone for Keyspace<E> {

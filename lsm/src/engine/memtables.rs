@@ -98,6 +98,11 @@ impl MemtableSet {
         self.active_deltas.add(addition);
     }
 
+    /// Changes the sums by deltas that are in the manifest already.
+    pub fn add_durable(&mut self, deltas: &Sums) {
+        self.sums.add_all(deltas);
+    }
+
     /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
     pub fn prefetch_sums(&self, key: &[u8]) {
         let Some(partition) = key.first_chunk() else { return };

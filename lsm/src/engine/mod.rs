@@ -22,6 +22,7 @@
 mod checkpoint;
 mod clock;
 mod health;
+mod ingestion;
 mod inner;
 mod keyspace_tree;
 mod keyspaces;
@@ -30,6 +31,7 @@ mod open;
 
 pub use checkpoint::Checkpoint;
 pub(crate) use health::Health;
+pub use ingestion::Ingestion;
 pub(crate) use inner::{EngineInner, FloorChange};
 pub(crate) use keyspace_tree::KeyspaceTree;
 pub use keyspaces::Keyspace;

@@ -21,6 +21,12 @@ impl CompactionDebt {
     pub fn level0_slowdown(&self, l0_slowdown: usize) -> usize {
         l0_slowdown.max(self.level0_trigger * 2)
     }
+
+    /// Whether writers are not slowed, even with `runs` more runs in level 0.
+    pub fn has_room(&self, runs: usize, l0_slowdown: usize) -> bool {
+        self.level0_runs + runs <= self.level0_slowdown(l0_slowdown)
+            && self.level_ratio < SLOWDOWN_RATIO
+    }
 }
 
 /// Debt of one keyspace, and the part of it that its writers did not cause.

@@ -371,7 +371,7 @@ impl<E: Env> KeyspaceTree<E> {
 }
 
 /// The SSTables whose range holds `key`, with their levels, newest data first.
-pub(super) fn find_candidates<'a, E: Env>(
+pub(crate) fn find_candidates<'a, E: Env>(
     version: &'a Version<E>,
     key: &'a [u8],
 ) -> impl Iterator<Item = (usize, &'a LiveTable<E>)> {

@@ -31,6 +31,7 @@ pub use checkpoint_reader::CheckpointReader;
 pub use cursor::{MemtableCursor, RunCursor, Source};
 pub use cursor_options::CursorOptions;
 pub use get::CachedRead;
+pub(crate) use get::find_candidates;
 pub use group_prefetch::PrefetchedGroup;
 pub use merge::MergeCursor;
 pub use range::ScanRange;

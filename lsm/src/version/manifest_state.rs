@@ -17,7 +17,7 @@ pub struct KeyspaceState {
     pub policy: Option<String>,
     /// Records up to here are in SSTables and sums, or older than the keyspace; replay skips them.
     pub flushed: Seq,
-    /// Includes the additions of all records up to `flushed`.
+    /// Includes the additions of all records up to `flushed`, and of all ingested SSTables.
     pub sums: Rc<Sums>,
 }
 

@@ -34,8 +34,6 @@ pub struct FlushedMemtable {
     pub through: Seq,
     /// First WAL generation that is still needed.
     pub wal_floor: u64,
-    /// What the memtable's records add to the sums.
-    pub deltas: Rc<Sums>,
 }
 
 /// An atomic change of the version.
@@ -44,12 +42,14 @@ pub struct Change<E: Env> {
     /// A table that moves, or loses a part of its keys, is removed and added.
     pub removed: Vec<PlacedTable<E>>,
     pub flushed: Option<FlushedMemtable>,
+    /// What the flushed or ingested records add to the sums.
+    pub deltas: Option<Rc<Sums>>,
     pub policy: Option<CompactionPolicy>,
 }
 
 impl<E: Env> Default for Change<E> {
     fn default() -> Self {
-        Change { added: Vec::new(), removed: Vec::new(), flushed: None, policy: None }
+        Change { added: Vec::new(), removed: Vec::new(), flushed: None, deltas: None, policy: None }
     }
 }
 
@@ -151,13 +151,16 @@ impl<E: Env> VersionSet<E> {
         for live in change.new_tables() {
             live.blobs().iter().for_each(|(_, file)| file.set_obsolete(false));
         }
-        let flushed = || change.flushed.iter();
         let edit = VersionEdit {
             added: change.added.iter().map(|(run, live)| self.describe_table(*run, live)).collect(),
             removed: change.removed.iter().map(|(_, live)| live.id).collect(),
             policies: change.policy.iter().map(|new| (self.keyspace, new.to_string())).collect(),
-            flushed: flushed().map(|flushed| (self.keyspace, flushed.through)).collect(),
-            sums: flushed().map(|flushed| (self.keyspace, flushed.deltas.clone())).collect(),
+            flushed: change
+                .flushed
+                .iter()
+                .map(|flushed| (self.keyspace, flushed.through))
+                .collect(),
+            sums: change.deltas.iter().map(|deltas| (self.keyspace, deltas.clone())).collect(),
             ..VersionEdit::default()
         };
         let wal_floor = change.flushed.as_ref().map(|flushed| flushed.wal_floor);

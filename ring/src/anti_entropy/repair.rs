@@ -1,7 +1,8 @@
 //! Lists the keys of some leaves on two replicas and repairs those that differ.
 //!
 //! A pull that may have to copy everything tells its source which keys it has. The source sends the
-//! other objects with its pages, which saves two reads per key (decision 0068).
+//! other objects with its pages, which saves two reads per key, and the replica ingests them
+//! (decision 0068).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -112,6 +113,10 @@ pub(super) struct Repair {
     /// The local listing comes first.
     listings: [Listing; 2],
     keys: BTreeMap<Vec<u8>, KeyRepair>,
+    /// Number of objects in the page that the local replica is ingesting.
+    ingesting: Option<usize>,
+    /// The local replica has been sent pages, but not the last one.
+    has_open_ingestion: bool,
     /// `None` repairs both replicas.
     pub(super) pull: Option<Pull>,
     /// Used only by [`Pull::Return`].
@@ -132,6 +137,8 @@ impl Repair {
             leaves,
             listings,
             keys: BTreeMap::new(),
+            ingesting: None,
+            has_open_ingestion: false,
             pull: None,
             forgotten: ForgottenListing::new(),
             report,
@@ -195,7 +202,9 @@ impl Repair {
         if throttle.is_open(now) {
             self.request_pages(effects);
         }
-        self.keys.is_empty() && self.listings.iter().all(Listing::is_exhausted)
+        self.keys.is_empty()
+            && self.ingesting.is_none()
+            && self.listings.iter().all(Listing::is_exhausted)
     }
 
     fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
@@ -204,7 +213,11 @@ impl Repair {
         let is_source_due = theirs.needs_page()
             && match self.pull {
                 Some(Pull::Return { is_replica: false, .. }) => !ours.entries.is_empty(),
-                _ if is_bulk => ours.is_ahead_of(theirs) && self.keys.len() < MAX_KEYS_IN_REPAIR,
+                _ if is_bulk => {
+                    ours.is_ahead_of(theirs)
+                        && self.ingesting.is_none()
+                        && self.keys.len() < MAX_KEYS_IN_REPAIR
+                }
                 _ => true,
             };
         let known = (is_source_due && is_bulk).then(|| Box::new(ours.to_known_keys()));
@@ -232,16 +245,33 @@ impl Repair {
         SessionEffect::Send { to: listing.node, key: Vec::new(), request }
     }
 
-    fn can_merge(&self, objects: &[KeyObject]) -> bool {
-        let max = if self.pull.is_some_and(Pull::is_bulk) { MAX_PAGE_OBJECTS } else { 0 };
+    fn can_ingest(&self, from: NodeId, objects: &[KeyObject]) -> bool {
+        let is_expected = from != self.me() && self.pull.is_some_and(Pull::is_bulk);
+        let max = if is_expected { MAX_PAGE_OBJECTS } else { 0 };
         let is_valid =
             |sent: &KeyObject| !sent.key.is_empty() && self.leaves.contains_key(&sent.key);
         objects.len() <= max && objects.iter().all(is_valid)
     }
 
-    /// Does not wait for the throttle: a merge counts as old as the latest response of its session.
-    fn merge_objects(&mut self, objects: Vec<KeyObject>, effects: &mut Vec<SessionEffect>) {
-        for KeyObject { key, object } in objects {
+    /// Does not wait for the throttle: objects count as old as the latest response of their session.
+    pub(super) fn ingest_objects(
+        &mut self,
+        objects: Vec<KeyObject>,
+        is_last: bool,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        if !objects.is_empty() || (is_last && self.has_open_ingestion) {
+            self.ingesting = Some(objects.len());
+            self.has_open_ingestion = !is_last;
+            effects.push(SessionEffect::Ingest { objects, is_last });
+        }
+    }
+
+    /// Merges the objects that the replica has not taken, one by one.
+    pub(super) fn on_ingested(&mut self, rest: Vec<KeyObject>, effects: &mut Vec<SessionEffect>) {
+        let sent = self.ingesting.take().unwrap_or_default();
+        self.report.keys_repaired += sent.saturating_sub(rest.len()) as u64;
+        for KeyObject { key, object } in rest {
             self.keys.insert(key.clone(), KeyRepair { pending_merges: 1, ..KeyRepair::default() });
             effects.push(SessionEffect::Send { to: self.me(), key, request: build_merge(object) });
         }
@@ -287,7 +317,9 @@ impl Repair {
             ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
                 self.forgotten.on_page(page);
             }
-            ReplicaResponse::LeafKeys(page) if !self.can_merge(&page.objects) => return false,
+            ReplicaResponse::LeafKeys(page) if !self.can_ingest(from, &page.objects) => {
+                return false;
+            }
             ReplicaResponse::LeafKeys(page) => {
                 let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;
                 throttle.spend(bytes, now);
@@ -301,7 +333,9 @@ impl Repair {
                 listing
                     .entries
                     .extend(entries.filter(|entry| self.leaves.contains_key(&entry.key)));
-                self.merge_objects(page.objects, effects);
+                if from != self.me() {
+                    self.ingest_objects(page.objects, self.listings[at].is_complete, effects);
+                }
             }
             ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
             ReplicaResponse::Stored => self.on_merged(key),

@@ -7,7 +7,7 @@ pub use super::repair::Pull;
 use super::repair::Repair;
 use super::throttle::Throttle;
 use crate::coordinate::Micros;
-use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use crate::coordinate::message::{KeyObject, ReplicaRequest, ReplicaResponse};
 use crate::ids::NodeId;
 
 /// Pause before leaves that differ are compared again: writes in flight arrive meanwhile.
@@ -23,6 +23,13 @@ pub enum SessionEffect {
         /// Empty if the request concerns the partition.
         key: Vec<u8>,
         request: ReplicaRequest,
+    },
+    /// Store objects that the repaired replica probably lacks; they ascend by key. Pass those that
+    /// need a merge instead to [`Session::on_ingested`].
+    Ingest {
+        objects: Vec<KeyObject>,
+        /// No more follow: respond once the objects of all pages are durable.
+        is_last: bool,
     },
     /// The last effect of a session; occurs exactly once.
     Done(SessionReport),
@@ -264,11 +271,29 @@ impl Session {
         self.tick(now, throttle, effects);
     }
 
+    /// The replica has taken the objects of a [`SessionEffect::Ingest`], except for `rest`. If it
+    /// has failed, [abort](Self::abort) the session.
+    pub fn on_ingested(
+        &mut self,
+        rest: Vec<KeyObject>,
+        now: Micros,
+        throttle: &mut Throttle,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        if let Phase::Repair { repair, .. } = &mut self.phase {
+            repair.on_ingested(rest, effects);
+        }
+        self.tick(now, throttle, effects);
+    }
+
     /// Does nothing if the session has already ended.
     pub fn abort(&mut self, effects: &mut Vec<SessionEffect>) {
         let report = match std::mem::replace(&mut self.phase, Phase::Done) {
             Phase::Done => return,
-            Phase::Repair { repair, .. } => repair.report,
+            Phase::Repair { mut repair, .. } => {
+                repair.ingest_objects(Vec::new(), true, effects);
+                repair.report
+            }
             Phase::Compare { comparison: Comparison::Last(_, report), .. } => report,
             Phase::Compare { .. } | Phase::Pause { .. } => SessionReport::default(),
         };

@@ -128,6 +128,7 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::DeliverHint(hint) => self.cluster.deliver_hint(hint),
             ControlMessage::Collected(report) => self.cluster.on_collected(report),
             ControlMessage::DeliverPartitionHint(hint) => self.cluster.deliver_partition_hint(hint),
+            ControlMessage::Ingested(result) => self.cluster.on_ingested(result),
             ControlMessage::Rebuild(losses) => self.cluster.start_rebuild(&losses),
             ControlMessage::CleanedUp { core, stage } => self.cluster.on_cleaned_up(core, stage),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),

@@ -1,7 +1,9 @@
 //! Messages between the cores of one node: plain data, below all code that handles it.
 
+mod ingestion;
 mod secondary;
 
+pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
 
 use std::fmt;
@@ -112,6 +114,8 @@ pub enum CoreMessage {
     ShardRequest(ShardRequest),
     /// A merge that counts toward no quorum, so that a [`PartitionHint`] may replace it.
     StoreHint(ShardRequest),
+    /// The data core responds with [`ControlMessage::Ingested`].
+    Ingest(Box<CopiedPage>),
     /// `target` is reachable again: send its hints.
     ReplayHints {
         target: NodeId,
@@ -176,6 +180,7 @@ pub enum ControlMessage {
         from: ControlId,
         status: Box<SecondaryStatus>,
     },
+    Ingested(IngestionResult),
     DeliverHint(HintDelivery),
     DeliverPartitionHint(PartitionHint),
     /// All incomplete partitions of a data core.

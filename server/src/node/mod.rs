@@ -49,9 +49,9 @@ pub use env::{ConnKind, NodeEnv};
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,
-    CoordinatedRequest, CoreDone, CoreMessage, DefinitionResult, HintDelivery, KeyReads,
-    KeyspaceCommand, Loss, Operation, PartitionHint, PendingReply, RepairCommand, ReplyAddress,
-    ReplyTo, ShardRequest,
+    CoordinatedRequest, CopiedPage, CoreDone, CoreMessage, DefinitionResult, HintDelivery,
+    IngestionResult, KeyReads, KeyspaceCommand, Loss, Operation, PartitionHint, PendingReply,
+    RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
 pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};

@@ -92,6 +92,7 @@ impl NamedCounters {
             ("entries_written", stats.entries_written),
             ("user_bytes", stats.user_bytes),
             ("flush_bytes", stats.flush_bytes),
+            ("ingested_tables", stats.ingested_tables),
             ("compaction_write_bytes", stats.compaction_write_bytes),
             ("compaction_read_bytes", stats.compaction_read_bytes),
             ("compaction_debt_bytes", stats.compaction_debt_bytes),

@@ -12,6 +12,7 @@ mod feed;
 mod fence;
 mod hints;
 mod http;
+mod ingestion;
 mod keyspaces;
 mod operations;
 mod relay;

@@ -21,9 +21,9 @@ use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
     Cluster, ClusterConfig, CollectionTask, ConnId, ConnKind, Control, ControlId, ControlMessage,
-    ControlRole, CoordinatedRequest, CoreId, CoreMessage, MemberView, NodeCore, NodeEnv,
-    OutputState, PlacementView, SecondaryControl, Shard, ShardConfig, ShardRequest, StoredCluster,
-    read_stored_cluster,
+    ControlRole, CoordinatedRequest, CopiedPage, CoreId, CoreMessage, IngestionResult, MemberView,
+    NodeCore, NodeEnv, OutputState, PlacementView, SecondaryControl, Shard, ShardConfig,
+    ShardRequest, StoredCluster, read_stored_cluster,
 };
 use coronet_sim::{Sim, SimEnv};
 
@@ -255,6 +255,17 @@ impl TestNode {
             self.advance_time(Duration::from_millis(20));
         }
         responses
+    }
+
+    /// Sends a page to core 0 as the control core does; drops all queued messages.
+    pub fn ingest_page(&self, page: CopiedPage) -> IngestionResult {
+        self.cores[0].on_core_message(CoreMessage::Ingest(Box::new(page)));
+        self.advance_time(Duration::from_secs(1));
+        let result = self.messages.take().into_iter().find_map(|(_, message)| match message {
+            CoreMessage::Control(ControlMessage::Ingested(result)) => Some(result),
+            _ => None,
+        });
+        result.expect("a response")
     }
 
     pub fn find_key(&self, core: u16, salt: u32) -> Vec<u8> {

@@ -29,6 +29,10 @@ crate::named_enum! {
         ListIgnoresSplit = "list-ignores-split",
         /// A node that gives up a subpartition deletes the whole partition.
         CleanupIgnoresSplit = "cleanup-ignores-split",
+        /// A write does not wait for the ingestion of its key.
+        IngestedKeysNotLocked = "ingested-keys-not-locked",
+        /// The manifest lacks the sums of an ingested SSTable.
+        IngestionLosesSums = "ingestion-loses-sums",
         /// A listing includes deleted keys.
         ListShowsDeleted = "list-shows-deleted",
         /// Merging two copies drops a sibling.

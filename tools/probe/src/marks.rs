@@ -41,6 +41,8 @@ crate::named_enum! {
         ViewRestored = "view-restored",
         /// A write waits while its key is read from disk.
         KeyLocked = "key-locked",
+        /// A write waits for the ingestion of its key.
+        IngestionInterrupted = "ingestion-interrupted",
         /// A fallback replica stores a hint.
         HintStored = "hint-stored",
         /// A node finds hints when it starts.
@@ -71,6 +73,8 @@ crate::named_enum! {
         OrphanTable = "orphan-table",
         /// A memtable was flushed to an SSTable.
         Flush = "flush",
+        /// Copied objects were written straight to an SSTable.
+        TableIngested = "table-ingested",
         /// A compaction has made a step and is not done yet.
         CompactionStep = "compaction-step",
         /// A compaction has finished its last step.

@@ -16,7 +16,7 @@ use coronet_ring::anti_entropy::session::{
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::{KeyObject, ReplicaRequest, ReplicaResponse};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
 
@@ -25,8 +25,8 @@ use super::copies::CopyBatch;
 use super::pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose, SessionRpc};
 use super::rpc::OutgoingRequest;
 use crate::node::keyspaces::EngineSettings;
-use crate::node::message::{RepairCommand, ReplyAddress};
-use crate::node::{NodeEnv, PartitionHint, to_micros};
+use crate::node::message::{CopiedPage, IngestionResult, RepairCommand, ReplyAddress};
+use crate::node::{CoreMessage, NodeEnv, PartitionHint, to_micros};
 
 /// Bounds the sessions that are not paused. Each holds up to two pages of keys and 32
 /// keys in repair.
@@ -403,43 +403,83 @@ impl<E: NodeEnv> ClusterState<E> {
     fn run_session_effects(&mut self, id: u64, effects: Vec<SessionEffect>) {
         let mut queue = VecDeque::from(effects);
         while let Some(effect) = queue.pop_front() {
-            let Some(running) = self.anti_entropy.sessions.get(&id) else { return };
             match effect {
                 SessionEffect::Send { to, key, request } => {
-                    // A merge carries copies as old as the requests that have read them.
-                    let has_copy = matches!(
-                        request,
-                        ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. }
-                    );
-                    let cycle = match running.pull() {
-                        Some(Pull::Return { cycle, .. }) => cycle,
-                        _ if has_copy => running.read_in,
-                        _ => self.collection.cycle(),
-                    };
-                    let request = OutgoingRequest {
-                        cycle,
-                        keyspace: running.keyspace,
-                        partition: running.partition,
-                        key: key.clone(),
-                        deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
-                        request,
-                    };
-                    let purpose = RpcPurpose::AntiEntropy(SessionRpc {
-                        session: id,
-                        key: key.clone(),
-                        cycle,
-                    });
-                    if let Err(error) = self.coordination.send_request(to, request, purpose) {
-                        let refused = ReplicaResponse::Refused(error);
-                        queue.extend(self.step_session(id, |session, now, throttle, more| {
-                            let response = SessionResponse { from: to, key: &key, body: refused };
-                            session.on_response(response, now, throttle, more);
-                        }));
-                    }
+                    queue.extend(self.send_session_request(id, to, key, request));
+                }
+                SessionEffect::Ingest { objects, is_last } => {
+                    queue.extend(self.ingest_page(id, objects, is_last));
                 }
                 SessionEffect::Done(report) => self.end_session(id, &report),
             }
         }
+    }
+
+    /// Returns the effects of a request that could not be sent.
+    fn send_session_request(
+        &mut self,
+        id: u64,
+        to: NodeId,
+        key: Vec<u8>,
+        request: ReplicaRequest,
+    ) -> Vec<SessionEffect> {
+        let Some(running) = self.anti_entropy.sessions.get(&id) else { return Vec::new() };
+        // A merge carries copies as old as the requests that have read them.
+        let has_copy =
+            matches!(request, ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. });
+        let cycle = match running.pull() {
+            Some(Pull::Return { cycle, .. }) => cycle,
+            _ if has_copy => running.read_in,
+            _ => self.collection.cycle(),
+        };
+        let request = OutgoingRequest {
+            cycle,
+            keyspace: running.keyspace,
+            partition: running.partition,
+            key: key.clone(),
+            deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
+            request,
+        };
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session: id, key: key.clone(), cycle });
+        let Err(error) = self.coordination.send_request(to, request, purpose) else {
+            return Vec::new();
+        };
+        let response =
+            SessionResponse { from: to, key: &key, body: ReplicaResponse::Refused(error) };
+        self.step_session(id, |session, now, throttle, effects| {
+            session.on_response(response, now, throttle, effects);
+        })
+    }
+
+    /// Passes a page to its data core. If the session repairs another node, returns the effects
+    /// that merge the objects there.
+    fn ingest_page(
+        &mut self,
+        id: u64,
+        objects: Vec<KeyObject>,
+        is_last: bool,
+    ) -> Vec<SessionEffect> {
+        let Some(running) = self.anti_entropy.sessions.get(&id) else { return Vec::new() };
+        if running.pull().is_none() {
+            return self.step_session(id, |session, now, throttle, effects| {
+                session.on_ingested(objects, now, throttle, effects);
+            });
+        }
+        let RunningSession { keyspace, partition, read_in: cycle, .. } = *running;
+        let page = CopiedPage { session: id, keyspace, partition, cycle, objects, is_last };
+        self.env.send(self.partition_map.core_of(partition), CoreMessage::Ingest(Box::new(page)));
+        Vec::new()
+    }
+
+    pub(super) fn on_ingested(&mut self, result: IngestionResult) {
+        let IngestionResult { session: id, cycle, rest } = result;
+        if let Some(running) = self.anti_entropy.sessions.get_mut(&id) {
+            running.read_in = cycle;
+        }
+        self.drive_session(id, |session, now, throttle, effects| match rest {
+            Ok(rest) => session.on_ingested(rest, now, throttle, effects),
+            Err(_) => session.abort(effects),
+        });
     }
 
     pub(super) fn on_session_response(

@@ -315,6 +315,10 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_state(|state| state.start_rebuild(losses));
     }
 
+    pub(super) fn on_ingested(&self, result: super::IngestionResult) {
+        self.update_state(|state| state.on_ingested(result));
+    }
+
     pub(super) fn on_cleaned_up(&self, core: CoreId, stage: u64) {
         self.update_state(|state| state.cleanup.on_core_done(core, stage));
     }

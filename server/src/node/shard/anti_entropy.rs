@@ -51,6 +51,27 @@ impl<E: NodeEnv> OpenKeyspace<E> {
     pub(super) fn leaf_sums(&self, partition: PartitionId) -> Box<LeafSums> {
         self.tree.sums(partition.0).unwrap_or_else(|| Box::new([0; LEAVES]))
     }
+
+    /// Adds the entry of an object, which is `write.bytes` decoded, and its part of the sums to a
+    /// batch. Returns the expiry.
+    pub(super) fn stage_entry(
+        &self,
+        batch: &mut WriteBatch,
+        write: ObjectWrite<'_>,
+        object: &ObjectRef<'_>,
+    ) -> Option<Millis> {
+        let ObjectWrite { key, bytes, stored_sum } = write;
+        batch.in_keyspace(self.tree.id());
+        update_sum(batch, key, object, stored_sum);
+        let expiry = object.expiry();
+        let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
+        match expiry {
+            Some(at) => batch.put_until(key, bytes, at),
+            None if bytes.is_empty() => batch.delete(key),
+            None => batch.put(key, bytes),
+        }
+        expiry
+    }
 }
 
 impl<E: NodeEnv> ShardInner<E> {
@@ -64,20 +85,10 @@ impl<E: NodeEnv> ShardInner<E> {
         keyspace: &OpenKeyspace<E>,
         write: ObjectWrite<'_>,
     ) -> Option<Millis> {
-        let ObjectWrite { key, bytes, stored_sum } = write;
-        batch.in_keyspace(keyspace.tree.id());
+        let ObjectWrite { key, bytes, .. } = write;
         let object = ObjectRef::decode(bytes).unwrap_or_default();
-        update_sum(batch, key, &object, stored_sum);
-        let expiry = object.expiry();
-        let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
-        match expiry {
-            Some(at) => batch.put_until(key, bytes, at),
-            None if bytes.is_empty() => batch.delete(key),
-            None => batch.put(key, bytes),
-        }
-        // A value that expires is in no sum, even if its object lasts.
-        let has_expiring_value = object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER);
-        if has_expiring_value && keyspace.settings.ttl.is_none() {
+        let expiry = keyspace.stage_entry(batch, write, &object);
+        if self.needs_expiry_marker(keyspace, &object) {
             self.expiring.record_write(batch, keyspace.id, key);
         }
         if !bytes.is_empty() && has_garbage(&object) {
@@ -91,6 +102,17 @@ impl<E: NodeEnv> ShardInner<E> {
             batch.accept_when_full();
         }
         expiry
+    }
+
+    /// A value that expires is in no sum, even if its object lasts.
+    pub(super) fn needs_expiry_marker(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        object: &ObjectRef<'_>,
+    ) -> bool {
+        object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER)
+            && keyspace.settings.ttl.is_none()
+            && !self.expiring.contains(keyspace.id)
     }
 
     pub(super) fn sum_leaves(

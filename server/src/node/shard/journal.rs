@@ -67,6 +67,10 @@ impl Journal {
         }
     }
 
+    pub(super) fn is_recording(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
     pub(super) fn stop_recording(&self) {
         self.0.take();
     }

@@ -2,7 +2,8 @@
 //!
 //! An update reads the stored object and writes the new one; no other update of the key may run in
 //! between. If the object is in memory, both happen without a pause and no lock is needed. If it
-//! is on disk, the key is locked during the read and further updates queue.
+//! is on disk, the key is locked during the read and further updates queue. An
+//! [`ingestion`](super::ingestion) locks its keys, too.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -43,7 +44,7 @@ impl<E: NodeEnv> KeyLocks<E> {
         KeyLocks { queues: RefCell::new(new_map()), stored_copy: Cell::default() }
     }
 
-    pub(super) fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+    fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         let queues = self.queues.borrow();
         !queues.is_empty() && queues.contains_key(&(keyspace, key.to_vec()))
     }
@@ -95,6 +96,11 @@ impl<E: NodeEnv> KeyLocks<E> {
 }
 
 impl<E: NodeEnv> ShardInner<E> {
+    pub(super) fn is_key_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.key_locks.is_locked(keyspace, key)
+            || self.ingestions.find_owner(keyspace, key).is_some()
+    }
+
     /// Runs a [`KeyUpdate`] at once if the key is not locked and its object is in memory, else
     /// later.
     pub(super) fn update_key(
@@ -103,7 +109,7 @@ impl<E: NodeEnv> ShardInner<E> {
         key: &[u8],
         update: impl FnOnce(&Self, &[u8], ObjectRead<'_>) -> Option<Vec<u8>> + 'static,
     ) {
-        if self.key_locks.is_locked(keyspace.id, key) {
+        if self.is_key_locked(keyspace.id, key) {
             return self.update_after_read(keyspace, key, Box::new(update));
         }
         let mut copy = self.key_locks.stored_copy.take();
@@ -122,14 +128,16 @@ impl<E: NodeEnv> ShardInner<E> {
         self.key_locks.stored_copy.set(copy);
     }
 
-    /// Runs an update once its object, which is not in memory, was read.
+    /// Runs an update once its object, which is locked or not in memory, was read.
     pub(super) fn update_after_read(
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
         key: &[u8],
         update: KeyUpdate<E>,
     ) {
-        if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
+        if let Some(ingestion) = self.ingestions.find_owner(keyspace.id, key) {
+            ingestion.update_after_commit(self, key, update);
+        } else if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
             self.lock_and_read(keyspace, key.to_vec(), update);
         }
     }

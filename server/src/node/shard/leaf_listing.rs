@@ -19,8 +19,8 @@ use crate::node::NodeEnv;
 
 /// A page ends once its keys reach 64 KiB.
 const MAX_PAGE_KEY_BYTES: usize = 64 << 10;
-/// A page ends once its objects reach 256 KiB, and has no larger object. The receiver merges them
-/// all at once, ahead of later client requests.
+/// A page ends once its objects reach 256 KiB, and has no larger object. Requests of clients may
+/// wait behind it on the link.
 const MAX_PAGE_OBJECT_BYTES: usize = 256 << 10;
 /// A page ends once 1 MiB was read for it, so that the throttle of the session that requests
 /// the pages can limit the load on the disk.
@@ -54,10 +54,11 @@ impl LeafListing {
 
     async fn read_page<E: NodeEnv>(
         &self,
-        shard: &ShardInner<E>,
+        shard: &Rc<ShardInner<E>>,
         keyspace: &OpenKeyspace<E>,
     ) -> Result<LeafKeysPage, ReplicaError> {
         if self.after.is_none() {
+            shard.ingestions.commit_partition(shard, self.partition).await;
             // Updates that wait for the disk have passed the fence under an earlier topology.
             shard.key_locks.wait_for_updates(&shard.env, self.partition).await;
             // A transfer must not miss a write that is acknowledged later, but must be able to read

@@ -210,6 +210,7 @@ impl<E: NodeEnv> Sweep<E> {
         partition: PartitionId,
         leaves: LeafSet,
     ) -> coronet_lsm::Result<()> {
+        self.shard.ingestions.commit_partition(&self.shard, partition).await;
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         while self.is_current() {
             let keys = read_page(keyspace, range.clone(), leaves).await?;

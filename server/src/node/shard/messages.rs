@@ -1,6 +1,6 @@
 //! Messages from and to the other cores of the node.
 
-use super::{Shard, ShardInner, garbage, leftovers, startup};
+use super::{Shard, ShardInner, garbage, ingestion, leftovers, startup};
 use crate::node::control_layout::ControlId;
 use crate::node::message::SecondaryMessage;
 use crate::node::replica_sets::PlacementView;
@@ -43,6 +43,7 @@ impl<E: NodeEnv> Shard<E> {
             }
             CoreMessage::ShardRequest(request) => inner.admit_replica_request(request),
             CoreMessage::StoreHint(request) => inner.store_own_hint(request),
+            CoreMessage::Ingest(page) => ingestion::queue_page(inner, *page),
             CoreMessage::ReplayHints { target } => inner.replay_hints(target),
             CoreMessage::PartitionHintDelivered(hint) => inner.on_partition_hint_delivered(hint),
             CoreMessage::Rebuilt(loss) => inner.incomplete.remove(loss),

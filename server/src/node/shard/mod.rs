@@ -52,6 +52,7 @@ mod hint_replay;
 mod hints;
 mod incarnation;
 mod incomplete;
+mod ingestion;
 mod intake;
 mod journal;
 mod key_locks;
@@ -110,6 +111,7 @@ use hint_counts::HintCounts;
 use hint_overflow::PartitionHints;
 use hints::HintStore;
 use incomplete::IncompletePartitions;
+use ingestion::Ingestions;
 use journal::Journal;
 use key_locks::KeyLocks;
 use keyspaces::Keyspaces;
@@ -165,6 +167,7 @@ struct ShardInner<E: NodeEnv> {
     durable_commits: CommitQueue<CommitWaiter>,
     buffered_commits: CommitQueue<CommitWaiter>,
     key_locks: KeyLocks<E>,
+    ingestions: Ingestions<E>,
     keyspaces: Keyspaces<E>,
     tracer: Tracer,
     recounts: Recounts,

@@ -17,6 +17,7 @@ use super::hint_counts::HintCounts;
 use super::hint_overflow::PartitionHints;
 use super::hints::{HINTS, HintStore};
 use super::incomplete::IncompletePartitions;
+use super::ingestion::Ingestions;
 use super::journal::Journal;
 use super::key_locks::KeyLocks;
 use super::keyspaces::Keyspaces;
@@ -82,6 +83,7 @@ impl<E: NodeEnv> Shard<E> {
             durable_commits: CommitQueue::default(),
             buffered_commits: CommitQueue::default(),
             key_locks: KeyLocks::new(),
+            ingestions: Ingestions::new(),
             keyspaces: Keyspaces::new(engine.clone(), config.replicas)?,
             tracer: Tracer::default(),
             recounts: Recounts::default(),

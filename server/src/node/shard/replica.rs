@@ -112,7 +112,7 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
+    pub(super) fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
         match self.garbage.is_outdated(cycle) {
             true => Err(ReplicaError::Outdated),
             false => Ok(()),

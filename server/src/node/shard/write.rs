@@ -331,7 +331,7 @@ impl<E: NodeEnv> ShardInner<E> {
         compare: impl FnOnce(Option<&[u8]>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
         let LocalWrite { keyspace, write, value } = *local;
-        if self.key_locks.is_locked(keyspace.id, key) {
+        if self.is_key_locked(keyspace.id, key) {
             return Ok(None);
         }
         object.clear();

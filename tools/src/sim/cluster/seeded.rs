@@ -11,9 +11,10 @@ use coronet_probe::Bug;
 use super::fault::Fault;
 use super::{Options, Report, run};
 
-/// The bugs that the checkers must find. `lsm/tests/sums_crash.rs` finds the remaining one.
+/// The bugs that the checkers must find. `docs/SEEDED_BUGS.md` names the tests that find the others.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
-    Bug::ALL.iter().copied().filter(|bug| *bug != Bug::FlushLosesSums)
+    let others = [Bug::FlushLosesSums, Bug::IngestionLosesSums, Bug::IngestedKeysNotLocked];
+    Bug::ALL.iter().copied().filter(move |bug| !others.contains(bug))
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.

@@ -246,6 +246,8 @@ fn draw_conditions(rng: &mut Rng) -> NetworkConditions {
 fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
     coronet_lsm::Options {
         memtable_bytes: 16 << (10 + rng.below(4)),
+        // In a third of the seeds even one copied object gets an SSTable.
+        min_ingested_bytes: [1, 1 << 10, 2 << 20][(seed / 3 % 3) as usize],
         max_key_bytes: (64 << 10) + 64,
         max_value_bytes: 2 << 20,
         // Filter prefix: 0 disables it, 6 covers the partition id and `sim/`, 7 one more byte.
