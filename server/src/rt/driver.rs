@@ -61,6 +61,9 @@ impl Driver {
             // From here on glommio schedules the driver, and the watchdog must watch it.
             self.core.watchdog.set_active();
             self.submit()?;
+            if self.idle_turns > 0 {
+                self.core.ring.clear_stale_flag();
+            }
             if self.idle_turns > 0 && !self.has_work() {
                 self.park().await;
             } else {

@@ -10,7 +10,7 @@ use std::os::fd::{OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-use io_uring::{IoUring, cqueue, squeue, types};
+use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use super::driver_waker::DriverWaker;
 use super::op::OpSlab;
@@ -184,6 +184,23 @@ impl Ring {
         queue.taskrun() || queue.cq_overflow()
     }
 
+    /// Call after [`Self::submit`] if the last turn found nothing.
+    ///
+    /// The kernel clears its flag for deferred work only when it runs some, and another CPU may set
+    /// the flag after the work that it added has run (seen on Linux 7.3). The driver would then spin
+    /// until the next event, and leave background tasks 5 % of the core. An expired timer is an event.
+    #[allow(unsafe_code)]
+    pub(super) fn clear_stale_flag(&self) {
+        static AT_ONCE: types::Timespec = types::Timespec::new();
+        let mut uring = self.uring.borrow_mut();
+        if uring.completion().is_empty() && uring.submission().taskrun() {
+            drop(uring);
+            let entry = opcode::Timeout::new(&raw const AT_ONCE).build();
+            // SAFETY: the only pointer is to an immutable static.
+            unsafe { self.push(entry.user_data(encode_tag(OpKind::Ignore, 0))) };
+        }
+    }
+
     /// Submits queued operations and lets the kernel post completions, without waiting.
     #[allow(unsafe_code)]
     pub(super) fn submit(&self) -> io::Result<()> {
@@ -281,5 +298,50 @@ pub(super) fn write_eventfd(fd: RawFd) {
     // the reader is awake.
     unsafe {
         libc::write(fd, one.as_ptr().cast(), one.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+
+    /// Index of `sq_off.flags` among the words of `io_uring_params`.
+    const FLAGS_OFFSET_WORD: usize = 14;
+    const SQ_TASKRUN: u32 = 4;
+
+    /// The kernel's race takes thousands of wake-ups from another CPU.
+    #[allow(unsafe_code)]
+    fn set_stale_flag(ring: &Ring) {
+        let uring = ring.uring.borrow();
+        // SAFETY: the parameters are the kernel's plain structure of 30 words. The flags are an
+        // aligned word in the first page of the ring, which all parties access atomically.
+        unsafe {
+            let parameters: [u32; 30] = std::mem::transmute_copy(uring.params());
+            let access = libc::PROT_READ | libc::PROT_WRITE;
+            let fd = uring.as_raw_fd();
+            let page = libc::mmap(std::ptr::null_mut(), 4096, access, libc::MAP_SHARED, fd, 0);
+            assert_ne!(page, libc::MAP_FAILED);
+            let flags = page.byte_add(parameters[FLAGS_OFFSET_WORD] as usize);
+            AtomicU32::from_ptr(flags.cast()).fetch_or(SQ_TASKRUN, Ordering::SeqCst);
+            libc::munmap(page, 4096);
+        }
+    }
+
+    #[test]
+    fn stale_flag_is_cleared() {
+        let ring = Ring::new(0, Rc::default()).unwrap();
+        set_stale_flag(&ring);
+        assert!(ring.has_events());
+        let is_quiet = (0..1000).any(|_| {
+            ring.submit().unwrap();
+            ring.clear_stale_flag();
+            ring.reap(&mut Vec::new());
+            std::thread::sleep(Duration::from_millis(1));
+            !ring.has_pending_work()
+        });
+        assert!(is_quiet);
     }
 }
