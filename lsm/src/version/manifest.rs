@@ -8,9 +8,9 @@
 //! has seen its effect, and both states can be opened: an engine writes its own manifest before it
 //! deletes a file that either of them needs.
 
-use super::TABLES_PER_YIELD;
 use super::edit::{EditEncoder, TableMeta, VersionEdit};
 use super::manifest_state::ManifestState;
+use super::{GROUPS_PER_YIELD, TABLES_PER_YIELD};
 use crate::blob::parse_blob_uid;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::wal::parse_segment_id;
@@ -30,8 +30,6 @@ const MIN_REWRITE_BYTES: u64 = 4 << 20;
 /// Bounds the share of the first records in all written manifest bytes to 1/4.
 const MIN_REWRITE_RATIO: u64 = 4;
 const MAX_EDIT_BYTES: u32 = 1 << 30;
-/// Groups of sums encoded between two yields: at most 128 KiB.
-const GROUPS_PER_YIELD: usize = 64;
 /// Bytes of a record copied and checksummed between two yields.
 const BYTES_PER_YIELD: usize = 128 << 10;
 
@@ -323,6 +321,10 @@ impl<E: Env> Manifest<E> {
         self.written_bytes += len;
         self.index += 1;
         Ok(())
+    }
+
+    pub fn env(&self) -> &E {
+        &self.env
     }
 
     /// Bytes written to this file and its predecessors since the engine opened.

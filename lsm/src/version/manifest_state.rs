@@ -1,8 +1,8 @@
 //! The state that a manifest describes: the sum of its version edits.
 
-use super::TABLES_PER_YIELD;
 use super::edit::{ManifestCounters, TableMeta, VersionEdit};
 use super::quarantine::{AcceptedLoss, DamagedRange};
+use super::{GROUPS_PER_YIELD, TABLES_PER_YIELD};
 use crate::env::Env;
 use crate::sums::Sums;
 use crate::{KeyspaceId, KeyspaceOptions, ScanRange, Seq, TableId, TableUid};
@@ -265,6 +265,18 @@ impl ManifestState {
             Rc::make_mut(&mut self.keyspaces.entry(*id).or_default().sums).add_all(deltas);
         }
         self.counters = edit.counters;
+    }
+
+    /// Adds deltas to the sums of a keyspace without blocking other tasks for long: those of 1024
+    /// partitions take 2 MiB.
+    pub async fn add_sums<E: Env>(&mut self, env: &E, keyspace: KeyspaceId, deltas: &Sums) {
+        let sums = Rc::make_mut(&mut self.keyspaces.entry(keyspace).or_default().sums);
+        for (n, (group, deltas)) in deltas.iter().enumerate() {
+            if n % GROUPS_PER_YIELD == GROUPS_PER_YIELD - 1 {
+                env.coop().await;
+            }
+            sums.add_group(group, deltas);
+        }
     }
 
     fn apply_damage(&mut self, edit: &VersionEdit) {

@@ -92,7 +92,11 @@ impl<E: Env> ManifestStore<E> {
             stats.manifest_edits += 1;
             stats.manifest_bytes += written;
         });
-        durable.state.apply_checked(&edit);
+        let DurableManifest { manifest, state, .. } = &mut *durable;
+        for (keyspace, deltas) in std::mem::take(&mut edit.sums) {
+            state.add_sums(manifest.env(), keyspace, &deltas).await;
+        }
+        state.apply_checked(&edit);
         Ok(install(&durable.state))
     }
 

@@ -28,6 +28,8 @@ pub(crate) mod set;
 
 /// SSTables whose metadata a long loop visits between two yields: about 20 microseconds.
 pub(crate) const TABLES_PER_YIELD: usize = 64;
+/// Groups of sums encoded or added between two yields: at most 64 KiB.
+const GROUPS_PER_YIELD: usize = 32;
 
 pub(crate) use expiry::{Expiry, ExpiryBuilder};
 pub(crate) use levels::{

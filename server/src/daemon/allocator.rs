@@ -11,6 +11,8 @@ use mimalloc::MiMalloc;
 /// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
 /// the system; never if negative.
 const PURGE_DELAY_OPTION: mi_option_t = 15;
+/// `mi_option_allow_thp`, which the bindings lack: whether new arenas ask for huge pages.
+const HUGE_PAGES_OPTION: mi_option_t = 43;
 /// Allocations below 4 KiB are not counted: memory grows through blocks, memtable chunks and
 /// buffers.
 const MIN_COUNTED_BYTES: usize = 4096;
@@ -41,6 +43,16 @@ pub(super) fn disable_purge() {
     // SAFETY: the option exists (a test below checks its default), and no other thread runs that
     // could change options at the same time.
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, -1) };
+}
+
+/// Leaves it to [`prefault`](super::prefault) to ask for huge pages. That thread may get no CPU for
+/// seconds, and a core that touches a new arena meanwhile would wait for each huge page.
+///
+/// Call it before other threads start.
+#[allow(unsafe_code)]
+pub(super) fn disable_huge_pages() {
+    // SAFETY: as in `disable_purge`.
+    unsafe { mi_option_set_default(HUGE_PAGES_OPTION, 0) };
 }
 
 /// Bytes in allocations of at least 4 KiB.
@@ -119,6 +131,27 @@ mod tests {
         assert_eq!(purge_delay(), 1000, "the options of mimalloc or their defaults have changed");
         disable_purge();
         assert_eq!(purge_delay(), -1);
+    }
+
+    #[test]
+    #[allow(unsafe_code)]
+    fn new_arena_does_not_ask_for_huge_pages() {
+        disable_huge_pages();
+        // SAFETY: the block is freed once. It is larger than the first arena, and not counted.
+        let (address, mappings) = unsafe {
+            let block = mi_malloc(1100 << 20);
+            let mappings = std::fs::read_to_string("/proc/self/smaps").unwrap();
+            libmimalloc_sys::mi_free(block);
+            (block.addr(), mappings)
+        };
+        let has_block = |line: &str| {
+            let (from, to) = line.split(' ').next()?.split_once('-')?;
+            let [from, to] = [from, to].map(|hex| usize::from_str_radix(hex, 16).ok());
+            Some((from?..to?).contains(&address))
+        };
+        let mut lines = mappings.lines().skip_while(|line| has_block(line) != Some(true));
+        let flags = lines.find(|line| line.starts_with("VmFlags:")).unwrap();
+        assert!(!flags.contains(" hg"), "{flags}");
     }
 
     #[test]

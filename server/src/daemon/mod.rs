@@ -41,6 +41,7 @@ use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_e
 /// process-wide options of the allocator.
 pub fn main(cli: Cli) -> ExitCode {
     allocator::disable_purge();
+    allocator::disable_huge_pages();
     install_log();
     let result = match cli.command {
         None => serve(&cli.serve),
