@@ -35,6 +35,11 @@ impl WriteBatch {
         Self::default()
     }
 
+    /// Like [`WriteBatch::new`], with room for `bytes` of encoded records.
+    pub fn with_capacity(bytes: usize) -> Self {
+        WriteBatch { encoded: Vec::with_capacity(bytes), ..Self::default() }
+    }
+
     /// Selects the keyspace of the records that are added next.
     pub fn in_keyspace(&mut self, keyspace: KeyspaceId) -> &mut Self {
         self.keyspace = keyspace;

@@ -3,16 +3,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_lsm::{Ingestion, KeyspaceId, Options, Result, ScanRange, SyncMode, WriteBatch};
+use coronet_lsm::{Error, Ingestion, KeyspaceId, Options, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 
 use crate::crash_support::{create_parent_dirs, draw_options};
 use crate::engine_support::{
-    TestEngine, collect_entries, delete_key, list_files, make_key, make_value, open_engine,
+    DIR, TestEngine, collect_entries, delete_key, list_files, make_key, make_value, open_engine,
     put_entry,
 };
 
@@ -143,6 +144,38 @@ fn ingestion_that_overtakes_a_flush_does_not_hide_it() {
             engine.compact().await.unwrap();
             assert_eq!(engine.get(b"key").await.unwrap().unwrap(), b"new");
         });
+    });
+}
+
+#[test]
+fn damaged_edit_of_an_ingestion_is_not_taken_for_a_torn_one() {
+    run_with_engine(Options::tiny(), async |env, engine| {
+        let is_manifest = |path: &PathBuf| path.to_string_lossy().contains("MANIFEST");
+        let manifest = env.disk().files().into_iter().find(is_manifest).unwrap();
+        let edit_offset = env.disk().read_raw(&manifest).unwrap().len() as u64;
+        ingest_keys(&engine, 0..10).await.unwrap();
+        engine.close().await.unwrap();
+        env.disk().flip(&manifest, edit_offset + 40, 1).unwrap();
+        let opened = TestEngine::open(env.clone(), Path::new(DIR), Options::tiny()).await;
+        assert!(matches!(opened, Err(Error::Corruption { .. })));
+    });
+}
+
+#[test]
+fn damage_in_an_older_table_leaves_ingested_keys_readable() {
+    run_with_engine(Options::tiny(), async |env, engine| {
+        put_entry(env, &engine, b"a", b"before").await;
+        put_entry(env, &engine, b"z", b"after").await;
+        engine.flush().await.unwrap();
+        let older = list_files(env, "sst").remove(0);
+        put_entry(env, &engine, b"zz", b"later").await;
+        ingest_keys(&engine, 0..10).await.unwrap();
+        engine.close().await.unwrap();
+        env.disk().flip(&older, 20, 1).unwrap();
+        let engine = open_engine(env, Options::tiny()).await;
+        engine.quarantine_damage(engine.get(b"a").await.unwrap_err()).await.unwrap();
+        assert!(engine.keyspace(KeyspaceId::DEFAULT).unwrap().may_have_entry(&make_key(10)));
+        assert_eq!(engine.get(&make_key(0)).await.unwrap(), Some(make_value(0, VALUE_BYTES)));
     });
 }
 

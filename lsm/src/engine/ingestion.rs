@@ -1,9 +1,9 @@
 //! Ingestion: writes sorted entries of new keys straight to an SSTable, without WAL and memtable.
 //!
 //! No other entry of these keys exists, so the SSTable has no order to observe among the runs that
-//! exist. It becomes the newest run of level 0, and its entries have sequence number 0: every later
-//! write is newer by both measures. Its key range is narrow, so compaction can often move it down
-//! without a rewrite.
+//! exist. It becomes the newest run of level 0, and its entries have the sequence number of the
+//! latest commit: every later write is newer by both measures. Its key range is narrow, so
+//! compaction can often move it down without a rewrite.
 //!
 //! Limits: an SSTable ends at the size of a memtable. The batches wait in memory until they reach
 //! [`crate::Options::min_ingested_bytes`]. If they stay below that, or if level 0 has no room, they
@@ -188,13 +188,15 @@ impl<E: Env> IngestedTable<E> {
     }
 
     async fn append(&mut self, batch: &WriteBatch) -> Result<()> {
+        // Damage in older SSTables then leaves these entries readable.
+        let seq = self.file.tree.wal.visible_seq();
         // The batch encoded these records itself, so decoding cannot fail.
         for record in Records::new(batch.encoded()).flatten() {
             debug_assert_eq!(record.keyspace, self.file.tree.keyspace);
             match record.change {
                 RecordChange::Addition(addition) => self.deltas.add(addition),
                 RecordChange::Entry { kind, key, value } => {
-                    self.add_entry(EntryRef { key, seq: Seq(0), kind, value }).await?;
+                    self.add_entry(EntryRef { key, seq, kind, value }).await?;
                 }
             }
         }
@@ -256,10 +258,11 @@ async fn install_table<E: Env>(
     };
     let health = Health::default();
     let retry = async |error| tree.wait_manifest_retry(&health, error).await;
-    tree.versions.apply_change(change, tree.wal.last_seq(), retry).await?;
+    tree.versions.apply_change(change, tree.wal.last_seq(), &retry).await?;
     tree.memtables.borrow_mut().add_durable(&deltas);
     mark(Mark::TableIngested);
     tree.on_tree_change();
     tree.compactor.wake_task();
-    Ok(())
+    // A damaged last edit counts as torn, and no WAL would restore this one.
+    tree.versions.apply_change(Change::default(), tree.wal.last_seq(), &retry).await
 }

@@ -58,12 +58,15 @@ impl LeafListing {
         keyspace: &OpenKeyspace<E>,
     ) -> Result<LeafKeysPage, ReplicaError> {
         if self.after.is_none() {
-            shard.ingestions.commit_partition(shard, self.partition).await;
+            let is_ingested =
+                shard.ingestions.commit_partition(shard, keyspace.id, self.partition).await;
             // Updates that wait for the disk have passed the fence under an earlier topology.
             shard.key_locks.wait_for_updates(&shard.env, self.partition).await;
             // A transfer must not miss a write that is acknowledged later, but must be able to read
             // from a full disk.
-            if !shard.wait_for_commits().await && shard.engine.check_writable().is_ok() {
+            if !(is_ingested && shard.wait_for_commits().await)
+                && shard.engine.check_writable().is_ok()
+            {
                 return Err(ReplicaError::Busy);
             }
         }

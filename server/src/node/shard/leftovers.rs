@@ -210,7 +210,10 @@ impl<E: NodeEnv> Sweep<E> {
         partition: PartitionId,
         leaves: LeafSet,
     ) -> coronet_lsm::Result<()> {
-        self.shard.ingestions.commit_partition(&self.shard, partition).await;
+        let shard = &self.shard;
+        while self.is_current()
+            && !shard.ingestions.commit_partition(shard, keyspace.id, partition).await
+        {}
         let mut range = ScanRange::prefix(&partition.0.to_be_bytes());
         while self.is_current() {
             let keys = read_page(keyspace, range.clone(), leaves).await?;

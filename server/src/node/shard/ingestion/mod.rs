@@ -34,6 +34,10 @@ use locks::LockedKeys;
 /// Other tasks run after 16 KiB of objects.
 const BATCH_BYTES: usize = 16 << 10;
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// While a commit is stuck, further updates of its keys are refused as busy.
+const MAX_WAITING_UPDATES: usize = 256;
+const BUSY: coronet_lsm::Error = coronet_lsm::Error::Busy { retry_after_ms: 100 };
 
 /// By session, until its last page is committed.
 pub(super) struct Ingestions<E: NodeEnv>(RefCell<BTreeMap<u64, Rc<SessionIngestion<E>>>>);
@@ -74,25 +78,34 @@ impl<E: NodeEnv> Ingestions<E> {
         key: &[u8],
     ) -> Option<Rc<SessionIngestion<E>>> {
         let is_owner = |session: &&Rc<SessionIngestion<E>>| {
-            session.partition == to_partition(key)
-                && session.keyspace.id == keyspace
+            session.has_partition(keyspace, to_partition(key))
                 && session.locked.borrow().contains(key)
                 && !seeded(Bug::IngestedKeysNotLocked)
         };
         self.0.borrow().values().find(is_owner).cloned()
     }
 
-    /// Waits until the objects that were taken for a partition so far are readable or lost.
-    pub(super) async fn commit_partition(&self, shard: &Rc<ShardInner<E>>, partition: PartitionId) {
-        let sessions: Vec<_> =
-            self.0.borrow().values().filter(|it| it.partition == partition).cloned().collect();
-        for session in sessions.iter().filter(|session| !session.locked.borrow().is_empty()) {
-            let releases = session.releases.get();
-            session.queue_step(shard, Step::Commit);
-            while session.releases.get() == releases {
-                shard.env.sleep(COMMIT_POLL_INTERVAL).await;
+    /// Waits until the objects that were taken for a partition so far are readable or lost. Returns
+    /// false after 5 s.
+    pub(super) async fn commit_partition(
+        &self,
+        shard: &Rc<ShardInner<E>>,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    ) -> bool {
+        let mut pending = Vec::new();
+        for session in self.0.borrow().values() {
+            if session.has_partition(keyspace, partition) && !session.locked.borrow().is_empty() {
+                session.request_commit(shard);
+                pending.push((Rc::clone(session), session.releases.get()));
             }
         }
+        let deadline = shard.env.now().after(COMMIT_TIMEOUT);
+        while !pending.is_empty() && shard.env.now() < deadline {
+            shard.env.sleep(COMMIT_POLL_INTERVAL).await;
+            pending.retain(|(session, releases)| session.releases.get() == *releases);
+        }
+        pending.is_empty()
     }
 }
 
@@ -133,6 +146,10 @@ impl<E: NodeEnv> SessionIngestion<E> {
         })
     }
 
+    fn has_partition(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        self.partition == partition && self.keyspace.id == keyspace
+    }
+
     pub(super) fn update_after_commit(
         self: &Rc<Self>,
         shard: &Rc<ShardInner<E>>,
@@ -140,9 +157,18 @@ impl<E: NodeEnv> SessionIngestion<E> {
         update: KeyUpdate<E>,
     ) {
         mark(Mark::IngestionInterrupted);
-        let is_first = self.waiting.borrow().is_empty();
+        if self.waiting.borrow().len() >= MAX_WAITING_UPDATES {
+            // The caller may hold buffers that the refusal needs.
+            let (env, shard, key) = (&shard.env, Rc::clone(shard), key.to_vec());
+            let refusal = async move { drop(update(&shard, &key, Err(&BUSY))) };
+            return env.spawn(TaskClass::Foreground, refusal);
+        }
         self.waiting.borrow_mut().push((key.to_vec(), update));
-        if is_first {
+        self.request_commit(shard);
+    }
+
+    fn request_commit(self: &Rc<Self>, shard: &Rc<ShardInner<E>>) {
+        if !self.steps.borrow().iter().any(|step| matches!(step, Step::Commit)) {
             self.queue_step(shard, Step::Commit);
         }
     }
@@ -212,7 +238,7 @@ impl<E: NodeEnv> SessionIngestion<E> {
         objects: &mut impl Iterator<Item = KeyObject>,
         rest: &mut Vec<KeyObject>,
     ) -> WriteBatch {
-        let mut batch = WriteBatch::new();
+        let mut batch = WriteBatch::with_capacity(BATCH_BYTES + BATCH_BYTES / 4);
         let mut key = Vec::new();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
