@@ -13,8 +13,8 @@ use coronet_sim::{Faults, Rng, Sim, SimEnv, for_each_seed};
 
 use crate::crash_support::{create_parent_dirs, draw_options};
 use crate::engine_support::{
-    DIR, TestEngine, collect_entries, delete_key, list_files, make_key, make_value, open_engine,
-    put_entry,
+    DIR, TestEngine, collect_entries, compute_expiry, list_files, make_key, make_value,
+    open_engine, put_entry,
 };
 
 const VALUE_BYTES: usize = 200;
@@ -100,17 +100,18 @@ fn ingestions_beyond_the_room_of_level_0_go_through_the_wal() {
 }
 
 #[test]
-fn key_can_be_ingested_once_its_tombstone_is_gone() {
+fn key_can_be_ingested_once_its_expired_entry_is_gone() {
     run_with_engine(Options::tiny(), async |env, engine| {
         let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
         let key = make_key(0);
         assert!(!keyspace.may_have_entry(&key));
-        delete_key(env, &engine, &key).await;
-        assert!(keyspace.may_have_entry(&key));
+        keyspace.put_until(&key, b"old", compute_expiry(env, 1000)).unwrap().await.unwrap();
         for _ in 0..10 {
-            assert_eq!(engine.get(&key).await.unwrap(), None);
+            assert!(engine.get(&key).await.unwrap().is_some());
         }
-        assert!(engine.stats().row_cache_hits > 0, "the tombstone is a cached row");
+        assert!(engine.stats().row_cache_hits > 0);
+        env.sleep(Duration::from_secs(2)).await;
+        assert!(keyspace.may_have_entry(&key));
         engine.set_policy(Options::tiny_policy("leveled(level0=1)")).await.unwrap();
         engine.flush().await.unwrap();
         engine.compact().await.unwrap();

@@ -207,7 +207,7 @@ impl<E: Env> IngestedTable<E> {
 
     async fn add_entry(&mut self, entry: EntryRef<'_>) -> Result<()> {
         let tree = &self.file.tree;
-        // A cached row outlives a tombstone that a compaction has dropped.
+        // A cached row outlives an expired entry that a compaction has dropped.
         tree.cache.remove_row(tree.row_namespace.get(), entry.key, key_hash(entry.key));
         let handle;
         let entry = if self.output.is_large(&entry) {
