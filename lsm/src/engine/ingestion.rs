@@ -57,8 +57,9 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl<E: Env> Ingestion<E> {
-    /// Adds at least one put, and additions, of this keyspace. For each key, [`Keyspace::may_have_entry`] must be
-    /// false, and the caller must not write the key until the ingestion is committed or dropped.
+    /// Adds a batch of this keyspace with at least one put. For each key,
+    /// [`Keyspace::may_have_entry`] must be false, and the caller must not write the key until the
+    /// ingestion is committed or dropped.
     ///
     /// # Errors
     /// Those of [`Keyspace::write`], and of the disk.
@@ -188,7 +189,7 @@ impl<E: Env> IngestedTable<E> {
     }
 
     async fn append(&mut self, batch: &WriteBatch) -> Result<()> {
-        // Damage in older SSTables then leaves these entries readable.
+        // Damage in an SSTable that precedes the latest commit leaves these entries readable.
         let seq = self.file.tree.wal.visible_seq();
         // The batch encoded these records itself, so decoding cannot fail.
         for record in Records::new(batch.encoded()).flatten() {

@@ -253,7 +253,7 @@ impl Repair {
         objects.len() <= max && objects.iter().all(is_valid)
     }
 
-    /// Does not wait for the throttle: objects count as old as the latest response of their session.
+    /// Does not wait for the throttle: objects are as old as their session's latest response.
     pub(super) fn ingest_objects(
         &mut self,
         objects: Vec<KeyObject>,

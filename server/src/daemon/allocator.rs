@@ -46,7 +46,8 @@ pub(super) fn disable_purge() {
 }
 
 /// Leaves it to [`prefault`](super::prefault) to ask for huge pages. That thread may get no CPU for
-/// seconds, and a core that touches a new arena meanwhile would wait for each huge page.
+/// seconds, and a core that touches a new arena meanwhile would wait for each huge page. Has no
+/// effect where the kernel uses huge pages `always`.
 ///
 /// Call it before other threads start.
 #[allow(unsafe_code)]
@@ -125,7 +126,7 @@ mod tests {
     #[test]
     #[allow(unsafe_code)]
     fn purge_delay_option_has_its_known_number() {
-        // SAFETY: no other test of this program changes options.
+        // SAFETY: no other test of this program changes this option.
         let purge_delay = || unsafe { mi_option_get(PURGE_DELAY_OPTION) };
         // The options before and after it have the default 0.
         assert_eq!(purge_delay(), 1000, "the options of mimalloc or their defaults have changed");

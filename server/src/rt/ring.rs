@@ -34,7 +34,7 @@ const MAX_WORKERS: [u32; 2] = [8, 2];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum OpKind {
-    /// Completion of a cancel request.
+    /// Completion of a cancel request, or of the timer that clears a stale flag.
     Ignore = 0,
     /// The id is a slot of [`OpSlab`].
     Op = 1,

@@ -1,12 +1,14 @@
 //! A data core ingests the pages of a transfer while it takes writes.
 
+use std::time::Duration;
+
 use coronet_ring::anti_entropy::leaves::{LeafSet, compute_contribution, sum_leaves};
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::message::{
     Durability, KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::{Actor, Cycle, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, key_hash};
-use coronet_server::node::{CopiedPage, ShardRequest};
+use coronet_server::node::{CopiedPage, CoreMessage, ShardRequest};
 use coronet_sim::Faults;
 
 use crate::support::TestNode;
@@ -44,8 +46,8 @@ fn send_page(
     Ok(node.ingest_page(page).rest?.iter().map(|returned| returned.key[0]).collect())
 }
 
-fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaResponse {
-    let request = ShardRequest {
+fn build_request(key: u8, request: ReplicaRequest) -> ShardRequest {
+    ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
         partition: PARTITION,
@@ -54,14 +56,24 @@ fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaRes
         topology: u64::MAX,
         cycle: Cycle(0),
         request,
-    };
-    node.send_shard_request(0, request).pop().unwrap()
+    }
+}
+
+fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaResponse {
+    node.send_shard_request(0, build_request(key, request)).pop().unwrap()
+}
+
+fn build_merge() -> ReplicaRequest {
+    let object = build_object(2, Some(b"concurrent"));
+    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None }
+}
+
+fn build_listing() -> ReplicaRequest {
+    ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true, known: None }
 }
 
 fn merge_sibling(node: &TestNode, key: u8) {
-    let object = build_object(2, Some(b"concurrent"));
-    let merge = ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None };
-    assert_eq!(send_request(node, key, merge), ReplicaResponse::Stored);
+    assert_eq!(send_request(node, key, build_merge()), ReplicaResponse::Stored);
 }
 
 fn fetch_object(node: &TestNode, key: u8) -> Option<Vec<u8>> {
@@ -135,9 +147,9 @@ fn existing_deleted_invalid_and_unordered_objects_are_returned() {
 fn listing_includes_the_uncommitted_objects() {
     let node = TestNode::new(1);
     assert_eq!(send_page(&node, build_copies(&[1, 2]), false), Ok(vec![]));
-    let leaves = LeafSet::ALL;
-    let list = ReplicaRequest::ListLeaves { leaves, after: None, is_transfer: true, known: None };
-    let ReplicaResponse::LeafKeys(page) = send_request(&node, 0, list) else { panic!("no keys") };
+    let ReplicaResponse::LeafKeys(page) = send_request(&node, 0, build_listing()) else {
+        panic!("no keys")
+    };
     assert_eq!(page.entries.len(), 2);
 }
 
@@ -146,12 +158,27 @@ fn failed_commit_releases_the_keys_and_fails_the_session() {
     let node = TestNode::new(1);
     assert_eq!(send_page(&node, build_copies(&[1, 2]), false), Ok(vec![]));
     node.env().disk().set_faults(Faults { write_error: 1_000_000, ..Faults::none() });
-    let leaves = LeafSet::ALL;
-    let list = ReplicaRequest::ListLeaves { leaves, after: None, is_transfer: true, known: None };
-    send_request(&node, 0, list);
+    send_request(&node, 0, build_listing());
     node.env().disk().set_faults(Faults::none());
     merge_sibling(&node, 2);
     assert_eq!(send_page(&node, build_copies(&[3]), true), Err(ReplicaError::Io));
     assert_eq!([1, 2, 3].map(|key| count_siblings(&node, key)), [0, 1, 0]);
     assert_eq!(count_tables(&node), 0);
+}
+
+#[test]
+fn stuck_commit_refuses_writes_beyond_a_limit_and_all_when_a_listing_gives_up() {
+    const BUSY: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+    let node = TestNode::new(1);
+    assert_eq!(send_page(&node, build_copies(&[1]), false), Ok(vec![]));
+    node.env().hang_disk(Duration::from_secs(20));
+    for _ in 0..256 {
+        node.cores[0].on_core_message(CoreMessage::ShardRequest(build_request(1, build_merge())));
+    }
+    assert_eq!(node.send_shard_request(0, build_request(1, build_merge())), [BUSY]);
+    assert_eq!(node.send_shard_request(0, build_request(0, build_listing())), []);
+    node.advance_time(Duration::from_secs(30));
+    let responses = node.send_shard_request(0, build_request(1, ReplicaRequest::Fetch));
+    assert_eq!(responses.iter().filter(|response| **response == BUSY).count(), 257);
+    assert_eq!(count_siblings(&node, 1), 1);
 }

@@ -35,7 +35,7 @@ use locks::LockedKeys;
 const BATCH_BYTES: usize = 16 << 10;
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// While a commit is stuck, further updates of its keys are refused as busy.
+/// Further updates of locked keys are refused as busy, because the commit may be stuck.
 const MAX_WAITING_UPDATES: usize = 256;
 const BUSY: coronet_lsm::Error = coronet_lsm::Error::Busy { retry_after_ms: 100 };
 
@@ -85,8 +85,8 @@ impl<E: NodeEnv> Ingestions<E> {
         self.0.borrow().values().find(is_owner).cloned()
     }
 
-    /// Waits until the objects that were taken for a partition so far are readable or lost. Returns
-    /// false after 5 s.
+    /// Waits until the objects that were taken for a partition so far are readable or lost. After 5 s
+    /// it returns false, and refuses the updates that wait: the caller could miss them.
     pub(super) async fn commit_partition(
         &self,
         shard: &Rc<ShardInner<E>>,
@@ -104,6 +104,9 @@ impl<E: NodeEnv> Ingestions<E> {
         while !pending.is_empty() && shard.env.now() < deadline {
             shard.env.sleep(COMMIT_POLL_INTERVAL).await;
             pending.retain(|(session, releases)| session.releases.get() == *releases);
+        }
+        for (key, update) in pending.iter().flat_map(|(session, _)| session.waiting.take()) {
+            update(shard, &key, Err(&BUSY));
         }
         pending.is_empty()
     }
