@@ -15,6 +15,8 @@ struct MovingWrite {
     coordinator: PutCoordinator,
     sent: Vec<(u128, bool)>,
     hints: Vec<u128>,
+    /// Nodes that were asked to store a hint, each with the target.
+    remote_hints: Vec<(u128, u128)>,
     outcome: Option<RequestOutcome>,
 }
 
@@ -44,8 +46,13 @@ impl MovingWrite {
         let request = build_put_request(b"value", QuorumSize::Quorum, mode);
         let mut effects = Vec::new();
         let coordinator = PutCoordinator::start(request, &replicas, 0, &mut effects);
-        let mut put =
-            MovingWrite { coordinator, sent: Vec::new(), hints: Vec::new(), outcome: None };
+        let mut put = MovingWrite {
+            coordinator,
+            sent: Vec::new(),
+            hints: Vec::new(),
+            remote_hints: Vec::new(),
+            outcome: None,
+        };
         put.record_effects(effects);
         put
     }
@@ -55,6 +62,9 @@ impl MovingWrite {
             match effect {
                 Effect::Send { to, request } => {
                     self.sent.push((to.0, matches!(request, ReplicaRequest::Apply { .. })));
+                    if let ReplicaRequest::Merge { hint_for: Some(target), .. } = request {
+                        self.remote_hints.push((to.0, target.0));
+                    }
                 }
                 Effect::Hint { target, .. } => self.hints.push(target.0),
                 Effect::Reply(outcome) => self.outcome = Some(outcome),
@@ -116,6 +126,31 @@ fn sloppy_quorum_does_not_await_an_unreachable_new_replica_without_data() {
         let refused = start(is_filled, mode).outcome;
         assert_eq!(refused, Some(RequestOutcome::Failed(error)), "{is_filled} {mode:?}");
     }
+}
+
+/// The new replica may have fetched the partition before the write.
+#[test]
+fn only_copy_on_a_leaving_replica_counts_once_it_has_a_hint() {
+    for is_down_at_first in [true, false] {
+        let down: &[u128] = if is_down_at_first { &[2] } else { &[] };
+        let mut put = MovingWrite::start_with(&[1], &[2], down, false, QuorumMode::Sloppy);
+        put.deliver_applied(1);
+        if !is_down_at_first {
+            put.deliver_response(2, ReplicaResponse::Refused(ReplicaError::DiskFull));
+        }
+        assert_eq!((&put.outcome, &put.remote_hints[..]), (&None, &[(1, 2)][..]));
+        put.deliver_response(1, ReplicaResponse::Stored);
+        assert!(put.is_written());
+    }
+}
+
+#[test]
+fn write_is_in_doubt_if_the_leaving_replica_cannot_store_the_hint() {
+    let mut put = MovingWrite::start_with(&[1], &[2], &[2], false, QuorumMode::Sloppy);
+    put.deliver_applied(1);
+    put.deliver_response(1, ReplicaResponse::Refused(ReplicaError::DiskFull));
+    let error = CoordinationError::InDoubt { acknowledgments: 0, required: 1 };
+    assert_eq!(put.outcome, Some(RequestOutcome::Failed(error)));
 }
 
 #[test]

@@ -12,7 +12,8 @@
 //! hint.
 //!
 //! While a partition moves it has two sets of replicas. The write goes to all of them and needs W
-//! acknowledgments from each set, so that it survives whichever set serves reads next.
+//! acknowledgments from each set, so that it survives whichever set serves reads next. A sloppy
+//! quorum does not await an unreachable new replica, but at least one copy must outlast the move.
 //!
 //! A lost apply request may have been executed. It is retried on another replica only if the write
 //! has a token: then the write may get two dots, but readers see it once.
@@ -297,7 +298,7 @@ impl PutCoordinator {
         let request = ReplicaRequest::Merge {
             object: applied.object.clone(),
             durability: self.options.durability,
-            hint_for: slot.hint_for(),
+            hint_for: slot.successor.or(slot.hint_for()),
         };
         effects.push(Effect::Send { to: slot.assigned.node, request });
     }
@@ -347,6 +348,7 @@ impl PutCoordinator {
             return;
         }
         if !self.phase.has_replied() {
+            self.ensure_lasting_copy(effects);
             let is_possible = self.is_quorum(SlotState::is_usable);
             match &self.applied {
                 Some(applied) if self.is_quorum(SlotState::is_stored) => {
@@ -377,6 +379,17 @@ impl PutCoordinator {
         }
         if !self.slots.has_state(SlotState::is_open) {
             self.finish_request(effects);
+        }
+    }
+
+    /// Makes an old replica store a hint before its copy counts. The coordinator's own hint would
+    /// not do, because the reply does not wait for it.
+    fn ensure_lasting_copy(&mut self, effects: &mut Vec<Effect>) {
+        if self.is_quorum(SlotState::is_stored)
+            && let Some((at, successor)) = self.slots.find_copy_in_need_of_hint()
+        {
+            self.slots[at].successor = Some(successor);
+            self.send_merge(at, effects);
         }
     }
 

@@ -50,6 +50,8 @@ pub(super) struct ReplicaSlot {
     pub state: SlotState,
     /// The node refused to apply the write because it is being rebuilt.
     pub is_incomplete: bool,
+    /// An unreachable new replica for which the assigned node also stores a hint.
+    pub successor: Option<NodeId>,
     /// The replica belongs to the set that serves reads.
     is_serving: bool,
     /// The replica belongs to the second set of a moving partition.
@@ -65,6 +67,11 @@ impl ReplicaSlot {
 
     fn is_stored_on_replica(&self) -> bool {
         self.state.is_stored() && self.hint_for().is_none()
+    }
+
+    /// A replica that gives up the partition deletes its copy, also one that a fallback delivers.
+    fn outlasts_move(&self) -> bool {
+        self.is_moving || self.successor.is_some()
     }
 
     fn can_fetch_later(&self, mode: QuorumMode) -> bool {
@@ -95,6 +102,7 @@ impl WriteSlots {
             assigned: replica,
             state: SlotState::Unsent,
             is_incomplete: false,
+            successor: None,
             is_serving,
             is_moving: replicas.is_moving(replica.node),
             is_filled,
@@ -155,6 +163,17 @@ impl WriteSlots {
             .count()
     }
 
+    /// If no stored copy outlasts the move: the slot of one, and a new replica that has failed.
+    /// That replica may have fetched the partition already.
+    pub(super) fn find_copy_in_need_of_hint(&self) -> Option<(usize, NodeId)> {
+        let new = self.moving_slots().find(|slot| slot.can_fetch_later(self.mode))?;
+        let mut stored = self.slots.iter().filter(|slot| slot.state.is_stored());
+        if stored.any(ReplicaSlot::outlasts_move) {
+            return None;
+        }
+        Some((self.slots.iter().position(|slot| slot.state.is_stored())?, new.replica.node))
+    }
+
     /// Counts the stored copies; for a moving partition, the lower count of its two replica sets.
     pub(super) fn summarize_acks(&self) -> AckSummary {
         let serving = self.count_serving(SlotState::is_stored);
@@ -174,6 +193,7 @@ impl WriteSlots {
     pub(super) fn assign_fallback(&mut self, at: usize) {
         let slot = &mut self.slots[at];
         slot.state = SlotState::Failed;
+        slot.successor = None;
         let is_sloppy = self.mode == QuorumMode::Sloppy || seeded(Bug::StrictCountsFallbacks);
         if is_sloppy && !self.fallbacks.is_empty() {
             mark(Mark::FallbackWrites);
