@@ -43,7 +43,8 @@ impl MovingWrite {
             moving: new.iter().map(moving).collect(),
             ..ReplicaSet::default()
         };
-        let request = build_put_request(b"value", QuorumSize::Quorum, mode);
+        let mut request = build_put_request(b"value", QuorumSize::Quorum, mode);
+        request.write.token = Some([1; 16]);
         let mut effects = Vec::new();
         let coordinator = PutCoordinator::start(request, &replicas, 0, &mut effects);
         let mut put = MovingWrite {
@@ -151,6 +152,34 @@ fn write_is_in_doubt_if_the_leaving_replica_cannot_store_the_hint() {
     put.deliver_response(1, ReplicaResponse::Refused(ReplicaError::DiskFull));
     let error = CoordinationError::InDoubt { acknowledgments: 0, required: 1 };
     assert_eq!(put.outcome, Some(RequestOutcome::Failed(error)));
+}
+
+#[test]
+fn surplus_copy_does_not_let_the_reply_overtake_the_hint() {
+    let mut put = MovingWrite::start_with(&[1, 2, 3], &[4, 5, 6], &[4], false, QuorumMode::Sloppy);
+    put.deliver_applied(1);
+    put.deliver_response(2, ReplicaResponse::Stored);
+    put.deliver_response(3, ReplicaResponse::Stored);
+    put.deliver_response(5, ReplicaResponse::Refused(ReplicaError::DiskFull));
+    assert!(!put.is_written());
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert!(put.is_written());
+}
+
+#[test]
+fn response_to_an_earlier_merge_does_not_confirm_the_hint() {
+    let mut put = MovingWrite::start_with(&[1, 2], &[3, 4], &[3, 4], false, QuorumMode::Sloppy);
+    let mut effects = Vec::new();
+    put.coordinator.tick(put.coordinator.next_tick().unwrap(), &mut effects);
+    put.record_effects(effects);
+    put.deliver_applied(2);
+    put.deliver_applied(1);
+    assert_eq!(put.sent, [(1, true), (2, true), (1, false), (1, false)]);
+    for _ in 0..3 {
+        assert!(!put.is_written());
+        put.deliver_response(1, ReplicaResponse::Stored);
+    }
+    assert_eq!((put.is_written(), &put.remote_hints[..]), (true, &[(1, 3)][..]));
 }
 
 #[test]

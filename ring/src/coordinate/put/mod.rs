@@ -87,13 +87,16 @@ impl PutCoordinator {
         if self.phase.is_done() {
             return;
         }
+        if !matches!(response, ReplicaResponse::Applied { stored: false, .. }) {
+            self.slots[at].record_last_response();
+        }
         match response {
             ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
                 let applied = AppliedWrite { object, delta, context, hlc, siblings };
                 self.on_applied(at, applied, stored, effects);
             }
             ReplicaResponse::Stored if self.applied.is_some() => {
-                if self.slots[at].state != SlotState::Failed {
+                if self.slots[at].state != SlotState::Failed && !self.slots[at].is_hint_pending() {
                     self.slots[at].state = SlotState::Stored;
                 }
             }
@@ -234,7 +237,7 @@ impl PutCoordinator {
         self.issuer = at;
         self.apply_deadline = now.saturating_add(self.options.apply_timeout.max(1));
         let slot = &mut self.slots[at];
-        slot.state = SlotState::Pending;
+        slot.record_request();
         let request = ReplicaRequest::Apply {
             write: ClientWrite { is_last_resort: slot.is_incomplete, ..write },
             durability: self.options.durability,
@@ -285,7 +288,7 @@ impl PutCoordinator {
         let Some(delta) = delta.filter(|_| slot.hint_for().is_none()) else {
             return self.send_merge(at, effects);
         };
-        slot.state = SlotState::Pending;
+        slot.record_request();
         let durability = self.options.durability;
         let request = ReplicaRequest::MergeDelta { delta, durability, hint_for: None };
         effects.push(Effect::Send { to: slot.assigned.node, request });
@@ -294,7 +297,7 @@ impl PutCoordinator {
     fn send_merge(&mut self, at: usize, effects: &mut Vec<Effect>) {
         let Some(applied) = &self.applied else { return };
         let slot = &mut self.slots[at];
-        slot.state = SlotState::Pending;
+        slot.record_request();
         let request = ReplicaRequest::Merge {
             object: applied.object.clone(),
             durability: self.options.durability,
@@ -385,7 +388,7 @@ impl PutCoordinator {
     /// Makes an old replica store a hint before its copy counts. The coordinator's own hint would
     /// not do, because the reply does not wait for it.
     fn ensure_lasting_copy(&mut self, effects: &mut Vec<Effect>) {
-        if self.is_quorum(SlotState::is_stored)
+        while self.is_quorum(SlotState::is_stored)
             && let Some((at, successor)) = self.slots.find_copy_in_need_of_hint()
         {
             self.slots[at].successor = Some(successor);

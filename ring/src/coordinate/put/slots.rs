@@ -52,6 +52,8 @@ pub(super) struct ReplicaSlot {
     pub is_incomplete: bool,
     /// An unreachable new replica for which the assigned node also stores a hint.
     pub successor: Option<NodeId>,
+    /// Requests to the assigned node without their last response; several after a retried apply.
+    unanswered: u32,
     /// The replica belongs to the set that serves reads.
     is_serving: bool,
     /// The replica belongs to the second set of a moving partition.
@@ -61,6 +63,20 @@ pub(super) struct ReplicaSlot {
 }
 
 impl ReplicaSlot {
+    pub(super) fn record_request(&mut self) {
+        self.state = SlotState::Pending;
+        self.unanswered += 1;
+    }
+
+    pub(super) fn record_last_response(&mut self) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+    }
+
+    /// Whether the request with the hint for `successor` may still be unanswered.
+    pub(super) fn is_hint_pending(&self) -> bool {
+        self.successor.is_some() && self.unanswered > 0
+    }
+
     fn is_serving_replica(&self) -> bool {
         self.is_serving && self.hint_for().is_none()
     }
@@ -103,6 +119,7 @@ impl WriteSlots {
             state: SlotState::Unsent,
             is_incomplete: false,
             successor: None,
+            unanswered: 0,
             is_serving,
             is_moving: replicas.is_moving(replica.node),
             is_filled,
@@ -194,6 +211,7 @@ impl WriteSlots {
         let slot = &mut self.slots[at];
         slot.state = SlotState::Failed;
         slot.successor = None;
+        slot.unanswered = 0;
         let is_sloppy = self.mode == QuorumMode::Sloppy || seeded(Bug::StrictCountsFallbacks);
         if is_sloppy && !self.fallbacks.is_empty() {
             mark(Mark::FallbackWrites);

@@ -95,7 +95,7 @@ impl PutCoordinator {
         match put.slots.find(applied.from) {
             Some(at) => {
                 put.issuer = at;
-                put.slots[at].state = SlotState::Pending;
+                put.slots[at].record_request();
                 put.on_response(applied.from, applied.body, now, effects);
             }
             // The placement table changed after the issuer applied the write.

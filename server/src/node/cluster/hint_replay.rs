@@ -53,6 +53,10 @@ impl<E: NodeEnv> ClusterState<E> {
         let target = self.choose_hint_receiver(&delivery, leaf);
         // The target's successor may have copied the partition already.
         let hint_for = self.find_successor(target, delivery.keyspace, leaf);
+        // The merge would rewrite this very hint, and its response would delete it.
+        if target == self.config.node_id() && hint_for == Some(delivery.target) {
+            return;
+        }
         let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
