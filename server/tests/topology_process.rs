@@ -5,6 +5,7 @@ mod identity;
 mod process;
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -86,7 +87,12 @@ impl Nodes {
         let epoch = Epoch(topology.table().epoch().0 + 1);
         let target = topology.table().rebalance(epoch, nodes).unwrap();
         let begin = Command::Begin { target, lost: BTreeSet::new(), counts: [].into() };
-        connect_pinned(self.running.last().unwrap()).change_topology(&begin).unwrap();
+        let contact = self.running.last().unwrap();
+        // An election may outlast the timeout of the command.
+        wait_until("the change begins", || {
+            connect_pinned(contact).change_topology(&begin).is_ok()
+                || Self::fetch_view_of(contact).0.has_applied(&begin)
+        });
         wait_until("the data moves", || {
             let mut known = self.running.iter().map(|node| Self::fetch_view_of(node).0);
             known.all(|known| known.table().epoch() == epoch && known.change().is_none())
@@ -158,8 +164,10 @@ fn run_under_load(addresses: &[String], change: impl FnOnce()) -> Vec<u32> {
         let run_client = &run_client;
         let clients: Vec<_> =
             (0..CLIENTS).map(|number| scope.spawn(move || run_client(number))).collect();
-        change();
+        // The scope waits for the clients, so they must stop after a failure, too.
+        let changed = catch_unwind(AssertUnwindSafe(change));
         stop.store(true, Ordering::Relaxed);
+        changed.expect("the change succeeds");
         clients.into_iter().map(|client| client.join().unwrap()).collect()
     })
 }

@@ -43,10 +43,14 @@ fn is_busy(addr: &str) -> bool {
 fn wait_until_idle(addr: &str) {
     // Require three idle polls in a row, because a compaction may start shortly after a flush.
     let mut idle_polls = 0;
-    while idle_polls < 3 {
+    for _ in 0..1000 {
         idle_polls = if is_busy(addr) { 0 } else { idle_polls + 1 };
+        if idle_polls == 3 {
+            return;
+        }
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
+    panic!("flushes and compactions did not finish within 100 s");
 }
 
 /// Returns the files below `dir` whose names end with `suffix`.

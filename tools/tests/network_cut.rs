@@ -12,7 +12,7 @@ mod support;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, wait_until, with_strict_quorum};
+use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ClientError, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, QuorumMode, ReplyFlags};
@@ -91,7 +91,7 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
     let minority = cluster.connect_client(island[0]);
     let majority = cluster.connect_client(0);
     let before = |n| {
-        let stored = majority.put_with(&make_key(n), b"before", &with_strict_quorum().w(Quorum(3)));
+        let stored = majority.put_with(&make_key(n), b"before", &with_all_replicas());
         stored.expect("all replicas are up").context
     };
     let bases: Vec<_> = (0..READ_KEYS + HINTED_KEYS).map(before).collect();
@@ -134,12 +134,11 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
     }
     for (n, expected) in (0..READ_KEYS).zip(&expected) {
         for index in [0, island[0]] {
-            let read = read_values(
-                &cluster.connect_client(index),
-                &make_key(n),
-                &with_strict_quorum().r(Quorum(3)),
-            );
-            assert_eq!(read.as_ref(), Some(expected), "key {n} through node {index}");
+            let client = cluster.connect_client(index);
+            // The writes of a side without replicas of the key arrive only as hints.
+            wait_until(&format!("node {index} reads all siblings of key {n}"), || {
+                read_values(&client, &make_key(n), &with_all_replicas()).as_ref() == Some(expected)
+            });
         }
     }
 }
@@ -160,7 +159,7 @@ fn isolated_node_refuses_strict_requests_immediately() {
     let proxies = cluster.proxies.as_ref().unwrap();
     let minority = cluster.connect_client(2);
     let majority = cluster.connect_client(0);
-    majority.put_with(b"k", b"before", &with_strict_quorum().w(Quorum(3))).unwrap();
+    majority.put_with(b"k", b"before", &with_all_replicas()).unwrap();
     proxies.isolate_nodes(&[2]);
     wait_for_suspects(&minority, 2);
     let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
@@ -200,7 +199,7 @@ fn monotonic_read_fails_until_other_replicas_have_the_value() {
     let cluster = Cluster::start_partitionable::<3>(3);
     let proxies = cluster.proxies.as_ref().unwrap();
     let writer = cluster.connect_client(2);
-    writer.put_with(b"k", b"old", &with_strict_quorum().w(Quorum(3))).unwrap();
+    writer.put_with(b"k", b"old", &with_all_replicas()).unwrap();
     proxies.isolate_nodes(&[2]);
     let one = with_strict_quorum().r(Quorum(1)).w(Quorum(1));
     writer.put_with(b"k", b"new", &one).unwrap();

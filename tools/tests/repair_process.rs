@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, with_strict_quorum};
+use cluster::{Cluster, with_all_replicas, with_strict_quorum};
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::report::{HintStatus, NodeStatus};
@@ -119,7 +119,7 @@ fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
 fn start_filled_cluster(value: &[u8]) -> Cluster {
     let cluster = Cluster::start::<3>(3);
     let client = cluster.connect_client(0);
-    let all = with_strict_quorum().w(Quorum(3));
+    let all = with_all_replicas();
     (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), value, &all).unwrap()));
     cluster
 }

@@ -70,7 +70,7 @@ class StandaloneTest(TestCase):
         watched.put("b", "2")
         watched.delete("a")
         changes: list[Change] = []
-        while True:
+        for _ in poll_for("the feed is read to its end"):
             batch = watched.read_changes("a", position)
             changes += batch.changes
             position = batch.position

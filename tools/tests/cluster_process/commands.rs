@@ -96,10 +96,15 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     assert_eq!(support::expect_success(&addresses, &["get", "some key"]), b"x");
 }
 
-fn find_key_with_first_replicas(client: &Client, first: NodeId, second: NodeId) -> Vec<u8> {
-    let topology = client.topology().unwrap().expect("a cluster");
-    let found = (0..).map(make_key).find(|key| topology.replicas_of(key)[..2] == [first, second]);
-    found.expect("every pair of nodes leads some preference list")
+/// Returns a key whose first replica is node 0, and the index of its second replica. That one depends
+/// on the random node ids: in some clusters it is the same for all such keys.
+fn find_key_of_first_node(cluster: &Cluster) -> (Vec<u8>, usize) {
+    let topology = cluster.connect_client(0).topology().unwrap().expect("a cluster");
+    let ids: Vec<NodeId> = (0..cluster.nodes.len()).map(|index| cluster.node_id(index)).collect();
+    let found = (0..10_000).map(make_key).find(|key| topology.replicas_of(key)[0] == ids[0]);
+    let key = found.expect("every node leads some preference list");
+    let second = topology.replicas_of(&key)[1];
+    (key, ids.iter().position(|id| *id == second).expect("a member"))
 }
 
 fn capture_stderr(address: &str, args: &[&str]) -> String {
@@ -110,13 +115,13 @@ fn capture_stderr(address: &str, args: &[&str]) -> String {
 
 #[test]
 fn replies_report_acks_hedging_and_read_repair() {
-    let mut cluster = Cluster::start::<3>(3);
+    // Anti-entropy could repair a key before its read does.
+    let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_CLUSTER_REPAIR_RATE", "0")]);
     let client = cluster.connect_client(0);
-    let node = |index: usize| cluster.connect_client(index).get(b"who").unwrap().info.node;
-    let key = find_key_with_first_replicas(&client, node(0), node(1));
+    let (key, second) = find_key_of_first_node(&cluster);
     let key_text = String::from_utf8(key.clone()).unwrap();
     let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
-    client.put_with(&key, b"v", &with_strict_quorum().w(Quorum(3))).unwrap();
+    client.put_with(&key, b"v", &with_all_replicas()).unwrap();
     let read = client.get_with(&key, &two).unwrap().info;
     assert_eq!(read.acks, 2);
     assert_eq!(read.racks, 2);
@@ -124,7 +129,7 @@ fn replies_report_acks_hedging_and_read_repair() {
     assert_eq!(read.flags.without(ReplyFlags::HEDGED), ReplyFlags::NONE);
 
     // A read is hedged long before the failure detector suspects the paused replica.
-    let slow = cluster.nodes[1].as_ref().unwrap();
+    let slow = cluster.nodes[second].as_ref().unwrap();
     slow.pause();
     let read = client.get_with(&key, &two).unwrap();
     assert!(read.info.flags.contains(ReplyFlags::HEDGED), "{:?}", read.info);
@@ -132,8 +137,7 @@ fn replies_report_acks_hedging_and_read_repair() {
     assert_eq!(read.info.acks, 2);
     assert_eq!(read.info.racks, 2);
     slow.resume();
-    cluster.wait_until_connected(0);
-    cluster.wait_until_connected(1);
+    (0..3).for_each(|index| cluster.wait_until_connected(index));
 
     // Read repair finds what a node missed while the node with its hints is down.
     cluster.kill_node(2);

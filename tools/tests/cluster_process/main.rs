@@ -13,9 +13,10 @@ mod proxies;
 mod support;
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster::{Cluster, wait_until, with_strict_quorum};
+use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ListOptions, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, ReplyFlags};
@@ -87,12 +88,16 @@ fn rolling_restart_fails_no_request() {
         };
         let workers: Vec<_> =
             (0..3).map(|number| scope.spawn(move || run_client(number))).collect();
-        for index in 0..3 {
-            cluster.stop_node(index);
-            cluster.restart_node(index);
-            (0..3).for_each(|index| cluster.wait_until_connected(index));
-        }
+        // The scope waits for the clients, so they must stop after a failure, too.
+        let restarted = catch_unwind(AssertUnwindSafe(|| {
+            for index in 0..3 {
+                cluster.stop_node(index);
+                cluster.restart_node(index);
+                (0..3).for_each(|index| cluster.wait_until_connected(index));
+            }
+        }));
         stop.store(true, Ordering::Relaxed);
+        restarted.expect("the nodes restart");
         let results = workers.into_iter().map(|worker| worker.join().unwrap());
         results.fold((0, Vec::new()), |(done, mut all), (count, failed)| {
             all.extend(failed);

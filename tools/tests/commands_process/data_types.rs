@@ -1,8 +1,8 @@
 //! Typed values on real nodes: the command line, and deltas between replicas.
 
-use coronet_net::{Mutation, Quorum, TypedValue};
+use coronet_net::{Mutation, TypedValue};
 
-use super::cluster::{Cluster, with_strict_quorum};
+use super::cluster::{Cluster, with_all_replicas};
 use super::{expect_failure, run_line, start_node};
 
 #[test]
@@ -31,7 +31,7 @@ fn mutations_build_a_map_that_get_prints_as_json() {
 fn replicas_receive_a_large_set_as_deltas() {
     let cluster = Cluster::start::<3>(3);
     let clients = [0, 1, 2].map(|node| cluster.connect_client(node));
-    let options = with_strict_quorum().w(Quorum::ALL);
+    let options = with_all_replicas();
     let members = (0..1000).map(|number| number.to_string());
     clients[0].mutate_with(b"set", &Mutation::add_members(members), &options).unwrap();
     for (number, client) in clients.iter().cycle().take(9).enumerate() {

@@ -166,7 +166,7 @@ fn keyspace_with_one_replica_is_unavailable_without_its_node() {
     assert_eq!(two.code(), Some(ErrorCode::InvalidArgument));
 
     let topology = client.topology().unwrap().expect("a cluster");
-    let killed = cluster.connect_client(2).get(b"who").unwrap().info.node;
+    let killed = cluster.node_id(2);
     cluster.kill_node(2);
     let one = with_strict_quorum().r(Quorum(1));
     wait_until("the killed node is detected", || {

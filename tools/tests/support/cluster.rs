@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
 use coronet_net::{Quorum, QuorumMode};
+use coronet_ring::NodeId;
 use tempfile::TempDir;
 
 use super::proxies::Proxies;
@@ -49,9 +50,8 @@ impl Cluster {
         let peers = find_free_addresses::<N>().to_vec();
         let proxies = Proxies::new(&peers);
         let cluster = Cluster::launch_nodes(replicas, peers, Some(proxies), &[]);
-        let node = |index| cluster.connect_client(index).get(b"who").expect("a reply").info.node;
         if let Some(proxies) = &cluster.proxies {
-            proxies.set_nodes((0..N).map(node));
+            proxies.set_nodes((0..N).map(|index| cluster.node_id(index)));
         }
         cluster
     }
@@ -126,6 +126,10 @@ impl Cluster {
         Client::connect_with(pinned, node.addr.as_str()).expect("connect")
     }
 
+    pub fn node_id(&self, index: usize) -> NodeId {
+        self.connect_client(index).layout().node_id()
+    }
+
     /// Client addresses of the running nodes.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().flatten().map(|node| node.addr.clone()).collect()
@@ -177,6 +181,12 @@ impl Cluster {
 /// Options with a strict quorum: fallback replicas do not count.
 pub fn with_strict_quorum() -> RequestOptions {
     RequestOptions::new().quorum_mode(QuorumMode::Strict)
+}
+
+/// Waits for all replicas, even if one is suspected for a while on a busy host.
+pub fn with_all_replicas() -> RequestOptions {
+    let options = with_strict_quorum().r(Quorum::ALL).w(Quorum::ALL);
+    options.timeout(WAIT_TIMEOUT).max_retries(1000)
 }
 
 /// Polls `done`; fails after [`WAIT_TIMEOUT`].

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::process::Child;
 use std::time::Duration;
 
-use coronet_net::client::{Client, ListOptions, RequestOptions, blocking};
+use coronet_net::client::{Client, ListOptions, blocking};
 use coronet_net::codec::{GetReply, Request};
-use coronet_net::{Mutation, MutationOp, Quorum};
+use coronet_net::{Mutation, MutationOp};
 use coronet_ring::{Expiry, Hlc};
 
-use crate::cluster::{wait_until, with_strict_quorum};
+use crate::cluster::{wait_until, with_all_replicas};
 use crate::support::{Random, build_command};
 use crate::{run_line, split_words};
 
@@ -43,12 +43,6 @@ impl Drop for Background {
 
 fn start_line(addr: &str, line: &str) -> Background {
     Background(build_command(addr, &split_words(line)).spawn().unwrap())
-}
-
-/// Waits for all replicas, even if one is suspected for a while on a busy host.
-fn with_all_replicas() -> RequestOptions {
-    let options = with_strict_quorum().r(Quorum::ALL).w(Quorum::ALL);
-    options.timeout(Duration::from_secs(90)).max_retries(1000)
 }
 
 fn connect(addr: &str) -> blocking::Client {
