@@ -74,6 +74,13 @@ impl MovingWrite {
         }
     }
 
+    fn tick(&mut self) {
+        let mut effects = Vec::new();
+        let due = self.coordinator.next_tick().expect("the write has not finished");
+        self.coordinator.tick(due, &mut effects);
+        self.record_effects(effects);
+    }
+
     fn deliver_response(&mut self, from: u128, response: ReplicaResponse) {
         let mut effects = Vec::new();
         self.coordinator.on_response(NodeId(from), response, 1, &mut effects);
@@ -166,20 +173,38 @@ fn surplus_copy_does_not_let_the_reply_overtake_the_hint() {
     assert!(put.is_written());
 }
 
-#[test]
-fn response_to_an_earlier_merge_does_not_confirm_the_hint() {
+/// Node 1 has stored the write, and has yet to respond to a merge and to the request with the hint.
+fn start_hint_behind_a_merge() -> MovingWrite {
     let mut put = MovingWrite::start_with(&[1, 2], &[3, 4], &[3, 4], false, QuorumMode::Sloppy);
-    let mut effects = Vec::new();
-    put.coordinator.tick(put.coordinator.next_tick().unwrap(), &mut effects);
-    put.record_effects(effects);
+    put.tick();
     put.deliver_applied(2);
     put.deliver_applied(1);
     assert_eq!(put.sent, [(1, true), (2, true), (1, false), (1, false)]);
-    for _ in 0..3 {
-        assert!(!put.is_written());
-        put.deliver_response(1, ReplicaResponse::Stored);
-    }
-    assert_eq!((put.is_written(), &put.remote_hints[..]), (true, &[(1, 3)][..]));
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert_eq!(put.remote_hints, [(1, 3)]);
+    put
+}
+
+#[test]
+fn response_to_an_earlier_merge_does_not_confirm_the_hint() {
+    let mut put = start_hint_behind_a_merge();
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert!(!put.is_written());
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert!(put.is_written());
+}
+
+/// A refusal is immediate, so it overtakes the response to a merge that waits for the disk.
+#[test]
+fn refused_hint_is_sent_again_although_an_earlier_merge_succeeds() {
+    let mut put = start_hint_behind_a_merge();
+    put.deliver_response(1, ReplicaResponse::Refused(ReplicaError::Busy));
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert!(!put.is_written());
+    put.tick();
+    assert_eq!(put.remote_hints, [(1, 3); 2]);
+    put.deliver_response(1, ReplicaResponse::Stored);
+    assert!(put.is_written());
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl PutCoordinator {
                 self.on_applied(at, applied, stored, effects);
             }
             ReplicaResponse::Stored if self.applied.is_some() => {
-                if self.slots[at].state != SlotState::Failed && !self.slots[at].is_hint_pending() {
+                if self.slots[at].state != SlotState::Failed && !self.slots[at].is_hint_in_doubt() {
                     self.slots[at].state = SlotState::Stored;
                 }
             }

@@ -72,9 +72,10 @@ impl ReplicaSlot {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
 
-    /// Whether the request with the hint for `successor` may still be unanswered.
-    pub(super) fn is_hint_pending(&self) -> bool {
-        self.successor.is_some() && self.unanswered > 0
+    /// Whether the request with the hint for `successor` may be unanswered or refused: responses do
+    /// not name their request, and may overtake each other.
+    pub(super) fn is_hint_in_doubt(&self) -> bool {
+        self.successor.is_some() && (self.unanswered > 0 || self.state.is_busy())
     }
 
     fn is_serving_replica(&self) -> bool {
