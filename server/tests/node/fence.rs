@@ -11,7 +11,7 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
-use coronet_ring::topology::Command;
+use coronet_ring::topology::{Command, StaleStep};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
 
@@ -133,6 +133,37 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
     publish_topology(&node, &settling.apply(&Command::Finish { epoch }).unwrap());
     assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+}
+
+/// The hint goes to another replica in place of its absent target, but this node is the only one.
+#[test]
+fn hint_that_is_rerouted_to_its_own_node_is_kept_and_backs_off() {
+    let config = build_config(1);
+    let me = config.node_id;
+    let nodes = [me, SUCCESSOR].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    let table = PlacementTable::create(Epoch(1), config.partitions, 1, nodes.into()).unwrap();
+    let target = place_all_partitions(SUCCESSOR, Epoch(2));
+    let begin = Command::Begin { target, lost: [].into(), counts: [].into() };
+    let absent = Command::Stale { node: SUCCESSOR, step: StaleStep::MarkAbsent(Cycle(0)) };
+    let topology = Topology::first(table).apply(&begin).unwrap().apply(&absent).unwrap();
+    let node = TestNode::new(1).restart_with_topology(topology.clone());
+
+    let is_leaving = |key: &Vec<u8>| {
+        topology.table().preference_list(topology.table().locate_key(key), 1) == [me]
+    };
+    let key = (0..100).map(|salt| node.find_key(0, salt)).find(is_leaving).unwrap();
+    let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
+    let apply =
+        ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: Some(SUCCESSOR) };
+    let partition = node.map.partition_of(&key);
+    let request = ShardRequest { partition, key, ..build_request(&node, &topology, apply) };
+    assert_eq!(node.send_shard_request(0, request).pop(), Some(ReplicaResponse::Stored));
+
+    node.cores[0].on_core_message(CoreMessage::ReplayHints { target: SUCCESSOR });
+    node.settle();
+    assert!(!node.has_hint_for(SUCCESSOR), "it leaves the window to other hints");
+    node.advance_time(Duration::from_secs(3));
+    assert!(node.has_hint_for(SUCCESSOR));
 }
 
 #[test]

@@ -16,14 +16,14 @@ use coronet_net::codec::{Hello, PutBody, Request};
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
-use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::placement::table::PlacedNode;
 use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
     Cluster, ClusterConfig, CollectionTask, ConnId, ConnKind, Control, ControlId, ControlMessage,
     ControlRole, CoordinatedRequest, CopiedPage, CoreId, CoreMessage, IngestionResult, MemberView,
     NodeCore, NodeEnv, OutputState, PlacementView, SecondaryControl, Shard, ShardConfig,
-    ShardRequest, StoredCluster, read_stored_cluster,
+    ShardRequest, StoredCluster, read_stored_cluster, store_cluster_view,
 };
 use coronet_sim::{Sim, SimEnv};
 
@@ -141,6 +141,18 @@ impl TestNode {
         let TestNode { sim, base, config, cores, .. } = self;
         drop(cores);
         Self::start(sim, base, config)
+    }
+
+    /// Restarts the node with a topology that its control core uses, too.
+    pub fn restart_with_topology(self, topology: Topology) -> Self {
+        let cluster = build_cluster_config(&self.config, StoredCluster::default());
+        let mut gossip = Gossip::new(cluster.me, cluster.bootstrap);
+        assert!(gossip.adopt_topology(topology));
+        let mut view = Vec::new();
+        gossip.encode_snapshot(&mut view);
+        self.settle();
+        self.sim.block_on(store_cluster_view(&self.base, "/data".as_ref(), &view)).unwrap();
+        self.restart()
     }
 
     fn start(sim: Sim, base: SimEnv, config: ShardConfig) -> Self {

@@ -53,11 +53,12 @@ impl<E: NodeEnv> ClusterState<E> {
         let target = self.choose_hint_receiver(&delivery, leaf);
         // The target's successor may have copied the partition already.
         let hint_for = self.find_successor(target, delivery.keyspace, leaf);
+        let core = delivery.core;
+        let delivery = Box::new(delivery);
         // The merge would rewrite this very hint, and its response would delete it.
         if target == self.config.node_id() && hint_for == Some(delivery.target) {
-            return;
+            return self.env.send(core, CoreMessage::HintResponse { delivery, is_stored: false });
         }
-        let core = delivery.core;
         let request = OutgoingRequest {
             keyspace: delivery.keyspace,
             partition: delivery.partition,
@@ -66,7 +67,6 @@ impl<E: NodeEnv> ClusterState<E> {
             deadline: None,
             request: build_merge_request(delivery.object.clone(), hint_for),
         };
-        let delivery = Box::new(delivery);
         if seeded(Bug::HintDeletedWhenSent) {
             let _ = self.coordination.send_request(target, request, RpcPurpose::FireAndForget);
             let response = CoreMessage::HintResponse { delivery, is_stored: true };
