@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES, TaskClass};
+use coronet_server::node::NodeEnv;
 use coronet_server::rt::{self, CoresConfig, RtEnv};
 
 fn run_on_core<F, Fut, T>(test: F) -> T
@@ -204,6 +205,19 @@ fn operations_beyond_the_ring_size_complete() {
                 seen += 1;
             }
             env.sleep(Duration::from_micros(200)).await;
+        }
+    });
+}
+
+/// Only a lower bound is certain: a busy host makes any step long.
+#[test]
+fn each_offer_to_yield_ends_a_step() {
+    run_on_core(|env| async move {
+        let before = env.long_steps();
+        for steps in 1..=3 {
+            std::thread::sleep(Duration::from_millis(1));
+            env.coop().await;
+            assert!(env.long_steps() - before >= steps);
         }
     });
 }

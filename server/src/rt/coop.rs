@@ -90,9 +90,8 @@ where
             if wake.queued.swap(false, Ordering::Relaxed) {
                 wake.runnable.remove();
             }
-            let started_at = core.now();
-            let polled = task.as_mut().poll(&mut Context::from_waker(&waker));
-            core.finish_step(started_at);
+            let polled =
+                core.run_task_steps(|| task.as_mut().poll(&mut Context::from_waker(&waker)));
             wake_driver_if_needed(&core);
             polled
         })
@@ -119,6 +118,8 @@ fn wake_driver_if_needed(core: &Core) {
 /// Implements [`coronet_lsm::env::Env::coop`]: lets the driver run first if it has work. glommio
 /// does not know our ring and would not preempt the task for it.
 pub(super) async fn coop(core: &Core) {
+    // If the task goes on without yielding, no request has waited for it so far.
+    core.finish_task_step();
     if !core.driver_waker.is_parked() || core.has_driver_work() {
         core.driver_waker.wake();
         glommio::executor().yield_task_queue_now().await;

@@ -98,7 +98,9 @@ pub(super) struct Core {
     pub(super) main_done: Cell<bool>,
     /// The time while the driver passes a batch of input to the handler.
     pub(super) batch_time: Cell<Option<ClockReading>>,
-    /// Batches of input and polls of tasks that took at least 1 ms.
+    /// When the running task was polled, or last offered to yield.
+    pub(super) task_step_start: Cell<Option<Nanos>>,
+    /// Batches of input and steps of tasks that took at least 1 ms.
     pub(super) long_steps: Cell<u64>,
     /// State of SplitMix64.
     pub(super) random: Cell<u64>,
@@ -122,12 +124,29 @@ impl Core {
         self.batch_time.set(Some(time));
         handle_batch();
         self.batch_time.set(None);
-        self.finish_step(time.monotonic);
+        self.record_step(time.monotonic, self.read_clock());
+    }
+
+    /// Runs one poll of a task, which is one step unless the task offers to yield.
+    pub(super) fn run_task_steps<T>(&self, poll: impl FnOnce() -> T) -> T {
+        self.task_step_start.set(Some(self.read_clock()));
+        let polled = poll();
+        self.finish_task_step();
+        self.task_step_start.set(None);
+        polled
+    }
+
+    /// Ends the step of the running task, and begins its next one.
+    pub(super) fn finish_task_step(&self) {
+        let Some(start) = self.task_step_start.get() else { return };
+        let now = self.read_clock();
+        self.record_step(start, now);
+        self.task_step_start.set(Some(now));
     }
 
     /// Counts the step if it was long, even if only because the kernel ran another thread.
-    pub(super) fn finish_step(&self, started_at: Nanos) {
-        let is_long = self.read_clock().since(started_at) >= LONG_STEP_TIME;
+    fn record_step(&self, start: Nanos, end: Nanos) {
+        let is_long = end.since(start) >= LONG_STEP_TIME;
         self.long_steps.update(|steps| steps + u64::from(is_long));
     }
 

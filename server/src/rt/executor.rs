@@ -256,6 +256,7 @@ where
         main_done: Cell::new(false),
         random: Cell::new(draw_random_seed()?),
         batch_time: Cell::new(None),
+        task_step_start: Cell::new(None),
         long_steps: Cell::new(0),
     });
 
