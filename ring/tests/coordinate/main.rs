@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // in helpers: a failure is the test's failure
 
 mod copies;
+mod lasting_copy;
 mod listing;
 mod moving;
 mod timing;
