@@ -55,7 +55,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let hint_for = self.find_successor(target, delivery.keyspace, leaf);
         let core = delivery.core;
         let delivery = Box::new(delivery);
-        // The merge would rewrite this very hint, and its response would delete it.
+        // The merge would rewrite this very hint, and its response would delete it. It backs off
+        // like a refused one, which may delay the end of a move by 5 minutes.
         if target == self.config.node_id() && hint_for == Some(delivery.target) {
             return self.env.send(core, CoreMessage::HintResponse { delivery, is_stored: false });
         }

@@ -58,10 +58,15 @@ impl HintReplay {
     }
 
     /// Call only while no hint is in flight: missing responses count as lost.
-    pub(super) fn start_pass(&mut self) {
-        if !self.is_reading {
-            self.position = Position::Start;
-            self.in_flight_bytes = 0;
+    pub(super) fn start_pass(&mut self, now: Nanos) {
+        if self.is_reading {
+            return;
+        }
+        self.position = Position::Start;
+        self.in_flight_bytes = 0;
+        // Once per pass, because it visits all 10,000 entries.
+        if self.refused.len() >= MAX_BACKED_OFF_HINTS {
+            self.refused.retain(|_, retry| retry.next_attempt > now);
         }
     }
 
@@ -98,9 +103,6 @@ impl HintReplay {
             Some(retry) => (retry.backoff * 2).min(MAX_BACKOFF),
             None => MIN_BACKOFF,
         };
-        if self.refused.len() >= MAX_BACKED_OFF_HINTS {
-            self.refused.retain(|_, retry| retry.next_attempt > now);
-        }
         if self.refused.len() < MAX_BACKED_OFF_HINTS {
             self.refused.insert(key, RetrySchedule { next_attempt: now.after(backoff), backoff });
         }
@@ -119,7 +121,7 @@ mod tests {
     fn reads_continue_as_the_target_responds() {
         let mut replay = HintReplay::default();
         assert_eq!(replay.start_read(), None, "no pass has started");
-        replay.start_pass();
+        replay.start_pass(Nanos(0));
         let max_bytes = MAX_IN_FLIGHT_BYTES;
         assert_eq!(replay.start_read(), Some(NextRead { after: None, max_bytes }));
         assert_eq!(replay.start_read(), None, "one read at a time");
@@ -131,6 +133,20 @@ mod tests {
         replay.finish_read(None, 10);
         replay.record_stored(b"b", max_bytes / 2);
         assert_eq!(replay.start_read(), None, "the pass has ended");
+    }
+
+    #[test]
+    fn next_pass_makes_room_for_further_backoffs() {
+        let mut replay = HintReplay::default();
+        for n in 0..MAX_BACKED_OFF_HINTS {
+            replay.record_refused(n.to_le_bytes().to_vec(), 1, Nanos(0));
+        }
+        let now = Nanos(0).after(MIN_BACKOFF);
+        replay.record_refused(b"a".to_vec(), 1, now);
+        assert!(!replay.is_backed_off(b"a", now));
+        replay.start_pass(now);
+        replay.record_refused(b"a".to_vec(), 1, now);
+        assert!(replay.is_backed_off(b"a", now));
     }
 
     #[test]

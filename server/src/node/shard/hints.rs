@@ -213,7 +213,7 @@ impl<E: NodeEnv> ShardInner<E> {
     /// are on their way.
     pub(super) fn replay_hints(self: &Rc<Self>, target: NodeId) {
         if self.hints.has_hints_for(target) {
-            self.hints.with_replay(target, HintReplay::start_pass);
+            self.hints.with_replay(target, |replay| replay.start_pass(self.env.now()));
             self.send_hints(target);
         }
     }
