@@ -88,9 +88,10 @@ impl Nodes {
         let target = topology.table().rebalance(epoch, nodes).unwrap();
         let begin = Command::Begin { target, lost: BTreeSet::new(), counts: [].into() };
         let contact = self.running.last().unwrap();
-        // An election may outlast the timeout of the command.
+        // An election may outlast the 8 s for which a node waits for the change to begin.
         wait_until("the change begins", || {
-            connect_pinned(contact).change_topology(&begin).is_ok()
+            let result = connect_pinned(contact).change_topology(&begin);
+            result.inspect_err(|error| eprintln!("{error}")).is_ok()
                 || Self::fetch_view_of(contact).0.has_applied(&begin)
         });
         wait_until("the data moves", || {

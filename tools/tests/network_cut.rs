@@ -135,10 +135,12 @@ fn check_partition<const N: usize>(island: &[usize], island_quorum: u8, mainland
     for (n, expected) in (0..READ_KEYS).zip(&expected) {
         for index in [0, island[0]] {
             let client = cluster.connect_client(index);
-            // The writes of a side without replicas of the key arrive only as hints.
-            wait_until(&format!("node {index} reads all siblings of key {n}"), || {
-                read_values(&client, &make_key(n), &with_all_replicas()).as_ref() == Some(expected)
-            });
+            let read = || read_values(&client, &make_key(n), &with_all_replicas());
+            // With more nodes than replicas, the writes of a side may arrive only as hints.
+            if N > 3 {
+                wait_until("hints drain", || read().as_ref() == Some(expected));
+            }
+            assert_eq!(read().as_ref(), Some(expected), "key {n} through node {index}");
         }
     }
 }

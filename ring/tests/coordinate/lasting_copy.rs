@@ -167,8 +167,8 @@ proptest! {
         let mut world = World::start(&replicas, quorum);
         for (index, event) in events {
             world.run_event(index, event);
-            let has_lasting_copy = replicas.moving.iter().any(|new| world.copies.contains(&new.peer.node));
-            prop_assert!(!world.is_written || has_lasting_copy);
+            let has_copy = |new: &MovingReplica| world.copies.contains(&new.peer.node);
+            prop_assert!(!world.is_written || replicas.moving.iter().any(has_copy));
         }
     }
 }

@@ -118,7 +118,7 @@ fn wake_driver_if_needed(core: &Core) {
 /// Implements [`coronet_lsm::env::Env::coop`]: lets the driver run first if it has work. glommio
 /// does not know our ring and would not preempt the task for it.
 pub(super) async fn coop(core: &Core) {
-    // If the task goes on without yielding, no request has waited for it so far.
+    // Even if the task continues, no request has waited longer than this step.
     core.finish_task_step();
     if !core.driver_waker.is_parked() || core.has_driver_work() {
         core.driver_waker.wake();

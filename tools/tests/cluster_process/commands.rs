@@ -96,17 +96,6 @@ fn commands_work_on_a_cluster_and_report_a_killed_node() {
     assert_eq!(support::expect_success(&addresses, &["get", "some key"]), b"x");
 }
 
-/// Returns a key whose first replica is node 0, and the index of its second replica. That one depends
-/// on the random node ids: in some clusters it is the same for all such keys.
-fn find_key_of_first_node(cluster: &Cluster) -> (Vec<u8>, usize) {
-    let topology = cluster.connect_client(0).topology().unwrap().expect("a cluster");
-    let ids: Vec<NodeId> = (0..cluster.nodes.len()).map(|index| cluster.node_id(index)).collect();
-    let found = (0..10_000).map(make_key).find(|key| topology.replicas_of(key)[0] == ids[0]);
-    let key = found.expect("every node leads some preference list");
-    let second = topology.replicas_of(&key)[1];
-    (key, ids.iter().position(|id| *id == second).expect("a member"))
-}
-
 fn capture_stderr(address: &str, args: &[&str]) -> String {
     let output = support::run_coronet(address, args);
     assert!(output.status.success(), "{output:?}");
@@ -118,26 +107,28 @@ fn replies_report_acks_hedging_and_read_repair() {
     // Anti-entropy could repair a key before its read does.
     let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_CLUSTER_REPAIR_RATE", "0")]);
     let client = cluster.connect_client(0);
-    let (key, second) = find_key_of_first_node(&cluster);
-    let key_text = String::from_utf8(key.clone()).unwrap();
     let two = with_strict_quorum().r(Quorum(2)).w(Quorum(2));
-    client.put_with(&key, b"v", &with_all_replicas()).unwrap();
-    let read = client.get_with(&key, &two).unwrap().info;
+    client.put_with(b"k", b"v", &with_all_replicas()).unwrap();
+    let read = client.get_with(b"k", &two).unwrap().info;
     assert_eq!(read.acks, 2);
     assert_eq!(read.racks, 2);
     // On a busy host a read may be hedged without a paused replica.
     assert_eq!(read.flags.without(ReplyFlags::HEDGED), ReplyFlags::NONE);
 
-    // A read is hedged long before the failure detector suspects the paused replica.
-    let slow = cluster.nodes[second].as_ref().unwrap();
-    slow.pause();
-    let read = client.get_with(&key, &two).unwrap();
-    assert!(read.info.flags.contains(ReplyFlags::HEDGED), "{:?}", read.info);
-    assert_eq!(read.value(), Some(&b"v"[..]));
-    assert_eq!(read.info.acks, 2);
-    assert_eq!(read.info.racks, 2);
-    slow.resume();
-    (0..3).for_each(|index| cluster.wait_until_connected(index));
+    // A read is hedged long before the failure detector suspects the paused replica. Which replica
+    // it uses first depends on their latencies.
+    let mut paused = 0;
+    wait_until("a read is hedged", || {
+        paused = paused % 2 + 1;
+        let slow = cluster.nodes[paused].as_ref().unwrap();
+        slow.pause();
+        let read = client.get_with(b"k", &two).unwrap();
+        slow.resume();
+        assert_eq!(read.value(), Some(&b"v"[..]));
+        assert_eq!((read.info.acks, read.info.racks), (2, 2));
+        (0..3).for_each(|index| cluster.wait_until_connected(index));
+        read.info.flags.contains(ReplyFlags::HEDGED)
+    });
 
     // Read repair finds what a node missed while the node with its hints is down.
     cluster.kill_node(2);
@@ -158,7 +149,7 @@ fn replies_report_acks_hedging_and_read_repair() {
     assert!(stderr.contains("2 acknowledgments from 2 racks"), "{stderr}");
     assert!(stderr.contains(", repaired"), "{stderr}");
     let stderr =
-        capture_stderr(&cluster.addresses().join(","), &["put", &key_text, "x", "--w", "2", "-v"]);
+        capture_stderr(&cluster.addresses().join(","), &["put", "k", "x", "--w", "2", "-v"]);
     assert!(!stderr.contains("sloppy"), "{stderr}");
 }
 

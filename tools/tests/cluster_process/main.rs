@@ -20,7 +20,6 @@ use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ListOptions, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, ReplyFlags};
-use coronet_ring::NodeId;
 
 fn with_quorum(r_and_w: u8) -> RequestOptions {
     RequestOptions::new().r(Quorum(r_and_w)).w(Quorum(r_and_w))
