@@ -85,7 +85,7 @@ impl FileKind {
         match self {
             FileKind::Identity => identity::VERSION,
             FileKind::CleanShutdown => clean_shutdown::VERSION,
-            FileKind::ClusterView => codec::VERSION.into(),
+            FileKind::ClusterView => codec::STORED_VERSION.into(),
             FileKind::TopologyLog => STATE_VERSION.into(),
             FileKind::Horizon => HORIZON_VERSION.into(),
             FileKind::Converted => Converted::VERSION.into(),

@@ -78,6 +78,7 @@ mod topology;
 mod trace;
 mod types;
 mod update;
+mod upgrade;
 mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -70,7 +70,7 @@ impl Client {
         self.fetch_report(ReportKind::Metrics).await
     }
 
-    async fn fetch_report(&self, kind: ReportKind) -> Result<String, ClientError> {
+    pub(super) async fn fetch_report(&self, kind: ReportKind) -> Result<String, ClientError> {
         let request = Request::Report(kind);
         let options = RequestOptions::default();
         let replies = self.inner.call(Target::Core(CoreId(0)), &request, &options).await?;

@@ -118,9 +118,9 @@ impl<'a> Frame<'a> {
         Ok(ParseOutcome::Frame { frame, consumed })
     }
 
-    /// Appends a frame. `write` appends its body.
+    /// Appends a frame of the oldest version. `write` appends its body.
     pub fn write(kind: FrameKind, into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        let start = begin_frame(kind, into);
+        let start = begin_frame(MIN_PEER_VERSION, kind, into);
         write(into);
         finish_frame(into, start);
     }
@@ -132,16 +132,17 @@ fn compute_header_check(header: &[u8; FRAME_HEADER_BYTES]) -> [u8; 2] {
     (crc as u16).to_le_bytes()
 }
 
-fn begin_frame(kind: FrameKind, into: &mut Vec<u8>) -> usize {
+/// Starts a frame at the end of `into` and returns its offset, for [`finish_frame`].
+pub fn begin_frame(version: u8, kind: FrameKind, into: &mut Vec<u8>) -> usize {
     let start = into.len();
     into.extend_from_slice(&[0; CHECKSUM_START_OFFSET]);
-    into.extend_from_slice(&[PEER_VERSION, kind as u8, 0, 0]);
+    into.extend_from_slice(&[version, kind as u8, 0, 0]);
     start
 }
 
-/// Starts a batch at the end of `into` and returns its offset, for [`finish_frame`].
+/// [`begin_frame`] for a batch of the oldest version.
 pub fn begin_batch(into: &mut Vec<u8>) -> usize {
-    begin_frame(FrameKind::Batch, into)
+    begin_frame(MIN_PEER_VERSION, FrameKind::Batch, into)
 }
 
 /// Writes length and checksums of the frame that starts at `start` and ends at the end of `into`.

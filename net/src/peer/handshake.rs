@@ -143,6 +143,11 @@ impl PeerHandshake {
         })
     }
 
+    /// The version of a link to a node that has passed [`Self::check_peer`].
+    pub fn choose_version(&self, other: &PeerHandshake) -> u8 {
+        self.max_version.min(other.max_version)
+    }
+
     /// Checks that this node can talk to `other`.
     pub fn check_peer(&self, other: &PeerHandshake) -> Result<(), HandshakeError> {
         if other.min_version > self.max_version || other.max_version < self.min_version {

@@ -17,6 +17,9 @@
 //! responder's own link and matched by `rpc_id`), and gossip. Any damaged frame ends the link; the
 //! dialing node reconnects. This module only encodes and decodes: connections, credit and timeouts
 //! are the server's.
+//!
+//! Handshakes and refusals are framed in the oldest version, so that every release reads them. All
+//! other frames have the newest version that both nodes speak.
 
 pub mod feed;
 mod fields;
@@ -27,15 +30,24 @@ pub mod message;
 mod request;
 mod response;
 
+use coronet_ring::upgrade::ClusterVersion;
 pub use frame::{
-    Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, finish_frame,
+    Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, begin_frame,
+    finish_frame,
 };
 pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 
 /// Newest peer protocol version this crate speaks.
-pub const PEER_VERSION: u8 = 6;
+pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);
 /// Oldest peer protocol version this crate speaks.
 pub const MIN_PEER_VERSION: u8 = 6;
+/// The first version whose gossip has [announcements](coronet_ring::upgrade::Announcement).
+pub const ANNOUNCEMENTS_SINCE: u8 = 7;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;
+
+/// Each cluster version has a peer protocol version, which all nodes of such a cluster speak.
+pub const fn peer_version_of(cluster: ClusterVersion) -> u8 {
+    cluster.0.saturating_add(MIN_PEER_VERSION - ClusterVersion::FIRST.0)
+}

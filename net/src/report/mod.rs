@@ -8,6 +8,7 @@
 mod explanation;
 mod settings;
 mod status;
+mod versions;
 
 pub use explanation::{ExplainedReplica, Explanation, Step};
 pub use settings::SettingStatus;
@@ -15,6 +16,7 @@ pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
     RepairStatus, RingStatus, SlowRequest,
 };
+pub use versions::{NodeRelease, VersionStatus};
 
 use crate::codec::DecodeError;
 
@@ -29,7 +31,7 @@ pub enum ReportKind {
     Liveness = 1,
     /// Whether a load balancer should send requests to the node.
     Readiness = 2,
-    /// A [`NodeStatus`].
+    /// A [`NodeStatus`], with a [`VersionStatus`] as its member `versions`.
     Status = 3,
     /// The text format of Prometheus.
     Metrics = 4,

@@ -21,6 +21,8 @@
 //! * Keyspace: name, version 8, author 16, dropped 1, N 1, R 1, W 1, conflicts 1 (0 siblings, 1
 //!   last write wins), options (name, value).
 //!
+//! Kind 6 is an [`Announcement`](crate::upgrade::Announcement), with a layout of its own.
+//!
 //! There is no checksum: the enclosing frame has one.
 
 use super::keyspace::{
@@ -36,15 +38,18 @@ use crate::ids::{Incarnation, NodeId};
 use crate::legacy::describe_version;
 use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
 use crate::topology::codec::MAX_TOPOLOGY_BYTES;
+use crate::upgrade::ClusterVersion;
 
-/// Format version of messages and snapshots.
+/// Format version of messages, and of the snapshot that a joining node gets.
 pub const VERSION: u8 = 2;
+/// Newest format version of a stored [snapshot](super::snapshot).
+pub const STORED_VERSION: u8 = ClusterVersion::NEWEST.0 + 1;
 
 /// Why a file that this node stored cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Written by an older or a newer release.
-    #[error("has {}", describe_version((*.0).into(), VERSION.into()))]
+    #[error("has {}", describe_version((*.0).into(), STORED_VERSION.into()))]
     Version(u8),
     /// Truncated, corrupt, or with invalid content.
     #[error("is damaged; restore it from a backup")]
@@ -54,7 +59,7 @@ pub enum FormatError {
 /// Checks the version in the first byte of a stored file.
 pub(super) fn check_version(bytes: &[u8]) -> Result<(), FormatError> {
     match bytes.first() {
-        Some(&VERSION) => Ok(()),
+        Some(VERSION..=STORED_VERSION) => Ok(()),
         Some(found) => Err(FormatError::Version(*found)),
         None => Err(FormatError::Damaged),
     }
@@ -86,18 +91,21 @@ impl Message {
 
     /// `None` if the bytes are malformed or of another version.
     pub fn decode(bytes: &[u8]) -> Option<Message> {
+        Self::decode_after_version(bytes.strip_prefix(&[VERSION])?)
+    }
+
+    pub(super) fn decode_after_version(bytes: &[u8]) -> Option<Message> {
         let mut reader = Reader::new(bytes);
-        let version = reader.u8()?;
         let kind = reader.u8()?;
         let cluster =
             ClusterFingerprint { cluster_id: reader.u128()?, bootstrap_hash: reader.u64()? };
         let from = NodeId(reader.u128()?);
-        let body = match (version, kind) {
-            (VERSION, 1) => Body::Digest(read_digest(&mut reader)?),
-            (VERSION, 2) => Body::Delta(read_delta(&mut reader)?),
-            (VERSION, 3) => Body::Summary(reader.u64()?),
-            (VERSION, 4) => Body::Heartbeat,
-            (VERSION, 5) => Body::Probe {
+        let body = match kind {
+            1 => Body::Digest(read_digest(&mut reader)?),
+            2 => Body::Delta(read_delta(&mut reader)?),
+            3 => Body::Summary(reader.u64()?),
+            4 => Body::Heartbeat,
+            5 => Body::Probe {
                 suspects: read_list(&mut reader, MAX_REPORTED_SUSPECTS, |reader| {
                     reader.u128().map(NodeId)
                 })?,
@@ -108,7 +116,7 @@ impl Message {
     }
 }
 
-fn write_text(text: &str, into: &mut Vec<u8>) {
+pub(crate) fn write_text(text: &str, into: &mut Vec<u8>) {
     into.extend_from_slice(&(text.len() as u16).to_le_bytes()); // at most 256
     into.extend_from_slice(text.as_bytes());
 }

@@ -1,7 +1,9 @@
 //! Snapshots: everything that a node has learned through gossip, for its data directory. Without
 //! them a cluster that stops as a whole would lose its keyspaces and its topology.
 //!
-//! Format: a gossip message with a delta of everything, then the XXH3-64 of its bytes (8).
+//! Format: a gossip message with a delta of everything, then the XXH3-64 of its bytes (8). In a
+//! stored snapshot the first byte, the format version, is 1 more than the cluster version that the
+//! node has [pledged](crate::upgrade). So a release that supports less refuses to start on it.
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,6 +14,7 @@ use super::member::Member;
 use super::message::{Body, ClusterFingerprint, Delta, Message};
 use super::state::{BootstrapConfig, Gossip};
 use crate::ids::NodeId;
+use crate::upgrade::ClusterVersion;
 
 /// A snapshot cannot be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -30,6 +33,11 @@ impl Gossip {
     /// Appends an encoded snapshot. The caller stores one after each local change, and when
     /// [`on_message`](Gossip::on_message) reports an event.
     pub fn encode_snapshot(&self, into: &mut Vec<u8>) {
+        self.encode_pledged_snapshot(ClusterVersion::FIRST, into);
+    }
+
+    /// Appends a snapshot that only releases with support for this version read.
+    pub fn encode_pledged_snapshot(&self, pledge: ClusterVersion, into: &mut Vec<u8>) {
         let topology = self.topology.as_ref().map(|topology| {
             let mut bytes = Vec::new();
             topology.encode(&mut bytes);
@@ -43,6 +51,7 @@ impl Gossip {
         };
         let start = into.len();
         Message { cluster: self.cluster, from: self.me, body: Body::Delta(delta) }.encode(into);
+        into[start] = pledge.0.saturating_add(1);
         let check = xxh3_64(&into[start..]);
         into.extend_from_slice(&check.to_le_bytes());
     }
@@ -80,6 +89,16 @@ pub fn decode_keyspaces(stored: &[u8]) -> Result<Vec<KeyspaceDefinition>, Format
     Ok(keyspaces.into_iter().filter(|keyspace| !keyspace.dropped).collect())
 }
 
+/// The pledge of a snapshot, for a release that supports cluster versions up to `supported`.
+pub fn decode_pledge(
+    stored: &[u8],
+    supported: ClusterVersion,
+) -> Result<ClusterVersion, FormatError> {
+    check_version(stored)?;
+    let pledge = ClusterVersion(stored[0] - 1);
+    if pledge <= supported { Ok(pledge) } else { Err(FormatError::Version(stored[0])) }
+}
+
 /// Decodes a snapshot of any cluster.
 pub fn decode(stored: &[u8]) -> Result<Snapshot, FormatError> {
     let (payload, check) = stored.split_last_chunk::<8>().ok_or(FormatError::Damaged)?;
@@ -87,7 +106,7 @@ pub fn decode(stored: &[u8]) -> Result<Snapshot, FormatError> {
         return Err(FormatError::Damaged);
     }
     check_version(payload)?;
-    let message = Message::decode(payload).ok_or(FormatError::Damaged)?;
+    let message = Message::decode_after_version(&payload[1..]).ok_or(FormatError::Damaged)?;
     let Body::Delta(delta) = message.body else { return Err(FormatError::Damaged) };
     Ok(Snapshot { cluster: message.cluster, from: message.from, delta })
 }

@@ -9,6 +9,7 @@ use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId};
 use crate::placement::table::{PlacedNode, PlacementTable};
 use crate::topology::Topology;
+use crate::upgrade::ClusterVersion;
 
 /// The settings that determine the first placement table. All initial nodes must have the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -224,19 +225,29 @@ impl Gossip {
         Some(id)
     }
 
-    /// Adopts a topology if its version is higher than that of the known one.
-    pub fn adopt_topology(&mut self, topology: Topology) -> bool {
+    /// Adopts a topology if its version is higher than that of the known one. Of the two cluster
+    /// versions the higher one stays. Returns whether anything has changed.
+    pub fn adopt_topology(&mut self, mut topology: Topology) -> bool {
+        let is_raised = self.adopt_cluster_version(topology.cluster_version());
+        if let Some(known) = &self.topology {
+            topology.adopt_cluster_version(known.cluster_version());
+        }
         let known = self.topology.as_ref().map(Topology::version);
         let is_newer = known.is_none_or(|known| known < topology.version());
         if is_newer {
             self.set_topology(topology);
         }
-        is_newer
+        is_newer || is_raised
+    }
+
+    /// Adopts a cluster version that another node knows. Returns whether it is news.
+    pub fn adopt_cluster_version(&mut self, version: ClusterVersion) -> bool {
+        self.topology.as_mut().is_some_and(|topology| topology.adopt_cluster_version(version))
     }
 
     fn set_topology(&mut self, topology: Topology) {
         let mut encoded = Vec::new();
-        topology.encode(&mut encoded);
+        topology.without_cluster_version().encode(&mut encoded);
         self.topology_hash = key_hash(&encoded);
         self.members.retain(|id, _| *id == self.me || !topology.is_removed(*id));
         let version = topology.version();

@@ -28,9 +28,12 @@ use crate::ids::{Epoch, NodeId};
 use crate::placement::subpartition::{MAX_SPLITS, Subpartition};
 use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
 use crate::region::partners::{RegionCommand, Regions};
+use crate::upgrade::ClusterVersion;
 
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
+/// The cluster version 1, unless it is the first. Relays and tools of earlier releases skip it.
+const EXTENSION_CLUSTER_VERSION: u8 = 1;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
 const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
@@ -134,6 +137,9 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
     let count_at = into.len();
     into.push(0);
     let mut writer = ExtensionWriter::new(into, count_at);
+    if topology.cluster_version > ClusterVersion::FIRST {
+        writer.push(EXTENSION_CLUSTER_VERSION, |into| into.push(topology.cluster_version.0));
+    }
     if topology.sized_since > 0 || topology.is_resizing() {
         writer.push(EXTENSION_COUNTS, |into| {
             into.extend_from_slice(&topology.sized_since.to_le_bytes());
@@ -157,6 +163,9 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
     extensions::read(reader, count, |kind, body| {
         let mut body = Reader::new(body);
         let read = match kind {
+            EXTENSION_CLUSTER_VERSION => body.u8().map(|version| {
+                topology.adopt_cluster_version(ClusterVersion(version));
+            }),
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
             EXTENSION_STALE => read_stale_nodes(&mut body, topology),
             EXTENSION_REGIONS => Regions::read(&mut body).map(|regions| topology.regions = regions),

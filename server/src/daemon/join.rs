@@ -6,6 +6,7 @@ use std::time::Duration;
 use coronet_net::client::{Client, blocking, tls};
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::DaemonError;
@@ -61,6 +62,13 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
     }
     let topology = decoded.delta.topology.and_then(|bytes| Topology::decode(&bytes).ok());
     match topology {
+        Some(topology) if topology.cluster_version() > ClusterVersion::NEWEST => {
+            Err(failed(format!(
+                "its cluster has version {}, this release supports {} at most; upgrade coronetd",
+                topology.cluster_version(),
+                ClusterVersion::NEWEST
+            )))
+        }
         Some(topology) => {
             let partitions = topology.table().partitions();
             Ok(Some(JoinedView { encoded, partitions }))

@@ -3,6 +3,7 @@
 use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::CoreId;
+use coronet_ring::upgrade::Release;
 
 use super::message::CoreMessage;
 
@@ -57,6 +58,11 @@ pub trait NodeEnv: Env {
     /// Unix time in seconds at which the certificate of this node expires, if it uses TLS.
     fn certificate_expiry(&self) -> Option<u64> {
         None
+    }
+
+    /// The release as which the node acts; the simulator also runs earlier ones.
+    fn release(&self) -> Release {
+        Release::this()
     }
 
     /// Writes one line for the operator: to standard error in production, to memory in the

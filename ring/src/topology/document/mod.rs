@@ -5,6 +5,7 @@
 //! `replicas` resolves the N of a keyspace during a change, `roles` says what a change means for one
 //! node, and `stale` tracks the nodes without which garbage is collected.
 
+mod cluster_version;
 mod replicas;
 mod roles;
 mod stale;
@@ -20,6 +21,7 @@ use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 use crate::region::partners::{RegionCommand, RegionError, Regions};
+use crate::upgrade::ClusterVersion;
 pub use replicas::{ReplicaCounts, Replication};
 pub use stale::{StaleNode, StaleStep};
 
@@ -48,6 +50,7 @@ pub struct Topology {
     pub(super) stale: BTreeMap<NodeId, StaleNode>,
     pub(super) stale_version: u64,
     pub(super) regions: Regions,
+    pub(super) cluster_version: ClusterVersion,
 }
 
 /// While the placement changes, writes go to the replicas of two placement tables.
@@ -153,6 +156,7 @@ impl Topology {
             stale: BTreeMap::new(),
             stale_version: 0,
             regions: Regions::default(),
+            cluster_version: ClusterVersion::FIRST,
         }
     }
 
@@ -168,7 +172,7 @@ impl Topology {
         self.origin
     }
 
-    /// Rises with every change of the document.
+    /// Rises with every change of the document but a raise of its cluster version.
     pub fn version(&self) -> u64 {
         self.version
     }

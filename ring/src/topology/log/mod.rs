@@ -32,6 +32,7 @@ use thiserror::Error;
 use super::document::{Command, CommandError, Topology};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
+use crate::upgrade::VersionRaise;
 pub use codec::STATE_VERSION;
 use codec::{Payloads, WireMessage};
 use voters::choose_voter_count;
@@ -263,11 +264,24 @@ impl TopologyLog {
         Ok(Output { send, ..Output::default() })
     }
 
+    /// Adds the raise to the log if this node leads and has nothing uncommitted. Every node sees
+    /// that a raise is due, so none passes it on.
+    pub fn propose_raise(&mut self, raise: VersionRaise) -> Output {
+        if self.is_leader() && self.is_settled() {
+            self.append_entry(raise.encode());
+        }
+        self.take_output()
+    }
+
     fn append_command(&mut self, command: &Command, bytes: Vec<u8>) {
         // A node that has left may be shut down, so it must not vote any more.
         if matches!(command, Command::Finish { .. }) && !self.has_only_lasting_voters() {
             return;
         }
+        self.append_entry(bytes);
+    }
+
+    fn append_entry(&mut self, bytes: Vec<u8>) {
         let position = self.raft.propose_command();
         if !position.is_invalid() {
             self.commands.insert(position.index.get(), bytes);

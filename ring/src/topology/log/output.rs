@@ -5,6 +5,7 @@ use noraft::{LogEntries, LogIndex};
 use super::codec::{self, Payloads, WireMessage};
 use super::{Output, TopologyLog};
 use crate::topology::document::{Command, Topology};
+use crate::upgrade::VersionRaise;
 
 /// Committed commands that stay in the log, so that a voter up to 8 entries behind needs no
 /// snapshot.
@@ -49,12 +50,13 @@ impl TopologyLog {
     fn apply_committed(&mut self) -> Option<Topology> {
         let commit = self.raft.commit_index().get();
         let documents = self.documents.as_mut().filter(|documents| documents.applied < commit)?;
-        let before = documents.current.version();
+        let versions = |topology: &Topology| (topology.version(), topology.cluster_version());
+        let before = versions(&documents.current);
         apply_commands(&mut documents.current, &self.commands, documents.applied, commit);
         documents.applied = commit;
         let current = documents.current.clone();
         self.record_node_ids(&current);
-        (current.version() != before).then_some(current)
+        (versions(&current) != before).then_some(current)
     }
 
     /// Moves the snapshot forward once the topology log has 32 entries.
@@ -113,6 +115,8 @@ fn apply_commands(topology: &mut Topology, commands: &Payloads, from: u64, to: u
         let command = Command::decode(bytes);
         if let Some(Ok(next)) = command.map(|command| topology.apply(&command)) {
             *topology = next;
+        } else if let Some(raise) = VersionRaise::decode(bytes) {
+            *topology = topology.apply_raise(raise);
         }
     }
 }

@@ -7,6 +7,7 @@ use coronet_net::codec::{
 };
 use coronet_ring::KeyspaceId;
 use coronet_ring::topology::Command;
+use coronet_ring::upgrade::ClusterVersion;
 
 /// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
 const MAX_REFUSALS_PER_SECOND: u64 = 20;
@@ -98,7 +99,10 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
                 )
             }
             Some(command) => format!("{op} {command:?}"),
-            None => format!("{op} with a malformed change"),
+            None => match ClusterVersion::decode_request(command) {
+                Some(version) => format!("{op} raise to version {version}"),
+                None => format!("{op} with a malformed change"),
+            },
         },
         Request::Keyspace(request) => {
             let settings = request.settings.iter().map(|(name, value)| format!(" {name}={value}"));

@@ -1,6 +1,7 @@
 //! The handshake of a peer link: both sides introduce themselves and check compatibility.
 
-use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake};
+use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake, peer_version_of};
+use coronet_ring::upgrade::Release;
 use coronet_ring::{Epoch, NodeId, Topology, key_hash};
 
 use super::ClusterConfig;
@@ -11,22 +12,32 @@ use crate::node::ConnId;
 use crate::node::access::{ClientOrigin, Impersonation, Principal};
 
 /// The handshake that this node sends.
-pub(super) fn introduce_node(config: &ClusterConfig, epoch: Epoch) -> PeerHandshake {
+pub(super) fn introduce_node(
+    config: &ClusterConfig,
+    release: &Release,
+    epoch: Epoch,
+) -> PeerHandshake {
     let fingerprint = config.bootstrap.fingerprint();
     let mut cluster = fingerprint.cluster_id.to_le_bytes().to_vec();
     cluster.extend_from_slice(&fingerprint.bootstrap_hash.to_le_bytes());
     let me = &config.me;
     PeerHandshake {
+        max_version: peer_version_of(release.supported),
         address_hash: key_hash(me.peer_address.as_bytes()),
         ..PeerHandshake::new(key_hash(&cluster), me.id, me.incarnation, epoch)
     }
 }
 
 impl PeerLinks {
-    /// Refuses removed nodes and those of other clusters from now on.
+    /// From now on refuses removed nodes, other clusters, and releases below the cluster version.
     pub(super) fn follow_topology(&mut self, topology: &Topology) {
         self.handshake.origin = topology.origin();
         self.removed.clone_from(topology.removed());
+        let oldest = peer_version_of(topology.cluster_version());
+        self.handshake.min_version = oldest;
+        for conn in self.find_links(|link| link.node.is_some() && link.version < oldest) {
+            self.close(conn);
+        }
     }
 
     /// The first frame of a node that has dialed this one.
@@ -37,6 +48,7 @@ impl PeerLinks {
             Ok(peer) => {
                 link.node = Some(peer.node);
                 link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
+                link.version = self.handshake.choose_version(&peer);
                 self.mark_dirty(conn);
                 // An older link of the node is stale: responses on it may be lost.
                 if let Some(old) = self.inbound.insert(peer.node, conn) {
@@ -63,6 +75,7 @@ impl PeerLinks {
         };
         if let Some(link) = self.links.get_mut(&conn) {
             link.node = Some(peer.node);
+            link.version = self.handshake.choose_version(&peer);
             link.address_hash = peer.address_hash;
             link.control_cores = peer.control_cores;
         }
@@ -166,7 +179,8 @@ mod tests {
     use std::time::Duration;
 
     use coronet_lsm::env::Nanos;
-    use coronet_ring::Incarnation;
+    use coronet_ring::upgrade::{ClusterVersion, Upgrade};
+    use coronet_ring::{Incarnation, PlacedNode, PlacementTable};
 
     use super::*;
     use crate::node::ConnKind;
@@ -221,6 +235,45 @@ mod tests {
         here.disconnect(ConnId(3));
         assert!(here.can_send_to(NodeId(4)));
         assert!(here.tick(Nanos(2), 0).is_empty());
+    }
+
+    #[test]
+    fn handshakes_have_version_6_and_batches_the_newest_common_one() {
+        const VERSION_OFFSET: usize = 8;
+        for (dialing, accepting, common) in [(7, 6, 6), (6, 7, 6), (7, 7, 7), (7, 9, 7)] {
+            let (mut here, mut there) = (new_links(7, 1), new_links(7, 2));
+            (here.handshake.max_version, there.handshake.max_version) = (dialing, accepting);
+            let (now, conn) = (Nanos(1), ConnId(1));
+            let pass = |from: &mut PeerLinks, to: &mut PeerLinks| {
+                let mut bytes = Vec::new();
+                from.take_output(conn, &mut bytes);
+                to.receive(conn, &bytes);
+                bytes[VERSION_OFFSET]
+            };
+            here.add_target("a:1", now);
+            let dial = here.tick(now, 0).remove(0);
+            here.connect(conn, ConnKind::Dialed(dial.id), now);
+            there.connect(conn, ConnKind::Peer, now);
+            assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [6; 2]);
+            here.send(NodeId(2), &coronet_net::peer::PeerMessage::Gossip(Vec::new()));
+            there.tick(now, 0);
+            assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [common; 2]);
+        }
+    }
+
+    #[test]
+    fn raised_cluster_closes_and_refuses_links_to_an_earlier_release() {
+        let node = PlacedNode { id: NodeId(1), rack: "a".to_owned(), weight: 1 };
+        let first = Topology::first(PlacementTable::create(Epoch(1), 4, 1, vec![node]).unwrap());
+        let upgrade = Upgrade::new(NodeId(1), Release::this(), Some(ClusterVersion::NEWEST));
+        let (mut here, mut old) = (new_links(7, 1), new_links(7, 2));
+        old.handshake.max_version = 6;
+        run_handshake(&mut here, &mut old, 1, "a:2");
+        run_handshake(&mut here, &mut new_links(7, 3), 2, "a:3");
+        here.follow_topology(&first.apply_raise(upgrade.find_raise(&first).unwrap()));
+        assert_eq!(here.find_links(|link| link.is_closing), [ConnId(1)]);
+        let notices = run_handshake(&mut old, &mut here, 3, "a:1");
+        assert!(notices[0].contains("upgrade the older node"), "{notices:?}");
     }
 
     #[test]

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::{Batch, Credit, Frame, FrameKind, PeerMessage, begin_batch, finish_frame};
+use coronet_net::peer::{
+    Batch, Credit, FrameKind, MIN_PEER_VERSION, PeerMessage, begin_frame, finish_frame,
+};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::{CoreId, NodeId};
 
@@ -45,6 +47,8 @@ pub(super) struct PeerLink {
     pub direction: LinkDirection,
     /// The other node, known after the handshake.
     pub node: Option<NodeId>,
+    /// The version of the peer protocol; the oldest until the handshakes have agreed on one.
+    pub version: u8,
     /// Outbound: hash of the other node's peer address, from its handshake.
     pub address_hash: u64,
     /// Outbound: how many control cores the other node has.
@@ -84,6 +88,7 @@ impl PeerLink {
         PeerLink {
             direction,
             node: None,
+            version: MIN_PEER_VERSION,
             address_hash: 0,
             control_cores: 1,
             hand_over: None,
@@ -217,7 +222,7 @@ impl PeerLink {
             self.finish_batch();
         }
         if self.batch_start.is_none() {
-            self.batch_start = Some(begin_batch(&mut self.output));
+            self.batch_start = Some(begin_frame(self.version, FrameKind::Batch, &mut self.output));
         }
         Batch::push(&mut self.output, write);
     }
@@ -230,7 +235,9 @@ impl PeerLink {
 
     pub(super) fn write_frame(&mut self, kind: FrameKind, write: impl FnOnce(&mut Vec<u8>)) {
         self.finish_batch();
-        Frame::write(kind, &mut self.output, write);
+        let start = begin_frame(self.version, kind, &mut self.output);
+        write(&mut self.output);
+        finish_frame(&mut self.output, start);
     }
 
     pub(super) fn take_output(&mut self, into: &mut Vec<u8>) {

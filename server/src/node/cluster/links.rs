@@ -114,6 +114,15 @@ impl PeerLinks {
         self.outbound.contains_key(&node) && self.inbound.contains_key(&node)
     }
 
+    /// The protocol version in which this node sends to another one.
+    pub(super) fn outbound_version(&self, to: NodeId) -> Option<u8> {
+        Some(self.links.get(self.outbound.get(&to)?)?.version)
+    }
+
+    pub(super) fn inbound_version(&self, from: NodeId) -> Option<u8> {
+        Some(self.links.get(self.inbound.get(&from)?)?.version)
+    }
+
     /// The nodes that this one can send to.
     pub(super) fn connected_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.outbound.keys().copied()
@@ -216,7 +225,7 @@ impl PeerLinks {
         self.dial_due_targets(now, jitter)
     }
 
-    fn find_links(&self, matches: impl Fn(&PeerLink) -> bool) -> Vec<ConnId> {
+    pub(super) fn find_links(&self, matches: impl Fn(&PeerLink) -> bool) -> Vec<ConnId> {
         self.links.iter().filter(|(_, link)| matches(link)).map(|(conn, _)| *conn).collect()
     }
 

@@ -196,7 +196,10 @@ impl Members {
             ),
         };
         let view = self.replica_sets.view();
-        let is_current = self.topology_version() == self.replica_sets.version()
+        let versions = |topology: &Topology| (topology.version(), topology.cluster_version());
+        let has_topology =
+            self.topology().map(versions) == self.replica_sets.topology().map(versions);
+        let is_current = has_topology
             && view.is_overloaded == is_overloaded
             && view.is_rejected == is_rejected
             && view.missing == self.gossip.missing_nodes()
@@ -205,11 +208,10 @@ impl Members {
             return false;
         }
         let members = self.gossip.members().map(describe).collect();
-        let topology = match self.gossip.topology() {
-            Some(topology) if topology.version() == self.replica_sets.version() => {
-                view.topology.clone()
-            }
-            topology => topology.cloned().map(Arc::new),
+        let topology = if has_topology {
+            view.topology.clone()
+        } else {
+            self.topology().cloned().map(Arc::new)
         };
         let missing = self.gossip.missing_nodes().to_vec();
         let sequence = view.sequence + 1;

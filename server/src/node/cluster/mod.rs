@@ -24,7 +24,8 @@
 //! data. [`links`] carries all messages between nodes. [`keyspaces`] and [`schema_agreement`]
 //! define keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
 //! tombstones that no node needs any more. [`absences`] finds the nodes that are away for too long.
-//! [`gateway`] and [`region_state`] serve the relays between regions.
+//! [`gateway`] and [`region_state`] serve the relays between regions. [`upgrade`] raises the
+//! cluster version.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. Its heartbeats
 //! count only while all its data cores make progress. A node whose stored view of the
@@ -71,6 +72,7 @@ mod stored_view;
 mod topology;
 mod topology_change;
 mod transfer;
+mod upgrade;
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::path::PathBuf;
@@ -80,6 +82,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::upgrade::Upgrade;
 use coronet_ring::{CoreId, Epoch, Horizon, KeyspaceId, NodeId, PartitionMap, Replication};
 
 use super::control_layout::ControlLayout;
@@ -110,6 +113,7 @@ pub use stored_view::{ClusterError, StoredCluster, read_stored_cluster, store_cl
 use topology::TopologyDriver;
 use topology_change::PendingChange;
 use transfer::Transfer;
+use upgrade::UpgradeDriver;
 
 /// How often the data cores replay their hints for reachable nodes.
 const HINT_REPLAY_INTERVAL: Duration = Duration::from_secs(1);
@@ -200,6 +204,7 @@ struct ClusterState<E: NodeEnv> {
     /// Replies to keyspace changes wait until their save of the cluster view is durable.
     saves: SaveTracker,
     topology: TopologyDriver,
+    upgrade: UpgradeDriver,
     transfer: Transfer,
     cleanup: Cleanup,
     rebuild: Rebuild,
@@ -236,7 +241,9 @@ impl<E: NodeEnv> Cluster<E> {
         for keyspace in stored.keyspaces {
             members.gossip.adopt_keyspace(keyspace);
         }
-        let handshake = handshake::introduce_node(&config, members.epoch());
+        let release = env.release();
+        let pledge = config.stored.decode_pledge(&release)?;
+        let handshake = handshake::introduce_node(&config, &release, members.epoch());
         // The horizon of a standalone node is meaningless in the cluster that it enters.
         let is_new_cluster = snapshot.is_none() && config.stored.view.is_some();
         let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
@@ -251,6 +258,10 @@ impl<E: NodeEnv> Cluster<E> {
             ),
             secondaries: Secondaries::new(config.to_control_layout(partition_map)),
             cleanup: Cleanup::new(config.node_id(), partition_map.cores(), &members.gossip),
+            upgrade: UpgradeDriver::new(
+                Upgrade::new(config.node_id(), release, pledge),
+                members.topology(),
+            ),
             members,
             anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
@@ -454,7 +465,7 @@ impl<E: NodeEnv> ClusterState<E> {
         let env = self.env.clone();
         let dir = self.config.data_dir.clone();
         let mut view = Vec::new();
-        self.members.gossip.encode_snapshot(&mut view);
+        self.members.gossip.encode_pledged_snapshot(self.upgrade.pledge(), &mut view);
         self.env.spawn(TaskClass::Background, async move {
             let written = CLUSTER_VIEW.write(&env, &dir, &view).await;
             if let Err(error) = &written

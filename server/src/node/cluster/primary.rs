@@ -1,6 +1,7 @@
 //! Connects coordination with the rest of the primary control core: events in, views out.
 
 use coronet_net::peer::PeerMessage;
+use coronet_ring::upgrade::Announcement;
 use coronet_ring::{CoreId, NodeId};
 
 use super::ClusterState;
@@ -25,10 +26,14 @@ impl<E: NodeEnv> ClusterState<E> {
                 self.members.record_contact(node, self.env.now());
                 let announcement = self.members.gossip.announce_self();
                 self.send_gossip(node, &announcement);
+                self.upgrade.announce_to(node, self.coordination.links_mut());
                 self.send_progress(node);
                 self.env.log(&format!("connected to node {node}"));
             }
-            CoordinationEvent::DialedBy(node) => self.dial_back(node),
+            CoordinationEvent::DialedBy(node) => {
+                self.upgrade.on_dialed_by(node, self.coordination.links(), &self.members);
+                self.dial_back(node);
+            }
             CoordinationEvent::Message { from, message } => self.on_peer_message(from, message),
             CoordinationEvent::Response { from, purpose, response } => match purpose {
                 RpcPurpose::AntiEntropy(rpc) => {
@@ -55,6 +60,9 @@ impl<E: NodeEnv> ClusterState<E> {
             // Coordination handles RPCs itself.
             PeerMessage::Request { .. } | PeerMessage::Response { .. } => {}
             PeerMessage::Gossip(gossip) => {
+                if let Some(announcement) = Announcement::decode(&gossip) {
+                    return self.upgrade.on_announcement(from, announcement);
+                }
                 let mut events = Vec::new();
                 let random = self.env.random();
                 let now = self.env.now();

@@ -27,6 +27,7 @@ impl<E: NodeEnv> Cluster<E> {
             ("late_responses", cores.iter().map(|core| core.late_responses).sum()),
         ]
         .into_iter()
+        .chain(state.upgrade.counters())
         .chain(state.anti_entropy.counters())
         .chain(state.collection.counters())
         .chain(state.transfer.counters(state.env.now()))
@@ -125,6 +126,7 @@ impl<E: NodeEnv> Cluster<E> {
                 moving_partitions,
             },
             members,
+            versions: state.upgrade.build_status(&state.members),
             keyspaces,
             counters: self.counters(),
             control_cores: self.list_coordination_counters(),

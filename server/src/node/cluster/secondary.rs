@@ -35,7 +35,7 @@ impl<E: NodeEnv> SecondaryControl<E> {
         partition_map: PartitionMap,
     ) -> Self {
         // The first link plan replaces this handshake before there is a connection.
-        let handshake = introduce_node(config, Epoch(0));
+        let handshake = introduce_node(config, &env.release(), Epoch(0));
         let state = State {
             control,
             layout: config.to_control_layout(partition_map),

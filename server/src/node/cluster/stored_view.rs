@@ -9,6 +9,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::topology::log::LogError;
+use coronet_ring::upgrade::{ClusterVersion, Release};
 use thiserror::Error;
 
 use crate::node::keyspaces::with_replicas;
@@ -22,6 +23,17 @@ pub struct StoredCluster {
     /// The state of the topology log.
     pub topology_log: Option<Vec<u8>>,
     pub horizon: Horizon,
+}
+
+impl StoredCluster {
+    /// `None` without a view; an error if the release does not support what the node has pledged.
+    pub(super) fn decode_pledge(
+        &self,
+        release: &Release,
+    ) -> Result<Option<ClusterVersion>, SnapshotError> {
+        let decode = |view| snapshot::decode_pledge(view, release.supported);
+        Ok(self.view.as_deref().map(decode).transpose()?)
+    }
 }
 
 /// Reads the cluster view and the topology log from the data directory.

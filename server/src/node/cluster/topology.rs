@@ -161,6 +161,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 log.tick(to_micros(now), random, |node| members.is_alive(node, links, now));
             self.topology.push(output);
         }
+        self.tick_upgrade();
         if now >= self.topology.next_proposal {
             self.topology.next_proposal = now.after(PROPOSAL_INTERVAL);
             self.finish_change();
@@ -172,6 +173,25 @@ impl<E: NodeEnv> ClusterState<E> {
         self.reply_to_changes();
         self.cleanup.tick(&self.env, &mut self.members.gossip, &mut self.saves);
         self.tick_transfer();
+    }
+
+    /// Adopts a raise that another node knows of, or commits one that is due.
+    fn tick_upgrade(&mut self) {
+        if self.members.gossip.adopt_cluster_version(self.upgrade.heard_version()) {
+            let version = self.members.topology_version();
+            self.handle_gossip_events(vec![GossipEvent::TopologyAdopted(version)]);
+        }
+        let Some(topology) = self.members.topology() else { return };
+        self.upgrade.tick(&self.env, topology, &mut self.saves, self.coordination.links_mut());
+        let Some(raise) = self.upgrade.find_raise(topology) else { return };
+        if self.config.is_standalone() {
+            self.adopt_topology(topology.apply_raise(raise));
+        } else if let Some(log) = &mut self.topology.log
+            && self.topology.outputs.is_empty()
+        {
+            let output = log.propose_raise(raise);
+            self.topology.push(output);
+        }
     }
 
     /// Ends the second stage of a change once every reachable node reads from the new replicas,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_ring::topology::{Command, CommandError};
+use coronet_ring::upgrade::ClusterVersion;
 
 use super::{ClusterState, region_state};
 use crate::node::NodeEnv;
@@ -38,6 +39,11 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             ClusterCommand::RelayReport(report) => {
                 region_state::spread_report(self, reply_to, report)
+            }
+            ClusterCommand::Change(encoded)
+                if let Some(version) = ClusterVersion::decode_request(encoded) =>
+            {
+                self.upgrade.on_request(&self.env, &self.members, reply_to, version);
             }
             ClusterCommand::Change(encoded) => match Command::decode(encoded) {
                 Some(command) => self.start_change(reply_to, command),

@@ -192,6 +192,10 @@ fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &Nod
     for (name, help) in CLUSTER_COUNTERS {
         out.start_counter(name, help).set_value(cluster.counter(name));
     }
+    out.start_gauge("cluster_version", "Version of the formats and messages that the nodes use.")
+        .set_value(cluster.counter("version"));
+    out.start_gauge("supported_cluster_version", "Newest cluster version of this release.")
+        .set_value(cluster.counter("supported_version"));
     out.start_gauge("coordinators", "Requests that the control cores coordinate.")
         .set_value(cluster.counter("requests_running"));
     out.start_counter("control_requests", "Requests of clients and other nodes, by control core.");

@@ -1,0 +1,59 @@
+//! The version of a cluster and the releases of its nodes: the member `versions` of a status.
+
+use coronet_ring::upgrade::{Announcement, ClusterVersion};
+use serde::{Deserialize, Serialize};
+
+use super::NodeStatus;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VersionStatus {
+    pub cluster_version: u8,
+    /// Omits the members that have not been linked since the reporting node started.
+    pub nodes: Vec<NodeRelease>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeRelease {
+    pub node: String,
+    /// What `coronetd --version` prints.
+    pub release: String,
+    /// The newest cluster version that the release supports.
+    pub supported_version: u8,
+    /// The node can go back to any release that supports this version.
+    pub pledged_version: u8,
+}
+
+/// The document of [`ReportKind::Status`](super::ReportKind::Status).
+#[derive(Serialize)]
+struct StatusDocument<'a> {
+    #[serde(flatten)]
+    status: &'a NodeStatus,
+    versions: &'a VersionStatus,
+}
+
+impl VersionStatus {
+    pub fn new(cluster_version: ClusterVersion, nodes: Vec<NodeRelease>) -> Self {
+        VersionStatus { cluster_version: cluster_version.0, nodes }
+    }
+
+    /// The status as JSON, with the member `versions`.
+    pub fn encode_in(&self, status: &NodeStatus) -> String {
+        // Strings and numbers can always be encoded.
+        serde_json::to_string(&StatusDocument { status, versions: self }).unwrap_or_default()
+    }
+}
+
+impl NodeRelease {
+    pub fn new(node: coronet_ring::NodeId, announced: &Announcement) -> Self {
+        NodeRelease {
+            node: node.to_string(),
+            release: announced.release.name.clone(),
+            supported_version: announced.release.supported.0,
+            pledged_version: announced.pledged.0,
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The [cluster version](crate::upgrade) in the document.
+//!
+//! A raise leaves the version of the document as it is. So release 4d45d51d, which skips the entry
+//! of the log and the extension of the document, never computes a conflicting document.
+
+use super::Topology;
+use crate::upgrade::{ClusterVersion, VersionRaise};
+
+impl Topology {
+    /// Nodes store and send only what every release with this version reads.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
+    }
+
+    #[must_use]
+    pub fn apply_raise(&self, raise: VersionRaise) -> Topology {
+        let mut next = self.clone();
+        if raise.placed_since == self.placed_since {
+            next.adopt_cluster_version(raise.to);
+        }
+        next
+    }
+
+    /// Returns whether the version has risen.
+    pub(crate) fn adopt_cluster_version(&mut self, version: ClusterVersion) -> bool {
+        let is_newer = version > self.cluster_version;
+        self.cluster_version = self.cluster_version.max(version);
+        is_newer
+    }
+
+    pub(crate) fn without_cluster_version(&self) -> Topology {
+        Topology { cluster_version: ClusterVersion::FIRST, ..self.clone() }
+    }
+}

@@ -1,0 +1,68 @@
+//! What a node tells the others about its release.
+
+use super::version::ClusterVersion;
+use crate::bytes::Reader;
+use crate::gossip::codec::{self, read_text, write_text};
+
+/// An announcement travels as gossip of kind 6.
+const HEADER: [u8; 2] = [codec::VERSION, 6];
+const MAX_NAME_BYTES: usize = 64;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// The version number, as `coronetd --version` prints it.
+    pub name: String,
+    /// The newest cluster version that the release supports.
+    pub supported: ClusterVersion,
+}
+
+impl Release {
+    pub fn this() -> Release {
+        Release { name: env!("CARGO_PKG_VERSION").to_owned(), supported: ClusterVersion::NEWEST }
+    }
+
+    /// Release 4d45d51d, which announces nothing.
+    pub fn first() -> Release {
+        Release { name: "0.1.0".to_owned(), supported: ClusterVersion::FIRST }
+    }
+}
+
+/// After the header: supported, pledged and current version 1 each, `is_new` 1, the name of the
+/// release (length 2, UTF-8). Later releases may append fields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Announcement {
+    pub release: Release,
+    /// No release that supports less starts on the node's data directory.
+    pub pledged: ClusterVersion,
+    /// The version of the cluster, as far as the node knows.
+    pub current: ClusterVersion,
+    /// The process has started without a stored view of the cluster.
+    pub is_new: bool,
+}
+
+impl Announcement {
+    /// What a node of [`Release::first`] would announce.
+    pub fn of_first_release() -> Announcement {
+        let first = ClusterVersion::FIRST;
+        Announcement { release: Release::first(), pledged: first, current: first, is_new: false }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = HEADER.to_vec();
+        bytes.extend([self.release.supported.0, self.pledged.0, self.current.0]);
+        bytes.push(self.is_new.into());
+        write_text(&self.release.name, &mut bytes);
+        bytes
+    }
+
+    /// `None` for other gossip and for malformed bytes.
+    pub fn decode(bytes: &[u8]) -> Option<Announcement> {
+        let mut reader = Reader::new(bytes.strip_prefix(&HEADER)?);
+        let [supported, pledged, current] = reader.array()?.map(ClusterVersion);
+        let is_new = reader.u8()? != 0;
+        let release = Release { name: read_text(&mut reader, MAX_NAME_BYTES)?, supported };
+        Some(Announcement { release, pledged, current, is_new })
+    }
+}

@@ -1,0 +1,112 @@
+use super::*;
+use crate::gossip::message::Message;
+use crate::topology::{Command, ReplicaCounts};
+use crate::{Epoch, NodeId, PlacedNode, PlacementTable, Topology};
+
+const FIRST: ClusterVersion = ClusterVersion::FIRST;
+const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
+
+fn build_table(epoch: u64, nodes: u128) -> PlacementTable {
+    let nodes = (1..=nodes).map(|id| PlacedNode { id: NodeId(id), rack: "a".into(), weight: 1 });
+    PlacementTable::create(Epoch(epoch), 16, 2, nodes.collect()).unwrap()
+}
+
+fn announce(stored: Option<ClusterVersion>) -> Announcement {
+    Upgrade::new(NodeId(2), Release::this(), stored).own().clone()
+}
+
+/// Node 1 of two.
+fn start_node(stored: Option<ClusterVersion>) -> (Upgrade, Topology) {
+    (Upgrade::new(NodeId(1), Release::this(), stored), Topology::bootstrap(build_table(1, 2)))
+}
+
+#[test]
+fn unknown_old_or_unreachable_node_keeps_a_raise_from_beginning() {
+    let (mut node, topology) = start_node(Some(FIRST));
+    let unreachable = Err((NodeId(2), RaiseError::Unreachable));
+    assert_eq!(node.begin_raise(NEWEST, &topology, |_| true), unreachable);
+    node.on_announcement(NodeId(2), announce(Some(FIRST)));
+    assert_eq!(node.begin_raise(NEWEST, &topology, |id| id.0 != 2), unreachable);
+    node.on_announcement(NodeId(3), Announcement::of_first_release());
+    let old = Err((NodeId(3), RaiseError::Unsupported(Release::first())));
+    assert_eq!(node.begin_raise(NEWEST, &topology, |_| true), old);
+    assert_eq!(node.target(), FIRST);
+    // Node 3 has no data.
+    assert_eq!(node.begin_raise(NEWEST, &topology, |id| id.0 != 3), Ok(()));
+    assert_eq!((node.target(), node.own().pledged), (NEWEST, FIRST));
+}
+
+#[test]
+fn raise_waits_for_the_durable_pledge_of_every_node() {
+    let (mut node, topology) = start_node(Some(FIRST));
+    node.on_announcement(NodeId(2), announce(Some(NEWEST)));
+    assert_eq!((node.target(), node.find_raise(&topology)), (NEWEST, None));
+    node.on_stored(NEWEST);
+    let raised = topology.apply_raise(node.find_raise(&topology).unwrap());
+    assert_eq!((raised.cluster_version(), node.find_raise(&raised)), (NEWEST, None));
+    node.on_announcement(NodeId(2), announce(Some(FIRST)));
+    assert_eq!(node.find_raise(&topology), None);
+    node.retain_nodes(|_| false);
+    assert_eq!(node.find_raise(&topology), None);
+}
+
+#[test]
+fn raise_is_void_once_a_further_node_gets_data() {
+    let (mut node, topology) = start_node(Some(NEWEST));
+    node.on_announcement(NodeId(2), announce(Some(NEWEST)));
+    let raise = node.find_raise(&topology).unwrap();
+    let target = build_table(2, 3);
+    let begin = Command::Begin { target, lost: [].into(), counts: ReplicaCounts::new() };
+    assert_eq!(topology.apply(&begin).unwrap().apply_raise(raise).cluster_version(), FIRST);
+}
+
+#[test]
+fn only_a_cluster_of_new_nodes_pledges_by_itself() {
+    for (own, other, target) in [
+        (None, announce(None), NEWEST),
+        (None, announce(Some(FIRST)), FIRST),
+        (None, Announcement::of_first_release(), FIRST),
+        (Some(FIRST), announce(None), FIRST),
+    ] {
+        let (mut node, topology) = start_node(own);
+        node.follow_topology(&topology);
+        node.on_announcement(NodeId(2), other);
+        node.follow_topology(&topology);
+        assert_eq!(node.target(), target);
+    }
+}
+
+#[test]
+fn announcement_has_fixed_bytes_and_may_grow() {
+    let release = Release { name: "9.8".to_owned(), supported: ClusterVersion(4) };
+    let pledged = ClusterVersion(3);
+    let announcement = Announcement { release, pledged, current: FIRST, is_new: true };
+    let bytes = b"\x02\x06\x04\x03\x01\x01\x03\x009.8";
+    assert_eq!(announcement.encode(), bytes);
+    assert_eq!(Announcement::decode(&[&bytes[..], b"more"].concat()), Some(announcement));
+    assert!((0..bytes.len()).all(|len| Announcement::decode(&bytes[..len]).is_none()));
+    assert_eq!(Message::decode(bytes), None);
+}
+
+#[test]
+fn request_entry_and_raised_topology_have_fixed_bytes() {
+    let to = ClusterVersion(2);
+    assert_eq!(
+        (to.encode_request(), ClusterVersion::decode_request(&[32, 2])),
+        ([32, 2], Some(to))
+    );
+    let raise = VersionRaise { to, placed_since: 1 };
+    let entry = [33, 2, 1, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!((raise.encode(), VersionRaise::decode(&entry)), (entry.to_vec(), Some(raise)));
+    assert_eq!((Command::decode(&[32, 2]), Command::decode(&entry)), (None, None));
+
+    let first = start_node(None).1;
+    let raised = first.apply_raise(raise);
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    first.encode(&mut before);
+    raised.encode(&mut after);
+    // One extension of a type that the relays and tools of earlier releases skip.
+    let expected = [&before[..before.len() - 8], &[1, 1, 1, 0, 0, 0, 2]].concat();
+    assert_eq!(after[..after.len() - 8], expected);
+    assert_eq!(Topology::decode(&after), Ok(raised));
+}
