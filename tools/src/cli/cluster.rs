@@ -16,6 +16,7 @@ use super::region::RegionStatus;
 use super::render::JsonBytes;
 use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
+use super::upgrade::Releases;
 use super::{print, print_json};
 
 const MAX_BAR_CHARS: usize = 40;
@@ -31,7 +32,27 @@ struct StatusJson {
     replica_status: ReplicaStatus,
     #[serde(flatten)]
     regions: Option<RegionStatus>,
-    nodes: Vec<NodeJson>,
+    cluster_version: Option<u8>,
+    nodes: Vec<MemberJson>,
+}
+
+#[derive(Serialize)]
+struct MemberJson {
+    #[serde(flatten)]
+    node: NodeJson,
+    release: Option<String>,
+    supported_version: Option<u8>,
+}
+
+impl MemberJson {
+    fn new(node: &TopologyNode, releases: &Releases) -> Self {
+        let known = releases.find(node.id);
+        MemberJson {
+            node: NodeJson::new(node),
+            release: known.map(|known| known.release.clone()),
+            supported_version: known.map(|known| known.supported_version),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -63,6 +84,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         _ => ReplicaStatus::fetch(&topology).await,
     };
     let regions = RegionStatus::fetch(client).await;
+    let releases = Releases::fetch(client, &topology).await;
     let is_complete = replica_status.is_complete();
     if args.json {
         print_json(&StatusJson {
@@ -73,13 +95,15 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             health: Health::of(&topology),
             replica_status,
             regions,
-            nodes: topology.nodes.iter().map(NodeJson::new).collect(),
+            cluster_version: releases.cluster_version(),
+            nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         })?;
     } else {
-        let mut text = format_status(&topology, count_partitions(client, &topology));
+        let mut text = format_status(&topology, &releases, count_partitions(client, &topology));
         if topology.replicas > 1 && topology.table.is_some() {
             text.push_str(&replica_status.format_text());
         }
+        text.push_str(&releases.format_text(&topology));
         text.extend(regions.as_ref().map(RegionStatus::format_text));
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
@@ -124,7 +148,7 @@ fn count_partitions(client: &Client, topology: &Topology) -> u32 {
     table.map_or_else(|| client.layout().partitions(), |table| table.subpartition_count())
 }
 
-fn format_status(topology: &Topology, partitions: u32) -> String {
+fn format_status(topology: &Topology, releases: &Releases, partitions: u32) -> String {
     let alive = topology.nodes.iter().filter(|node| node.alive).count();
     let nodes = topology.nodes.len() + topology.missing.len();
     let placement = match &topology.table {
@@ -146,12 +170,17 @@ fn format_status(topology: &Topology, partitions: u32) -> String {
     let address = width(|node| &node.address, 7);
     let rack = width(|node| &node.rack, 4);
     // Writing to a String cannot fail.
-    let _ = writeln!(text, "state  {:<address$}  {:<rack$}  cores  node", "address", "rack");
+    let _ = writeln!(
+        text,
+        "state  {:<address$}  {:<rack$}  cores  {:<32}  release",
+        "address", "rack", "node"
+    );
     for node in sort_by_address(&topology.nodes, |node| node.address.clone()) {
         let state = if node.alive { "alive" } else { "DOWN" };
+        let release = releases.find(node.id).map_or("-", |known| &known.release);
         let _ = writeln!(
             text,
-            "{state:<5}  {:<address$}  {:<rack$}  {:>5}  {}",
+            "{state:<5}  {:<address$}  {:<rack$}  {:>5}  {}  {release}",
             node.address, node.rack, node.cores, node.id
         );
     }
@@ -382,7 +411,7 @@ pub(super) mod tests {
 
     #[test]
     fn status_marks_the_node_that_is_down() {
-        let text = format_status(&build_topology(), 64);
+        let text = format_status(&build_topology(), &Releases::default(), 64);
         assert!(text.starts_with("2 of 3 nodes alive, 2 replicas of each key, 64 partitions"));
         assert!(text.contains("placement of epoch 7"), "{text}");
         let down: Vec<_> = text.lines().filter(|line| line.starts_with("DOWN")).collect();

@@ -37,6 +37,7 @@ pub mod sim_args;
 mod sim_load;
 pub mod stats;
 mod top;
+mod upgrade;
 mod user;
 pub mod verbs;
 mod watch;

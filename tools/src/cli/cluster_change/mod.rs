@@ -22,6 +22,7 @@ use coronet_ring::PlacementTable;
 use coronet_ring::topology::Command;
 
 use super::exit::{CliError, Exit};
+use super::upgrade::{UpgradeArgs, raise_version};
 use super::{print, print_json};
 use plan::ChangePlan;
 use preview::Preview;
@@ -47,6 +48,9 @@ pub enum ClusterCommand {
         #[arg(long, required = true)]
         force: bool,
     },
+    /// End an upgrade: raise the cluster version, so that the nodes use the formats of their
+    /// release. Also for a standalone node.
+    Upgrade(UpgradeArgs),
 }
 
 #[derive(Debug, Default, Args)]
@@ -97,11 +101,13 @@ pub struct StatusArgs {
 }
 
 pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliError> {
-    let view = ClusterView::fetch(client).await?;
+    // Not awaited for an upgrade, which a standalone node takes, too.
+    let view = ClusterView::fetch(client);
     match command {
-        ClusterCommand::Plan(args) => drop(print_plan(&view, args, "would move").await?),
+        ClusterCommand::Upgrade(args) => return raise_version(client, args).await,
+        ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {
-            if let Some(plan) = print_plan(&view, &args.change, "moves").await? {
+            if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
                 client.change_topology(&plan.to_command()).await?;
                 if args.wait {
                     wait_for_change(client, &plan.target).await?;
@@ -109,12 +115,13 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             }
         }
         ClusterCommand::Status(args) => {
-            let progress = Progress::fetch(&view).await;
+            let progress = Progress::fetch(&view.await?).await;
             if args.json { print_json(&progress)? } else { print(progress.to_string().as_bytes())? }
         }
         ClusterCommand::Cancel => {
             let text = "no change can be canceled: none is under way, or its data has moved \
                         already; see `coronet cluster status`";
+            let view = view.await?;
             let target = view.topology.target().ok_or_else(|| CliError::new(Exit::Usage, text))?;
             client.change_topology(&Command::Cancel { epoch: target.epoch() }).await?;
             print(
@@ -122,15 +129,16 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                   have fetched\n",
             )?;
         }
-        ClusterCommand::Finish { .. } if view.topology.is_settling() => {
+        ClusterCommand::Finish { .. } => {
+            let view = view.await?;
+            if !view.topology.is_settling() {
+                let text = "no change is ready to finish: see `coronet cluster status`";
+                return Err(CliError::new(Exit::Usage, text));
+            }
             client
                 .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
                 .await?;
             print(b"finished: only the new replicas get writes\n")?;
-        }
-        ClusterCommand::Finish { .. } => {
-            let text = "no change is ready to finish: see `coronet cluster status`";
-            return Err(CliError::new(Exit::Usage, text));
         }
     }
     Ok(Exit::Ok)

@@ -1,0 +1,148 @@
+//! `coronet cluster upgrade`, and the releases in `coronet status`.
+
+use std::time::Duration;
+
+use clap::Args;
+use coronet_net::client::{Client, Topology};
+use coronet_net::report::{NodeRelease, VersionStatus};
+use coronet_ring::NodeId;
+use coronet_ring::upgrade::{Announcement, ClusterVersion};
+use futures_util::stream::{self, StreamExt};
+
+use super::client::connect_pinned;
+use super::exit::{CliError, Exit};
+use super::print;
+
+/// Longest wait for the status of one node, which itself waits 2 s for a stuck core.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_CONCURRENT_NODES: usize = 32;
+
+#[derive(Debug, Args)]
+pub struct UpgradeArgs {
+    /// Accept that no node can go back to an earlier release afterwards.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result<Exit, CliError> {
+    let Some(versions) = client.versions().await? else {
+        let text = "the cluster stays at version 1: this node runs release 0.1.0: upgrade it";
+        return Err(CliError::new(Exit::Unavailable, text));
+    };
+    let current = versions.cluster_version;
+    let newest = find_highest(&versions, |node| node.supported_version);
+    if newest <= current {
+        print(
+            format!("cluster version {current} is the newest that the nodes support\n").as_bytes(),
+        )?;
+    } else if args.yes {
+        client.raise_cluster_version(ClusterVersion(newest)).await?;
+        print(format!("raised the cluster version from {current} to {newest}\n").as_bytes())?;
+    } else {
+        let text = format!(
+            "this raises the cluster version from {current} to {newest}; afterwards no node can go \
+             back to an earlier release: confirm with --yes"
+        );
+        return Err(CliError::new(Exit::Usage, text));
+    }
+    Ok(Exit::Ok)
+}
+
+fn find_highest(versions: &VersionStatus, select: fn(&NodeRelease) -> u8) -> u8 {
+    versions.nodes.iter().map(select).max().unwrap_or(0)
+}
+
+/// Empty if the user may not read the status of nodes.
+#[derive(Default)]
+pub(super) struct Releases(Option<VersionStatus>);
+
+impl Releases {
+    pub(super) async fn fetch(client: &Client, topology: &Topology) -> Releases {
+        Releases(match client.versions().await {
+            Ok(None) => Some(ask_other_nodes(client.layout().node_id(), topology).await),
+            reported => reported.ok().flatten(),
+        })
+    }
+
+    pub(super) fn cluster_version(&self) -> Option<u8> {
+        Some(self.0.as_ref()?.cluster_version)
+    }
+
+    pub(super) fn find(&self, node: NodeId) -> Option<&NodeRelease> {
+        let id = node.to_string();
+        self.0.as_ref()?.nodes.iter().find(|known| known.node == id)
+    }
+
+    /// The version of the cluster, and the next step of an upgrade.
+    pub(super) fn format_text(&self, topology: &Topology) -> String {
+        let Some(versions) = &self.0 else { return String::new() };
+        let current = versions.cluster_version;
+        let find_laggards = |select: fn(&NodeRelease) -> u8| {
+            let highest = find_highest(versions, select);
+            let nodes = topology.nodes.iter();
+            let behind = nodes.filter(|node| self.find(node.id).map(select) < Some(highest));
+            (highest, behind.map(|node| &*node.address).collect::<Vec<_>>().join(", "))
+        };
+        let (pledged, unpledged) = find_laggards(|node| node.pledged_version);
+        let (newest, outdated) = find_laggards(|node| node.supported_version);
+        let next = if pledged > current && unpledged.is_empty() {
+            format!("; the raise to {pledged} waits for the nodes that vote on changes")
+        } else if pledged > current {
+            format!("; the raise to {pledged} waits for {unpledged}")
+        } else if newest <= current {
+            String::new()
+        } else if outdated.is_empty() {
+            format!("; all nodes support {newest}: end the upgrade with `coronet cluster upgrade`")
+        } else {
+            format!("; version {newest} needs the new release on {outdated}")
+        };
+        format!("cluster version: {current}{next}\n")
+    }
+}
+
+/// A node of 0.1.0 knows no releases, but any later node knows them all.
+async fn ask_other_nodes(asked: NodeId, topology: &Topology) -> VersionStatus {
+    let others = topology.nodes.iter().filter(|node| node.alive && node.id != asked);
+    let replies = stream::iter(others).map(async |node| {
+        let reply = async { connect_pinned(&node.address).await.ok()?.versions().await.ok() };
+        Some((node.id, tokio::time::timeout(STATUS_TIMEOUT, reply).await.ok()??))
+    });
+    let mut replies = replies.buffer_unordered(MAX_CONCURRENT_NODES);
+    let first = Announcement::of_first_release();
+    let mut nodes = vec![NodeRelease::new(asked, &first)];
+    while let Some(reply) = replies.next().await {
+        match reply {
+            Some((_, Some(versions))) => return versions,
+            Some((node, None)) => nodes.push(NodeRelease::new(node, &first)),
+            None => {}
+        }
+    }
+    VersionStatus::new(first.current, nodes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::cluster::tests::build_topology;
+
+    /// `nodes`: the supported and the pledged version of each.
+    fn format_line(current: u8, nodes: &[(u8, u8)]) -> String {
+        let nodes = (1..).zip(nodes).map(|(id, versions)| {
+            let mut node = NodeRelease::new(NodeId(id), &Announcement::of_first_release());
+            (node.supported_version, node.pledged_version) = *versions;
+            node
+        });
+        let versions = VersionStatus::new(ClusterVersion(current), nodes.collect());
+        Releases(Some(versions)).format_text(&build_topology())
+    }
+
+    #[test]
+    fn status_names_the_next_step_of_an_upgrade() {
+        assert_eq!(format_line(1, &[(1, 1); 3]), "cluster version: 1\n");
+        assert!(format_line(1, &[(2, 1), (1, 1)]).ends_with("on 10.0.0.2:4720, 10.0.0.3:4720\n"));
+        assert!(format_line(1, &[(2, 1); 3]).contains("`coronet cluster upgrade`"));
+        assert!(format_line(1, &[(2, 2), (1, 1), (2, 2)]).ends_with("waits for 10.0.0.2:4720\n"));
+        assert!(format_line(1, &[(2, 2); 3]).contains("nodes that vote"));
+        assert_eq!(format_line(2, &[(2, 2); 3]), "cluster version: 2\n");
+    }
+}
