@@ -13,7 +13,7 @@ use coronet_sim::for_each_seed;
 use coronet_tools::sim::checkers::staleness::Staleness;
 use coronet_tools::sim::cluster::fault::{ALL, Fault, MEMBERSHIP};
 use coronet_tools::sim::cluster::operations::{Operation, StepSelection};
-use coronet_tools::sim::cluster::{Options, Report, recovery_time, run};
+use coronet_tools::sim::cluster::{Options, Report, recovery_time, run, upgrade};
 
 /// Coverage marks that the seeds of this file do not reach.
 const RARE_MARKS: [Mark; 7] = [
@@ -73,6 +73,20 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
     let unreached: Vec<_> = expected.filter(|mark| !marks.borrow().contains(mark)).collect();
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
+}
+
+#[test]
+fn nodes_go_forward_and_back_under_faults_until_the_version_is_raised() {
+    for_each_seed(0..16, |seed| {
+        let report = upgrade::run(seed);
+        println!("seed {seed}: {} writes, {} faults", report.acknowledged, report.faults);
+        assert!(
+            report.violations.is_empty(),
+            "{}\n{}",
+            report.setting,
+            report.violations.join("\n")
+        );
+    });
 }
 
 #[test]

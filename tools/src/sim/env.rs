@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use coronet_ring::upgrade::Release;
 use coronet_server::node::{CoreId, CoreMessage, NodeEnv};
 use coronet_sim::SimEnv;
 
@@ -46,6 +47,10 @@ impl NodeEnv for SimNodeEnv {
         };
         let core = self.network.find_executor(self.core);
         self.network.dial(Dial { core, id: dial_id }, address);
+    }
+
+    fn release(&self) -> Release {
+        self.network.release()
     }
 
     fn log(&self, line: &str) {

@@ -10,6 +10,7 @@ use coronet_lsm::env::Env;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::upgrade::Release;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions, Identity};
 use coronet_server::node::{
@@ -72,6 +73,17 @@ impl SimNode {
         options: DataDirOptions,
         membership: &Membership,
     ) -> Result<Self, StartError> {
+        Self::start_release(Release::this(), env, rng, dir, options, membership).await
+    }
+
+    pub(super) async fn start_release(
+        release: Release,
+        env: SimEnv,
+        rng: Rng,
+        dir: &Path,
+        options: DataDirOptions,
+        membership: &Membership,
+    ) -> Result<Self, StartError> {
         let data_dir = DataDir::open(&env, dir, &options).await?;
         let mut view = read_stored_cluster(&env, dir).await.map_err(StartError::View)?;
         view.view = view.view.or_else(|| membership.joined_view.clone());
@@ -83,6 +95,7 @@ impl SimNode {
             cpu_model: membership.cpu_model,
         };
         let network = NodeTransport::new(env.clone(), rng, layout, peers);
+        network.set_release(release);
         network.set_node_id(data_dir.identity().node_id);
         let node = SimNode { network: Rc::clone(&network) };
         let mut config = ShardConfig {

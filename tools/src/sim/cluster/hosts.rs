@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
+use coronet_ring::upgrade::Release;
 use coronet_ring::{CoreId, NodeId};
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
@@ -37,6 +38,10 @@ pub struct Host {
     pub(super) role: HostRole,
     /// Known once the host's first process has started.
     pub(super) node: Option<NodeId>,
+    /// What the host's next process runs.
+    pub(super) release: Release,
+    /// An operator has asked for a raise of the cluster version.
+    pub(super) may_have_pledged: bool,
     /// Environment of the current process.
     pub env: SimEnv,
     pub(super) start_result: StartResult,
@@ -72,7 +77,7 @@ impl Host {
 
 impl World {
     /// Makes started nodes known to clients, and restarts processes that failed because of their
-    /// disk.
+    /// disk or their release.
     pub(super) fn publish_started_nodes(&mut self) {
         let mut failed = Vec::new();
         for (at, host) in self.hosts.iter_mut().enumerate() {
@@ -92,6 +97,10 @@ impl World {
                     }
                     self.recorder
                         .record_instant(EventKind::Fault, Lane::Host(at), || "serves".to_owned());
+                }
+                Some(Err(error)) if host.may_have_pledged && error.contains("format version") => {
+                    host.release = Release::this();
+                    failed.push(at);
                 }
                 Some(Err(_)) if host.is_running && host.has_failed_disk => failed.push(at),
                 Some(Err(error)) if host.is_running => {
@@ -121,10 +130,17 @@ impl World {
         let start_result = Rc::clone(&host.start_result);
         let data_dir_options = host.data_dir_options.clone();
         let membership = host.membership.clone();
+        let release = host.release.clone();
         host.env.spawn(TaskClass::Foreground, async move {
-            let started =
-                SimNode::start_member(env, rng, Path::new(DATA_DIR), data_dir_options, &membership)
-                    .await;
+            let started = SimNode::start_release(
+                release,
+                env,
+                rng,
+                Path::new(DATA_DIR),
+                data_dir_options,
+                &membership,
+            )
+            .await;
             *start_result.borrow_mut() = Some(started.map_err(|error| error.to_string()));
         });
     }

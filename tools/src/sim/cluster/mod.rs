@@ -31,6 +31,7 @@
 //! * `backups`: an operator takes backups and restores them.
 //! * `relays`: the relays between two regions.
 //! * `soak`, `pace`: long runs with all of these workloads; [`activity`] counts their work.
+//! * [`upgrade`]: nodes change their release, and an operator raises the cluster version.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
@@ -69,6 +70,7 @@ pub mod requests;
 pub mod seeded;
 mod setup;
 mod soak;
+pub mod upgrade;
 mod workloads;
 pub mod world;
 

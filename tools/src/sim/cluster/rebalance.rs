@@ -120,7 +120,7 @@ pub(super) async fn send_request(
 }
 
 /// The topology that a node knows.
-async fn fetch_topology(env: &SimEnv, client: &Client) -> Option<Topology> {
+pub(super) async fn fetch_topology(env: &SimEnv, client: &Client) -> Option<Topology> {
     let view = snapshot::decode(&send_request(env, client, ClusterRequest::View).await?).ok()?;
     Topology::decode(&view.delta.topology?).ok()
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_probe::Watch;
 use coronet_ring::coordinate::quorum::QuorumMode;
+use coronet_ring::upgrade::Release;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
 use coronet_server::node::{BlindWrites, Limits};
@@ -94,6 +95,8 @@ impl World {
         let host = |at: usize| Host {
             role: if at < initial_nodes { HostRole::Member } else { HostRole::Spare },
             node: None,
+            release: Release::this(),
+            may_have_pledged: false,
             env: sim.node_env(&format!("{host_prefix}-{}", at + 1)),
             start_result: Rc::default(),
             is_running: false,

@@ -19,6 +19,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::upgrade::Release;
 use coronet_server::node::{ConnId, ControlMessage, CoreId, CoreMessage, NodeCore, OutputState};
 use coronet_sim::{Rng, SimEnv};
 use timed_cores::TimedCores;
@@ -63,6 +64,7 @@ pub struct NodeTransport {
     log: RefCell<Vec<String>>,
     /// The network between nodes and this node's index in it; `None` for a standalone node.
     pub(super) peer_network: Option<(Rc<PeerNetwork>, usize)>,
+    release: RefCell<Release>,
     node_id: Cell<Option<NodeId>>,
     /// Pending [`NodeTransport::fetch_copy`] calls by RPC id.
     pub(super) probes: RefCell<BTreeMap<u64, tokio::sync::oneshot::Sender<ReplicaResponse>>>,
@@ -98,6 +100,7 @@ impl NodeTransport {
             next_conn: Cell::new(1),
             log: RefCell::default(),
             peer_network,
+            release: RefCell::new(Release::this()),
             node_id: Cell::new(None),
             probes: RefCell::default(),
         })
@@ -106,6 +109,14 @@ impl NodeTransport {
     /// `None` until the node's data directory is open.
     pub fn node_id(&self) -> Option<NodeId> {
         self.node_id.get()
+    }
+
+    pub(super) fn release(&self) -> Release {
+        self.release.borrow().clone()
+    }
+
+    pub(super) fn set_release(&self, release: Release) {
+        self.release.replace(release);
     }
 
     pub(super) fn set_node_id(&self, id: NodeId) {
