@@ -101,8 +101,7 @@ class AsyncClient:
         """
         update = Update(merge, options)
         while True:
-            with update.track_read():
-                current = await self.get(key, **options)
+            current = await update.read_key(self.get, key)
             value = update.merge_siblings(current)
             if value is None:
                 return current

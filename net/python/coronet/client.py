@@ -94,8 +94,7 @@ class Client:
         """
         update = Update(merge, options)
         while True:
-            with update.track_read():
-                current = self.get(key, **options)
+            current = self._thread.run_coroutine(update.read_key(self._client.get, key))
             value = update.merge_siblings(current)
             if value is None:
                 return current

@@ -4,7 +4,7 @@ from ssl import SSLContext
 from typing import Literal, TypedDict
 
 FeedStart = bytes | Literal["now", "oldest"]
-Quorum = int | Literal["one", "quorum", "all"]
+Quorum = int | Literal["one", "quorum", "all", "available"]
 
 
 class ClientOptions(TypedDict, total=False):

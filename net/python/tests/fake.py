@@ -60,9 +60,11 @@ class Received:
             self.context = body.read_exactly(context_bytes)
             self.value = content[body._offset :]
 
-    def reply(self, body: bytes, status: int = 0, flags: int = 0, partition: int = 0) -> None:
+    def reply(
+        self, body: bytes, status: int = 0, flags: int = 0, partition: int = 0, acks: int = 1
+    ) -> None:
         start = pack("<BBHQ", 1, self.op, 0x8000 | flags, self.header.request_id)
-        rest = pack("<IHBBHHQ", 0, partition, 1, 1, status, 0, self.conn.node.config.epoch)
+        rest = pack("<IHBBHHQ", 0, partition, acks, 1, status, 0, self.conn.node.config.epoch)
         self.conn.transport.write(seal_frame(start + rest + body))
 
     def serve(self) -> None:

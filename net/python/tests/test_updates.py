@@ -52,3 +52,21 @@ class UpdateTest(ScriptedTest):
         client = await self.connect(await self.start_node(script))
         error = await self.expect_error(ServerError, client.update("k", lambda _: "v"))
         self.assertTrue(error.possibly_applied)
+
+    async def test_key_without_a_reachable_replica_is_written_but_not_reported_absent(self) -> None:
+        register = Register()
+
+        def serve_as_fallback(request: Received) -> None:
+            if request.op == Op.PUT or register.siblings:
+                register.serve_request(request)
+            elif request.header.r == 253:
+                request.reply(encode_siblings(context=b"0"), acks=0)
+            else:
+                refuse_with(ErrorCode.NOT_ENOUGH_REPLICAS)(request)
+
+        client = await self.connect(await self.start_node(serve_as_fallback))
+        await self.expect_error(ServerError, client.update("k", lambda _: None, max_retries=0))
+        self.assertEqual((await client.update("k", lambda _: "v", max_retries=0)).value, b"v")
+        self.log.clear()
+        await client.update("k", lambda _: None, w="available")
+        self.assertEqual([request.header.r for request in self.log], [253])

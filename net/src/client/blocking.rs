@@ -145,6 +145,16 @@ impl Client {
         self.block_on(self.client.update(key, merge))
     }
 
+    /// See [`super::Client::update_with`].
+    pub fn update_with(
+        &self,
+        key: &[u8],
+        options: &RequestOptions,
+        merge: impl FnMut(&[Sibling]) -> Option<Vec<u8>>,
+    ) -> Result<GetResponse, ClientError> {
+        self.block_on(self.client.update_with(key, options, merge))
+    }
+
     /// Stores a value. See [`super::Client::put`].
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<PutResponse, ClientError> {
         self.block_on(self.client.put(key, value))

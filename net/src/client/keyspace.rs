@@ -49,7 +49,7 @@ impl Client {
     /// | name | value | default |
     /// |---|---|---|
     /// | `n` | number of replicas; `coronet cluster plan` changes it later | the cluster's |
-    /// | `r`, `w` | default quorum: `one`, `quorum`, `all` or a number up to `n` | `quorum` |
+    /// | `r`, `w` | default quorum: `one`, `quorum`, `all`, `available` or a number up to `n` | `quorum` |
     /// | `conflicts` | `siblings`, or `lww` for last write wins | `siblings` |
     /// | `ttl` | lifetime of a key after its latest write, such as `30s` or `7d` | unlimited |
     /// | `compression` | `none`, `lz4` or `zstd`, or one per level separated by `/` | the node's |

@@ -167,7 +167,9 @@ impl RequestOptions {
 
     /// A copy without context and token, because an update sets both for each write.
     pub(super) fn for_update(&self) -> Self {
-        Self { context: Vec::new(), token: TokenChoice::Automatic, ..self.clone() }
+        let follows_w = self.r == Quorum::DEFAULT && self.w == Quorum::AVAILABLE;
+        let r = if follows_w { self.w } else { self.r };
+        Self { r, context: Vec::new(), token: TokenChoice::Automatic, ..self.clone() }
     }
 
     pub(super) fn context_bytes(&self) -> &[u8] {

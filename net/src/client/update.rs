@@ -8,6 +8,7 @@ use super::options::RequestOptions;
 use super::types::{GetResponse, Sibling};
 use super::{Client, ClientError};
 use crate::error::ErrorCode;
+use crate::{Quorum, ReplyFlags};
 
 /// Most repetitions of an update because of concurrent writes. Siblings left after that are merged
 /// by the next update.
@@ -28,6 +29,9 @@ impl Client {
     /// are merged again, up to 8 times. So `merge` must be idempotent: it may be called several
     /// times and receive its own earlier result. Adding an element to a set qualifies, incrementing
     /// a counter does not. Concurrent writes are never overwritten unread.
+    ///
+    /// If only fallback replicas without a copy can be reached, `merge` receives no siblings, and
+    /// its result becomes a sibling of what the replicas have.
     ///
     /// ```no_run
     /// # async fn example(client: coronet_net::client::Client)
@@ -56,7 +60,7 @@ impl Client {
     }
 
     /// Like [`update`](Client::update), with options for each read and write. Ignores their context
-    /// and token; a timeout applies to each request.
+    /// and token; a timeout applies to each request. [`Quorum::AVAILABLE`] as W is the default of R.
     ///
     /// ```no_run
     /// use coronet_net::Quorum;
@@ -80,13 +84,16 @@ impl Client {
         let mut has_written = false;
         let mut backoff = INITIAL_CONFLICT_BACKOFF;
         let mut round = 0;
-        let mut current = self.get_with(key, &options).await?;
+        let (mut current, mut refusal) = self.read_for_update(key, &options).await?;
         loop {
             current.siblings.retain(|sibling| !sibling.tombstone);
             if has_written && (current.siblings.len() <= 1 || round >= MAX_UPDATE_ROUNDS) {
                 return Ok(current);
             }
-            let Some(value) = merge(&current.siblings) else { return Ok(current) };
+            let Some(value) = merge(&current.siblings) else {
+                return refusal.map_or(Ok(current), Err);
+            };
+            refusal = None;
             let put = options.clone().context(current.context);
             match self.put_with(key, &value, &put).await {
                 Ok(_) => has_written = true,
@@ -101,6 +108,26 @@ impl Client {
             round += 1;
             let reread = self.get_with(key, &options).await;
             current = reread.map_err(|error| error.with_earlier_doubt(has_written))?;
+        }
+    }
+
+    /// If no replica has confirmed that the key has no value, also returns the error of the read.
+    async fn read_for_update(
+        &self,
+        key: &[u8],
+        options: &RequestOptions,
+    ) -> Result<(GetResponse, Option<ClientError>), ClientError> {
+        let refusal = match self.get_with(key, options).await {
+            Err(error) if error.code() == Some(ErrorCode::NotEnoughReplicas) => error,
+            read => return Ok((read?, None)),
+        };
+        match self.get_with(key, &options.clone().r(Quorum::AVAILABLE)).await {
+            Ok(unconfirmed) if unconfirmed.info.acks == 0 => Ok((unconfirmed, Some(refusal))),
+            // A fallback may have received a copy since the first read.
+            Ok(found) if found.info.flags.contains(ReplyFlags::SLOPPY) => {
+                Ok((self.get_with(key, options).await?, None))
+            }
+            _ => Err(refusal),
         }
     }
 }

@@ -117,7 +117,7 @@ pub(crate) const DIRECTION_REPLY: u16 = 1 << 15;
 
 /// How many replicas must respond before a request succeeds: R of a read, W of a write.
 ///
-/// `Quorum(n)` with `n` from 1 to 253 is an absolute number. It must not exceed the keyspace's
+/// `Quorum(n)` with `n` from 1 to 252 is an absolute number. It must not exceed the keyspace's
 /// replicas.
 ///
 /// ```
@@ -132,16 +132,20 @@ pub struct Quorum(pub u8);
 impl Quorum {
     /// The keyspace's setting; a majority unless it was changed.
     pub const DEFAULT: Quorum = Quorum(0);
+    /// A majority if that many nodes can be reached, otherwise all that can, at least one. A read
+    /// that reaches no replica and finds nothing reports "no value" with 0 acknowledgments.
+    pub const AVAILABLE: Quorum = Quorum(253);
     /// More than half of the replicas.
     pub const MAJORITY: Quorum = Quorum(254);
     /// Every replica.
     pub const ALL: Quorum = Quorum(255);
 
     /// Converts to a number of responses for a key with `replicas` replicas, taking
-    /// [`DEFAULT`](Quorum::DEFAULT) as a majority. `None` if the quorum exceeds `replicas`.
+    /// [`DEFAULT`](Quorum::DEFAULT) and [`AVAILABLE`](Quorum::AVAILABLE) as a majority.
+    /// `None` if the quorum exceeds `replicas`.
     pub fn resolve(self, replicas: u8) -> Option<u8> {
         match self {
-            Quorum::DEFAULT | Quorum::MAJORITY => Some(replicas / 2 + 1),
+            Quorum::DEFAULT | Quorum::AVAILABLE | Quorum::MAJORITY => Some(replicas / 2 + 1),
             Quorum::ALL => Some(replicas),
             Quorum(number) => (number <= replicas).then_some(number),
         }

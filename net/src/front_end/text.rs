@@ -10,13 +10,14 @@ use crate::Quorum;
 /// Encodes causal contexts and cursors, which must be safe in URLs.
 const OPAQUE_ENCODING: GeneralPurpose = URL_SAFE_NO_PAD;
 
-/// Parses `one`, `quorum`, `all` or a number of replicas.
+/// Parses `one`, `quorum`, `all`, `available` or a number of replicas.
 pub(super) fn parse_quorum(text: &str) -> Option<Quorum> {
     match text {
         "one" => Some(Quorum(1)),
         "quorum" => Some(Quorum::MAJORITY),
         "all" => Some(Quorum::ALL),
-        _ => text.parse().ok().filter(|n| (1..Quorum::MAJORITY.0).contains(n)).map(Quorum),
+        "available" => Some(Quorum::AVAILABLE),
+        _ => text.parse().ok().filter(|n| (1..Quorum::AVAILABLE.0).contains(n)).map(Quorum),
     }
 }
 

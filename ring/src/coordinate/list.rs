@@ -250,7 +250,8 @@ impl ListCoordinator {
         }
         self.look_up_replicas(placement);
         let n = self.sets.first().map_or(0, Vec::len);
-        let Some(required) = self.request.quorum.count_required(n) else {
+        let usable = self.count_in_worst_set(ReplicaState::is_usable);
+        let Some(required) = self.request.quorum.count_awaited(n, usable) else {
             return self.fail_request(self.request.quorum.to_out_of_range_error(n), effects);
         };
         self.required = required;

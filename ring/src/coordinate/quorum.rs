@@ -19,6 +19,9 @@ pub enum QuorumSize {
 }
 
 impl QuorumSize {
+    /// A majority if that many nodes can be reached, otherwise all that can, at least one.
+    pub const AVAILABLE: QuorumSize = QuorumSize::AtMost(0);
+
     /// The meaning of R or W in a definition with `n` replicas: a majority of them stays a majority
     /// when the cluster has fewer or more.
     pub fn from_setting(count: u8, n: u8) -> QuorumSize {
@@ -38,6 +41,15 @@ impl QuorumSize {
             QuorumSize::AtMost(count) => usize::from(count).clamp(1, n.max(1)),
         };
         (1..=n).contains(&count).then_some(count)
+    }
+
+    /// The number of nodes that a request waits for while `usable` ones have not failed. Exceeds
+    /// [`Self::count_required`] only for [`Self::AVAILABLE`].
+    pub fn count_awaited(self, n: usize, usable: usize) -> Option<usize> {
+        match self {
+            QuorumSize::AVAILABLE => (n > 0).then(|| usable.clamp(1, n / 2 + 1)),
+            _ => self.count_required(n),
+        }
     }
 
     /// The error if [`Self::count_required`] returns `None` for `n` replicas. With `n` = 0 the
@@ -119,7 +131,7 @@ impl ReplicaSet {
 /// The acknowledgments behind a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AckSummary {
-    /// Distinct nodes that responded in time.
+    /// Distinct nodes that responded in time; 0 for a "no value" that no replica has confirmed.
     pub acknowledgments: u8,
     /// Distinct racks of the responding nodes.
     pub racks: u8,
@@ -172,7 +184,8 @@ pub enum CoordinationError {
     TooFewRacks { racks: u8, required: u8 },
     /// Too few replicas are reachable. Nothing was applied.
     #[error(
-        "{alive} replicas are reachable, {required} are required: retry, or use a smaller quorum"
+        "{alive} replicas are reachable, {required} are required: retry, or use a smaller quorum \
+         or the level `available`"
     )]
     Unavailable { alive: u8, required: u8 },
     /// The write may or may not have been applied, and may still be.

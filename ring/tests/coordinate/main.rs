@@ -2,6 +2,7 @@
 //! a network that loses, duplicates and reorders messages.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // in helpers: a failure is the test's failure
 
+mod available;
 mod copies;
 mod lasting_copy;
 mod listing;

@@ -36,14 +36,17 @@ pub async fn restore_definition(
     Ok(settings)
 }
 
-/// If `n` differs from the saved N, both R and W become a majority of `n`.
+/// If `n` differs from the saved N, R and W become a majority of `n`, unless they are `available`.
 fn with_replicas(saved: &KeyspaceSettings, n: usize) -> KeyspaceSettings {
     let mut settings = saved.clone();
     if n != saved.replicas() {
         let majority = n / 2 + 1;
         settings.0.insert("n".into(), n.to_string());
-        settings.0.insert("r".into(), majority.to_string());
-        settings.0.insert("w".into(), majority.to_string());
+        for name in ["r", "w"] {
+            if saved.0.get(name).is_none_or(|quorum| quorum != "available") {
+                settings.0.insert(name.into(), majority.to_string());
+            }
+        }
     }
     settings
 }

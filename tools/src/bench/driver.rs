@@ -44,6 +44,7 @@ impl std::fmt::Display for Quorums {
         let name = |code| match Quorum(code) {
             Quorum(0) => "default".to_owned(),
             Quorum::MAJORITY => "quorum".to_owned(),
+            Quorum::AVAILABLE => "available".to_owned(),
             Quorum::ALL => "all".to_owned(),
             Quorum(number) => number.to_string(),
         };

@@ -60,10 +60,12 @@ pub struct ListArgs {
 
 #[derive(Debug, Args)]
 pub struct SettingArgs {
-    /// Set how many replicas must respond to a read by default: a number, one, quorum or all.
+    /// Set how many replicas must respond to a read by default: a number, one, quorum, all or
+    /// available.
     #[arg(long, value_name = "N|quorum|all")]
     pub r: Option<String>,
-    /// Set how many replicas must store a write by default: a number, one, quorum or all.
+    /// Set how many replicas must store a write by default: a number, one, quorum, all or
+    /// available.
     #[arg(long, value_name = "N|quorum|all")]
     pub w: Option<String>,
     /// Let the last write win instead of storing siblings.

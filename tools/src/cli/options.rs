@@ -210,7 +210,8 @@ pub struct RequestArgs {
 
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// Set how many replicas must respond: a number, quorum or all (0: default of the keyspace).
+    /// Set how many replicas must respond: a number, quorum, all or available (0: default of the
+    /// keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub r: Quorum,
     /// Write the result back to a quorum before returning it, so that later reads with the same R
@@ -234,17 +235,20 @@ pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
         "quorum" | "majority" => Ok(Quorum::MAJORITY),
         "one" => Ok(Quorum(1)),
         "all" => Ok(Quorum::ALL),
+        "available" => Ok(Quorum::AVAILABLE),
         number => match number.parse() {
-            Ok(number @ 0..=253) => Ok(Quorum(number)),
-            Ok(254..) | Err(_) => Err("use a number up to 253, quorum or all".to_owned()),
+            Ok(number @ 0..=252) => Ok(Quorum(number)),
+            Ok(253..) | Err(_) => {
+                Err("use a number up to 252, quorum, all or available".to_owned())
+            }
         },
     }
 }
 
 #[derive(Debug, Args)]
 pub struct WriteArgs {
-    /// Set how many replicas must store the write: a number, quorum or all (0: default of the
-    /// keyspace).
+    /// Set how many replicas must store the write: a number, quorum, all or available (0: default
+    /// of the keyspace).
     #[arg(long, value_name = "N|quorum|all", default_value = "0", value_parser = parse_quorum)]
     pub w: Quorum,
     /// Replace the siblings that this causal context covers, as printed by `get --json`.

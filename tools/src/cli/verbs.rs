@@ -110,6 +110,9 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
     if args.verbose {
         print_reply_info(&found.info);
     }
+    if found.info.acks == 0 {
+        eprintln!("no replica of the key was reached, so it may have a value");
+    }
     // The newest value first: it is printed without --json.
     found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
     let exit = match found.siblings.len() {

@@ -8,6 +8,7 @@ mod proxies;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod availability;
 mod backup;
 mod bench;
 mod data_types;

@@ -7,9 +7,9 @@ from typing import Literal
 from ..options import Quorum
 
 TOKEN_BYTES = 16
-_MAX_QUORUM = 253
+_MAX_QUORUM = 252
 _MAX_RACKS = 15
-_QUORUMS = {None: 0, "one": 1, "quorum": 254, "all": 255}
+_QUORUMS = {None: 0, "one": 1, "available": 253, "quorum": 254, "all": 255}
 _DURABILITIES = {None: 0, "durable": 1, "buffered": 2}
 _QUORUM_MODES = {None: 0, "sloppy": 1, "strict": 2}
 
@@ -79,4 +79,6 @@ def encode_quorum(quorum: Quorum | None) -> int:
             return quorum
     elif quorum in _QUORUMS:
         return _QUORUMS[quorum]
-    raise ValueError(f"quorum {quorum!r} is invalid: use 1 to {_MAX_QUORUM}, one, quorum or all")
+    raise ValueError(
+        f"quorum {quorum!r} is invalid: use 1 to {_MAX_QUORUM}, one, quorum, all or available"
+    )

@@ -1,11 +1,11 @@
 """The cycle of read, merge and write."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 
 from ..errors import CoronetError, ErrorCode
 from ..options import RequestOptions
-from ..responses import GetResponse, Sibling
+from ..responses import GetResponse, ReplyFlags, Sibling
 from .call import add_jitter
 
 Merge = Callable[[list[Sibling]], bytes | str | None]
@@ -24,6 +24,11 @@ class Update:
         if "token" in options or "context" in options:
             raise TypeError("update sets token and context for each write: omit them")
         self._merge = merge
+        self._read_options = options.copy()
+        if options.get("w") == "available":
+            self._read_options.setdefault("r", "available")
+        # Set while no replica has confirmed that the key has no value.
+        self._refusal: CoronetError | None = None
         self._rounds = 0
         self._has_written = False
 
@@ -31,15 +36,32 @@ class Update:
         """Returns the value to write, or `None` if the update is complete."""
         if self._has_written and (len(current.siblings) <= 1 or self._rounds >= _MAX_UPDATE_ROUNDS):
             return None
-        return self._merge(current.siblings)
+        value = self._merge(current.siblings)
+        if value is None and self._refusal:
+            raise self._refusal
+        return value
 
-    @contextmanager
-    def track_read(self) -> Iterator[None]:
+    async def read_key(
+        self, get: Callable[..., Awaitable[GetResponse]], key: bytes | str
+    ) -> GetResponse:
+        """If only fallback replicas without a copy can be reached, the key counts as empty."""
+        self._refusal = None
         try:
-            yield
+            return await get(key, **self._read_options)
         except CoronetError as error:
             error.possibly_applied |= self._has_written
-            raise
+            if self._has_written or error.code != ErrorCode.NOT_ENOUGH_REPLICAS:
+                raise
+            refusal = error
+        with suppress(CoronetError):
+            found = await get(key, **{**self._read_options, "r": "available"})
+            if found.info.acks == 0:
+                self._refusal = refusal
+                return found
+            # A fallback may have received a copy since the first read.
+            if ReplyFlags.SLOPPY in found.info.flags:
+                return await get(key, **self._read_options)
+        raise refusal
 
     @contextmanager
     def track_write(self) -> Iterator[None]:

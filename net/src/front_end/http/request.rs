@@ -353,8 +353,9 @@ fn refuse_header(name: &str, value: &str, allowed: &str) -> Refusal {
 
 fn decode_quorum(head: &Head<'_>, field: Field) -> Result<Quorum, Refusal> {
     let Some(text) = head.get(field) else { return Ok(Quorum::DEFAULT) };
-    parse_quorum(text)
-        .ok_or_else(|| refuse_header(&format!("{field:?}"), text, "one, quorum, all or a number"))
+    parse_quorum(text).ok_or_else(|| {
+        refuse_header(&format!("{field:?}"), text, "one, quorum, all, available or a number")
+    })
 }
 
 fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Refusal> {

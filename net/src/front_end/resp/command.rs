@@ -59,7 +59,7 @@ impl<'a> Arguments<'a> {
         let quorum = text.and_then(parse_quorum);
         quorum.ok_or_else(|| {
             format!(
-                "ERR invalid quorum '{}': use one, quorum, all or a number",
+                "ERR invalid quorum '{}': use one, quorum, all, available or a number",
                 self.read_keyword(index)
             )
         })

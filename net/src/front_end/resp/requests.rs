@@ -33,12 +33,10 @@ impl Requests<'_> {
         request.encode_without_checksum(&header, None, self.frames);
     }
 
-    pub(super) fn send_delete(&mut self, id: u64, key: &[u8]) {
-        self.send_write(
-            id,
-            &Request::Delete(DeleteBody { key, context: &[] }),
-            WriteOptions::default(),
-        );
+    /// Deletes what the context covers, and what the issuing replica has beyond it.
+    pub(super) fn send_delete(&mut self, id: u64, body: DeleteBody<'_>) {
+        let options = WriteOptions { replace: !body.context.is_empty(), ..WriteOptions::default() };
+        self.send_write(id, &Request::Delete(body), options);
     }
 
     pub(super) fn send_put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
@@ -52,6 +50,7 @@ impl Requests<'_> {
     fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
         let mut header = self.build_header(request.op(), id);
         header.w = options.w;
+        header.consistency.lww = options.replace;
         header.expiry = options.expiry;
         header.first_attempt = Some(self.now);
         if options.if_unchanged {
@@ -68,4 +67,6 @@ pub(super) struct WriteOptions {
     pub(super) expiry: Option<Expiry>,
     /// Refuse the write if another client has written the key since the context was read.
     pub(super) if_unchanged: bool,
+    /// Also supersede the siblings outside the context.
+    pub(super) replace: bool,
 }

@@ -9,9 +9,11 @@ use super::data_types::{TypedCommand, WRONG_TYPE_ERROR, describe_type, read_stri
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
 use super::scan::{KeyCount, Scan};
-use crate::codec::{ErrorReply, GetReply, ListPage, MutateReply, PutBody, PutReply, ReplySibling};
+use crate::codec::{
+    DeleteBody, ErrorReply, GetReply, ListPage, MutateReply, PutBody, PutReply, ReplySibling,
+};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
+use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFlags, ReplyFrame, Status};
 
 /// Most attempts of a conditional write while other clients change the key.
 const MAX_UPDATE_ATTEMPTS: u32 = 10;
@@ -66,8 +68,8 @@ pub(super) struct ManyTask {
 enum ManyKind {
     Values(Vec<Option<Vec<u8>>>),
     Count(usize),
-    /// Each key, and whether it exists.
-    Delete(Vec<(Vec<u8>, bool)>),
+    /// Each key, and the context of its deletion if it exists.
+    Delete(Vec<(Vec<u8>, Option<Vec<u8>>)>),
     /// Number of keys that existed.
     Deleting(usize),
     Write,
@@ -162,7 +164,7 @@ impl ManyTask {
             ManyKeys::Values => ManyKind::Values(vec![None; keys.len()]),
             ManyKeys::Count => ManyKind::Count(0),
             ManyKeys::Delete => {
-                ManyKind::Delete(keys.iter().map(|key| (key.to_vec(), false)).collect())
+                ManyKind::Delete(keys.iter().map(|key| (key.to_vec(), None)).collect())
             }
         };
         ManyTask { kind, missing: keys.len(), collected_bytes: 0, error: None }
@@ -199,9 +201,15 @@ impl ManyTask {
                 }
             }
             (ManyKind::Count(count), Some(_)) => *count += 1,
-            (ManyKind::Delete(keys), Some(_)) => {
-                if let Some((_, exists)) = keys.get_mut(part) {
-                    *exists = true;
+            (ManyKind::Delete(keys), Some(sibling)) => {
+                // The issuing replica may lack what was read. But a context spares the mutations
+                // since the read, so a typed value gets one only if its replicas differ.
+                let is_needed = !sibling.typed || reply.header.flags.contains(ReplyFlags::REPAIRED);
+                let seen =
+                    found.as_ref().filter(|_| is_needed).map(GetReply::context).unwrap_or_default();
+                self.collected_bytes += seen.len();
+                if let Some((_, context)) = keys.get_mut(part) {
+                    *context = Some(seen.to_vec());
                 }
             }
             _ => {}
@@ -210,10 +218,12 @@ impl ManyTask {
             && self.error.is_none()
             && let ManyKind::Delete(keys) = &self.kind
         {
-            let existing = keys.iter().filter(|(_, exists)| *exists);
+            let existing = keys
+                .iter()
+                .filter_map(|(key, context)| Some(DeleteBody { key, context: context.as_ref()? }));
             let first_id = reply.header.request_id - part as u64;
-            for (part, (key, _)) in existing.clone().enumerate() {
-                requests.send_delete(first_id + part as u64, key);
+            for (part, body) in existing.clone().enumerate() {
+                requests.send_delete(first_id + part as u64, body);
             }
             self.missing = existing.count();
             self.kind = ManyKind::Deleting(self.missing);

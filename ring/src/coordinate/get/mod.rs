@@ -9,8 +9,9 @@
 //! `failover_at` the read is sent to all other replicas, whatever the budget.
 //!
 //! A fallback replica without a copy proves little, because it has only what the replicas missed.
-//! Its "no copy" counts toward R only if no replica can still respond. It is read only in place of
-//! a replica that has failed, never as a hedge: serving its copy postpones garbage collection.
+//! Its "no copy" counts toward R only if no replica can still respond, and "no value" needs the word
+//! of at least one replica. A fallback is read only in place of a replica that has failed, never as
+//! a hedge: serving its copy postpones garbage collection.
 
 mod slots;
 mod write_back;
@@ -106,7 +107,8 @@ impl GetCoordinator {
         };
         let slots = ReadSlots::new(replicas, request.mode);
         let replica_count = slots.replica_count();
-        let required = request.quorum.count_required(replica_count);
+        let alive = slots.count_alive();
+        let required = request.quorum.count_awaited(replica_count, alive);
         let mut get = GetCoordinator {
             required: required.unwrap_or(0),
             slots,
@@ -119,7 +121,6 @@ impl GetCoordinator {
             phase: Phase::AwaitingQuorum,
             request,
         };
-        let alive = get.slots.count_alive();
         if required.is_none() {
             get.fail_request(get.request.quorum.to_out_of_range_error(replica_count), effects);
         } else if alive < get.required {
@@ -308,7 +309,14 @@ impl GetCoordinator {
         let was_pending = self.slots.has_pending();
         let was_replied = self.phase.has_replied();
         if !self.phase.has_replied() && self.write_back.is_none() {
-            let is_quorum = usize::from(self.count_acks().acknowledgments) >= self.required;
+            let responses = usize::from(self.count_acks().acknowledgments);
+            // A replica that is busy can be reached, so the client should repeat the read.
+            let is_available = self.request.quorum == QuorumSize::AVAILABLE
+                && self.refusal != Some(ReplicaError::Busy);
+            if is_available && !was_pending && self.slots.find_unsent().is_none() {
+                self.required = responses.clamp(1, self.required);
+            }
+            let is_quorum = responses >= self.required && self.slots.has_evidence();
             if is_quorum && self.request.monotonic && !seeded(Bug::WriteBackSkipped) {
                 self.start_write_back(effects);
             } else if is_quorum {
@@ -319,6 +327,7 @@ impl GetCoordinator {
             } else if !was_pending {
                 match self.slots.find_unsent().is_some() {
                     true => self.read_next(effects),
+                    false if responses >= self.required => self.end_without_evidence(effects),
                     false => self.fail_too_few_responses(effects),
                 }
             }
@@ -330,6 +339,19 @@ impl GetCoordinator {
         }
         if self.phase.has_replied() && !self.phase.is_done() && !self.slots.has_pending() {
             self.finish_request(now, budgets, effects);
+        }
+    }
+
+    /// No replica has responded, and no fallback has a copy.
+    fn end_without_evidence(&mut self, effects: &mut Vec<Effect>) {
+        if let Some(error) = self.refusal {
+            self.fail_request(CoordinationError::Refused(error), effects);
+        } else if self.request.quorum == QuorumSize::AVAILABLE && !self.request.monotonic {
+            let acks = AckSummary { sloppy: true, ..AckSummary::default() };
+            effects.push(Effect::Reply(RequestOutcome::Read { object: None, acks }));
+            self.phase = Phase::Replied;
+        } else {
+            self.fail_request(CoordinationError::Unavailable { alive: 0, required: 1 }, effects);
         }
     }
 

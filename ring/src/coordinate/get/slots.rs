@@ -147,6 +147,14 @@ impl ReadSlots {
         self.slots.iter().any(|slot| matches!(slot.state, SlotState::Copy(_)))
     }
 
+    /// Whether a replica has responded, or a fallback has a copy.
+    pub(super) fn has_evidence(&self) -> bool {
+        self.slots.iter().any(|slot| match &slot.state {
+            SlotState::Copy(copy) => copy.is_some() || !slot.is_fallback,
+            _ => false,
+        })
+    }
+
     fn find_copy_with(&self, digest: u64) -> Option<&[u8]> {
         self.slots.iter().find_map(|slot| slot.find_copy_with(digest))
     }

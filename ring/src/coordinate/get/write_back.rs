@@ -53,7 +53,9 @@ impl GetCoordinator {
         }
         let stored = self.slots.count_write_backs(WriteBackState::Stored);
         let sent = self.slots.count_write_backs(WriteBackState::Sent);
-        let required = (self.slots.replica_count() + 1).saturating_sub(self.required);
+        let n = self.slots.replica_count();
+        // At the level `available`, a later read may get a single response.
+        let required = n + 1 - self.request.quorum.count_required(n).unwrap_or(1);
         if write_back.merged.is_none() || stored >= required {
             let merged = write_back.merged.clone();
             self.send_reply(merged, effects);

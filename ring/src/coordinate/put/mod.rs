@@ -27,7 +27,7 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
 use super::outcome::RequestOutcome;
-use super::quorum::{CoordinationError, saturate_to_u8};
+use super::quorum::{CoordinationError, QuorumSize, saturate_to_u8};
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::hlc::Hlc;
 use crate::causality::update::WriteKind;
@@ -354,7 +354,7 @@ impl PutCoordinator {
             self.ensure_lasting_copy(effects);
             let is_possible = self.is_quorum(SlotState::is_usable);
             match &self.applied {
-                Some(applied) if self.is_quorum(SlotState::is_stored) => {
+                Some(applied) if self.is_acknowledged() => {
                     let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
                         context: applied.context.clone(),
@@ -388,12 +388,17 @@ impl PutCoordinator {
     /// Makes an old replica store a hint before its copy counts. The coordinator's own hint would
     /// not do, because the reply does not wait for it.
     fn ensure_lasting_copy(&mut self, effects: &mut Vec<Effect>) {
-        while self.is_quorum(SlotState::is_stored)
+        while self.is_acknowledged()
             && let Some((at, successor)) = self.slots.find_copy_in_need_of_hint()
         {
             self.slots[at].successor = Some(successor);
             self.send_merge(at, effects);
         }
+    }
+
+    fn is_acknowledged(&self) -> bool {
+        self.is_quorum(SlotState::is_stored)
+            && (self.options.quorum != QuorumSize::AVAILABLE || self.slots.has_all_available())
     }
 
     fn is_quorum(&self, is_counted: impl Fn(SlotState) -> bool) -> bool {

@@ -4,7 +4,9 @@ use std::ops::{Index, IndexMut};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use crate::coordinate::quorum::{AckSummary, Peer, QuorumMode, ReplicaSet, saturate_to_u8};
+use crate::coordinate::quorum::{
+    AckSummary, Peer, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
+};
 use crate::ids::NodeId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,6 +181,17 @@ impl WriteSlots {
         self.moving_slots()
             .filter(|slot| slot.can_fetch_later(self.mode) || is_counted(slot.state))
             .count()
+    }
+
+    /// Whether each set has the copies that [`QuorumSize::AVAILABLE`] waits for.
+    pub(super) fn has_all_available(&self) -> bool {
+        let has_all = |is_member: fn(&&ReplicaSlot) -> bool| {
+            let states = || self.slots.iter().filter(is_member).map(|slot| slot.state);
+            let usable = states().filter(|state| state.is_usable()).count();
+            let awaited = QuorumSize::AVAILABLE.count_awaited(states().count(), usable);
+            states().filter(|state| state.is_stored()).count() >= awaited.unwrap_or(0).min(usable)
+        };
+        has_all(|slot| slot.is_serving) && has_all(|slot| slot.is_moving)
     }
 
     /// If no stored copy outlasts the move: the slot of one, and a new replica that has failed.

@@ -8,8 +8,8 @@ use coronet_ring::{KeyspaceId, Topology};
 use super::ClusterState;
 use crate::node::NodeEnv;
 use crate::node::keyspaces::{
-    alter_definition, create_definition, default_keyspace, has_same_settings, reply_keyspaces,
-    resolve_definition, to_keyspace_info,
+    alter_definition, check_cluster_version, create_definition, default_keyspace,
+    has_same_settings, reply_keyspaces, resolve_definition, to_keyspace_info,
 };
 use crate::node::message::{KeyspaceCommand, ReplyAddress};
 
@@ -164,6 +164,15 @@ impl<E: NodeEnv> ClusterState<E> {
                 }
             }
         };
+        let cluster_version = self.upgrade.cluster_version();
+        check_cluster_version(&definition, cluster_version).map_err(|text| {
+            // A new cluster raises its version within seconds, for which clients wait.
+            if self.upgrade.pledge() > cluster_version {
+                (ErrorCode::Busy, text)
+            } else {
+                invalid(text)
+            }
+        })?;
         // The wall clock is the minimum version, see `Gossip::define_keyspace`.
         let version = definition.version.max(self.env.wall_micros());
         let definition = KeyspaceDefinition { version, ..definition };

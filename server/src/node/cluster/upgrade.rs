@@ -45,6 +45,10 @@ impl UpgradeDriver {
         self.upgrade.target()
     }
 
+    pub(super) fn cluster_version(&self) -> ClusterVersion {
+        self.upgrade.own().current
+    }
+
     pub(super) fn heard_version(&self) -> ClusterVersion {
         self.upgrade.heard_version()
     }

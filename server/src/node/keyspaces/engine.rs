@@ -81,6 +81,8 @@ impl EngineSettings {
                 BLOB_THRESHOLD => settings.blob_threshold = Some(parse_blob_threshold(value)?),
                 FILTER_BITS => settings.filter_bits = Some(parse_filter_bits(value)?),
                 MEMTABLE => settings.memtable_bytes = Some(parse_memtable_bytes(value)?),
+                // The level `available`, which does not concern the engine.
+                "r" | "w" => {}
                 FEED => settings.feed_bytes = parse_feed_bytes(value)?,
                 TTL => settings.ttl = Some(parse_duration(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),

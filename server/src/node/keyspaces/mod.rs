@@ -11,6 +11,6 @@ mod settings;
 pub(super) use engine::EngineSettings;
 pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};
 pub(super) use settings::{
-    alter_definition, create_definition, default_keyspace, has_same_settings, resolve_definition,
-    to_keyspace_info, with_replicas,
+    alter_definition, check_cluster_version, create_definition, default_keyspace,
+    has_same_settings, read_quorums, resolve_definition, to_keyspace_info, with_replicas,
 };

@@ -4,6 +4,7 @@ use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::engine::EngineSettings;
@@ -11,6 +12,8 @@ use crate::node::message::KeyspaceCommand;
 
 const SIBLINGS: &str = "siblings";
 const LAST_WRITE_WINS: &str = "lww";
+/// As R or W it is stored as an option of that name, beside a majority as the number.
+const AVAILABLE: &str = "available";
 
 /// The default keyspace before a client has defined it.
 pub fn default_keyspace(n: u8) -> KeyspaceDefinition {
@@ -72,6 +75,9 @@ fn apply_settings(
     request: &KeyspaceCommand,
 ) -> Result<(), String> {
     for (name, value) in &request.settings {
+        if name == "r" || name == "w" {
+            set_option(&mut keyspace.options, name, if value == AVAILABLE { value } else { "" });
+        }
         match name.as_str() {
             "n" => {}
             "r" => keyspace.r = parse_quorum(name, value, keyspace.n)?,
@@ -110,7 +116,7 @@ fn parse_number(name: &str, value: &str) -> Result<u8, String> {
 
 fn parse_quorum(name: &str, value: &str, n: u8) -> Result<u8, String> {
     let quorum = match value {
-        "" | "quorum" | "majority" => Quorum::MAJORITY,
+        "" | "quorum" | "majority" | AVAILABLE => Quorum::MAJORITY,
         "all" => Quorum::ALL,
         "one" => Quorum(1),
         // Larger numbers would be read as the codes of `quorum` and `all`.
@@ -119,11 +125,39 @@ fn parse_quorum(name: &str, value: &str, n: u8) -> Result<u8, String> {
             number => Quorum(number),
         },
     };
-    let invalid = || format!("{name} is `{value}`, use one, quorum, all or a number from 1 to {n}");
+    let invalid = || {
+        format!("{name} is `{value}`, use one, quorum, all, available or a number from 1 to {n}")
+    };
     match quorum {
         Quorum(0) => Err(invalid()),
         quorum => quorum.resolve(n).ok_or_else(invalid),
     }
+}
+
+fn is_available(keyspace: &KeyspaceDefinition, quorum: &str) -> bool {
+    keyspace.options.iter().any(|(name, value)| name == quorum && value == AVAILABLE)
+}
+
+/// R and W: each a number, or that of [`Quorum::AVAILABLE`].
+pub fn read_quorums(keyspace: &KeyspaceDefinition) -> (u8, u8) {
+    let read = |name, count| if is_available(keyspace, name) { Quorum::AVAILABLE.0 } else { count };
+    (read("r", keyspace.r), read("w", keyspace.w))
+}
+
+/// Refuses settings that an earlier release of this cluster version could not serve.
+pub fn check_cluster_version(
+    keyspace: &KeyspaceDefinition,
+    version: ClusterVersion,
+) -> Result<(), String> {
+    if version == ClusterVersion::FIRST
+        && ["r", "w"].iter().any(|name| is_available(keyspace, name))
+    {
+        return Err(format!(
+            "`{AVAILABLE}` as a setting needs cluster version 2, the cluster has {version}: see \
+             `coronet status`"
+        ));
+    }
+    Ok(())
 }
 
 /// The definition with another number of replicas, and a majority of them as R and W.
@@ -157,6 +191,7 @@ pub fn to_keyspace_info(keyspace: &KeyspaceDefinition) -> KeyspaceInfo {
         setting("w", keyspace.w.to_string()),
         setting("conflicts", conflicts.to_owned()),
     ];
+    settings.retain(|(name, _)| !is_available(keyspace, name));
     settings.extend(keyspace.options.iter().cloned());
     KeyspaceInfo {
         id: keyspace.id(),
@@ -193,6 +228,20 @@ mod tests {
         settings: &[(&str, &str)],
     ) -> Result<KeyspaceDefinition, String> {
         alter_definition(&build_command(KeyspaceAction::Alter, &present.name, settings), present)
+    }
+
+    #[test]
+    fn available_is_listed_once_and_waits_for_the_cluster_version() {
+        let carts = create_keyspace("carts", &[("w", "available")]).unwrap();
+        assert_eq!(read_quorums(&carts), (2, Quorum::AVAILABLE.0));
+        let mut listed = to_keyspace_info(&carts).settings;
+        listed.retain(|(name, _)| name == "w");
+        assert_eq!(listed, [("w".to_owned(), "available".to_owned())]);
+        assert!(check_cluster_version(&carts, ClusterVersion::FIRST).is_err());
+        assert!(check_cluster_version(&carts, ClusterVersion(2)).is_ok());
+        let all = alter_keyspace(&carts, &[("w", "all")]).unwrap();
+        assert_eq!(read_quorums(&all), (2, 3));
+        assert!(check_cluster_version(&all, ClusterVersion::FIRST).is_ok());
     }
 
     #[test]

@@ -22,6 +22,7 @@ impl RequestKind {
         match Quorum(self.quorum) {
             Quorum::DEFAULT => "default".to_owned(),
             Quorum::MAJORITY => "quorum".to_owned(),
+            Quorum::AVAILABLE => "available".to_owned(),
             Quorum::ALL => "all".to_owned(),
             Quorum(count) if count > MAX_REPLICAS => "invalid".to_owned(),
             Quorum(count) => count.to_string(),
@@ -48,7 +49,7 @@ impl RequestStats {
     pub fn record(&mut self, op: TimedOp, replies: &ReplyGroup, micros: u64) {
         let count = u64::from(replies.count);
         let quorum = match replies.tag.quorum {
-            named @ (Quorum::MAJORITY | Quorum::ALL) => named.0,
+            named @ (Quorum::AVAILABLE | Quorum::MAJORITY | Quorum::ALL) => named.0,
             Quorum(number) => number.min(MAX_REPLICAS + 1),
         };
         let kind = RequestKind { op, quorum, result: replies.result };

@@ -7,6 +7,7 @@ use coronet_net::report::{ExplainedReplica, Explanation, Step};
 use coronet_net::{
     FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestHeader, Status,
 };
+use coronet_ring::coordinate::quorum::QuorumSize;
 use coronet_ring::{CausalContext, NodeId, PartitionId, Replication, key_hash};
 
 use super::ShardInner;
@@ -73,6 +74,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let n = self.count_replicas(keyspace.replication());
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.count_required(n) {
+            Some(_) if quorum == QuorumSize::AVAILABLE => {
+                format!("{name} = available of N = {n}, {mode}")
+            }
             Some(count) => format!("{name} = {count} of N = {n}, {mode}"),
             None => format!("{name} is out of range for N = {n}"),
         }

@@ -19,7 +19,7 @@ use super::feed::{FeedLogs, switch_off_feed};
 use super::reply::RequestError;
 use super::startup::advance_startup;
 use super::{Map, ShardInner, new_map};
-use crate::node::keyspaces::EngineSettings;
+use crate::node::keyspaces::{EngineSettings, read_quorums};
 use crate::node::message::DefinitionResult;
 use crate::node::{ControlMessage, NodeEnv};
 
@@ -111,7 +111,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             name: default.name.clone(),
             tree: default.tree.clone(),
             n: definition.n,
-            quorums: Some((definition.r, definition.w)),
+            quorums: Some(read_quorums(definition)),
             conflicts: definition.conflicts,
             settings: EngineSettings { ttl, feed_bytes, ..default.settings.clone() },
             feed: default.feed.clone(),
@@ -227,7 +227,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             name: definition.name.clone(),
             tree,
             n: definition.n,
-            quorums: Some((definition.r, definition.w)),
+            quorums: Some(read_quorums(definition)),
             conflicts: definition.conflicts,
             settings,
             feed,

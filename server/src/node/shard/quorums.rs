@@ -50,9 +50,11 @@ pub(super) enum WritePath {
 /// `default` is R or W of the keyspace, `n` its N.
 fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
     match quorum {
+        Quorum::DEFAULT if default == Some(Quorum::AVAILABLE.0) => QuorumSize::AVAILABLE,
         Quorum::DEFAULT => {
             default.map_or(QuorumSize::Quorum, |count| QuorumSize::from_setting(count, n))
         }
+        Quorum::AVAILABLE => QuorumSize::AVAILABLE,
         Quorum::MAJORITY => QuorumSize::Quorum,
         Quorum::ALL => QuorumSize::All,
         Quorum(count) => QuorumSize::Count(count),
@@ -145,7 +147,8 @@ impl<E: NodeEnv> ShardInner<E> {
         }
         // A sloppy read also goes to the fallbacks of unreachable replicas.
         let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
-        let is_enough = request.quorum.count_required(nodes.len()) == Some(1) && is_complete;
+        let is_enough =
+            request.quorum.count_awaited(nodes.len(), nodes.len()) == Some(1) && is_complete;
         match is_enough && (!request.monotonic || nodes.len() == 1) {
             true => ReadPath::Alone,
             false => ReadPath::First,

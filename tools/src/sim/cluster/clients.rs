@@ -237,7 +237,8 @@ impl Clients {
     }
 
     fn draw_quorum(&self) -> Quorum {
-        [Quorum::DEFAULT, Quorum(1), Quorum::MAJORITY, Quorum::ALL][self.draw_index(4)]
+        [Quorum::DEFAULT, Quorum(1), Quorum::MAJORITY, Quorum::ALL, Quorum::AVAILABLE]
+            [self.draw_index(5)]
     }
 
     fn draw_mode(&self) -> Option<QuorumMode> {

@@ -8,6 +8,7 @@ pub fn format_quorum(quorum: Quorum) -> String {
     match quorum {
         Quorum::DEFAULT => "default".to_owned(),
         Quorum::MAJORITY => "majority".to_owned(),
+        Quorum::AVAILABLE => "available".to_owned(),
         Quorum::ALL => "all".to_owned(),
         Quorum(count) => count.to_string(),
     }

@@ -13,6 +13,7 @@ use crate::sim::Client;
 pub(super) fn resolve_quorum(quorum: Quorum, replicas: u8) -> u8 {
     match quorum {
         Quorum::DEFAULT | Quorum::MAJORITY => replicas / 2 + 1,
+        Quorum::AVAILABLE => 1,
         Quorum::ALL => replicas,
         Quorum(count) => count,
     }
@@ -33,7 +34,8 @@ pub(super) struct QuorumReply {
 pub(super) fn check_quorum(history: &mut History, key: &[u8], reply: &QuorumReply) {
     let QuorumReply { operation, quorum, mode, nodes, is_sloppy } = *reply;
     let required = resolve_quorum(quorum, history.min_replicas());
-    if nodes < required {
+    let is_unconfirmed = quorum == Quorum::AVAILABLE && operation == "read" && is_sloppy;
+    if nodes < required && !is_unconfirmed {
         let text =
             format!("quorum: {nodes} nodes responded to a {operation} that needs {required}");
         history.report_violation(key, &text);
