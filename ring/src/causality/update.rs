@@ -66,6 +66,20 @@ impl Attempt {
     }
 }
 
+/// The two clocks of the issuing replica. Only the wall clock judges expiry: the hybrid clock stays
+/// ahead after a wrong wall clock is corrected.
+#[derive(Debug, Clone, Copy)]
+pub struct WriteTime {
+    pub(crate) hlc: Hlc,
+    pub(crate) wall: Hlc,
+}
+
+impl WriteTime {
+    pub fn new(hlc: Hlc, wall_micros: u64) -> Self {
+        WriteTime { hlc, wall: Hlc::from_micros(wall_micros) }
+    }
+}
+
 /// What the value of a client write is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WriteKind {
@@ -222,9 +236,7 @@ pub enum ChangeError {
     Mutation(#[from] MutationError),
 }
 
-/// Applies `change` to the stored object and appends the new object to `into`. `last_dot` has the
-/// replica's actor and the highest counter that it may have issued, for any key, even if the
-/// object has been dropped since.
+/// [`apply_at`] for a replica whose two clocks agree.
 pub fn apply(
     stored_bytes: Option<&[u8]>,
     change: &Change<'_>,
@@ -232,6 +244,20 @@ pub fn apply(
     now: Hlc,
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
+    apply_at(stored_bytes, change, last_dot, WriteTime::new(now, now.micros()), into)
+}
+
+/// Applies `change` to the stored object and appends the new object to `into`. `last_dot` has the
+/// replica's actor and the highest counter that it may have issued, for any key, even if the
+/// object has been dropped since.
+pub fn apply_at(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    last_dot: Dot,
+    time: WriteTime,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    let now = time.wall;
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mut superseded = stored.superseded();
     if let Some(applied) = find_earlier_attempt(&stored, &superseded, change) {
@@ -263,7 +289,7 @@ pub fn apply(
     superseded.mark_repeated(&mut siblings);
     siblings.iter().filter(|old| old.repeated).for_each(|old| superseded.add(old, true));
     siblings.retain(|old| !old.repeated);
-    let hlc = change.choose_timestamp(&stored, now);
+    let hlc = change.choose_timestamp(&stored, time.hlc);
     siblings.push(SiblingRef {
         dot,
         hlc,
@@ -272,7 +298,7 @@ pub fn apply(
         typed: false,
         token: change.token,
         expiry: change.expiry.unwrap_or_else(|| {
-            Expiry::after(hlc.max(now), change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
+            Expiry::after(now, change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
         }),
         value: change.value.unwrap_or_default(),
     });

@@ -34,7 +34,7 @@ mod tests;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use receipts::MAX_RECEIPTS;
 pub use value::{DataType, TypedValue};
-pub use write::{Issuer, apply, is_typed_write};
+pub use write::{Issuer, apply, apply_at, is_typed_write};
 
 use std::collections::BTreeSet;
 

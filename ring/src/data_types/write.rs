@@ -35,11 +35,22 @@ pub fn is_typed_write(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
     object.siblings().any(|sibling| sibling.typed) && object.values().all(|sibling| sibling.typed)
 }
 
-/// Appends the object after a [typed write](is_typed_write) to `into`.
+/// [`apply_at`] for a replica whose two clocks agree.
 pub fn apply(
     stored_bytes: Option<&[u8]>,
     change: &Change<'_>,
     issuer: Issuer,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    apply_at(stored_bytes, change, issuer, issuer.now.micros(), into)
+}
+
+/// Appends the object after a [typed write](is_typed_write) to `into`. The wall clock judges expiry.
+pub fn apply_at(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    issuer: Issuer,
+    wall_micros: u64,
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
@@ -47,7 +58,7 @@ pub fn apply(
     let mutation = mutation.as_ref();
     // A deletion removes the empty prefix, which all entries have.
     let targets = mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets);
-    let state = TypedState::load(&stored, issuer.now.micros() / 1000)?;
+    let state = TypedState::load(&stored, wall_micros / 1000)?;
     if let Some(applied) = find_receipt(&stored, &state, change) {
         into.extend_from_slice(stored_bytes.unwrap_or_default());
         return Ok(applied);
@@ -66,6 +77,7 @@ pub fn apply(
         context,
         dot,
         hlc,
+        wall: Hlc::from_micros(wall_micros),
     };
     write.check_order()?;
     write.check_type()?;
@@ -118,6 +130,7 @@ struct TypedWrite<'a> {
     context: CausalContext,
     dot: Dot,
     hlc: Hlc,
+    wall: Hlc,
 }
 
 impl<'a> TypedWrite<'a> {
@@ -151,7 +164,7 @@ impl<'a> TypedWrite<'a> {
         if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry()) {
             return Err(ChangeError::TooOld);
         }
-        let now = self.issuer.now;
+        let now = self.wall;
         if change.if_unchanged && self.stored.siblings().any(|old| change.has_missed(&old, now)) {
             return Err(ChangeError::Changed);
         }
@@ -161,7 +174,7 @@ impl<'a> TypedWrite<'a> {
     fn check_type(&self) -> Result<(), MutationError> {
         let conflicts =
             if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
-        let mut values = select_visible(&self.stored, conflicts, self.issuer.now.micros() / 1000);
+        let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
         if values.any(|sibling| !sibling.typed)
             || self.targets.keys().any(|path| self.state.has_other_type(path))
         {
@@ -275,7 +288,7 @@ impl<'a> TypedWrite<'a> {
         let requested =
             self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
-        self.state.expiry.map_or(Expiry::after(self.hlc, self.change.ttl), |chosen| chosen.expiry)
+        self.state.expiry.map_or(Expiry::after(self.wall, self.change.ttl), |chosen| chosen.expiry)
     }
 
     fn encode_object(

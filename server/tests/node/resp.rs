@@ -161,3 +161,24 @@ fn expiry_of_a_counter_outlasts_increments_and_a_restart() {
     node.advance_time(Duration::from_secs(601));
     check_pipeline(&node, &[("INCR a", ":1"), ("TTL a", ":-1"), ("SCARD b", ":1")]);
 }
+
+#[test]
+fn clock_that_was_ahead_erases_no_value_that_expires_later() {
+    let node = TestNode::new(1);
+    let set_clock = |hours: i64| {
+        node.env().set_wall_offset(hours * 3_600_000_000);
+        // A step counts once it has lasted a minute.
+        for _ in 0..3 {
+            check_pipeline(&node, &[("SET other v", "+OK")]);
+            node.advance_time(Duration::from_secs(40));
+        }
+    };
+    set_clock(2);
+    set_clock(0);
+    check_pipeline(&node, &[("INCRBY n 100", ":100"), ("EXPIRE n 600", ":1"), ("INCR n", ":101")]);
+    let conn = node.connect_client(0);
+    let unwritten = decode_context(&conn.get(b"k"));
+    check_pipeline(&node, &[("SET k first EX 600", "+OK")]);
+    conn.put_with(b"k", b"concurrent", &unwritten);
+    assert_eq!(decode_values(&conn.get(b"k")).len(), 2);
+}

@@ -12,7 +12,7 @@ use coronet_net::codec::{PutReply, Request};
 use coronet_net::{Durability, ErrorCode, FrameWriter, Op, RequestFlags, RequestHeader, Status};
 use coronet_ring::causality::restore;
 use coronet_ring::causality::update::{
-    self, AppliedChange, Attempt, Change, ChangeError, WriteKind,
+    self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
 };
 use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
@@ -278,7 +278,8 @@ impl<E: NodeEnv> ShardInner<E> {
         if change.kind == WriteKind::Restore {
             return restore::apply(stored, change, into);
         }
-        let now = self.clock.borrow_mut().tick(self.engine.wall_micros());
+        let wall_micros = self.engine.wall_micros();
+        let now = self.clock.borrow_mut().tick(wall_micros);
         // Under a slow clock, a rebuild would otherwise mistake the write for a ghost.
         let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
         let last_dot = self.last_dot(to_partition(key));
@@ -287,9 +288,11 @@ impl<E: NodeEnv> ShardInner<E> {
             true => {
                 let can_have_imports = self.can_have_imports();
                 let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
-                data_types::apply(stored, change, issuer, into)?
+                data_types::apply_at(stored, change, issuer, wall_micros, into)?
             }
-            false => update::apply(stored, change, last_dot, now, into)?,
+            false => {
+                update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
+            }
         };
         applied.check_size(change, into.len(), max_value_bytes)?;
         if applied.is_retry {
