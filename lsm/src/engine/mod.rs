@@ -96,6 +96,9 @@ impl<E: Env> Drop for StopOnDrop<E> {
 
 impl<E: Env> Engine<E> {
     /// Opens the engine in `dir`, or creates it; recovers it after a crash.
+    ///
+    /// Converts an engine of release 57a38a05 first, one way. The conversion needs space for a second
+    /// copy of the data, and refuses an engine inside the data directory of a node.
     pub async fn open(env: E, dir: &Path, options: Options) -> Result<Self> {
         Self::open_with(env, dir, options, None).await
     }

@@ -10,6 +10,7 @@ use crate::compaction::run_compactions;
 use crate::engine::CompactionFilter;
 use crate::env::{Env, TaskClass};
 use crate::flush::run_flushes;
+use crate::legacy::{find_old_segments, load_or_convert};
 use crate::memtable::ChunkPool;
 use crate::scrub::{ScrubSchedule, run_scrubs};
 use crate::stats::Counters;
@@ -76,7 +77,7 @@ async fn recover_engine<E: Env>(
     trash: &Rc<Trash>,
 ) -> Result<Rc<EngineInner<E>>> {
     let stats = Rc::new(Counters::default());
-    let mut loaded = manifest::load_manifest(env, dir).await?;
+    let mut loaded = load_or_convert(env, dir, &options).await?;
     let cache = Rc::new(BlockCache::new(options.cache_bytes));
     let pool = ChunkPool::new(options.memtable_bytes);
     let table_files = OpenFiles::new(options.max_open_tables);
@@ -103,6 +104,7 @@ async fn recover_engine<E: Env>(
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
 
     let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
+    let old_segments = find_old_segments(env, &files, &loaded).await?;
     let orphans = find_orphans(&files, &loaded);
     orphans.iter().for_each(|_| mark(Mark::OrphanTable));
     let mut state = loaded.state.clone();
@@ -123,6 +125,7 @@ async fn recover_engine<E: Env>(
     };
     // Delete these files only now: the durable manifest no longer lists them.
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());
+    let obsolete = obsolete.chain(old_segments);
     obsolete.chain(find_orphan_blobs(files, &loaded)).for_each(|path| trash.discard(path));
 
     let wal = Wal::start(&context, replayed, last_seq).await;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-const VERSION: u32 = 7;
+pub(super) const VERSION: u32 = 7;
 
 #[derive(Default)]
 pub(super) struct OldManifest {
@@ -79,6 +79,12 @@ impl OldManifest {
             (TableUid(range.table.0), DamagedRange { table: NO_TABLE, end, ..range })
         }));
         Ok(())
+    }
+
+    /// No SSTable or run has had this number or a higher one.
+    pub fn find_unused_table_number(&self) -> u64 {
+        let used = self.state.tables.iter().map(|meta| meta.id.0.max(meta.run) + 1);
+        used.fold(self.state.counters.next_table.max(1), u64::max)
     }
 
     pub fn quarantined_ranges(&self) -> impl Iterator<Item = &DamagedRange> {

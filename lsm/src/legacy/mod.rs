@@ -4,6 +4,7 @@
 //! SSTable becomes one new SSTable with the same level, run and write times, and the unflushed
 //! records of the WAL become the newest runs of level 0. Entries retain their sequence numbers. So
 //! a FIFO policy drops data at the same age, and a quarantine hides the same versions.
+//! [`Engine::open`](crate::Engine::open) does the same inside the old directory.
 //!
 //! Memory: one WAL segment, its records and one memtable of earlier ones, or the index and filter
 //! of one SSTable.
@@ -11,6 +12,7 @@
 //! Invariants: damage that the old manifest does not list fails the conversion. The new manifest is
 //! written last, and all files are durable before it.
 
+mod in_place;
 mod manifest;
 mod table;
 mod wal;
@@ -22,6 +24,7 @@ use crate::version::build_table_path;
 use crate::version::edit::TableMeta;
 use crate::version::quarantine::file_name;
 use crate::{Codec, EntryRef, Error, KeyspaceId, Millis, Options, Result, Seq, TableUid};
+pub(crate) use in_place::{find_old_segments, load_or_convert};
 use manifest::OldManifest;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -79,8 +82,12 @@ impl<E: Env> OldEngine<E> {
     /// Reads the manifest and the headers of the WAL.
     pub async fn open(env: &E, dir: &Path) -> Result<Self> {
         let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
-        let manifest = OldManifest::load(env, dir, &files).await?;
-        let wal = OldWal::find(env, &files, manifest.state.counters.wal_floor).await?;
+        Self::open_files(env, dir, &files).await
+    }
+
+    async fn open_files(env: &E, dir: &Path, files: &[PathBuf]) -> Result<Self> {
+        let manifest = OldManifest::load(env, dir, files).await?;
+        let wal = OldWal::find(env, files, manifest.state.counters.wal_floor).await?;
         Ok(OldEngine { env: env.clone(), dir: dir.to_owned(), manifest, wal })
     }
 
@@ -113,6 +120,17 @@ impl<E: Env> OldEngine<E> {
         converter: &mut dyn Converter,
     ) -> Result<()> {
         create_dir(&self.env, dest).await?;
+        let (new, last_seq) = self.write_tables(dest, options, converter).await?;
+        new.finish(last_seq, 1).await
+    }
+
+    /// Writes all but the manifest. Also returns the newest sequence number of the WAL.
+    async fn write_tables<'a>(
+        &'a self,
+        dest: &'a Path,
+        options: &'a Options,
+        converter: &mut dyn Converter,
+    ) -> Result<(NewEngine<'a, E>, Seq)> {
         let mut new = NewEngine::new(&self.env, dest, options, &self.manifest);
         let mut damaged_files = self.manifest.list_damaged_files();
         for meta in self.manifest.state.tables.iter() {
@@ -122,7 +140,7 @@ impl<E: Env> OldEngine<E> {
         }
         let last_seq = self.convert_wal(&mut new, options, converter).await?;
         self.link_damaged_files(dest, |name| damaged_files.contains(name)).await?;
-        new.finish(last_seq).await
+        Ok((new, last_seq))
     }
 
     async fn open_table(&self, meta: &TableMeta) -> Result<OldTable<E>> {
@@ -203,8 +221,10 @@ impl<E: Env> OldEngine<E> {
         is_damaged: impl Fn(&str) -> bool,
     ) -> Result<()> {
         let dir = &self.dir;
-        let mut linked = BTreeSet::new();
-        for path in self.env.list(dir).await.map_err(|e| Error::io("list", dir, &e))? {
+        let files = self.env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
+        // In a conversion in place, some of the links exist.
+        let mut linked: BTreeSet<_> = files.iter().cloned().collect();
+        for path in files {
             let name = file_name(&path);
             let table = name.strip_suffix(".damaged").or(is_damaged(&name).then_some(&name));
             let Some(link) = table.map(|table| dest.join(format!("{table}.damaged"))) else {

@@ -141,7 +141,7 @@ impl UnflushedRecords {
     }
 }
 
-fn is_segment(path: &Path) -> bool {
+pub(super) fn is_segment(path: &Path) -> bool {
     let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log"));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }

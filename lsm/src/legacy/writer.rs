@@ -30,10 +30,9 @@ pub(super) struct NewEngine<'a, E: Env> {
 impl<'a, E: Env> NewEngine<'a, E> {
     pub fn new(env: &'a E, dir: &'a Path, options: &'a Options, old: &'a OldManifest) -> Self {
         let damaged = old.quarantined_ranges().cloned().collect();
+        let next_table = old.find_unused_table_number();
         let old = &old.state;
         let edit = VersionEdit { damaged, ..old.as_edit_without_tables() };
-        let used = old.tables.iter().map(|meta| meta.id.0.max(meta.run) + 1);
-        let next_table = used.fold(old.counters.next_table.max(1), u64::max);
         NewEngine { env, dir, options, old, edit, next_table }
     }
 
@@ -88,8 +87,8 @@ impl<'a, E: Env> NewEngine<'a, E> {
         Ok(())
     }
 
-    /// Writes the manifest. `wal_last`: the newest sequence number of the old WAL.
-    pub async fn finish(self, wal_last: Seq) -> Result<()> {
+    /// Writes manifest `number`. `wal_last`: the newest sequence number of the old WAL.
+    pub async fn finish(self, wal_last: Seq, number: u64) -> Result<()> {
         let NewEngine { env, dir, old, mut edit, next_table, .. } = self;
         let last_seq = wal_last.max(old.counters.last_seq).max(old.max_flushed());
         edit.flushed.iter_mut().for_each(|(_, flushed)| *flushed = last_seq);
@@ -97,7 +96,7 @@ impl<'a, E: Env> NewEngine<'a, E> {
         let mut state = ManifestState::default();
         state.apply(&edit).map_err(|what| Error::corruption(dir, 0, what))?;
         env.sync_dir(dir).await.map_err(|e| Error::io("sync", dir, &e))?;
-        Manifest::create(env.clone(), dir, 1, &state).await.map(drop)
+        Manifest::create(env.clone(), dir, number, &state).await.map(drop)
     }
 }
 
