@@ -10,7 +10,6 @@ use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::topology::log::{STATE_VERSION, decode_state_owner};
 use coronet_ring::{Horizon, NodeId, Topology};
 
-use crate::data_dir::legacy::{CONVERTED, Converted};
 use crate::data_dir::{
     CleanShutdown, FileError, FileErrorKind, Identity, clean_shutdown, identity,
 };
@@ -30,8 +29,6 @@ pub enum FileKind {
     TopologyLog,
     /// `horizon`: cycle of garbage collection and stable point.
     Horizon,
-    /// `converted`: the directory was converted from release 57a38a05.
-    Converted,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,17 +40,15 @@ pub enum Content {
     /// Holds the id of the node that owns the log.
     TopologyLog(NodeId),
     Horizon(Horizon),
-    Converted(Converted),
 }
 
 impl FileKind {
-    pub const ALL: [FileKind; 6] = [
+    pub const ALL: [FileKind; 5] = [
         FileKind::Identity,
         FileKind::CleanShutdown,
         FileKind::ClusterView,
         FileKind::TopologyLog,
         FileKind::Horizon,
-        FileKind::Converted,
     ];
 
     /// File name in a data directory.
@@ -64,7 +59,6 @@ impl FileKind {
             FileKind::ClusterView => CLUSTER_VIEW.name,
             FileKind::TopologyLog => TOPOLOGY_LOG.name,
             FileKind::Horizon => HORIZON.name,
-            FileKind::Converted => CONVERTED.name,
         }
     }
 
@@ -76,7 +70,6 @@ impl FileKind {
             FileKind::ClusterView => "cluster state",
             FileKind::TopologyLog => "topology log",
             FileKind::Horizon => "horizon of garbage collection",
-            FileKind::Converted => "conversion record",
         }
     }
 
@@ -88,7 +81,6 @@ impl FileKind {
             FileKind::ClusterView => codec::STORED_VERSION.into(),
             FileKind::TopologyLog => STATE_VERSION.into(),
             FileKind::Horizon => HORIZON_VERSION.into(),
-            FileKind::Converted => Converted::VERSION.into(),
         }
     }
 
@@ -110,7 +102,6 @@ impl FileKind {
             FileKind::ClusterView => CLUSTER_VIEW.magic,
             FileKind::TopologyLog => TOPOLOGY_LOG.magic,
             FileKind::Horizon => HORIZON.magic,
-            FileKind::Converted => CONVERTED.magic,
         }
     }
 
@@ -127,9 +118,6 @@ impl FileKind {
                 decode_horizon(HORIZON.decode_content(bytes)?).map(Content::Horizon)
             }
             FileKind::TopologyLog => decode_topology_log(TOPOLOGY_LOG.decode_content(bytes)?),
-            FileKind::Converted => {
-                Converted::decode(CONVERTED.decode_content(bytes)?).map(Content::Converted)
-            }
         }
     }
 }
@@ -286,7 +274,6 @@ mod tests {
             (FileKind::ClusterView, CLUSTER_VIEW.encode(&view).to_vec(), 16),
             (FileKind::TopologyLog, TOPOLOGY_LOG.encode(&[9]).to_vec(), 16),
             (FileKind::Horizon, HORIZON.encode(&[9]).to_vec(), 16),
-            (FileKind::Converted, CONVERTED.encode(&[9]).to_vec(), 16),
         ] {
             let what = FileErrorKind::Version { found: 9, supported: kind.version() };
             assert_eq!(kind.read(&bytes), Err(FileError::new(offset, what)), "{kind:?}");

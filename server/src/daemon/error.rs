@@ -32,8 +32,6 @@ pub enum DaemonError {
     Start(#[from] StartError),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error(transparent)]
-    Migration(#[from] MigrationError),
     #[error(
         "cannot read the stored cluster state: {0}; restore the file `cluster` in the data directory \
          from a backup; if this node has peers, remove the file instead, and it learns the state from \
@@ -91,7 +89,6 @@ impl DaemonError {
             | DaemonError::Users(_)
             | DaemonError::NoDataDir => 64,
             DaemonError::DataDir(_)
-            | DaemonError::Migration(_)
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)
             | DaemonError::JoinWithData
@@ -104,6 +101,30 @@ impl DaemonError {
             DaemonError::Runtime(_) | DaemonError::Signals(_) | DaemonError::Node { .. } => 69,
             DaemonError::NodeFailed { code, .. } => code.unwrap_or(69),
             DaemonError::Start(error) => error.exit_code(),
+        }
+    }
+}
+
+/// Why `coronetd` exits. [`DaemonError`] is released and exhaustive, so further causes go here.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ExitCause {
+    #[error(transparent)]
+    Daemon(DaemonError),
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
+}
+
+impl<T: Into<DaemonError>> From<T> for ExitCause {
+    fn from(error: T) -> Self {
+        ExitCause::Daemon(error.into())
+    }
+}
+
+impl ExitCause {
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            ExitCause::Daemon(error) => error.exit_code(),
+            ExitCause::Migration(_) => 65,
         }
     }
 }

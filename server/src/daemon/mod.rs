@@ -27,6 +27,7 @@ pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
+use error::ExitCause;
 pub use requirements::{derive_requirements, detect_resources, fit_config};
 
 use std::io::Write;
@@ -47,7 +48,7 @@ pub fn main(cli: Cli) -> ExitCode {
     let result = match cli.command {
         None => serve(&cli.serve),
         Some(Command::Dev(args)) => run_dev(&args),
-        Some(Command::CheckConfig { file }) => check_config(&file),
+        Some(Command::CheckConfig { file }) => check_config(&file).map_err(ExitCause::Daemon),
         Some(Command::ExampleConfig) => {
             print_line(render_example_file().trim_end());
             Ok(())
@@ -92,10 +93,10 @@ pub fn read_environment() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
+fn serve(args: &ServeArgs) -> Result<(), ExitCause> {
     let config = load_config(args.config.as_deref(), args.to_settings())?;
     if config.data_dir.is_none() {
-        return Err(DaemonError::NoDataDir);
+        return Err(DaemonError::NoDataDir.into());
     }
     open_log_file(&config)?;
     run::run_node(&config, |_| {})
@@ -112,16 +113,17 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     Ok(())
 }
 
-fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
+fn run_dev(args: &DevArgs) -> Result<(), ExitCause> {
     let words: Vec<_> = std::env::args_os().collect();
     for line in legacy::describe_old_words(&legacy::DEV_FLAGS, &words) {
         log_line(format!("coronetd: {line}"));
     }
     if args.nodes > 1 {
-        return match &args.data_dir {
+        let result = match &args.data_dir {
             Some(dir) => dev_cluster::run_cluster(args, dir),
             None => dev_cluster::run_cluster(args, create_temporary_dir()?.path()),
         };
+        return Ok(result?);
     }
     let mut flags = vec![
         ("cores.data", args.cores.clone()),

@@ -17,6 +17,7 @@ use sd_notify::NotifyState;
 use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
+use super::error::ExitCause;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
 use super::security::Security;
@@ -78,7 +79,7 @@ struct NodeSetup {
 pub(super) fn run_node(
     config: &Config,
     on_ready: impl FnOnce(&ReadyNode),
-) -> Result<(), DaemonError> {
+) -> Result<(), ExitCause> {
     let mut config = config.clone();
     let dir = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
     let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
@@ -135,7 +136,7 @@ pub(super) fn run_node(
         on_ready(&ready);
     });
     drop(lock);
-    result
+    Ok(result?)
 }
 
 /// Fails before the data directory is changed for a layout that cannot run. A CPU outside the
@@ -157,7 +158,7 @@ fn open_data_dir(
     cpus: &[usize],
     joined_view: Option<JoinedView>,
     name: Option<NodeName>,
-) -> Result<(DataDir, StoredCluster, Option<Converted>), DaemonError> {
+) -> Result<(DataDir, StoredCluster, Option<Converted>), ExitCause> {
     let options = DataDirOptions {
         cores,
         partitions: config.partitions,
@@ -179,7 +180,7 @@ fn open_data_dir(
         if let Some(replaced) = replaced {
             let found = DataDir::adopt_node_id(&context.env, &path, &options, replaced).await?;
             if found != replaced {
-                return Err(DaemonError::ReplaceWithData { found });
+                return Err(DaemonError::ReplaceWithData { found }.into());
             }
         }
         let data = match name {
@@ -194,7 +195,7 @@ fn open_data_dir(
             stored.map_err(DaemonError::ClusterView)?;
         }
         let stored = read_stored_cluster(&context.env, &path).await;
-        Ok::<_, DaemonError>((data, stored.map_err(DaemonError::ClusterView)?, converted))
+        Ok::<_, ExitCause>((data, stored.map_err(DaemonError::ClusterView)?, converted))
     })?;
     let opened = opened.join().pop().ok_or(RtError::Cores(0))???;
     let data = &opened.0;

@@ -133,6 +133,10 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::CleanedUp { core, stage } => self.cluster.on_cleaned_up(core, stage),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),
             ControlMessage::CoreStats { collection, stats, cpu_micros } => {
+                let now = self.state.borrow().env.now();
+                if let Some((core, sample)) = CpuSample::from_stats(collection, cpu_micros, now) {
+                    return self.state.borrow_mut().health.record_cpu(core, Some(sample));
+                }
                 let cluster = self.cluster.counters();
                 self.state.borrow_mut().on_core_stats(collection, &stats, cpu_micros, cluster);
             }
@@ -159,8 +163,8 @@ impl<E: NodeEnv> Control<E> {
                 self.state.borrow_mut().collector.on_core_report(*report);
                 self.send_due_reports();
             }
-            ControlMessage::Pong { core, condition, cpu } => {
-                self.state.borrow_mut().on_pong(core, condition, cpu)
+            ControlMessage::Pong { core, condition } => {
+                self.state.borrow_mut().on_pong(core, condition)
             }
         }
     }
@@ -309,9 +313,8 @@ impl<E: NodeEnv> State<E> {
         }
     }
 
-    fn on_pong(&mut self, core: CoreId, condition: CoreCondition, cpu: Option<CpuSample>) {
+    fn on_pong(&mut self, core: CoreId, condition: CoreCondition) {
         self.health.set_condition(core, condition);
-        self.health.record_cpu(core, cpu);
         let now = self.env.now();
         let Some(health) = self.cores.get_mut(&core) else { return };
         health.last_pong = now;

@@ -26,7 +26,7 @@ use coronet_ring::{
 use super::control_layout::ControlId;
 use super::counters::CoreStats;
 use super::live_settings::LiveSettings;
-use super::monitor::{CoreCondition, CoreReport, CpuSample, RequestTag};
+use super::monitor::{CoreCondition, CoreReport, RequestTag};
 use super::replica_sets::PlacementView;
 
 /// A connection of one core. The shell assigns the ids and never reuses one.
@@ -210,6 +210,7 @@ pub enum ControlMessage {
         command: AdminCommand,
     },
     AdminDone(CoreDone),
+    /// Also carries the CPU time of a core after a ping, under a reserved `collection`.
     CoreStats {
         collection: u64,
         stats: Box<CoreStats>,
@@ -224,7 +225,6 @@ pub enum ControlMessage {
     Pong {
         core: CoreId,
         condition: CoreCondition,
-        cpu: Option<CpuSample>,
     },
 }
 

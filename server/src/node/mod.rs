@@ -53,7 +53,8 @@ pub use message::{
     IngestionResult, KeyReads, KeyspaceCommand, Loss, Operation, PartitionHint, PendingReply,
     RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
-pub use monitor::{CoreCondition, CoreReport, CpuSample, RequestTag};
+use monitor::CpuSample;
+pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
 pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 

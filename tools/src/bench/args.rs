@@ -22,6 +22,7 @@ use crate::login::Login;
 const MAX_INTERVALS: f64 = 3600.0;
 /// Options that the drivers of memcached, etcd and Cassandra have no equivalent for.
 const REPLICATION_OPTIONS: [&str; 4] = ["durability", "r", "w", "strict"];
+const NO_SCANS: &str = "only Coronet is measured with scans: use a workload without scans";
 
 #[derive(Debug, clap::Args)]
 pub struct BenchArgs {
@@ -62,7 +63,47 @@ pub struct CompareArgs {
     pub json: bool,
 }
 
+/// Options of a run beyond the fields of [`RunArgs`], which are released.
+#[derive(Debug, Default)]
+pub(crate) struct AddedArgs {
+    cassandra: Option<String>,
+}
+
+impl AddedArgs {
+    fn define() -> [clap::Arg; 1] {
+        [clap::Arg::new("cassandra")
+            .long("cassandra")
+            .value_name("HOST:PORT,..")
+            .help("Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes")
+            .group("other_server")
+            .conflicts_with_all(REPLICATION_OPTIONS)]
+    }
+
+    /// `matches` are those of the command that contains [`RunArgs`].
+    pub fn from_matches(matches: &clap::ArgMatches) -> Self {
+        AddedArgs { cassandra: matches.get_one("cassandra").cloned() }
+    }
+
+    pub fn apply_to(&self, mut job: Job) -> Result<Job, CliError> {
+        let Some(addr) = &self.cassandra else { return Ok(job) };
+        let login = Login::current();
+        if job.setup.workload.mix.scan > 0 {
+            return Err(CliError::usage(NO_SCANS));
+        }
+        if login.tls.is_some() || login.credentials.is_some() {
+            return Err(CliError::usage(
+                "--cassandra supports neither TLS nor users: omit --ca and --user",
+            ));
+        }
+        cassandra::check_depth(job.setup.depth as u32).map_err(CliError::usage)?;
+        job.addr.clone_from(addr);
+        job.setup.is_cassandra = true;
+        Ok(job)
+    }
+}
+
 #[derive(Clone, Debug, clap::Args)]
+#[command(args = AddedArgs::define())]
 pub struct RunArgs {
     /// Measure the RESP server (Redis) at this address instead.
     #[arg(long, value_name = "HOST:PORT", group = "other_server")]
@@ -79,10 +120,6 @@ pub struct RunArgs {
     #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
     #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
     pub etcd: Option<String>,
-    /// Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes.
-    #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
-    #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
-    pub cassandra: Option<String>,
     /// Measure a server of fixed-size frames at this address instead; reads only.
     #[arg(long, value_name = "HOST:PORT", group = "other_server")]
     #[arg(conflicts_with_all = ["load", "load_only"])]
@@ -224,6 +261,7 @@ impl RunArgs {
             prefix: self.prefix.clone(),
             seed: self.seed,
             checks_content: self.check,
+            is_cassandra: false,
             timeout: Duration::from_secs_f64(self.timeout),
         };
         Ok(Job { addr: addr.to_owned(), protocol, setup, cpu: None })
@@ -236,8 +274,6 @@ impl RunArgs {
             (memcached, Protocol::Memcached)
         } else if let Some(etcd) = &self.etcd {
             (etcd, Protocol::Etcd)
-        } else if let Some(cassandra) = &self.cassandra {
-            (cassandra, Protocol::Cassandra)
         } else if let Some(raw) = &self.raw {
             let request_bytes = self.raw_request as usize;
             (raw, Protocol::Raw { request_bytes, reply_bytes: self.raw_reply as usize })
@@ -257,19 +293,13 @@ impl RunArgs {
         let login = Login::current();
         match protocol {
             Protocol::Coronet(_) | Protocol::Raw { .. } => Ok(()),
-            _ if workload.mix.scan > 0 => {
-                Err("only Coronet is measured with scans: use a workload without scans".into())
-            }
+            _ if workload.mix.scan > 0 => Err(NO_SCANS.into()),
             Protocol::Memcached | Protocol::Etcd
                 if login.tls.is_some() || login.credentials.is_some() =>
             {
                 Err("--memcached and --etcd support neither TLS nor users: omit --ca and --user"
                     .into())
             }
-            Protocol::Cassandra if login.tls.is_some() || login.credentials.is_some() => {
-                Err("--cassandra supports neither TLS nor users: omit --ca and --user".into())
-            }
-            Protocol::Cassandra => cassandra::check_depth(self.depth),
             Protocol::Memcached => memcached::check_keys(&self.prefix, workload.key_size as usize),
             Protocol::Resp | Protocol::RespWait { .. } | Protocol::Etcd => Ok(()),
         }
@@ -368,7 +398,7 @@ fn parse_quorums(text: &str) -> Result<Quorums, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory, FromArgMatches, Parser};
 
     use super::*;
 
@@ -378,15 +408,23 @@ mod tests {
         run: RunArgs,
     }
 
+    fn build_job(options: &str) -> Option<Job> {
+        let matches =
+            Command::command().try_get_matches_from(format!("bench {options}").split(' ')).ok()?;
+        let job =
+            Command::from_arg_matches(&matches).ok()?.run.build_job("node:1", "default").ok()?;
+        AddedArgs::from_matches(&matches).apply_to(job).ok()
+    }
+
     fn select_protocol(options: &str) -> Option<Protocol> {
-        let command = Command::try_parse_from(format!("bench {options}").split(' ')).ok()?;
-        Some(command.run.build_job("node:1", "default").ok()?.protocol)
+        Some(build_job(options)?.protocol)
     }
 
     #[test]
     fn option_of_a_server_selects_its_protocol() {
         assert!(matches!(select_protocol("--etcd a:1,b:1"), Some(Protocol::Etcd)));
-        assert!(matches!(select_protocol("--cassandra a:1,b:1"), Some(Protocol::Cassandra)));
+        let job = build_job("--cassandra a:1,b:1").unwrap();
+        assert!(job.setup.is_cassandra && job.addr == "a:1,b:1");
         assert!(matches!(select_protocol("--memcached a:1"), Some(Protocol::Memcached)));
         assert!(matches!(select_protocol("--resp a:1"), Some(Protocol::Resp)));
         let waiting = select_protocol("--resp a:1 --wait 2");

@@ -40,6 +40,9 @@ pub struct Setup {
     pub checks_content: bool,
     /// Longest wait for a reply.
     pub timeout: Duration,
+    /// Overrides the protocol of the job: `Protocol` is released without a variant for Cassandra.
+    #[serde(default)]
+    pub(super) is_cassandra: bool,
 }
 
 impl Setup {

@@ -82,6 +82,7 @@ fn build_setup(keys: u64, value_size: usize) -> Setup {
         part: Part { index: 0, count: 1 },
         connections: 3,
         depth: 4,
+        is_cassandra: false,
         workload: Workload {
             keys,
             key_size: 1,

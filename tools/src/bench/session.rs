@@ -59,7 +59,8 @@ impl Session<'_> {
             earlier_events = warmup.events;
             earlier_events.iter_mut().for_each(|event| event.at = 0.0);
         }
-        let has_counters = matches!(self.job.protocol, Protocol::Coronet(_));
+        let has_counters =
+            matches!(self.job.protocol, Protocol::Coronet(_)) && !self.job.setup.is_cassandra;
         let nodes = if has_counters { &self.workers.nodes[..] } else { &[] };
         let samplers = Sampler::start_all(nodes, plan.interval);
         let cpu_before = self.read_server_cpu();
@@ -126,11 +127,11 @@ impl Session<'_> {
         let setup = &self.job.setup;
         let workload = &setup.workload;
         let target = match self.job.protocol {
+            _ if setup.is_cassandra => "cassandra",
             Protocol::Coronet(_) => "coronet",
             Protocol::Resp | Protocol::RespWait { .. } => "resp",
             Protocol::Memcached => "memcached",
             Protocol::Etcd => "etcd",
-            Protocol::Cassandra => "cassandra",
             Protocol::Raw { .. } => "raw",
         };
         let arguments = std::env::args_os().skip(1).map(|word| format!(" {}", word.display()));

@@ -27,7 +27,6 @@ pub enum Protocol {
     RespWait { replicas: u16 },
     Memcached,
     Etcd,
-    Cassandra,
     Raw { request_bytes: usize, reply_bytes: usize },
 }
 
@@ -95,6 +94,9 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
     }
     // A connection and its replacement can be open at the same time.
     raise_open_file_limit(2 * setup.connections as u64 + 64);
+    if setup.is_cassandra {
+        return run_plans(CassandraDriver::new(&addr, setup.timeout)?, setup, commands);
+    }
     match protocol {
         Protocol::Coronet(settings) => {
             let driver = CoronetDriver::new(&addr, settings, setup.depth, setup.timeout)?;
@@ -106,9 +108,6 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
         }
         Protocol::Memcached => run_plans(MemcachedDriver::new(&addr), setup, commands),
         Protocol::Etcd => run_plans(EtcdDriver::new(&addr), setup, commands),
-        Protocol::Cassandra => {
-            run_plans(CassandraDriver::new(&addr, setup.timeout)?, setup, commands)
-        }
         Protocol::Raw { request_bytes, reply_bytes } => {
             let value_bytes = setup.workload.value_size as usize;
             let driver = RawDriver::new(&addr, request_bytes, reply_bytes, value_bytes)?;

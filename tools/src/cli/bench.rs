@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::exit::{CliError, Exit};
 use super::{print, print_json};
-use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
+use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
 use crate::bench::driver::BenchError;
 use crate::bench::report::Report;
@@ -12,9 +12,17 @@ use crate::bench::session::Session;
 use crate::bench::{page, worker};
 use crate::interrupt;
 
-pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliError> {
+pub fn run(
+    addr: &str,
+    keyspace: &str,
+    args: &BenchArgs,
+    added: &AddedArgs,
+) -> Result<Exit, CliError> {
     match &args.command {
-        None => return run_measurements(addr, keyspace, &args.run),
+        None => {
+            let job = added.apply_to(args.run.build_job(addr, keyspace)?)?;
+            return run_measurements(job, &args.run);
+        }
         Some(BenchCommand::Compare(args)) => return compare_files(args),
         Some(BenchCommand::Page { runs }) => {
             print(page::render_runs(&read_runs(runs)?).as_bytes())?
@@ -24,8 +32,8 @@ pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliErro
     Ok(Exit::Ok)
 }
 
-fn run_measurements(addr: &str, keyspace: &str, args: &RunArgs) -> Result<Exit, CliError> {
-    let mut session = Session::open(args.build_job(addr, keyspace)?, args)?;
+fn run_measurements(job: worker::Job, args: &RunArgs) -> Result<Exit, CliError> {
+    let mut session = Session::open(job, args)?;
     let mut runs = Vec::new();
     // Reports a wrong path before the run starts.
     write_page(args.html.as_deref(), || page::render_runs(&runs))?;

@@ -46,9 +46,10 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anstream::eprintln;
-use clap::Parser;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use serde::Serialize;
 
+use crate::bench::args::AddedArgs;
 use crate::interrupt;
 use crate::lab;
 use crate::offline;
@@ -61,11 +62,12 @@ use options::{CliArgs, Command};
 
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let options = CliArgs::parse_from(&words);
+    let matches = CliArgs::command().get_matches_from(&words);
+    let options = CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     for line in legacy::describe_old_names(&options.command, &words) {
         eprintln!("coronet: {line}");
     }
-    match run(&options) {
+    match run(&options, &matches) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("coronet: {error}");
@@ -74,7 +76,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
+fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     // `certs` and `user` create the login files, which the environment may already name.
     if !matches!(options.command, Command::Certs(_) | Command::User(_)) {
         options.login.install()?;
@@ -98,7 +100,9 @@ fn run(options: &CliArgs) -> Result<ExitCode, CliError> {
         Command::Manifest(command) => offline::manifest::run(command).map(ExitCode::from),
         Command::Datadir(command) => offline::datadir::run(command).map(ExitCode::from),
         Command::Bench(args) => {
-            bench::run(&options.addr, &options.keyspace, args).map(ExitCode::from)
+            let added = matches.subcommand_matches("bench").map(AddedArgs::from_matches);
+            bench::run(&options.addr, &options.keyspace, args, &added.unwrap_or_default())
+                .map(ExitCode::from)
         }
         _ => tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -81,7 +81,8 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    fn to_options(&self) -> Result<Options, CliError> {
+    /// Also returns whether control cores share the threads of data cores.
+    fn to_options(&self) -> Result<(Options, bool), CliError> {
         let (data_cores, control_cores, is_control_shared) = match self.cpus {
             Some(cpus) => choose_default_cores(self.nodes, cpus)?,
             None => (self.data_cores, self.control_cores, self.shared),
@@ -92,13 +93,12 @@ impl LoadArgs {
                  {data_cores}: raise --data-cores"
             )));
         }
-        Ok(Options {
+        let options = Options {
             seed: self.seed,
             nodes: self.nodes.into(),
             racks: self.racks.into(),
             data_cores,
             control_cores,
-            is_control_shared,
             service_times: self.costs.as_deref().map(read_costs).transpose()?.unwrap_or_default(),
             connections: self.connections.into(),
             pace: self.rate.map_or(Pace::Depth(self.depth.into()), |rate| Pace::Rate(rate.into())),
@@ -110,7 +110,8 @@ impl LoadArgs {
             w: self.w,
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
-        })
+        };
+        Ok((options, is_control_shared))
     }
 
     fn print_window(&self, window: &Window) -> Result<(), CliError> {
@@ -145,12 +146,12 @@ fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
 }
 
 pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
-    let options = args.to_options()?;
+    let (options, is_control_shared) = args.to_options()?;
     if !args.json {
         print_line(Window::TABLE_HEAD)?;
     }
     let mut printed = Ok(());
-    let simulated = load::run(&options, |window| {
+    let simulated = load::run_with_layout(&options, is_control_shared, |window| {
         if printed.is_ok() {
             printed = args.print_window(&window);
         }

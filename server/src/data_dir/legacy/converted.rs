@@ -22,7 +22,21 @@ pub struct Converted {
 }
 
 impl Converted {
-    pub(crate) const VERSION: u8 = 1;
+    pub const FILE_NAME: &str = CONVERTED.name;
+    pub const DESCRIPTION: &str = "conversion record";
+    pub const MAGIC: &[u8; 8] = CONVERTED.magic;
+    pub const VERSION: u8 = 1;
+
+    /// Whether `path` names the record, or the temporary file that was about to replace it.
+    pub fn is_named_by(path: &Path) -> bool {
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        name.strip_suffix(".new").unwrap_or(name) == Self::FILE_NAME
+    }
+
+    /// Decodes the whole file.
+    pub fn parse(bytes: &[u8]) -> Result<Self, FileError> {
+        Self::decode(CONVERTED.decode_content(bytes)?)
+    }
 
     /// Decodes the content of the file: version u8, secret u64.
     pub(crate) fn decode(content: &[u8]) -> Result<Self, FileError> {
@@ -48,5 +62,16 @@ impl Converted {
         let content = [&[Self::VERSION][..], &self.context_secret.to_le_bytes()].concat();
         let written = CONVERTED.write(env, dir, &content).await;
         written.map_err(|error| DataDirError::io("write", &dir.join(CONVERTED.name), &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_a_newer_release_is_reported_with_its_version() {
+        let what = FileErrorKind::Version { found: 9, supported: 1 };
+        assert_eq!(Converted::parse(&CONVERTED.encode(&[9])), Err(FileError::new(16, what)));
     }
 }

@@ -107,8 +107,10 @@ impl<E: NodeEnv> State<E> {
             }
             SecondaryMessage::Ping => {
                 let condition = CoreCondition::Serving;
-                let cpu = CpuSample::take(&coordination.env);
-                self.send_to_primary(ControlMessage::Pong { core, condition, cpu });
+                if let Some(sample) = CpuSample::take(&coordination.env) {
+                    self.send_to_primary(sample.to_message(core));
+                }
+                self.send_to_primary(ControlMessage::Pong { core, condition });
             }
         }
     }

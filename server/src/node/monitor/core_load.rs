@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_lsm::env::Nanos;
 use coronet_ring::CoreId;
 
-use crate::node::NodeEnv;
+use crate::node::{ControlMessage, NodeEnv};
 
 /// Cores report once per second, so the load covers the last 5 s.
 const MAX_SAMPLES: usize = 6;
@@ -13,10 +13,13 @@ const MAX_SAMPLES: usize = 6;
 const SATURATED_PERCENT: u64 = 85;
 /// More control cores help only if the data cores have this much more room.
 const MIN_GAP_PERCENT: u64 = 15;
+/// The variants of [`ControlMessage`] are released, so a sample travels as `CoreStats`. Its
+/// collection is this number plus the address of the core; those of STATS count up from 0.
+const FIRST_SAMPLE_COLLECTION: u64 = 1 << 63;
 
 /// The CPU time of the thread that runs a core.
 #[derive(Debug, Clone, Copy)]
-pub struct CpuSample {
+pub(crate) struct CpuSample {
     /// A control core that shares the thread of a data core names that core.
     pub thread: CoreId,
     pub cpu_micros: u64,
@@ -27,6 +30,25 @@ impl CpuSample {
     /// `None` if the shell does not measure CPU time.
     pub(crate) fn take(env: &impl NodeEnv) -> Option<Self> {
         Some(CpuSample { thread: env.core(), cpu_micros: env.cpu_micros()?, taken_at: env.now() })
+    }
+
+    pub(crate) fn to_message(self, core: CoreId) -> ControlMessage {
+        ControlMessage::CoreStats {
+            collection: FIRST_SAMPLE_COLLECTION + u64::from(core.0),
+            stats: Box::default(),
+            cpu_micros: Some((self.thread, self.cpu_micros)),
+        }
+    }
+
+    /// Returns the sender and its sample, which counts as taken on arrival.
+    pub(crate) fn from_stats(
+        collection: u64,
+        cpu_micros: Option<(CoreId, u64)>,
+        now: Nanos,
+    ) -> Option<(CoreId, Self)> {
+        let core = u16::try_from(collection.checked_sub(FIRST_SAMPLE_COLLECTION)?).ok()?;
+        let (thread, cpu_micros) = cpu_micros?;
+        Some((CoreId(core), CpuSample { thread, cpu_micros, taken_at: now }))
     }
 }
 
@@ -118,6 +140,18 @@ mod tests {
             assert_eq!(loads.summarize(), Load { control_percent, data_percent });
             assert_eq!(loads.summarize().is_limited_by_control(), is_limited, "{cores:?}");
         }
+    }
+
+    #[test]
+    fn sample_is_told_from_a_collection_of_stats() {
+        let sent = CpuSample { thread: CoreId(1), cpu_micros: 70, taken_at: Nanos(0) };
+        let ControlMessage::CoreStats { collection, cpu_micros, .. } = sent.to_message(CoreId(5))
+        else {
+            panic!("another message")
+        };
+        let (core, sample) = CpuSample::from_stats(collection, cpu_micros, Nanos(9)).unwrap();
+        assert_eq!((core, sample.thread, sample.cpu_micros), (CoreId(5), CoreId(1), 70));
+        assert!(CpuSample::from_stats(5, cpu_micros, Nanos(9)).is_none());
     }
 
     #[test]

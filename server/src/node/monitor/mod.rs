@@ -26,7 +26,7 @@ mod slow_log;
 pub(super) mod status;
 mod tag;
 
-pub use core_load::CpuSample;
+pub(super) use core_load::CpuSample;
 pub use health::CoreCondition;
 pub(super) use health::Health;
 pub(super) use hot_keys::{CountedKey, HotKeys, LargestValues, Sampler};

@@ -39,8 +39,10 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Ping => {
                 inner.refresh_hint_counts();
                 let condition = inner.assess_condition();
-                let cpu = CpuSample::take(&inner.env);
-                inner.send_to_control(ControlMessage::Pong { core: inner.me, condition, cpu });
+                if let Some(sample) = CpuSample::take(&inner.env) {
+                    inner.send_to_control(sample.to_message(inner.me));
+                }
+                inner.send_to_control(ControlMessage::Pong { core: inner.me, condition });
             }
             CoreMessage::ShardRequest(request) => inner.admit_replica_request(request),
             CoreMessage::StoreHint(request) => inner.store_own_hint(request),

@@ -9,6 +9,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::{Conflicts, PlacementTable, Topology};
+use coronet_server::data_dir::legacy::Converted;
 use coronet_server::data_dir::{FileError, Identity};
 use coronet_server::inspect::{Content, FileKind};
 use serde::Serialize;
@@ -131,6 +132,9 @@ struct KeyspaceItem {
 /// Prints the content of a file, or returns its damage.
 pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     let kind = FileKind::from_magic(bytes).or_else(|| FileKind::from_path(file));
+    if bytes.starts_with(Converted::MAGIC) || (kind.is_none() && Converted::is_named_by(file)) {
+        return dump_conversion_record(file, bytes, out);
+    }
     let content = match kind {
         Some(kind) => read_content(kind, bytes),
         None => Err(describe_foreign_file(bytes)),
@@ -144,9 +148,28 @@ pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     }
 }
 
+fn dump_conversion_record(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
+    let findings = check_conversion_record(bytes);
+    if findings.is_empty() {
+        let file = file.display().to_string();
+        let header =
+            FileHeader { file, kind: Converted::DESCRIPTION, format: Converted::VERSION.into() };
+        let item = Item::Converted { header, from_release: "57a38a05" };
+        out.print(&item, || item.format_text());
+    }
+    findings
+}
+
+pub fn check_conversion_record(bytes: &[u8]) -> Vec<Finding> {
+    Converted::parse(bytes).err().map(to_finding).into_iter().collect()
+}
+
+fn to_finding(FileError { offset, kind }: FileError) -> Finding {
+    Finding { offset, what: kind.to_string() }
+}
+
 pub fn read_content(kind: FileKind, bytes: &[u8]) -> Result<Content, Finding> {
-    kind.read(bytes)
-        .map_err(|FileError { offset, kind }| Finding { offset, what: kind.to_string() })
+    kind.read(bytes).map_err(to_finding)
 }
 
 /// Describes a file whose magic bytes and name are both unknown.
@@ -168,7 +191,7 @@ fn describe_foreign_file(bytes: &[u8]) -> Finding {
     {
         "is an SSTable: read it with `coronet sst dump`".to_owned()
     } else {
-        let names = FileKind::ALL.map(FileKind::name).join(", ");
+        let names = FileKind::ALL.map(FileKind::name).join(", ") + ", " + Converted::FILE_NAME;
         format!("is none of the files {names} of a data directory: check the path")
     };
     Finding { offset: 0, what }
@@ -191,10 +214,6 @@ fn emit_content(file: &Path, content: &Content, emit: &mut impl FnMut(Item)) {
         Content::TopologyLog(node) => emit(Item::TopologyLog {
             header: FileHeader::new(file, FileKind::TopologyLog),
             node: node.to_string(),
-        }),
-        Content::Converted(_) => emit(Item::Converted {
-            header: FileHeader::new(file, FileKind::Converted),
-            from_release: "57a38a05",
         }),
         Content::ClusterView(view, topology) => {
             emit_view(file, view, topology.as_deref().map(Topology::table), emit);

@@ -5,11 +5,12 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{EngineFile, Finding};
+use coronet_server::data_dir::legacy::Converted;
 use coronet_server::data_dir::{FileErrorKind, Identity, core_dir, generation_dir};
 use coronet_server::inspect::{Content, FileKind};
 
 use super::VerifyArgs;
-use super::dump::read_content;
+use super::dump::{check_conversion_record, read_content};
 use super::engine::verify_engine;
 use super::report::{Report, list_entries};
 use crate::cli::exit::{CliError, Exit};
@@ -73,8 +74,11 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
             (false, ".direct-io-probe") => {
                 out.add_unused(path, "left over from a start-up check");
             }
+            (false, Converted::FILE_NAME) => verify_conversion_record(path, out),
             (false, _) => match FileKind::from_path(path) {
-                Some(_) if name.ends_with(".new") => {
+                kind if name.ends_with(".new")
+                    && (kind.is_some() || Converted::is_named_by(path)) =>
+                {
                     out.add_unused(
                         path,
                         "left over from an interrupted replacement of the file without `.new`",
@@ -102,6 +106,18 @@ fn find_other_version(identity: &Path) -> Option<Finding> {
     let error = FileKind::Identity.read(&page).err()?;
     let is_version = matches!(error.kind, FileErrorKind::Version { .. });
     is_version.then(|| Finding::new(error.offset, error.to_string()))
+}
+
+fn verify_conversion_record(path: &Path, out: &mut Report) {
+    match std::fs::read(path) {
+        Ok(bytes) => out.add_file(
+            path,
+            bytes.len(),
+            Converted::DESCRIPTION,
+            &check_conversion_record(&bytes),
+        ),
+        Err(error) => out.add_unreadable(path, &error),
+    }
 }
 
 /// Returns the identity if the file contains it.

@@ -67,7 +67,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub fn start(options: &Options) -> Result<Cluster, String> {
+    pub fn start(options: &Options, is_control_shared: bool) -> Result<Cluster, String> {
         let sim = Sim::new(options.seed);
         sim.make_polls_instant();
         let addresses: Vec<SocketAddr> =
@@ -77,7 +77,13 @@ impl Cluster {
             PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
         let hosts = (0..options.nodes).map(|host| Host {
             env: sim.node_env(&format!("node-{}", host + 1)),
-            membership: build_membership(options, &peer_network, &addresses, host),
+            membership: build_membership(
+                options,
+                is_control_shared,
+                &peer_network,
+                &addresses,
+                host,
+            ),
             node: None,
         });
         let hosts = hosts.collect();
@@ -160,6 +166,7 @@ impl Drop for Cluster {
 
 fn build_membership(
     options: &Options,
+    is_control_shared: bool,
     peer_network: &Rc<PeerNetwork>,
     addresses: &[SocketAddr],
     host: usize,
@@ -179,7 +186,7 @@ fn build_membership(
         control_cores: options.control_cores.max(1),
         cpu_model: Some(CpuModel {
             service_times: options.service_times,
-            is_control_shared: options.is_control_shared || options.control_cores == 0,
+            is_control_shared: is_control_shared || options.control_cores == 0,
         }),
     }
 }

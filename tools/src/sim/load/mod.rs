@@ -45,8 +45,6 @@ pub struct Options {
     pub data_cores: u16,
     /// With 0, one control core shares the executor of the first data core.
     pub control_cores: u8,
-    /// The control cores share the executors of the first data cores, however many they are.
-    pub is_control_shared: bool,
     pub service_times: ServiceTimes,
     /// Client connections per data core.
     pub connections: usize,
@@ -74,8 +72,18 @@ pub enum Pace {
 
 /// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
 /// not form.
-pub fn run(options: &Options, mut report: impl FnMut(Window)) -> Result<(), String> {
-    let mut cluster = Cluster::start(options)?;
+pub fn run(options: &Options, report: impl FnMut(Window)) -> Result<(), String> {
+    run_with_layout(options, false, report)
+}
+
+/// With `is_control_shared`, the control cores share the executors of the first data cores, however
+/// many they are.
+pub(crate) fn run_with_layout(
+    options: &Options,
+    is_control_shared: bool,
+    mut report: impl FnMut(Window),
+) -> Result<(), String> {
+    let mut cluster = Cluster::start(options, is_control_shared)?;
     let clients = Clients::connect(&cluster, options)?;
     if options.has_fill {
         clients.fill(&cluster.sim)?;

@@ -22,7 +22,6 @@ fn build_options(nodes: usize, pace: Pace) -> Options {
         racks: 3,
         data_cores: 1,
         control_cores: 1,
-        is_control_shared: false,
         service_times: ONLY_READS,
         connections: 4,
         pace,
