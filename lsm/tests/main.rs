@@ -7,6 +7,7 @@ mod bad_sector;
 mod blobs;
 mod checkpoint;
 mod compaction;
+mod conversion;
 mod crash;
 mod crash_faults;
 mod crash_flip;
