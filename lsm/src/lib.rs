@@ -68,3 +68,5 @@ pub use types::{
     EXPIRY_BYTES, EntryKind, EntryRef, Millis, Seq, SyncMode, TableId, TableUid, key_hash,
 };
 pub use write::WriteBatch;
+
+pub use crate::legacy::paths::root::*;

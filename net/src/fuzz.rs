@@ -20,6 +20,8 @@ use crate::op::Op;
 use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage};
 use crate::report::ReportKind;
 
+pub use crate::legacy::paths::fuzz::*;
+
 pub type Entry = fn(&[u8]);
 
 /// All targets by name; the name is also the corpus directory.

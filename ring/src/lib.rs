@@ -54,3 +54,5 @@ pub use placement::partition::{PartitionMap, PartitionMapError};
 pub use placement::subpartition::Subpartition;
 pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
 pub use topology::{Replication, Topology};
+
+pub use crate::legacy::paths::root::*;

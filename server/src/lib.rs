@@ -10,6 +10,7 @@ pub mod config;
 pub mod daemon;
 pub mod data_dir;
 pub mod inspect;
+mod legacy;
 pub mod node;
 pub mod rt;
 pub mod security;

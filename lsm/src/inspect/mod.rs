@@ -16,6 +16,8 @@ pub use manifest::{ManifestItem, ManifestReport, check_manifest, check_manifest_
 pub use table::{BlockReport, TableReport, check_table};
 pub use wal::{WalItem, WalReport, check_segment};
 
+pub use crate::legacy::paths::inspect::*;
+
 /// Damage in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {

@@ -14,7 +14,7 @@ pub struct CursorOptions {
     pub(super) cache: Option<Rc<BlockCache>>,
     /// Only checked for [`super::TableCursor::is_warm`].
     pub(super) warm_cache: Option<Rc<BlockCache>>,
-    pub(super) max_readahead: usize,
+    pub(crate) max_readahead: usize,
     /// The cursor skips damaged blocks, whose keys are in quarantine.
     pub(super) skips_damaged: bool,
     /// Skips blocks without a key of these leaves. Other keys may then lack their newest versions.

@@ -107,6 +107,8 @@ pub use watch::{Change, ChangeBatch, FeedStart, Watch};
 
 use call::{ClientInner, Target};
 
+pub use crate::legacy::paths::client::*;
+
 /// A connection to a cluster or a standalone node. Clones are cheap and share connections.
 ///
 /// Methods ending in `_with` take [`RequestOptions`]; the short forms use the defaults. Keys have 1

@@ -53,6 +53,7 @@ impl Topology {
     }
 
     /// Nodes that hold a key, the preferred one first. Empty until there is a placement table.
+    #[cfg(not(feature = "release-57a38a05"))]
     pub fn replicas_of(&self, key: &[u8]) -> Vec<NodeId> {
         self.locate_key(key).map_or_else(Vec::new, |at| self.preference_list(at))
     }
@@ -62,11 +63,11 @@ impl Topology {
         Some(self.locate_key(key)?.partition)
     }
 
-    pub(super) fn locate_key(&self, key: &[u8]) -> Option<Subpartition> {
+    pub(crate) fn locate_key(&self, key: &[u8]) -> Option<Subpartition> {
         Some(self.table.as_ref()?.locate_key(key))
     }
 
-    pub(super) fn preference_list(&self, at: Subpartition) -> Vec<NodeId> {
+    pub(crate) fn preference_list(&self, at: Subpartition) -> Vec<NodeId> {
         self.table.as_ref().map_or_else(Vec::new, |table| table.preference_list(at, self.replicas))
     }
 }

@@ -49,6 +49,8 @@ use coronet_ring::bytes::Reader;
 
 use crate::limits::Limits;
 
+pub use crate::legacy::paths::codec::*;
+
 /// Reads a key: u32 length, bytes.
 fn read_key<'a>(reader: &mut Reader<'a>, limits: &Limits) -> Result<&'a [u8], DecodeError> {
     let len = reader.u32().ok_or(DecodeError::Truncated("key length"))?;

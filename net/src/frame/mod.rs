@@ -25,5 +25,7 @@ pub use header::{HEADER_BYTES, ReplyHeader, RequestHeader};
 pub use parse::{FrameError, FrameSource, ParseOutcome, ReplyFrame, RequestFrame};
 pub use writer::FrameWriter;
 
+pub use crate::legacy::paths::frame::*;
+
 /// Length of an idempotency token.
 pub const TOKEN_BYTES: usize = 16;

@@ -23,8 +23,8 @@ use super::{RequestFlags, TOKEN_BYTES};
 /// ```
 #[derive(Debug)]
 pub struct FrameWriter<'a> {
-    out: &'a mut Vec<u8>,
-    start: usize,
+    pub(crate) out: &'a mut Vec<u8>,
+    pub(crate) start: usize,
     is_finished: bool,
 }
 

@@ -23,7 +23,7 @@
 
 pub mod feed;
 mod fields;
-mod frame;
+pub mod frame;
 pub mod handshake;
 mod kinds;
 pub mod message;
@@ -37,6 +37,10 @@ pub use frame::{
 };
 pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
+
+pub use crate::legacy::paths::peer::*;
+
+pub use crate::legacy::paths::peer_greeting as greeting;
 
 /// Newest peer protocol version this crate speaks.
 pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);

@@ -31,6 +31,8 @@ use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::ids::Actor;
 
+pub use crate::legacy::paths::causality_context::*;
+
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 14;
 const CHECK_BYTES: usize = 8;

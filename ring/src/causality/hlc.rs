@@ -4,6 +4,8 @@ use std::fmt;
 
 use thiserror::Error;
 
+pub use crate::legacy::paths::causality_hlc::*;
+
 /// Width of the counter that orders up to 4096 events within one microsecond.
 const LOGICAL_BITS: u32 = 12;
 
@@ -52,7 +54,7 @@ pub struct ClockSkewError {
 /// Issues timestamps, each later than all that it issued or observed before.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HybridClock {
-    last: Hlc,
+    pub(crate) last: Hlc,
 }
 
 impl HybridClock {

@@ -14,6 +14,8 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
 
+pub use crate::legacy::paths::causality_merge::*;
+
 /// The result of a merge, from the local copy's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeOutcome {

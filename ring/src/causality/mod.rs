@@ -43,3 +43,5 @@ mod histories;
 mod kv679;
 #[cfg(test)]
 mod retries;
+
+pub use crate::legacy::paths::causality_own as own;

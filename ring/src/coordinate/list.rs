@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::message::{KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse};
-use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
+use super::outcome::{ListPosition, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
 use crate::anti_entropy::leaves::{LEAVES, LeafSet};
@@ -29,6 +29,8 @@ use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
+
+pub use crate::legacy::paths::coordinate_list::*;
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;

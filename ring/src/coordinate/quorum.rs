@@ -7,6 +7,8 @@ use super::message::ReplicaError;
 use crate::causality::object::ObjectError;
 use crate::ids::NodeId;
 
+pub use crate::legacy::paths::coordinate_quorum::*;
+
 /// R or W of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuorumSize {

@@ -40,6 +40,8 @@ use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
 use crate::topology::codec::MAX_TOPOLOGY_BYTES;
 use crate::upgrade::ClusterVersion;
 
+pub use crate::legacy::paths::gossip_codec::*;
+
 /// Format version of messages, and of the snapshot that a joining node gets.
 pub const VERSION: u8 = 2;
 /// Newest format version of a stored [snapshot](super::snapshot).

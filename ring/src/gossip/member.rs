@@ -4,6 +4,8 @@ use crate::ids::{Incarnation, NodeId};
 use crate::placement::table::PlacedNode;
 use crate::topology::Topology;
 
+pub use crate::legacy::paths::gossip_member::*;
+
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
 /// An entry with a higher generation is corrupt: no clock is 30,000 years ahead. Below this bound a

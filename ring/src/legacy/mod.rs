@@ -1,9 +1,17 @@
 //! Readers of what release 57a38a05 has stored: objects, the cluster view and the keyspaces of a
 //! standalone node. They run once, when a node converts its data directory.
+//!
+//! `paths`, `methods` and `fields` have the Rust API of that release (`docs/RUST_API.md`).
 
+mod fields;
+mod methods;
 mod object;
+pub(crate) mod paths;
 mod view;
+mod wrappers;
 
+#[doc(hidden)]
+pub use coronet_probe::alias_fields;
 pub use object::convert_object;
 pub use view::{decode_standalone_keyspaces, decode_view, encode_view};
 

@@ -39,6 +39,8 @@ use coronet_net::front_end::FrontEndProtocol;
 use crate::config::{Config, describe_unknown_variables, render_example_file};
 use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
 
+pub use crate::legacy::paths::daemon::*;
+
 /// Runs `coronetd` with these arguments. Call it before other threads start, as it changes
 /// process-wide options of the allocator.
 pub fn main(cli: Cli) -> ExitCode {

@@ -39,6 +39,8 @@ use coronet_lsm::env::Env;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::{Incarnation, NodeId, PartitionMap};
 
+pub use crate::legacy::paths::data_dir::*;
+
 #[derive(Debug, Clone)]
 pub struct DataDirOptions {
     /// Number of data cores. If it differs from the stored one, the engines are rebuilt.

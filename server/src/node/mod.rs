@@ -60,6 +60,8 @@ pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;
 
+pub use crate::legacy::paths::node::*;
+
 /// Whether this build is fit to be measured. No `cfg` tells the level, so the build script does.
 pub(crate) const IS_OPTIMIZED: bool =
     !cfg!(debug_assertions) && !matches!(env!("BUILD_OPT_LEVEL").as_bytes(), b"0");

@@ -68,3 +68,7 @@ pub use helper::{Mailbox, spawn_helper};
 pub use log::{flush_log, install_log, log_line, log_to_file, log_to_standard_error, reopen_log};
 pub use serve::{ConnectionHandler, NetStats, ServeOptions};
 pub use tls::TlsThread;
+
+pub use crate::legacy::paths::rt_check as check;
+
+pub use crate::legacy::paths::rt_xcore as xcore;

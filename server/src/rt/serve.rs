@@ -24,13 +24,19 @@ pub trait ConnectionHandler: 'static {
     /// Follows `connect`. Calling `origin` costs a system call.
     fn identify_client(&self, _conn: ConnId, _origin: &dyn Fn() -> ClientOrigin) {}
 
-    fn on_dial_failed(&self, dial_id: u64);
+    fn on_dial_failed(&self, dial_id: u64) {
+        #[allow(deprecated)]
+        self.dial_failed(dial_id);
+    }
 
     fn receive(&self, conn: ConnId, bytes: &[u8]);
 
     /// The peer closed its sending side and may still read. The handler finishes requests in flight
     /// and then sets [`OutputState::close_after`].
-    fn on_end_of_input(&self, conn: ConnId);
+    fn on_end_of_input(&self, conn: ConnId) {
+        #[allow(deprecated)]
+        self.end_of_input(conn);
+    }
 
     /// The connection is closed; its output is lost.
     fn disconnect(&self, conn: ConnId);
@@ -38,7 +44,10 @@ pub trait ConnectionHandler: 'static {
     /// Removes a connection that moves to another core and returns its unconsumed input.
     fn release(&self, conn: ConnId) -> Vec<u8>;
 
-    fn on_core_message(&self, message: CoreMessage);
+    fn on_core_message(&self, message: CoreMessage) {
+        #[allow(deprecated)]
+        self.core_message(message);
+    }
 
     /// The next connection with output or a changed [`OutputState`], once per change.
     fn next_dirty(&self) -> Option<ConnId>;
@@ -63,12 +72,24 @@ pub trait ConnectionHandler: 'static {
 
     /// Requests that `drain` waits for.
     fn in_flight(&self) -> usize;
+
+    #[deprecated(note = "implement `on_dial_failed`")]
+    fn dial_failed(&self, _dial_id: u64) {}
+
+    #[deprecated(note = "implement `on_end_of_input`")]
+    fn end_of_input(&self, _conn: ConnId) {}
+
+    #[deprecated(note = "implement `on_core_message`")]
+    fn core_message(&self, _message: CoreMessage) {}
 }
 
 #[derive(Debug)]
 pub struct ServeOptions {
     /// Accepts clients; on one core only.
     pub client_listener: Option<TcpListener>,
+    /// Used if there is no `client_listener`.
+    #[cfg(feature = "release-57a38a05")]
+    pub listener: Option<TcpListener>,
     /// Accept HTTP and Redis clients, on the core of `client_listener`.
     pub front_end_listeners: Vec<(FrontEndProtocol, TcpListener)>,
     /// Accepts other nodes, whose connections stay on this core.
@@ -83,6 +104,10 @@ pub struct ServeOptions {
 
 impl ServeOptions {
     pub(super) fn take_listeners(&mut self) -> Vec<(ConnKind, TcpListener)> {
+        #[cfg(feature = "release-57a38a05")]
+        if self.client_listener.is_none() {
+            self.client_listener = self.listener.take();
+        }
         let binary = self.client_listener.take().map(|socket| (ConnKind::Client, socket));
         let others = self
             .front_end_listeners
@@ -97,6 +122,8 @@ impl Default for ServeOptions {
     fn default() -> Self {
         Self {
             client_listener: None,
+            #[cfg(feature = "release-57a38a05")]
+            listener: None,
             front_end_listeners: Vec::new(),
             peer_listener: None,
             data_cores: 1,

@@ -9,6 +9,7 @@
 //! each other.
 
 mod bugs;
+mod legacy;
 mod marks;
 mod watch;
 

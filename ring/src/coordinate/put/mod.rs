@@ -34,6 +34,8 @@ use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
 use slots::{SlotState, WriteSlots};
 
+pub use crate::legacy::paths::coordinate_put::*;
+
 /// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
 const MIN_BUSY_BACKOFF: Micros = 10_000;
 

@@ -123,6 +123,8 @@ use recount::Recounts;
 use trace::Tracer;
 use write::CommitWaiter;
 
+pub use crate::legacy::paths::node_shard::*;
+
 /// One data core. A handle; clones share its state.
 pub struct Shard<E: NodeEnv> {
     inner: Rc<ShardInner<E>>,

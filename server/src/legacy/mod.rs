@@ -1,0 +1,5 @@
+//! The Rust API of release 57a38a05, as deprecated aliases (`docs/RUST_API.md`).
+
+mod fields;
+mod methods;
+pub(crate) mod paths;
