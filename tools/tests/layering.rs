@@ -116,7 +116,8 @@ fn all_forms_of_dependencies_are_recognized() {
 
 #[test]
 fn only_rt_names_the_runtime() {
-    let allowed = ["server/src/rt", "server/examples", "tools/tests/layering.rs"];
+    let allowed =
+        ["server/src/rt", "server/examples", "server/tests/releases", "tools/tests/layering.rs"];
     let files = find_files(&find_workspace_root(), ".rs");
     assert!(files.len() > 20, "found {} files, expected more than 20", files.len());
     for file in files {
