@@ -1,8 +1,9 @@
 //! Pins the on-disk formats: `golden/current` holds the files of one engine.
 //!
 //! An engine must open these files and read what was written to them, and must still write the
-//! same bytes. After an intended change of a format, run with `CORONET_GOLDEN_OUT=DIR` to write
-//! the new files to `DIR`. Those of `golden/current` belong to release 4d45d51d and must still open.
+//! same bytes. They belong to release 4d45d51d: never edit, replace or remove them. A new format
+//! gets a new directory beside them, which `CORONET_GOLDEN_OUT=DIR` writes; the writer is then
+//! compared with that one, and both must open.
 #![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use crate::golden_support;
@@ -133,7 +134,8 @@ fn golden_files_open_with_their_recorded_contents() {
 fn engine_writes_the_golden_bytes() {
     let written = write_current_files();
     if let Some(out) = std::env::var_os("CORONET_GOLDEN_OUT") {
-        std::fs::create_dir_all(&out).unwrap();
+        // Fails if the directory exists.
+        std::fs::create_dir(&out).unwrap();
         for (name, bytes) in &written {
             std::fs::write(Path::new(&out).join(name), bytes).unwrap();
         }

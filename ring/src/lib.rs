@@ -56,3 +56,7 @@ pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
 pub use topology::{Replication, Topology};
 
 pub use crate::legacy::paths::root::*;
+
+#[cfg(test)]
+#[path = "../../server/tests/fixed_bytes/mod.rs"]
+mod fixed_bytes;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use coronet_ring::gossip::codec::{self, FormatError};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
-use coronet_ring::topology::log::{STATE_VERSION, decode_state_owner};
+use coronet_ring::topology::log::STATE_VERSION;
 use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{
@@ -15,6 +15,7 @@ use crate::data_dir::{
 };
 use crate::node::state_file::{
     CLUSTER_VIEW, HEADER_BYTES, HORIZON, HORIZON_VERSION, TOPOLOGY_LOG, decode_horizon,
+    decode_log_owner, decode_stored_topology,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +118,9 @@ impl FileKind {
             FileKind::Horizon => {
                 decode_horizon(HORIZON.decode_content(bytes)?).map(Content::Horizon)
             }
-            FileKind::TopologyLog => decode_topology_log(TOPOLOGY_LOG.decode_content(bytes)?),
+            FileKind::TopologyLog => {
+                decode_log_owner(TOPOLOGY_LOG.decode_content(bytes)?).map(Content::TopologyLog)
+            }
         }
     }
 }
@@ -125,24 +128,8 @@ impl FileKind {
 fn decode_cluster_view(content: &[u8]) -> Result<Content, FileError> {
     let stored = snapshot::decode(content);
     let stored = stored.map_err(|error| to_file_error(FileKind::ClusterView, error))?;
-    let topology = match &stored.delta.topology {
-        Some(bytes) => Some(Topology::decode(bytes).map_err(|_| {
-            FileError::new(
-                HEADER_BYTES,
-                FileErrorKind::Invalid("a topology that cannot be decoded"),
-            )
-        })?),
-        None => None,
-    };
+    let topology = decode_stored_topology(&stored)?;
     Ok(Content::ClusterView(Box::new(stored), topology.map(Box::new)))
-}
-
-fn decode_topology_log(content: &[u8]) -> Result<Content, FileError> {
-    let owner = match content.first() {
-        Some(&found) if found != STATE_VERSION => Err(FormatError::Version(found)),
-        _ => decode_state_owner(content).ok_or(FormatError::Damaged),
-    };
-    owner.map(Content::TopologyLog).map_err(|error| to_file_error(FileKind::TopologyLog, error))
 }
 
 /// Converts an error in content whose checksum is correct.
@@ -161,6 +148,7 @@ mod tests {
     use coronet_lsm::env::PAGE_BYTES;
     use coronet_ring::gossip::keyspace::KeyspaceDefinition;
     use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
+    use coronet_ring::gossip::message::{Body, Message};
     use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
     use coronet_ring::{Conflicts, Incarnation, NodeId};
 
@@ -293,5 +281,27 @@ mod tests {
             matches!(error, FileError { offset: 16, kind: FileErrorKind::Invalid(_) }),
             "{error:?}"
         );
+    }
+
+    #[test]
+    fn node_refuses_a_newer_topology_or_log_and_names_the_cause() {
+        let Snapshot { cluster, from, mut delta } = snapshot::decode(&encode_view()).unwrap();
+        let mut topology = b"CRTP\x09".to_vec();
+        topology.extend(xxhash_rust::xxh3::xxh3_64(&topology).to_le_bytes());
+        delta.topology = Some(topology);
+        let mut view = Vec::new();
+        Message { cluster, from, body: Body::Delta(delta) }.encode(&mut view);
+        view.extend(xxhash_rust::xxh3::xxh3_64(&view).to_le_bytes());
+        for (file, content) in [(CLUSTER_VIEW, view), (TOPOLOGY_LOG, vec![9])] {
+            let bytes = file.encode(&content);
+            let kind = FileKind::from_magic(&bytes).unwrap();
+            assert!(kind.read(&bytes).unwrap_err().kind.is_other_release());
+            let sim = coronet_sim::Sim::new(1);
+            let env = sim.node_env("a");
+            sim.block_on(file.write(&env, Path::new("/"), &content)).unwrap();
+            let stored = sim.block_on(crate::node::read_stored_cluster(&env, Path::new("/")));
+            let error = stored.err().unwrap().to_string();
+            assert!(error.contains(file.name) && error.contains("a newer release"), "{error}");
+        }
     }
 }

@@ -14,3 +14,7 @@ mod legacy;
 pub mod node;
 pub mod rt;
 pub mod security;
+
+#[cfg(test)]
+#[path = "../tests/fixed_bytes/mod.rs"]
+mod fixed_bytes;

@@ -13,3 +13,7 @@ pub mod offline;
 mod relay;
 pub mod sim;
 pub mod transfer;
+
+#[cfg(test)]
+#[path = "../../server/tests/fixed_bytes/mod.rs"]
+mod fixed_bytes;

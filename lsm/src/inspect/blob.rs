@@ -1,6 +1,6 @@
 //! Checks a blob file, piece by piece.
 
-use super::Finding;
+use super::{Finding, check_file_version};
 use crate::blob::{HEADER_BYTES, MAGIC, VERSION};
 use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, read_u32, read_u64};
 use crate::env::{AlignedBuf, PAGE_BYTES};
@@ -25,7 +25,8 @@ pub fn check_blob_file(bytes: &[u8], mut visit: impl FnMut(u64, EntryRef<'_>)) -
     let has_header = bytes.starts_with(&MAGIC) && read_u32(bytes, 8) == Some(VERSION);
     report.uid = read_u64(bytes, 12).filter(|_| has_header).map(TableUid);
     let Some(uid) = report.uid else {
-        report.findings.push(Finding::new(0, format!("not a blob file of version {VERSION}")));
+        let foreign = || Finding::new(0, format!("not a blob file of version {VERSION}"));
+        report.findings.push(check_file_version(bytes).unwrap_or_else(foreign));
         return report;
     };
     let mut at = HEADER_BYTES;

@@ -7,6 +7,7 @@ mod blob;
 mod engine_dir;
 mod manifest;
 mod table;
+mod version;
 mod wal;
 
 pub use crate::blob::{BlobHandle, build_blob_path};
@@ -14,6 +15,7 @@ pub use blob::{BlobReport, check_blob_file};
 pub use engine_dir::{EngineFile, check_segment_order};
 pub use manifest::{ManifestItem, ManifestReport, check_manifest, check_manifest_version};
 pub use table::{BlockReport, TableReport, check_table};
+pub use version::check_file_version;
 pub use wal::{WalItem, WalReport, check_segment};
 
 pub use crate::legacy::paths::inspect::*;

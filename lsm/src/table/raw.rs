@@ -89,6 +89,14 @@ pub(crate) fn decode_metadata(bytes: &[u8]) -> Result<TableMetadata, (u64, Strin
     Ok(decode_blocks(&layout, file))
 }
 
+/// The version in an intact footer of another release, and the one that this release reads.
+pub(crate) fn find_other_version(bytes: &[u8]) -> Option<(u32, u32)> {
+    match Footer::decode(bytes.last_chunk::<PAGE_BYTES>()?, bytes.len() as u64) {
+        Err(BadFooter::Version(found)) => Some((found, VERSION)),
+        Ok(_) | Err(BadFooter::Damaged(_)) => None,
+    }
+}
+
 fn decode_blocks(layout: &Layout, file: FileBytes<'_>) -> TableMetadata {
     let footer = &layout.footer;
     let mut damage = Vec::new();

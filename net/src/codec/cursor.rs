@@ -6,6 +6,7 @@
 //! is harmless: it only selects where to start.
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::legacy::describe_token_version;
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 use thiserror::Error;
 
@@ -16,10 +17,7 @@ const VERSION: u8 = 1;
 pub enum CursorError {
     #[error("cursor is damaged: start the listing again")]
     Damaged,
-    #[error(
-        "cursor has format version {0}, this release reads version {VERSION}: start the listing \
-         again"
-    )]
+    #[error("cursor has {}", describe_token_version(*.0, VERSION))]
     Version(u8),
     #[error("cursor belongs to a listing of another prefix or keyspace: start the listing again")]
     OtherPrefix,

@@ -30,6 +30,7 @@ use super::dot::{DOT_BYTES, Dot, read_sorted};
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::ids::Actor;
+use crate::legacy::describe_token_version;
 
 pub use crate::legacy::paths::causality_context::*;
 
@@ -61,9 +62,7 @@ pub enum ContextError {
     )]
     Length(usize),
     /// Written by a later version.
-    #[error(
-        "context has format version {0}, this release reads version {VERSION}: read the key again"
-    )]
+    #[error("context has {}", describe_token_version(*.0, VERSION))]
     Version(u8),
     /// Corrupt, or made with another cluster's secret.
     #[error(
@@ -204,11 +203,12 @@ impl CausalContext {
         let vector = reader.u16().ok_or(length)?;
         let dots = reader.u16().ok_or(length)?;
         let context_key = reader.u64().ok_or(length)?;
-        if version != VERSION {
-            return Err(ContextError::Version(version));
-        }
         if xxh3_64_with_seed(payload, secret) != u64::from_le_bytes(*check) {
             return Err(ContextError::Check);
+        }
+        // Every version ends with the same check, so damage never passes for another release.
+        if version != VERSION {
+            return Err(ContextError::Version(version));
         }
         if context_key != key_hash && !seeded(Bug::ContextOfAnyKey) {
             return Err(ContextError::OtherKey);
@@ -367,10 +367,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn unknown_version_is_refused() {
+    fn newer_version_is_told_from_damage() {
         let mut bytes = encode_context(&CausalContext::default());
         bytes[0] = 9;
-        assert_eq!(CausalContext::decode(&bytes, KEY, SECRET), Err(ContextError::Version(9)));
+        assert_eq!(CausalContext::decode(&bytes, KEY, SECRET), Err(ContextError::Check));
+        let (payload, check) = bytes.split_last_chunk_mut().unwrap();
+        *check = xxh3_64_with_seed(payload, SECRET).to_le_bytes();
+        let error = CausalContext::decode(&bytes, KEY, SECRET).unwrap_err();
+        assert_eq!(error, ContextError::Version(9));
+        assert!(error.to_string().contains("a newer release"), "{error}");
     }
 
     #[test]

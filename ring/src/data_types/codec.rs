@@ -186,3 +186,42 @@ pub(super) fn read_list<'a, T, List: FromIterator<T>>(
 ) -> Option<List> {
     (0..reader.u32()?).map(|_| read_item(reader)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn typed_state_has_fixed_bytes() {
+        let dot = |counter| Dot::new(Actor(1), counter);
+        let contents = [
+            Content::Member,
+            Content::Register { time: 2, value: b"value" },
+            Content::Increment(-3),
+            Content::Canceled,
+            Content::Share { since: 4, canceled: 5, sum: -6 },
+        ];
+        let keys = (1..).map(|counter| EntryKey { path: b"path", dot: dot(counter) });
+        let removal = Removal {
+            hlc: Hlc(7),
+            seen: [dot(8)].into_iter().collect(),
+            prefixes: vec![b"prefix"],
+        };
+        let receipt =
+            Receipt { token_hash: 9, hlc: Hlc(10), first_attempt: 11, result: -12, is_retry: true };
+        let state = TypedState {
+            seen: [dot(20)].into_iter().collect(),
+            entries: keys.zip(contents).collect(),
+            removals: [(dot(13), removal)].into(),
+            receipts: Receipts {
+                by_dot: [(dot(14), receipt)].into(),
+                evicted_until: 15,
+                retries_evicted_until: 16,
+            },
+            expiry: Some(ChosenExpiry { chosen_at: Hlc(17), expiry: Expiry(18) }),
+        };
+        let bytes = pin_bytes("typed.state", &encode_state(&state));
+        assert_eq!(decode_state(&bytes), Ok(state));
+    }
+}

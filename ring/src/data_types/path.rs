@@ -66,3 +66,24 @@ pub(super) fn list_targets(mutation: &Mutation) -> Targets<'_> {
         MutationOp::Touch => Targets::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn steps_have_fixed_bytes() {
+        for (name, data_type) in [
+            ("map", DataType::Map),
+            ("set", DataType::Set),
+            ("counter", DataType::Counter),
+            ("register", DataType::Register),
+        ] {
+            let path =
+                pin_bytes(&format!("typed.path.{name}"), &append_step(&[], data_type, b"name"));
+            let step = read_step(&path, 0).unwrap();
+            assert_eq!((step.data_type, step.end), (data_type, path.len()));
+        }
+    }
+}

@@ -17,6 +17,7 @@ use crate::bytes::Reader;
 use crate::collection::cycles::Horizon;
 use crate::coordinate::quorum::CoordinationError;
 use crate::ids::{NodeId, PartitionId};
+use crate::legacy::describe_token_version;
 use crate::topology::Topology;
 
 const VERSION: u8 = 1;
@@ -157,12 +158,25 @@ impl FeedPosition {
 
     /// `partitions` is the number of partitions of the cluster.
     pub fn decode(bytes: &[u8], binding: u64, partitions: u32) -> Result<Self, PositionError> {
-        let (payload, checksum) = bytes.split_last_chunk().ok_or(PositionError)?;
-        if xxh3_64_with_seed(payload, binding) != u64::from_le_bytes(*checksum) {
-            return Err(PositionError);
-        }
+        let payload = strip_checksum(bytes, binding).ok_or(PositionError)?;
         read_position(&mut Reader::new(payload), partitions).ok_or(PositionError)
     }
+
+    /// Says why [`Self::decode`] has refused `bytes`: they are damaged, or of another release.
+    pub fn describe_refusal(bytes: &[u8], binding: u64) -> String {
+        match strip_checksum(bytes, binding) {
+            Some(&[found, ..]) if found != VERSION => {
+                format!("the position has {}", describe_token_version(found, VERSION))
+            }
+            _ => PositionError.to_string(),
+        }
+    }
+}
+
+/// Every version ends with the same checksum.
+fn strip_checksum(bytes: &[u8], binding: u64) -> Option<&[u8]> {
+    let (payload, checksum) = bytes.split_last_chunk()?;
+    (xxh3_64_with_seed(payload, binding) == u64::from_le_bytes(*checksum)).then_some(payload)
 }
 
 fn read_position(reader: &mut Reader<'_>, partitions: u32) -> Option<FeedPosition> {
@@ -182,4 +196,37 @@ fn read_position(reader: &mut Reader<'_>, partitions: u32) -> Option<FeedPositio
         }
     }
     Some(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn other_version_is_told_from_damage() {
+        for (version, words) in [(0, "an older build"), (2, "a newer release")] {
+            let mut bytes = FeedPosition::default().encode(7);
+            bytes[0] = version;
+            assert!(FeedPosition::describe_refusal(&bytes, 7).contains("damaged"));
+            let (payload, checksum) = bytes.split_last_chunk_mut().unwrap();
+            *checksum = xxh3_64_with_seed(payload, 7).to_le_bytes();
+            assert_eq!(FeedPosition::decode(&bytes, 7, 16), Err(PositionError));
+            assert!(FeedPosition::describe_refusal(&bytes, 7).contains(words));
+        }
+    }
+
+    #[test]
+    fn position_has_fixed_bytes() {
+        let offsets = [(PartitionId(8), LogOffset { index: 9, stamp: 10 })].into();
+        let position = FeedPosition {
+            origin: FeedOrigin::Oldest,
+            topology: TopologySummary { version: 2, departures: 3, sized_since: 4 },
+            caught_up_at: Horizon { cycle: crate::Cycle(5), stable_point: crate::Hlc(6) },
+            copies: 7,
+            nodes: [(NodeId(11), NodePosition { is_unstarted: true, offsets })].into(),
+        };
+        let bytes = pin_bytes("feed_position", &position.encode(12));
+        assert_eq!(FeedPosition::decode(&bytes, 12, 16), Ok(position));
+    }
 }

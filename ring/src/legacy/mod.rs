@@ -26,3 +26,12 @@ pub fn describe_version(found: u32, supported: u32) -> String {
     };
     format!("format version {found}, this release reads version {supported}; {advice}")
 }
+
+/// Like [`describe_version`], for a context, cursor or feed position that a client has sent.
+pub fn describe_token_version(found: u8, supported: u8) -> String {
+    let advice = match found < supported {
+        true => "an older build issued it: request a new one",
+        false => "a newer release issued it: send it to an upgraded node, or request a new one",
+    };
+    format!("format version {found}, this release reads version {supported}; {advice}")
+}

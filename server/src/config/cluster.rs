@@ -259,6 +259,7 @@ pub(super) fn read_quorum_mode(value: &Value) -> Result<QuorumMode, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     #[test]
     fn node_lists_are_sorted_and_deduplicated() {
@@ -360,5 +361,14 @@ mod tests {
         assert!(text.ends_with("or set cluster.replicas to 2"), "{text}");
         let joined = ClusterSettings { join: Some("a:1".to_owned()), ..ClusterSettings::default() };
         assert_eq!((joined.find_replica_shortfall(), joined.default_replicas()), (None, 3));
+    }
+
+    #[test]
+    fn cluster_id_and_context_key_have_fixed_bytes() {
+        let mut cluster = Config::default().cluster;
+        pin_bytes("derived.cluster_id", &cluster.derive_cluster_id().to_le_bytes());
+        pin_bytes("derived.context_key.default", &cluster.derive_context_key().to_le_bytes());
+        cluster.context_secret = Some("secret".to_owned());
+        pin_bytes("derived.context_key.secret", &cluster.derive_context_key().to_le_bytes());
     }
 }

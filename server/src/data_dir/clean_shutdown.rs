@@ -148,6 +148,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     #[test]
     fn clean_shutdown_survives_a_round_trip() {
@@ -172,5 +173,14 @@ mod tests {
         fn arbitrary_bytes_are_invalid(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             prop_assert!(CleanShutdown::parse(&bytes).is_err());
         }
+    }
+
+    #[test]
+    fn record_has_fixed_bytes() {
+        let record = CleanShutdown { incarnation: Incarnation(7), at_micros: 1_234 };
+        assert_eq!(
+            CleanShutdown::parse(&pin_bytes("file.clean_shutdown", &record.encode())),
+            Ok(record)
+        );
     }
 }

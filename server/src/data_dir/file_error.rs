@@ -32,6 +32,18 @@ pub enum FileErrorKind {
     Invalid(&'static str),
 }
 
+impl FileErrorKind {
+    /// The file is intact, so it has an extension or a nested version that came after this release.
+    pub(crate) const NEWER_CONTENT: Self = FileErrorKind::Invalid(
+        "data that this release cannot decode; a newer release wrote it: upgrade coronetd",
+    );
+
+    /// Whether an older or a newer release wrote the file, which says nothing about damage.
+    pub fn is_other_release(self) -> bool {
+        matches!(self, FileErrorKind::Version { .. } | Self::NEWER_CONTENT)
+    }
+}
+
 impl FileError {
     pub(crate) fn new(offset: usize, kind: FileErrorKind) -> Self {
         FileError { offset: offset as u64, kind }

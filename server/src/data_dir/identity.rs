@@ -163,6 +163,7 @@ fn temporary_path(dir: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     fn build_identity() -> Identity {
         Identity {
@@ -214,5 +215,11 @@ mod tests {
         page[8] = 9;
         let error = Identity::decode(Path::new("node"), &page).unwrap_err().to_string();
         assert!(error.contains("version 9"), "{error}");
+    }
+
+    #[test]
+    fn identity_has_fixed_bytes() {
+        let page = pin_bytes("file.identity", &build_identity().encode());
+        assert_eq!(Identity::parse(&page), Ok(build_identity()));
     }
 }

@@ -4,8 +4,10 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
-use coronet_ring::Horizon;
 use coronet_ring::bytes::Reader;
+use coronet_ring::gossip::snapshot::Snapshot;
+use coronet_ring::topology::log::{STATE_VERSION, decode_state_owner};
+use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{FileError, FileErrorKind};
 
@@ -54,7 +56,29 @@ pub(crate) fn decode_horizon(content: &[u8]) -> Result<Horizon, FileError> {
     horizon.ok_or_else(|| FileError::new(HEADER_BYTES + content.len(), FileErrorKind::CutOff))
 }
 
+pub(crate) fn decode_stored_topology(view: &Snapshot) -> Result<Option<Topology>, FileError> {
+    let topology = view.delta.topology.as_deref().map(Topology::decode).transpose();
+    topology.map_err(|_| FileError::new(HEADER_BYTES, FileErrorKind::NEWER_CONTENT))
+}
+
+/// Decodes the content of [`TOPOLOGY_LOG`] and returns the node that wrote it.
+pub(crate) fn decode_log_owner(content: &[u8]) -> Result<NodeId, FileError> {
+    let kind = match content.first() {
+        None => FileErrorKind::CutOff,
+        Some(&STATE_VERSION) => FileErrorKind::NEWER_CONTENT,
+        Some(&found) => {
+            FileErrorKind::Version { found: found.into(), supported: STATE_VERSION.into() }
+        }
+    };
+    decode_state_owner(content).ok_or(FileError::new(HEADER_BYTES, kind))
+}
+
 impl StateFile {
+    /// Adds the path of this file in `dir` to an error.
+    pub(crate) fn locate_error(&self, dir: &Path, error: FileError) -> io::Error {
+        io::Error::other(format!("{}: {error}", dir.join(self.name).display()))
+    }
+
     pub fn encode(&self, content: &[u8]) -> AlignedBuf {
         let mut bytes = AlignedBuf::with_capacity(HEADER_BYTES + content.len() + PAGE_BYTES);
         bytes.extend_from_slice(self.magic);
@@ -99,7 +123,7 @@ impl StateFile {
     /// When the file cannot be read or is damaged: the node must not start as if there were none.
     pub(crate) async fn read<E: Env>(&self, env: &E, dir: &Path) -> io::Result<Option<Vec<u8>>> {
         let path = dir.join(self.name);
-        let damaged = |error: FileError| io::Error::other(format!("{}: {error}", path.display()));
+        let damaged = |error| self.locate_error(dir, error);
         let file = match env.open(&path, OpenMode::Read).await {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -141,6 +165,7 @@ impl StateFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     #[test]
     fn damage_is_reported_with_its_offset() {
@@ -160,5 +185,15 @@ mod tests {
             error(&other),
             FileError::new(0, FileErrorKind::WrongMagic(CLUSTER_VIEW.description))
         );
+    }
+
+    #[test]
+    fn state_files_have_fixed_bytes() {
+        for file in [CLUSTER_VIEW, TOPOLOGY_LOG, HORIZON] {
+            let page = pin_bytes(&format!("file.{}", file.name), &file.encode(b"content"));
+            assert_eq!(file.decode_content(&page), Ok(&b"content"[..]));
+        }
+        let horizon = Horizon { cycle: coronet_ring::Cycle(2), stable_point: coronet_ring::Hlc(3) };
+        assert_eq!(decode_horizon(&pin_bytes("horizon", &encode_horizon(horizon))), Ok(horizon));
     }
 }

@@ -1,4 +1,7 @@
 //! The description of a backup, stored as JSON.
+//!
+//! Readers ignore unknown members, and a new member needs `#[serde(default)]`. One that names chunks
+//! needs a new format of the repository: an older `backup rm` would delete those chunks.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -37,10 +37,6 @@ impl SegmentFile {
             bytes: file.size,
         })
     }
-
-    fn to_damage(&self) -> BackupError {
-        BackupError::Damaged(self.path.clone())
-    }
 }
 
 pub struct ChangeLog {
@@ -102,15 +98,14 @@ impl ChangeLog {
         until: u64,
     ) -> Result<LoggedObjects> {
         let mut objects = LoggedObjects::new();
-        let reads = stream::iter(&self.segments).map(|segment| async move {
-            self.repository.read_file(&segment.path).await.map(|bytes| (segment, bytes))
-        });
+        let reads =
+            stream::iter(&self.segments).map(|segment| self.repository.read_file(&segment.path));
         let mut reads = reads.buffered(MAX_CONCURRENT_READS);
-        while let Some((segment, bytes)) = reads.try_next().await? {
-            let fields = split_fields(&bytes).ok_or_else(|| segment.to_damage())?;
+        while let Some(bytes) = reads.try_next().await? {
+            let fields = split_fields(&bytes).ok_or(BackupError::NEWER_FILE)?;
             for [key, object] in fields.as_chunks().0 {
                 let partition = map.partition_of(key).0;
-                let decoded = ObjectRef::decode(object).map_err(|_| segment.to_damage())?;
+                let decoded = ObjectRef::decode(object)?;
                 if partitions.contains(&partition) && find_write_time(&decoded).micros() <= until {
                     let engine_key = [&partition.to_be_bytes(), *key].concat();
                     let known = objects.get(&engine_key).map(Vec::as_slice);
@@ -126,7 +121,7 @@ impl ChangeLog {
     pub async fn read_position(&self) -> Result<Option<Vec<u8>>> {
         let Some(last) = self.segments.last() else { return Ok(None) };
         let bytes = self.repository.read_file(&last.path).await?;
-        let mut fields = split_fields(&bytes).ok_or_else(|| last.to_damage())?;
+        let mut fields = split_fields(&bytes).ok_or(BackupError::NEWER_FILE)?;
         Ok(fields.pop().map(<[u8]>::to_vec))
     }
 

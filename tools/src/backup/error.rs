@@ -1,8 +1,12 @@
 //! Errors of backups and restores.
 
+use std::cmp::Ordering;
+
 use coronet_net::client::ClientError;
 use coronet_net::codec::DecodeError;
 use thiserror::Error;
+
+use super::repository::{FORMAT_VERSION, HEADER_PATH};
 
 pub type Result<T> = std::result::Result<T, BackupError>;
 
@@ -14,7 +18,8 @@ pub enum BackupError {
     NoRepository(String),
     #[error("{0} has other files and is not a repository: use an empty directory or prefix")]
     NotEmpty(String),
-    #[error("the repository has format {0}, which this release cannot read: upgrade coronet")]
+    /// Another release wrote the repository or, if the format is today's, one of its files.
+    #[error("the repository has {}", describe_format(*.0))]
     Format(u32),
     #[error("the key file has {0} bytes, the minimum is 32: use `head -c 32 /dev/urandom`")]
     ShortKey(usize),
@@ -26,7 +31,7 @@ pub enum BackupError {
     Crypto(#[from] aws_lc_rs::error::Unspecified),
     #[error("{0} is missing in the repository: create a new backup")]
     Missing(String),
-    #[error("{0} is damaged: delete it from the repository, then create a new backup")]
+    #[error("{path} is damaged: {advice}", path = .0, advice = advise_on_damage(.0))]
     Damaged(String),
     #[error("cannot read the copy of node {node}: {reason}; to skip it, use --without-node")]
     DamagedCopy { node: String, reason: String },
@@ -50,7 +55,7 @@ pub enum BackupError {
     Unknown(String),
     #[error("backup {0} has none of these nodes: check --addr, or pass --new-cluster")]
     OtherCluster(String),
-    #[error("backup {name} has lost {path}, so no chunk is deleted: remove that backup, too")]
+    #[error("backup {name} has lost {path}, so nothing is deleted: remove that backup, too")]
     Unreadable { name: String, path: String },
     #[error("backup {0} exists: choose another name")]
     Exists(String),
@@ -71,6 +76,28 @@ pub enum BackupError {
     Request { action: String, source: ClientError },
     #[error("interrupted: repeat the command, which skips what is done")]
     Interrupted,
+}
+
+impl BackupError {
+    /// A file has a valid seal, so it is as its writer left it, but cannot be decoded.
+    pub(super) const NEWER_FILE: Self = BackupError::Format(FORMAT_VERSION);
+}
+
+fn describe_format(found: u32) -> String {
+    let formats = format!("format {found}, this release reads format {FORMAT_VERSION}");
+    let newer = "a newer release wrote it: upgrade coronet";
+    match found.cmp(&FORMAT_VERSION) {
+        Ordering::Less => format!("{formats}; an older build wrote it: restore with that build"),
+        Ordering::Equal => format!("an intact file that this release cannot decode; {newer}"),
+        Ordering::Greater => format!("{formats}; {newer}"),
+    }
+}
+
+fn advise_on_damage(path: &str) -> &'static str {
+    match path {
+        HEADER_PATH => "restore it from a copy, because the repository's keys depend on its id",
+        _ => "delete it from the repository, then create a new backup",
+    }
 }
 
 impl From<DecodeError> for BackupError {

@@ -35,6 +35,8 @@ pub mod repository;
 pub mod restore;
 mod restore_key;
 mod stored_env;
+#[cfg(test)]
+mod tests;
 mod transport;
 pub mod verify;
 

@@ -14,7 +14,6 @@ use futures_util::future::try_join_all;
 use super::catalog::{Catalog, NodeCopy};
 use super::change_log::{ChangeLog, LoggedObjects};
 use super::chunk_cache::ChunkCache;
-use super::repository::format_catalog_path;
 use super::stored_env::StoredEnv;
 use super::{BackupError, Repository, Result};
 
@@ -49,8 +48,8 @@ struct OpenEngine<'a> {
 
 impl BackupReader {
     pub fn new(repository: &Repository, catalog: Catalog, memory_bytes: u64) -> Result<Self> {
-        let partition_map = PartitionMap::new(catalog.partitions, 1)
-            .map_err(|_| BackupError::Damaged(format_catalog_path(&catalog.name)))?;
+        let partition_map =
+            PartitionMap::new(catalog.partitions, 1).map_err(|_| BackupError::NEWER_FILE)?;
         Ok(BackupReader {
             partitions: 0..catalog.partitions as u16, // at most 2^15
             catalog,
@@ -135,9 +134,23 @@ impl BackupReader {
         let env =
             StoredEnv::new(&dir, files.map_err(|error| blame_node(node, error))?, &self.cache);
         let reader = CheckpointReader::open(env, &dir).await;
-        let reader = reader.map_err(|error| blame_node(node, error))?;
+        let reader = reader.map_err(|error| blame_node(node, describe_engine_error(&error)))?;
         Ok(OpenEngine { node, partitions: map.range_of(core), reader })
     }
+}
+
+/// The engine's own advice on another version concerns a data directory.
+fn describe_engine_error(error: &coronet_lsm::Error) -> String {
+    let coronet_lsm::Error::UnknownVersion { path, found, supported } = error else {
+        return error.to_string();
+    };
+    let advice = if found < supported {
+        "an older build wrote it: restore with that build"
+    } else {
+        "a newer release wrote it: upgrade coronet"
+    };
+    let path = path.display();
+    format!("{path} has format version {found}, this release reads version {supported}; {advice}")
 }
 
 fn blame_node(node: &NodeCopy, error: impl Display) -> BackupError {

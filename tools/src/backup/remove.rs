@@ -21,15 +21,18 @@ pub fn select_old_backups(catalogs: &[Catalog], count: usize) -> Vec<String> {
 
 /// Returns the number of deleted chunks. The caller holds the lock of the repository. Catalogs go
 /// first, so that an interruption leaves no backup without its chunks.
+///
+/// Deletes nothing unless it can read the catalogs and lists of files of all remaining backups.
 pub async fn remove_backups(repository: &Repository, names: &[String]) -> Result<usize> {
     let known = repository.list_backup_names().await?;
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
         return Err(BackupError::Unknown(format!("backup {name}")));
     }
-    let removed = known.iter().filter(|name| names.contains(name));
-    repository.delete_files(removed.map(|name| format_catalog_path(name).into()).collect()).await?;
-    let remaining = repository.read_catalogs().await?;
-    delete_unused_logs(repository, &remaining).await?;
+    let (removed, kept): (Vec<_>, Vec<_>) = known.iter().partition(|name| names.contains(name));
+    let mut remaining = Vec::new();
+    for name in kept {
+        remaining.push(repository.read_catalog(name).await?);
+    }
     let mut unused = repository.list_chunks().await?;
     for catalog in &remaining {
         for list in catalog.nodes.iter().flat_map(|node| &node.engines) {
@@ -44,6 +47,9 @@ pub async fn remove_backups(repository: &Repository, names: &[String]) -> Result
             }
         }
     }
+    let catalogs = removed.into_iter().map(|name| format_catalog_path(name).into());
+    repository.delete_files(catalogs.collect()).await?;
+    delete_unused_logs(repository, &remaining).await?;
     let paths = unused.iter().map(|chunk| format_chunk_path(*chunk).into());
     repository.delete_files(paths.collect()).await?;
     Ok(unused.len())

@@ -13,8 +13,8 @@ use super::catalog::{Catalog, ChunkId, StoredFile};
 use super::cipher::Cipher;
 use super::{BackupError, Result};
 
-const FORMAT_VERSION: u32 = 1;
-const HEADER_PATH: &str = "repository.json";
+pub(super) const FORMAT_VERSION: u32 = 1;
+pub(super) const HEADER_PATH: &str = "repository.json";
 /// The header stores the chunk id of this text, which distinguishes a wrong key from damage.
 const KEY_CHECK: &[u8] = b"key check";
 
@@ -25,6 +25,19 @@ struct Header {
     id: String,
     /// `None` without encryption.
     key_check: Option<ChunkId>,
+}
+
+impl Header {
+    /// Reads `format` first, because another format may have other members.
+    fn decode(bytes: &[u8], location: &Location) -> Result<Self> {
+        let damaged = |_| BackupError::Damaged(HEADER_PATH.to_owned());
+        let members: serde_json::Value = serde_json::from_slice(bytes).map_err(damaged)?;
+        let foreign = || BackupError::NotEmpty(location.name.clone());
+        match u32::deserialize(members.get("format").ok_or_else(foreign)?).map_err(damaged)? {
+            FORMAT_VERSION => Header::deserialize(members).map_err(damaged),
+            other => Err(BackupError::Format(other)),
+        }
+    }
 }
 
 pub struct Location {
@@ -46,11 +59,7 @@ impl Repository {
     pub async fn open(location: &Location) -> Result<Self> {
         let bytes = fetch_bytes(&location.store, HEADER_PATH).await?;
         let bytes = bytes.ok_or_else(|| BackupError::NoRepository(location.name.clone()))?;
-        let header: Header = serde_json::from_slice(&bytes)
-            .map_err(|_| BackupError::NotEmpty(location.name.clone()))?;
-        if header.format != FORMAT_VERSION {
-            return Err(BackupError::Format(header.format));
-        }
+        let header = Header::decode(&bytes, location)?;
         let cipher = Arc::new(Cipher::new(&header.id, location.secret.as_deref())?);
         match header.key_check {
             None if location.secret.is_some() => Err(BackupError::NotEncrypted),
@@ -87,8 +96,7 @@ impl Repository {
     }
 
     async fn read_json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        serde_json::from_slice(&self.read_file(path).await?)
-            .map_err(|_| BackupError::Damaged(path.to_owned()))
+        serde_json::from_slice(&self.read_file(path).await?).map_err(|_| BackupError::NEWER_FILE)
     }
 
     /// The file appears atomically and is durable on return.

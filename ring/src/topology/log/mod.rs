@@ -20,6 +20,8 @@
 //!   shows its effect; applied twice it changes nothing.
 
 mod codec;
+#[cfg(test)]
+mod format_tests;
 mod lost_log;
 mod output;
 mod voters;

@@ -13,7 +13,9 @@ use coronet_ring::upgrade::{ClusterVersion, Release};
 use thiserror::Error;
 
 use crate::node::keyspaces::with_replicas;
-use crate::node::state_file::{CLUSTER_VIEW, HORIZON, TOPOLOGY_LOG, decode_horizon};
+use crate::node::state_file::{
+    CLUSTER_VIEW, HORIZON, TOPOLOGY_LOG, decode_horizon, decode_log_owner, decode_stored_topology,
+};
 
 /// What a node has saved of its cluster; empty on its first start.
 #[derive(Debug, Clone, Default)]
@@ -42,14 +44,17 @@ impl StoredCluster {
 /// When a file cannot be read or is damaged: the node must not start as if there were none.
 pub async fn read_stored_cluster<E: Env>(env: &E, dir: &Path) -> io::Result<StoredCluster> {
     let horizon = HORIZON.read(env, dir).await?.as_deref().map(decode_horizon).transpose();
-    let path = dir.join(HORIZON.name);
-    let horizon =
-        horizon.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
-    Ok(StoredCluster {
-        horizon: horizon.unwrap_or_default(),
-        view: CLUSTER_VIEW.read(env, dir).await?,
-        topology_log: TOPOLOGY_LOG.read(env, dir).await?,
-    })
+    let horizon = horizon.map_err(|error| HORIZON.locate_error(dir, error))?;
+    let view = CLUSTER_VIEW.read(env, dir).await?;
+    // Gossip skips a topology that it cannot decode, and would then compute the first one again.
+    if let Some(Ok(view)) = view.as_deref().map(snapshot::decode) {
+        decode_stored_topology(&view).map_err(|error| CLUSTER_VIEW.locate_error(dir, error))?;
+    }
+    let topology_log = TOPOLOGY_LOG.read(env, dir).await?;
+    if let Some(log) = &topology_log {
+        decode_log_owner(log).map_err(|error| TOPOLOGY_LOG.locate_error(dir, error))?;
+    }
+    Ok(StoredCluster { horizon: horizon.unwrap_or_default(), view, topology_log })
 }
 
 /// Stores the view that a joining node has fetched from a member.

@@ -70,12 +70,11 @@ impl<E: NodeEnv> Actors<E> {
         let Ok(records) = self.engine.keyspace(ACTORS) else { return Ok(()) };
         let mut scan = records.scan(ScanRange::default()).await?;
         while let Some((key, record)) = scan.next().await? {
-            let mut record = Reader::new(&record);
-            if record.u64() == Some(self.incarnation.0)
-                && let Some(actor) = record.u64()
+            if let Some((incarnation, actor)) = decode_record(&record)
+                && incarnation == self.incarnation
             {
                 // Stored again at the shutdown, because the scrub may drop a damaged record.
-                self.set(to_partition(&key), Actor(actor));
+                self.set(to_partition(&key), actor);
             }
         }
         Ok(())
@@ -150,12 +149,34 @@ impl<E: NodeEnv> Actors<E> {
         batch.in_keyspace(ACTORS);
         for (partition, actor) in self.partitions.clone().zip(&self.current) {
             if actor.get() != self.incarnation.into() {
-                let record = [self.incarnation.0, actor.get().0].map(u64::to_le_bytes);
-                batch.put(&partition.to_be_bytes(), record.as_flattened());
+                let record = encode_record(self.incarnation, actor.get());
+                batch.put(&partition.to_be_bytes(), &record);
             }
         }
         // Twice, because replay mistakes damage in the last batch of the WAL for a torn write.
         self.engine.write(&batch, SyncMode::Durable)?.await?;
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
+    }
+}
+
+fn encode_record(incarnation: Incarnation, actor: Actor) -> Vec<u8> {
+    [incarnation.0, actor.0].map(u64::to_le_bytes).concat()
+}
+
+fn decode_record(record: &[u8]) -> Option<(Incarnation, Actor)> {
+    let mut reader = Reader::new(record);
+    Some((Incarnation(reader.u64()?), Actor(reader.u64()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn record_has_fixed_bytes() {
+        pin_bytes("actor.keyspace", &ACTORS.0.to_le_bytes());
+        let record = pin_bytes("actor.value", &encode_record(Incarnation(1), Actor(2)));
+        assert_eq!(decode_record(&record), Some((Incarnation(1), Actor(2))));
     }
 }

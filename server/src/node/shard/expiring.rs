@@ -30,9 +30,8 @@ impl ExpiringKeyspaces {
         engine_key: &[u8],
     ) {
         if self.0.borrow_mut().insert(keyspace) {
-            let partition = &engine_key[..engine_key.len().min(2)];
             batch.in_keyspace(HINTS);
-            batch.put(&[partition, &keyspace.0.to_be_bytes()].concat(), &[]);
+            batch.put(&encode_marker(keyspace, engine_key), &[]);
         }
     }
 
@@ -43,5 +42,25 @@ impl ExpiringKeyspaces {
         {
             self.0.borrow_mut().insert(KeyspaceId(u32::from_be_bytes(keyspace)));
         }
+    }
+}
+
+fn encode_marker(keyspace: KeyspaceId, engine_key: &[u8]) -> Vec<u8> {
+    let partition = &engine_key[..engine_key.len().min(2)];
+    [partition, &keyspace.0.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn marker_has_fixed_bytes() {
+        pin_bytes("expiring.keyspace", &HINTS.0.to_le_bytes());
+        let keyspaces = ExpiringKeyspaces::default();
+        keyspaces
+            .load_marker(&pin_bytes("expiring.key", &encode_marker(KeyspaceId(17), b"\0\x02key")));
+        assert!(keyspaces.contains(KeyspaceId(17)));
     }
 }

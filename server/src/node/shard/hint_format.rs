@@ -79,6 +79,7 @@ impl HintValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     const VALUE: &[u8] = &[3, 134, 0, 0, 0, 7, 0, 0, 0];
 
@@ -106,5 +107,16 @@ mod tests {
         let engine_key = vec![0; 2 + coronet_net::Limits::default().max_key as usize];
         let key = encode_hint_key(NodeId(7), KeyspaceId(99), &engine_key);
         assert!(key.len() <= coronet_lsm::Options::default().max_key_bytes);
+    }
+
+    #[test]
+    fn hint_has_fixed_bytes() {
+        let key = pin_bytes("hint.key", &encode_hint_key(NodeId(2), KeyspaceId(3), b"\0\x04key"));
+        let value = pin_bytes("hint.value", &HintValue { bytes: 5, written_at: 6 }.encode());
+        assert_eq!(decode_hint(&key, &value), Some((KeyspaceId(3), &b"key"[..])));
+        let (location, _) = HintLocation::parse(&key).unwrap();
+        assert_eq!((location.target, location.partition), (NodeId(2), PartitionId(4)));
+        let value = HintValue::decode(&value).unwrap();
+        assert_eq!((value.bytes, value.written_at), (5, 6));
     }
 }

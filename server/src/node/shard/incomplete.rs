@@ -58,8 +58,8 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         let Ok(markers) = self.engine.keyspace(MARKER_KEYSPACE) else { return Ok(()) };
         let mut scan = markers.scan(ScanRange::default()).await?;
         while let Some((key, _)) = scan.next().await? {
-            if let Some(partition) = key.first_chunk() {
-                self.losses.borrow_mut().insert(PartitionId(u16::from_be_bytes(*partition)), 0);
+            if let Some(partition) = decode_marker(&key) {
+                self.losses.borrow_mut().insert(partition, 0);
             }
         }
         Ok(())
@@ -92,7 +92,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         batch.accept_when_full();
         for partition in partitions {
             self.losses.borrow_mut().insert(partition, self.last_loss.get());
-            batch.put(&partition.0.to_be_bytes(), &[]);
+            batch.put(&encode_marker(partition), &[]);
         }
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
     }
@@ -107,7 +107,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         losses.remove(&loss.partition);
         let mut batch = WriteBatch::new();
         batch.in_keyspace(MARKER_KEYSPACE);
-        batch.delete(&loss.partition.0.to_be_bytes());
+        batch.delete(&encode_marker(loss.partition));
         // If the marker stays, the next start compares the partition once more.
         let _ = self.engine.write(&batch, SyncMode::Buffered);
     }
@@ -126,5 +126,26 @@ impl<E: NodeEnv> ShardInner<E> {
         if !losses.is_empty() {
             self.send_to_control(ControlMessage::Rebuild(losses));
         }
+    }
+}
+
+fn encode_marker(partition: PartitionId) -> [u8; 2] {
+    partition.0.to_be_bytes()
+}
+
+fn decode_marker(key: &[u8]) -> Option<PartitionId> {
+    Some(PartitionId(u16::from_be_bytes(*key.first_chunk()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn marker_has_fixed_bytes() {
+        pin_bytes("incomplete.keyspace", &MARKER_KEYSPACE.0.to_le_bytes());
+        let key = pin_bytes("incomplete.key", &encode_marker(PartitionId(3)));
+        assert_eq!(decode_marker(&key), Some(PartitionId(3)));
     }
 }

@@ -57,6 +57,18 @@ fn describe_damage(cause: impl std::fmt::Display) -> String {
     format!("it is damaged or incomplete ({cause}); copy or record it again")
 }
 
+/// The magic ends with the format version, in two digits. There is none before the first.
+fn describe_other_magic(bytes: &[u8]) -> String {
+    let digits = bytes.strip_prefix(b"CORTRC").and_then(|rest| str::from_utf8(rest.get(..2)?).ok());
+    match digits.and_then(|digits| digits.parse::<u8>().ok()) {
+        Some(found @ 2..) => format!(
+            "it has format version {found}, this release reads version 1; a newer release wrote \
+             it: upgrade coronet"
+        ),
+        _ => "it is not a file of `coronet trace record`; record one".to_owned(),
+    }
+}
+
 impl Trace {
     pub fn read(path: &Path) -> Result<Trace, LabError> {
         let mut bytes = Vec::new();
@@ -67,9 +79,7 @@ impl Trace {
     }
 
     fn decode(bytes: &[u8]) -> Result<Trace, String> {
-        let rest = bytes
-            .strip_prefix(MAGIC)
-            .ok_or("it is not a file of `coronet trace record`; record one")?;
+        let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| describe_other_magic(bytes))?;
         let (body, stored) = rest
             .split_last_chunk()
             .ok_or_else(|| describe_damage(format_args!("only {} bytes", bytes.len())))?;
@@ -114,6 +124,7 @@ impl Trace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixed_bytes::pin_bytes;
 
     fn encode_example() -> Vec<u8> {
         let record =
@@ -148,5 +159,19 @@ mod tests {
             assert!(Trace::decode(&bytes).is_err());
         }
         assert!(Trace::decode(&encode(TraceBatch::default(), 1)).is_err());
+    }
+
+    #[test]
+    fn newer_version_is_told_from_a_foreign_file() {
+        assert!(Trace::decode(b"CORTRC02").unwrap_err().contains("a newer release"));
+        assert!(Trace::decode(b"CORTRCxy").unwrap_err().contains("not a file of"));
+    }
+
+    #[test]
+    fn file_has_fixed_bytes() {
+        assert_eq!(
+            Trace::decode(&pin_bytes("trace_file", &encode_example())).unwrap().records.len(),
+            3
+        );
     }
 }

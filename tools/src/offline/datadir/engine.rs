@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{
     EngineFile, Finding, ManifestReport, WalReport, build_blob_path, check_blob_file,
-    check_manifest, check_manifest_version, check_segment, check_segment_order, check_table,
+    check_file_version, check_manifest, check_manifest_version, check_segment, check_segment_order,
+    check_table,
 };
 use coronet_lsm::{TableId, TableUid};
 
@@ -51,6 +52,16 @@ fn find_other_version(dir: &Path) -> Option<(PathBuf, Finding)> {
             Some((path, version))
         },
     )
+}
+
+/// Returns the bytes of a file that this release can judge, and reports any other.
+fn read_file(path: &Path, out: &mut Report) -> Option<Vec<u8>> {
+    let bytes = std::fs::read(path).inspect_err(|error| out.add_unreadable(path, error)).ok()?;
+    if let Some(version) = check_file_version(&bytes) {
+        out.add_unchecked_file(path, &version);
+        return None;
+    }
+    Some(bytes)
 }
 
 fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
@@ -119,13 +130,11 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
 /// Verifies the WAL segments, and the order of those that recovery would replay.
 fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Report) {
     let mut live = Vec::new();
+    let mut has_read_all = true;
     for path in paths {
-        let bytes = match std::fs::read(path) {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                out.add_unreadable(path, &error);
-                continue;
-            }
+        let Some(bytes) = read_file(path, out) else {
+            has_read_all = false;
+            continue;
         };
         let report = check_segment(&bytes, |_| {});
         let floor = manifest.map_or(0, |manifest| manifest.wal_floor);
@@ -142,7 +151,8 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
         }
     }
     live.sort_by_key(|segment| segment.report.generation);
-    if let Some(manifest) = manifest {
+    // An unread segment would look like a gap.
+    if let Some(manifest) = manifest.filter(|_| has_read_all) {
         add_order_findings(&mut live, manifest.wal_floor);
     }
     for Segment { path, bytes, report } in live {
@@ -189,10 +199,7 @@ fn verify_tables(
 
 /// `uid` is the SSTable's identity according to the manifest.
 fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) => return out.add_unreadable(path, &error),
-    };
+    let Some(bytes) = read_file(path, out) else { return };
     let mut report = check_table(&bytes, |_, _| {});
     if let Some(expected) = uid
         && let Some(info) = &report.info
@@ -235,10 +242,7 @@ fn verify_blob_files(
 
 /// `piece_bytes` is the size of all pieces according to the manifest.
 fn verify_blob_file(path: &Path, uid: TableUid, piece_bytes: Option<u64>, out: &mut Report) {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) => return out.add_unreadable(path, &error),
-    };
+    let Some(bytes) = read_file(path, out) else { return };
     let mut report = check_blob_file(&bytes, |_, _| {});
     let is_complete = piece_bytes.is_none_or(|bytes| bytes == report.piece_bytes);
     if report.findings.is_empty() && (report.uid != Some(uid) || !is_complete) {

@@ -30,7 +30,7 @@ struct Totals {
     missing: u64,
     /// Files and directories that Coronet did not create.
     unknown: u64,
-    /// Data directories and engines of another release; none of their files is counted.
+    /// Data directories, engines and single files of another release; in no other count.
     unchecked: u64,
 }
 
@@ -95,6 +95,12 @@ impl Report {
         self.print_damage(file, Some(version.offset), &what);
     }
 
+    pub fn add_unchecked_file(&mut self, file: &Path, version: &Finding) {
+        self.totals.unchecked += 1;
+        let what = format!("{}; the file is not checked", version.what);
+        self.print_damage(file, Some(version.offset), &what);
+    }
+
     /// Prints and resets the totals.
     pub fn finish_dir(&mut self, dir: &Path) -> Exit {
         let totals = std::mem::take(&mut self.totals);
@@ -149,7 +155,7 @@ impl Totals {
         };
         let other_release = match unchecked {
             0 => String::new(),
-            _ => format!("; {unchecked} directories of another release"),
+            _ => format!("; {unchecked} files or directories of another release"),
         };
         format!(
             "{verdict}: {files} files, {bytes} bytes: {intact} intact, {unused} unused, {damaged} \

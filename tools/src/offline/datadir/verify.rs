@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{EngineFile, Finding};
 use coronet_server::data_dir::legacy::Converted;
-use coronet_server::data_dir::{FileErrorKind, Identity, core_dir, generation_dir};
+use coronet_server::data_dir::{Identity, core_dir, generation_dir};
 use coronet_server::inspect::{Content, FileKind};
 
 use super::VerifyArgs;
@@ -58,8 +58,11 @@ const LOCK_FILE: &str = "LOCK";
 
 fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
     let node = dir.join(FileKind::Identity.name());
-    if let Some(version) = find_other_version(&node) {
-        return out.add_unchecked(&node, &version);
+    for kind in FileKind::ALL {
+        let path = dir.join(kind.name());
+        if let Some(version) = find_other_version(&path, kind) {
+            return out.add_unchecked(&path, &version);
+        }
     }
     let mut generations = Vec::new();
     let mut identity = None;
@@ -99,13 +102,11 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
     verify_generations(dir, &generations, identity.as_ref(), out);
 }
 
-/// Describes the version of an identity that another release wrote. This release does not know
+/// Describes the version of a small file that another release wrote. This release does not know
 /// which files belong in such a directory.
-fn find_other_version(identity: &Path) -> Option<Finding> {
-    let page = std::fs::read(identity).ok()?;
-    let error = FileKind::Identity.read(&page).err()?;
-    let is_version = matches!(error.kind, FileErrorKind::Version { .. });
-    is_version.then(|| Finding::new(error.offset, error.to_string()))
+fn find_other_version(path: &Path, kind: FileKind) -> Option<Finding> {
+    let error = kind.read(&std::fs::read(path).ok()?).err()?;
+    error.kind.is_other_release().then(|| Finding::new(error.offset, error.to_string()))
 }
 
 fn verify_conversion_record(path: &Path, out: &mut Report) {

@@ -163,3 +163,18 @@ pub(super) fn decode_entry_key(encoded: &[u8]) -> Option<(LogOffset, &[u8])> {
     reader.take(size_of::<PartitionId>())?;
     Some((LogOffset::read(&mut reader)?, reader.rest()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn feed_log_has_fixed_bytes() {
+        pin_bytes("feed_log.keyspace", &to_tree_id(KeyspaceId(17)).0.to_le_bytes());
+        pin_bytes("feed_log.slots", &[SLOT_INDEX, SLOT_STAMP, SLOT_FLOOR, SLOT_FIRST_STAMP]);
+        let offset = LogOffset { index: 2, stamp: 3 };
+        let key = pin_bytes("feed_log.key", &encode_entry_key(PartitionId(1), offset, b"key"));
+        assert_eq!(decode_entry_key(&key), Some((offset, &b"key"[..])));
+    }
+}

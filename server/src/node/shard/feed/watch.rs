@@ -40,8 +40,14 @@ pub(in crate::node::shard) fn execute_watch<E: NodeEnv>(
         keyspace.id.bind_hash(key_hash(watch.prefix)) ^ origin ^ shard.config.context_secret;
     let position = match watch.position {
         [] => FeedPosition::new(watch.origin),
-        bytes => FeedPosition::decode(bytes, binding, shard.partition_map.partitions())
-            .map_err(|error| RequestError::new(ErrorCode::BadCursor, error.to_string()))?,
+        bytes => FeedPosition::decode(bytes, binding, shard.partition_map.partitions()).map_err(
+            |_| {
+                RequestError::new(
+                    ErrorCode::BadCursor,
+                    FeedPosition::describe_refusal(bytes, binding),
+                )
+            },
+        )?,
     };
     let arrived = to_micros(reply.to.arrived);
     let timeout = compute_deadline(request.header, reply.to.arrived).saturating_sub(arrived);

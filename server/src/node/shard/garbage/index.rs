@@ -46,10 +46,13 @@ impl Candidate {
         [&prefix[..], &self.keyspace.0.to_be_bytes(), &self.key].concat()
     }
 
+    fn encode_value(&self) -> [[u8; 8]; 2] {
+        [self.digest, self.written.0].map(u64::to_le_bytes)
+    }
+
     pub(super) fn write(&self, batch: &mut WriteBatch) {
-        let value = [self.digest, self.written.0].map(u64::to_le_bytes);
         batch.in_keyspace(CANDIDATES);
-        batch.put(&self.encode_index_key(), value.as_flattened());
+        batch.put(&self.encode_index_key(), self.encode_value().as_flattened());
     }
 
     fn decode(index_key: &[u8], value: &[u8]) -> Option<Self> {
@@ -258,5 +261,27 @@ impl<E: NodeEnv> GarbageIndex<E> {
             |found: Candidate| KeyDigest { key: found.key, digest: found.digest, bytes: 0 };
         let entries = page.into_iter().map(to_entry).collect();
         Ok(LeafKeysPage { entries, next, ..LeafKeysPage::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn candidate_has_fixed_bytes() {
+        let candidate = Candidate {
+            partition: PartitionId(1),
+            cycle: Cycle(2),
+            keyspace: KeyspaceId(3),
+            key: b"key".to_vec(),
+            digest: 4,
+            written: Hlc(5),
+        };
+        pin_bytes("candidate.keyspace", &CANDIDATES.0.to_le_bytes());
+        let key = pin_bytes("candidate.key", &candidate.encode_index_key());
+        let value = pin_bytes("candidate.value", candidate.encode_value().as_flattened());
+        assert_eq!(Candidate::decode(&key, &value), Some(candidate));
     }
 }
