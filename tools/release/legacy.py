@@ -1,0 +1,40 @@
+"""What the recorder must know of release 57a38a05, which has other names and no `example-config`."""
+
+OLD_WORDS = {
+    "coronet datadir ": "coronet folder ",
+    "coronet wal ": "coronet log ",
+    "CORONET_CLUSTER_INITIAL_NODES=": "CORONET_CLUSTER_NODES=",
+    " CORONET_CLUSTER_REPAIR_INTERVAL=1h": "",
+    " CORONET_CLUSTER_REPAIR_INTERVAL=5s": "",
+    " CORONET_CLUSTER_REPAIR_RATE=0": "",
+}
+
+SETTINGS = {
+    "data_dir": '"/var/lib/coronet"',
+    "insecure": "true",
+    "partitions": "64",
+    "listen.clients": '"127.0.0.1:4720"',
+    "listen.peers": '"127.0.0.1:4721"',
+    "listen.http": '"127.0.0.1:4722"',
+    "cores.data": '"all"',
+    "cores.control": '"shared"',
+    "cluster.name": '"shop"',
+    "cluster.nodes": '"127.0.0.1:4721, 127.0.0.1:4731"',
+    "cluster.address": '"127.0.0.1:4721"',
+    "cluster.replicas": "2",
+    "cluster.rack": '"attic"',
+    "cluster.quorum": '"strict"',
+    "cluster.key": '"sesame"',
+    "memory.cache": '"32 MiB"',
+    "memory.memtable": '"8 MiB"',
+    "write.durability": '"buffered"',
+    "write.sync_interval": '"20 ms"',
+    "write.blind": '"siblings"',
+    "limits.key": '"1 KiB"',
+    "limits.value": '"1 MiB"',
+    "limits.in_flight": "64",
+    "limits.output": '"4 MiB"',
+    "limits.connections": "100",
+    "limits.idle": '"60 s"',
+    "limits.commit_wait": '"5 s"',
+}

@@ -1,0 +1,143 @@
+"""Runs the programs of one release in a scratch directory, on a loopback address of its own."""
+
+import os
+import random
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+TIMEOUT_SECONDS = 120
+"""Longest wait for anything; it allows for a host that runs other tests."""
+LISTENERS = ("clients", "peers", "http", "resp")
+NODES = ("1", "2", "3")
+RECORDING_HOST = "127.200.200.200"
+"""Nodes of a frozen cluster still dial this address, so no test may listen on it."""
+
+
+class StepError(Exception):
+    """A step could not be run, so the steps after it are pointless."""
+
+
+@dataclass(frozen=True)
+class Programs:
+    coronet: Path
+    coronetd: Path
+    source: Path
+
+
+def wait_until(what: str, is_reached: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not is_reached():
+        if time.monotonic() > deadline:
+            raise StepError(f"waited {TIMEOUT_SECONDS} s in vain until {what}")
+        time.sleep(0.1)
+
+
+def draw_host() -> str:
+    """All hosts have the same length, so that a reply with an address has a fixed layout."""
+    return "127." + ".".join(str(random.randrange(100, 200)) for _ in range(3))
+
+
+def is_free(address: tuple[str, int]) -> bool:
+    try:
+        socket.create_server(address).close()
+    except OSError:
+        return False
+    return True
+
+
+class Sandbox:
+    def __init__(self, programs: Programs, directory: Path, host: str) -> None:
+        self.programs = programs
+        self.directory = directory
+        # Release 57a38a05 needs the same ports at each start of a cluster.
+        candidates = ((host, port) for port in range(18000, 19000))
+        free = (address for address in candidates if host == RECORDING_HOST or is_free(address))
+        self.addresses = {listener + node: next(free) for node in NODES for listener in LISTENERS}
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def expand(self, word: str) -> str:
+        """Replaces `{clients1}`, `{peers2}` and so on by these addresses."""
+        for name, (host, port) in self.addresses.items():
+            word = word.replace(f"{{{name}}}", f"{host}:{port}")
+        return word
+
+    def _prepare(self, words: list[str]) -> tuple[list[str], dict[str, str]]:
+        """As in a shell, variables may precede the program, and `*` matches files."""
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(("CORONET_", "PYTHON"))}
+        environment |= {"PYTHONPATH": str(self.programs.source / "net/python"), "NO_COLOR": "1"}
+        words = [self.expand(word) for word in words]
+        while "=" in words[0]:
+            name, _, value = words.pop(0).partition("=")
+            environment[name] = value
+        if words[0] == "coronet":
+            environment.setdefault("CORONET_ADDR", self.expand("{clients1}"))
+        command = {
+            "coronet": [str(self.programs.coronet)],
+            "coronetd": [str(self.programs.coronetd)],
+            "python3": ["python3", "-B"],
+        }[words[0]]
+        for word in words[1:]:
+            command += sorted(map(str, self.directory.glob(word))) if "*" in word else [word]
+        return command, environment
+
+    def run(self, words: list[str]) -> subprocess.CompletedProcess[str]:
+        command, environment = self._prepare(words)
+        return subprocess.run(
+            command,
+            cwd=self.directory,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            errors="backslashreplace",
+            timeout=TIMEOUT_SECONDS,
+        )
+
+    def spawn(self, name: str, words: list[str]) -> None:
+        command, environment = self._prepare(words)
+        with (self.directory / f"{name}.out").open("wb") as log:
+            self._processes[name] = subprocess.Popen(
+                command, cwd=self.directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def start_node(self, node: str, data_dir: str, variables: list[str]) -> None:
+        # The kernel releases the ports of a killed process with a short delay.
+        wait_until("the ports are free", lambda: all(is_free(self.addresses[name + node]) for name in LISTENERS))
+        common = [f"CORONET_LISTEN_{name.upper()}={{{name}{node}}}" for name in ("clients", "peers", "http")]
+        common += ["CORONET_CORES_DATA=1", "CORONET_PARTITIONS=16", "CORONET_LIMITS_CONNECTIONS=100"]
+        self.spawn(node, [*common, *variables, "coronetd", "--data-dir", data_dir])
+        process = self._processes[node]
+        wait_until(f"node {node} is ready", lambda: process.poll() is not None or " ready: " in self._read_log(node))
+        if process.poll() is not None:
+            raise StepError(f"node {node} has exited with code {process.returncode}")
+
+    def end(self, name: str, signal: int) -> None:
+        self._processes[name].send_signal(signal)
+        self._processes[name].wait(TIMEOUT_SECONDS)
+
+    def kill_all(self) -> None:
+        for process in self._processes.values():
+            process.kill()
+            process.wait()
+
+    def _read_log(self, name: str) -> str:
+        return (self.directory / f"{name}.out").read_text(errors="replace")
+
+    def read_logs(self) -> str:
+        return "".join(f"--- process {name} ---\n{self._read_log(name)}" for name in self._processes)
+
+
+@contextmanager
+def open_sandbox(programs: Programs, host: str) -> Iterator[Sandbox]:
+    with TemporaryDirectory() as directory:
+        sandbox = Sandbox(programs, Path(directory), host)
+        try:
+            yield sandbox
+        finally:
+            sandbox.kill_all()
