@@ -61,9 +61,13 @@ def describe_command(sandbox: Sandbox, command: list[str]) -> Iterator[str]:
 def is_hidden_option(sandbox: Sandbox, command: list[str], fact: str) -> bool:
     """Whether `fact` names an option or a flag that the help omits, but the command still takes."""
     kind, _, name = fact.partition(" ")
+    if kind not in ("flag", "option") or not name.startswith("--"):
+        return False
+    # With -h the command never runs. One that takes any word as an argument treats both names alike.
+    error, unknown = (sandbox.run([*command, f"{word}=1", "-h"]).stderr for word in (name, f"{name}-misspelled"))
     if kind == "flag":
-        return sandbox.run([*command, f"{name}=1", "-h"]).stderr.startswith("error: unexpected value")
-    return kind == "option" and sandbox.run([*command, name]).stderr.startswith("error: a value is required")
+        return error.startswith("error: unexpected value")
+    return "unexpected" in unknown and "unexpected" not in error
 
 
 def try_setting(sandbox: Sandbox, name: str, value: str) -> Iterator[str]:

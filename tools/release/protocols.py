@@ -45,15 +45,19 @@ def read_frame(stream: BufferedRWPair) -> bytes:
 
 
 def exchange_frame(stream: BufferedRWPair, request: bytes, ranges: str) -> Iterator[str]:
-    """`ranges`, such as `0:8,16:`, select the bytes of the last body that never vary; `-` selects none."""
+    """`ranges`, such as `0:8,16:`, select the bytes of the joined bodies that never vary; `-` selects none."""
     stream.write(request)
     stream.flush()
     reply = read_frame(stream)
+    body = reply[HEADER_BYTES:]
     while reply[10] & FLAG_MORE:
         reply = read_frame(stream)
+        body += reply[HEADER_BYTES:]
     yield f"version, operation, flags and id = {reply[8:20].hex()}"
     yield f"status = {reply[28:30].hex()}"
-    body = re.sub(rb"127(\.\d{3}){3}:\d{5}", b"127.000.000.000:00000", reply[HEADER_BYTES:])
+    body = re.sub(rb"127(\.\d{3}){3}:\d{5}", b"127.000.000.000:00000", body)
+    if reply[29]:  # The text of an error is for people.
+        body = body[:4]
     for start, end in re.findall(r"(\d+):(\d*)", ranges):
         yield f"body[{start}:{end}] = {body[int(start) : int(end or len(body))].hex()}"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records the samples of a release in server/tests/releases/RELEASE. It adds what is missing, and overwrites nothing."""
+"""Records the samples of a release in server/tests/releases/RELEASE. Adds what is missing, overwrites nothing."""
 
 import argparse
 import json
@@ -148,7 +148,7 @@ def main() -> None:
             parser.error(f"{path} is missing: check the path, and build the release")
     try:
         record_release(programs, RELEASES / args.release)
-    except StepError as error:
+    except (StepError, subprocess.CalledProcessError) as error:
         sys.exit(str(error))
 
 
