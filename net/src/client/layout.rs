@@ -26,6 +26,7 @@ pub struct Layout {
     node_id: NodeId,
     limits: Limits,
     ports: Vec<u16>,
+    features: u64,
 }
 
 impl Layout {
@@ -47,6 +48,7 @@ impl Layout {
             node_id: hello.node_id,
             limits: hello.limits,
             ports: hello.ports.clone(),
+            features: hello.features,
         })
     }
 
@@ -62,6 +64,11 @@ impl Layout {
     /// Number of partitions of the hash space; the same on every node of a cluster.
     pub fn partitions(&self) -> u32 {
         self.map.partitions()
+    }
+
+    /// Feature bits of the node, as in [`HelloReply::features`].
+    pub fn features(&self) -> u64 {
+        self.features
     }
 
     /// Epoch of the node's placement table.

@@ -18,7 +18,7 @@ pub struct Hello<'a> {
     pub max_version: u8,
     /// Core that should serve the connection, or [`CoreId::ANY`].
     pub wanted_core: CoreId,
-    /// Feature bits of the client; none are defined yet.
+    /// Feature bits of the client: [`Hello::CURRENT_REPLIES`].
     pub features: u64,
     /// Name of the client, shown to operators.
     pub name: &'a str,
@@ -26,12 +26,16 @@ pub struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
+    /// The client reads the replies of this crate. Without the bit, a node may send those of
+    /// release 57a38a05.
+    pub const CURRENT_REPLIES: u64 = 1;
+
     pub fn new(wanted_core: CoreId, name: &'a str) -> Self {
         Self {
             min_version: MIN_VERSION,
             max_version: VERSION,
             wanted_core,
-            features: 0,
+            features: Self::CURRENT_REPLIES,
             name,
             credentials: None,
         }
@@ -94,7 +98,7 @@ pub struct HelloReply {
     pub epoch: Epoch,
     pub node_id: NodeId,
     pub incarnation: Incarnation,
-    /// Feature bits of the node; none are defined yet.
+    /// Feature bits of the node: [`HelloReply::ASSUMES_OLD_CLIENTS`].
     pub features: u64,
     pub limits: Limits,
     /// Most requests the client may have in flight on the connection.
@@ -106,6 +110,9 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
+    /// The node takes a client that does not reveal its release for one of 57a38a05.
+    pub const ASSUMES_OLD_CLIENTS: u64 = 1;
+
     pub fn write(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(&[self.version, 0]);
         body.extend_from_slice(&self.core.0.to_le_bytes());

@@ -84,6 +84,11 @@ impl Config {
         SETTINGS.iter().map(|setting| self.describe_setting(setting)).collect()
     }
 
+    /// The value of a setting that has a default, as text.
+    pub(super) fn find_value(&self, setting: &Setting) -> &str {
+        self.overrides.get(setting.name).map_or(setting.sample, |given| &given.value)
+    }
+
     fn describe_setting(&self, setting: &Setting) -> SettingStatus {
         let given = self.overrides.get(setting.name);
         let default = setting.has_default.then(|| setting.sample.to_owned());

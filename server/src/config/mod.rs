@@ -15,6 +15,7 @@ mod effective;
 mod error;
 mod example;
 mod legacy;
+mod legacy_clients;
 pub(crate) mod memory;
 mod names;
 mod peer_address;
@@ -49,6 +50,7 @@ const HTTP_PORT_OFFSET: u16 = 2;
 const CLIENT_VARIABLES: &[&str] = &[
     "CORONET_ADDR",
     "CORONET_KEYSPACE",
+    "CORONET_COMPAT",
     "CORONET_CA",
     "CORONET_CERT",
     "CORONET_CERT_KEY",

@@ -7,12 +7,12 @@ use std::time::Duration;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use toml::Value;
 
-use super::cluster;
 use super::setting::Setting;
 use super::value::{
     read_boolean, read_control_cores, read_count, read_data_cores, read_duration, read_size,
     read_text,
 };
+use super::{cluster, legacy_clients};
 use crate::node::BlindWrites;
 
 /// In the order of the example file.
@@ -202,6 +202,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .default("10 s")
         .help("How long a node behind a load balancer still serves after SIGTERM."),
+    legacy_clients::CLIENTS,
+    legacy_clients::EXCEPTIONS,
 ];
 
 fn set_field<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use coronet_net::client::{Client, blocking, tls};
+use coronet_net::codec::HelloReply;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::upgrade::ClusterVersion;
@@ -23,6 +24,8 @@ pub(super) struct JoinedView {
     pub encoded: Vec<u8>,
     /// Fixed for the whole cluster.
     pub partitions: u32,
+    /// Clients of release 57a38a05 use that node, so they will find this one, too.
+    pub has_old_clients: bool,
 }
 
 /// Fetches the cluster view for the first start. Returns `None` if the data directory has a view,
@@ -71,7 +74,8 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         }
         Some(topology) => {
             let partitions = topology.table().partitions();
-            Ok(Some(JoinedView { encoded, partitions }))
+            let has_old_clients = client.layout().features() & HelloReply::ASSUMES_OLD_CLIENTS != 0;
+            Ok(Some(JoinedView { encoded, partitions, has_old_clients }))
         }
         None => {
             Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))

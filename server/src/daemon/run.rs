@@ -28,6 +28,7 @@ use crate::config::{Config, ControlCores};
 use crate::data_dir::legacy::{Converted, MigrationOptions, migrate};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::access::NodeName;
+use crate::node::legacy::ClientPolicy;
 use crate::node::{
     Cluster, ClusterConfig, Control, ControlId, ControlRole, IS_OPTIMIZED, Limits, NodeCore,
     NodeEnv, SecondaryControl, Shard, ShardConfig, StoredCluster, read_stored_cluster,
@@ -66,6 +67,7 @@ struct NodeSetup {
     peer_listener: Mutex<Option<TcpListener>>,
     cluster: ClusterConfig,
     security: Security,
+    client_policy: ClientPolicy,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -124,6 +126,7 @@ pub(super) fn run_node(
         front_end_listeners: Mutex::new(front_end_listeners),
         peer_listener: Mutex::new(peer_listener),
         security,
+        client_policy: config.derive_client_policy(converted.is_some()),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -165,6 +168,7 @@ fn open_data_dir(
         engine: build_engine_options(config, cores),
     };
     let path = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
+    let context_secret = config.cluster.derive_context_key();
     let replaced = config.cluster.replace;
     let cluster_replicas =
         config.cluster.is_clustered().then(|| config.cluster.effective_replicas());
@@ -176,7 +180,7 @@ fn open_data_dir(
             read_free_bytes: &|| read_free_bytes(&path),
             on_progress: &extend_start_timeout,
         };
-        let converted = migrate(&context.env, &path, &migration).await?;
+        let mut converted = migrate(&context.env, &path, &migration).await?;
         if let Some(replaced) = replaced {
             let found = DataDir::adopt_node_id(&context.env, &path, &options, replaced).await?;
             if found != replaced {
@@ -191,6 +195,10 @@ fn open_data_dir(
             None => DataDir::open(&context.env, &path, &options).await?,
         };
         if let Some(view) = joined_view {
+            // Before the view: a node that has its view does not ask again.
+            if view.has_old_clients && converted.is_none() {
+                converted.insert(Converted { context_secret }).write(&context.env, &path).await?;
+            }
             let stored = store_cluster_view(&context.env, &path, &view.encoded).await;
             stored.map_err(DaemonError::ClusterView)?;
         }
@@ -406,7 +414,9 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
     let shard = if is_data_core {
         let dir = setup.data.core_dir(core.0);
         let opened = Shard::open(env.clone(), &dir, setup.shard.clone()).await;
-        Some(opened.map_err(|cause| DaemonError::Engine { core, cause })?)
+        let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
+        shard.set_client_policy(setup.client_policy.clone());
+        Some(shard)
     } else {
         None
     };
@@ -461,6 +471,12 @@ fn log_ready(setup: &NodeSetup, ready: &ReadyNode) {
         log_line(
             "coronetd: this build is not optimized and runs up to 15 times slower; build with \
              --release before you measure or deploy it",
+        );
+    }
+    if setup.client_policy.assumes_old {
+        log_line(
+            "coronetd: clients that do not reveal their release get the replies of 57a38a05; for \
+             Rust clients of 4d45d51d, set legacy.clients or legacy.client_exceptions",
         );
     }
     let mut clients = ready.client_address.to_string();

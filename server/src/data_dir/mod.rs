@@ -5,7 +5,7 @@
 //! DIR/LOCK                    flock, held while the node runs (`rt::preflight`)
 //! DIR/node                    identity; names the valid generation of engines
 //! DIR/clean_shutdown          exists while the node is down after a clean shutdown
-//! DIR/converted               exists if release 57a38a05 created the directory (`legacy`)
+//! DIR/converted               exists if release 57a38a05 created the directory or its cluster (`legacy`)
 //! DIR/gen-000001/core-000/    one engine per data core
 //! DIR/checkpoints/NAME/       a checkpoint, itself a data directory
 //! ```

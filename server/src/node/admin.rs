@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use coronet_net::codec::{AdminRequest, StatsReply};
+use coronet_net::codec::AdminRequest;
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::{CoreId, Epoch};
 
 use super::CoreMessage;
+use super::legacy::write_counters;
 use super::message::{AdminCommand, AdminTask, CoreDone, RepairCommand, ReplyAddress};
 
 impl From<&AdminRequest<'_>> for AdminCommand {
@@ -133,9 +134,9 @@ impl AdminJob {
         let sums = self.sums.iter().map(|(name, value)| (name.as_str(), *value));
         let reply = match self.error {
             Some((code, text)) => self.reply_to.encode_error(code, &text),
-            None => self
-                .reply_to
-                .encode_reply(Status::Ok, Epoch(0), |body| StatsReply::write(body, sums)),
+            None => {
+                self.reply_to.encode_reply(Status::Ok, Epoch(0), |body| write_counters(body, sums))
+            }
         };
         (self.reply_to.core, reply)
     }
@@ -145,6 +146,7 @@ impl AdminJob {
 mod tests {
     use coronet_lsm::env::Nanos;
     use coronet_net::Op;
+    use coronet_net::codec::StatsReply;
 
     use super::*;
     use crate::node::ConnId;

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::codec::StatsReply;
 use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
 use super::control_layout::{ControlId, ControlLayout};
+use super::legacy::write_counters;
 use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
 use super::monitor::{CoreCondition, CpuSample, Health};
 use super::report_collector::{Collector, ReportRequest};
@@ -282,7 +282,7 @@ impl<E: NodeEnv> State<E> {
         }
         counters.extend(cluster);
         let counters = counters.iter().map(|(name, value)| (name.as_str(), *value));
-        reply_to.send_ok(&self.env, |body| StatsReply::write(body, counters));
+        reply_to.send_ok(&self.env, |body| write_counters(body, counters));
     }
 
     fn ping_cores(&mut self) {

@@ -23,6 +23,7 @@ mod env;
 mod expected_size;
 mod explain;
 mod keyspaces;
+pub mod legacy;
 mod live_settings;
 mod load_shedding;
 mod map;

@@ -21,6 +21,8 @@ pub(super) struct ObjectView {
     pub conflicts: Conflicts,
     /// Milliseconds since the Unix epoch: values that have expired by then are not returned.
     pub now: u64,
+    /// Replies say when a sibling expires. Clients of release 57a38a05 cannot read that field.
+    pub has_expiry: bool,
 }
 
 /// The result of merging the typed siblings of an object.
@@ -42,7 +44,7 @@ impl ObjectView {
         let mut status = Status::NotFound;
         for sibling in select_visible(&object, self.conflicts, self.now) {
             let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
-            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_ref()) {
+            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry) {
                 status = Status::Ok;
                 reply.push(sibling);
             }
@@ -69,7 +71,7 @@ impl ObjectView {
         let is_typed = object.siblings().any(|sibling| sibling.typed);
         let typed = if is_typed { self.encode_typed_value(&object)? } else { None };
         let mut siblings = select_visible(&object, self.conflicts, self.now)
-            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_ref()))
+            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry))
             .peekable();
         if siblings.peek().is_some() {
             let mut reply = writer.push_found(index);
@@ -110,13 +112,15 @@ pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, Obje
 fn to_reply_sibling<'a>(
     sibling: &SiblingRef<'a>,
     merged: Option<&'a MergedValue>,
+    has_expiry: bool,
 ) -> Option<ReplySibling<'a>> {
     let merged = if sibling.typed { Some(merged?) } else { None };
+    let expiry = merged.and_then(|merged| merged.expiry).unwrap_or(sibling.expiry);
     Some(ReplySibling {
         hlc: sibling.hlc,
         tombstone: false,
         typed: sibling.typed,
-        expiry: merged.and_then(|merged| merged.expiry).unwrap_or(sibling.expiry),
+        expiry: if has_expiry { expiry } else { Expiry::NEVER },
         value: merged.map_or(sibling.value, |merged| &merged.encoded),
     })
 }

@@ -15,6 +15,7 @@ _MAX_CONTEXT_BYTES = 5142
 _MAX_HELLO_FIELD_BYTES = 255
 _MAX_PAGE_KEYS = 10_000
 _MAX_POSITION_BYTES = 256 << 10
+_FEATURE_CURRENT_REPLIES = 1
 _FEED_ORIGINS = {"now": 0, "oldest": 1}
 _FORMAT_GET_REPLY = 1
 _MAX_WATCH_WAIT_MS = 1000
@@ -74,7 +75,7 @@ def split_position(position: bytes) -> tuple[int, bytes]:
 
 
 def build_hello(core: int, settings: ClientSettings) -> Request:
-    body = pack("<BBHQ", VERSION, VERSION, core, 0)
+    body = pack("<BBHQ", VERSION, VERSION, core, _FEATURE_CURRENT_REPLIES)
     body += _encode_short_field("name", settings.name, _MAX_HELLO_FIELD_BYTES)
     if settings.user is not None:
         body += _encode_short_field("user", settings.user, _MAX_HELLO_FIELD_BYTES)

@@ -1,4 +1,5 @@
 //! The file `converted`: the directory comes from release 57a38a05. Checkpoints get a copy.
+//! A node that joins a cluster with clients of that release writes the file, too.
 
 use std::io;
 use std::path::Path;
@@ -58,7 +59,7 @@ impl Converted {
         })
     }
 
-    pub(super) async fn write<E: Env>(self, env: &E, dir: &Path) -> Result<(), DataDirError> {
+    pub(crate) async fn write<E: Env>(self, env: &E, dir: &Path) -> Result<(), DataDirError> {
         let content = [&[Self::VERSION][..], &self.context_secret.to_le_bytes()].concat();
         let written = CONVERTED.write(env, dir, &content).await;
         written.map_err(|error| DataDirError::io("write", &dir.join(CONVERTED.name), &error))

@@ -10,7 +10,7 @@ use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 use super::Cluster;
 use crate::node::counters::CoordinationCounters;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
-use crate::node::{NodeEnv, ReplyAddress};
+use crate::node::{NodeEnv, ReplyAddress, legacy};
 
 impl<E: NodeEnv> Cluster<E> {
     /// The counters that STATS reports under `cluster.`.
@@ -63,6 +63,10 @@ impl<E: NodeEnv> Cluster<E> {
             table,
             missing: state.members.gossip.missing_nodes().to_vec(),
         };
+        if reply_to.tag.is_old_client {
+            let table = state.members.placement_table();
+            return legacy::send_topology(&state.env, reply_to, body, table);
+        }
         reply_to.send_placement(&state.env, state.members.epoch(), |into| body.write(into));
     }
 

@@ -26,9 +26,10 @@ impl<E: NodeEnv> Shard<E> {
     /// Records the origin of a connection, before any input. Without this call, the client cannot
     /// log in.
     pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
-        if let Some(access) = self.inner.access.get()
-            && let Some(mut conn) = self.inner.connections.get(conn)
-        {
+        let Some(mut conn) = self.inner.connections.get(conn) else { return };
+        let find_host = || Some(origin().address?.ip());
+        conn.is_excepted_host = self.inner.client_policy.borrow().is_excepted_host(find_host);
+        if let Some(access) = self.inner.access.get() {
             access.open_session(&mut conn, origin());
         }
     }

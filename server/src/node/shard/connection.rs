@@ -90,6 +90,10 @@ pub(super) struct Connection {
     pub(super) front_end: Option<Box<FrontEnd>>,
     /// HELLO was accepted.
     pub(super) has_greeted: bool,
+    /// `legacy.client_exceptions` has the address of the client.
+    pub(super) is_excepted_host: bool,
+    /// The client gets the replies of release 57a38a05.
+    pub(super) is_old_client: bool,
     /// Requests wait, because the node has just started.
     pub(super) is_held: bool,
     /// `None` if the node has no users.
@@ -133,6 +137,8 @@ impl Connection {
             output: Vec::new(),
             front_end: None,
             has_greeted: false,
+            is_excepted_host: false,
+            is_old_client: false,
             is_held: false,
             session: None,
             pending_login: None,

@@ -311,6 +311,8 @@ impl<E: NodeEnv> ShardInner<E> {
             conn.is_closing = true;
             return;
         };
+        let policy = self.client_policy.borrow();
+        conn.is_old_client = policy.is_old_client(hello, conn.is_excepted_host);
         let body = HelloReply {
             version,
             core: self.me,
@@ -318,7 +320,7 @@ impl<E: NodeEnv> ShardInner<E> {
             epoch: reply.epoch,
             node_id: self.config.node_id,
             incarnation: self.config.incarnation,
-            features: 0,
+            features: policy.features(),
             limits: Limits { max_reply: self.max_reply_bytes(), ..self.wire_limits },
             in_flight: u32::try_from(self.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.config.port; usize::from(self.config.cores)],

@@ -97,6 +97,7 @@ use coronet_ring::{
 
 use super::access::UserDirectory;
 use super::counters::Counters;
+use super::legacy::ClientPolicy;
 use super::load_shedding::LoadShedder;
 use super::map::{Map, new_map};
 use super::replica_sets::ReplicaSets;
@@ -162,6 +163,7 @@ struct ShardInner<E: NodeEnv> {
     connections: Connections,
     /// Empty if the node has no users.
     access: OnceCell<AccessControl<E>>,
+    client_policy: RefCell<ClientPolicy>,
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     multi_gets: MultiGets,
@@ -198,6 +200,11 @@ impl<E: NodeEnv> Shard<E> {
     /// Serves only the users of `directory`. Call it before the first client connects.
     pub fn require_users(&self, directory: Box<dyn UserDirectory>) {
         self.inner.access.get_or_init(|| AccessControl::new(self.inner.env.clone(), directory));
+    }
+
+    /// Call it before the first client connects.
+    pub(crate) fn set_client_policy(&self, policy: ClientPolicy) {
+        self.inner.client_policy.replace(policy);
     }
 
     /// Checks timeouts; called about every 50 ms.

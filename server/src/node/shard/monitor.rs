@@ -126,6 +126,7 @@ impl<E: NodeEnv> ShardInner<E> {
             quorum,
             is_explained,
             is_translated,
+            is_old_client: conn.is_old_client,
             sample,
             key: KeyStart::of(key),
             ..RequestTag::default()

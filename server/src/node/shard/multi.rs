@@ -376,8 +376,12 @@ impl<E: NodeEnv> ShardInner<E> {
                     Some(Ok(object)) => {
                         let key = &multi_get.keys[usize::from(*index)];
                         let hash = multi_get.keyspace.id.bind_hash(key_hash(key));
-                        let view =
-                            self.build_object_view(hash, multi_get.conflicts, self.env.now());
+                        let view = self.build_object_view(
+                            &multi_get.reply,
+                            hash,
+                            multi_get.conflicts,
+                            self.env.now(),
+                        );
                         view.write_result(&mut writer, *index, object.as_deref());
                     }
                     Some(Err(code)) => writer.push_error(*index, *code),

@@ -76,6 +76,7 @@ impl<E: NodeEnv> Shard<E> {
             clock: RefCell::default(),
             connections: Connections::new(limits),
             access: OnceCell::new(),
+            client_policy: RefCell::default(),
             forwarded_in_flight: Cell::new(0),
             multi_gets: MultiGets::default(),
             shedder: RefCell::new(LoadShedder::new()),

@@ -42,7 +42,8 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             RequestOutcome::Read { object, acks } => {
                 let mut frame = FrameWriter::reply(out, &build_header(Status::Ok, acks));
-                let view = self.build_object_view(client.hash, client.conflicts, now);
+                let view =
+                    self.build_object_view(&client.reply, client.hash, client.conflicts, now);
                 match view.write_get_reply(object.as_deref(), GetReplyWriter::new(frame.body())) {
                     Ok(status) => {
                         frame.set_reply_header(&build_header(status, acks));

@@ -35,12 +35,19 @@ impl<E: NodeEnv> ShardInner<E> {
     /// `hash` covers key and keyspace.
     pub(super) fn build_object_view(
         &self,
+        reply: &PendingReply,
         hash: u64,
         conflicts: Conflicts,
         now: Nanos,
     ) -> ObjectView {
         let now = self.engine.wall_micros_at(now) / 1000;
-        ObjectView { hash, context_secret: self.config.context_secret, conflicts, now }
+        ObjectView {
+            hash,
+            context_secret: self.config.context_secret,
+            conflicts,
+            now,
+            has_expiry: !reply.to.tag.is_old_client,
+        }
     }
 
     pub(super) fn execute_get(
@@ -68,7 +75,7 @@ impl<E: NodeEnv> ShardInner<E> {
             return Ok(ReplyState::Pending);
         }
         let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
-        let view = self.build_object_view(key.hash, conflicts, request.now);
+        let view = self.build_object_view(reply, key.hash, conflicts, request.now);
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
@@ -146,7 +153,7 @@ impl<E: NodeEnv> ShardInner<E> {
             count(&self.counters.deadline_exceeded);
             return self.send_error(reply, &RequestError::deadline_exceeded());
         }
-        let view = self.build_object_view(client.hash, client.conflicts, self.env.now());
+        let view = self.build_object_view(reply, client.hash, client.conflicts, self.env.now());
         self.send_reply(reply, |out| {
             let written = stored
                 .map_err(RequestError::from)

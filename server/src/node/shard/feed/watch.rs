@@ -120,7 +120,7 @@ fn encode_get_reply<E: NodeEnv>(
 ) -> Result<Vec<u8>, ObjectError> {
     let hlc = ObjectRef::decode(&entry.object)?.latest_hlc();
     let hash = client.keyspace.bind_hash(key_hash(&entry.key));
-    let view = shard.build_object_view(hash, client.conflicts, shard.env.now());
+    let view = shard.build_object_view(&client.reply, hash, client.conflicts, shard.env.now());
     let view = ObjectView { now: hlc.micros() / 1000, ..view };
     let mut encoded = hlc.0.to_le_bytes().to_vec();
     view.write_get_reply(Some(&entry.object), GetReplyWriter::new(&mut encoded))?;
