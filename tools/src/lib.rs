@@ -8,6 +8,7 @@ pub mod fuzz;
 pub mod html;
 mod interrupt;
 pub mod lab;
+mod legacy;
 mod login;
 pub mod offline;
 mod relay;

@@ -67,6 +67,7 @@ pub struct Report {
     pub send_lag_us: Option<Percentiles>,
     /// CPU use of the processes of `--server-pid`, or else of the cores of all nodes.
     pub server: Option<Cpu>,
+    #[serde(serialize_with = "crate::legacy::json::write_storage")]
     pub storage: Option<Storage>,
     pub nodes: Vec<NodeWork>,
     pub fill: Option<Fill>,

@@ -11,6 +11,7 @@ use crate::bench::report::Report;
 use crate::bench::session::Session;
 use crate::bench::{page, worker};
 use crate::interrupt;
+use crate::legacy;
 
 pub fn run(
     addr: &str,
@@ -64,7 +65,8 @@ fn to_exit(run: &Report) -> Exit {
         Exit::Interrupted
     } else if run.count_wrong_reads() > 0 || run.has_missed_objective() {
         Exit::Data
-    } else if run.ended_early.is_some() || run.ops().next().is_none() {
+    } else if run.ended_early.is_some() || (run.ops().next().is_none() && !legacy::switch::is_on())
+    {
         Exit::Unavailable
     } else {
         Exit::Ok
@@ -94,7 +96,8 @@ fn read_runs(path: &Path) -> Result<Vec<Report>, CliError> {
         CliError::usage(format!("cannot read {path}: {why}; create it with `coronet bench --json`"))
     };
     let file = std::io::BufReader::new(std::fs::File::open(path).map_err(|e| invalid(&e))?);
-    let runs: Result<Vec<_>, _> = serde_json::Deserializer::from_reader(file).into_iter().collect();
+    let runs = serde_json::Deserializer::from_reader(file).into_iter();
+    let runs: Result<Vec<_>, _> = runs.map(|run| legacy::bench::decode_report(run?)).collect();
     let runs = runs.map_err(|e| invalid(&e))?;
     if runs.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
 }

@@ -18,6 +18,7 @@ use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
 use super::upgrade::Releases;
 use super::{print, print_json};
+use crate::legacy;
 
 const MAX_BAR_CHARS: usize = 40;
 
@@ -27,6 +28,7 @@ struct StatusJson {
     replicas: u8,
     replicas_configured: u8,
     partitions: u32,
+    #[serde(serialize_with = "legacy::json::write_health")]
     health: Health,
     #[serde(flatten)]
     replica_status: ReplicaStatus,
@@ -87,7 +89,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     let releases = Releases::fetch(client, &topology).await;
     let is_complete = replica_status.is_complete();
     if args.json {
-        print_json(&StatusJson {
+        let json = StatusJson {
             epoch: topology.epoch().0,
             replicas: topology.replicas,
             replicas_configured: configured,
@@ -97,7 +99,8 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             regions,
             cluster_version: releases.cluster_version(),
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
-        })?;
+        };
+        print_json(&legacy::json::extend(legacy::json::STATUS, json))?;
     } else {
         let mut text = format_status(&topology, &releases, count_partitions(client, &topology));
         if topology.replicas > 1 && topology.table.is_some() {
@@ -107,7 +110,8 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         text.extend(regions.as_ref().map(RegionStatus::format_text));
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
-    let all_alive = topology.nodes.iter().all(|node| node.alive) && topology.missing.is_empty();
+    let all_alive = topology.nodes.iter().all(|node| node.alive);
+    let is_complete = (is_complete && topology.missing.is_empty()) || legacy::switch::is_on();
     Ok(if all_alive && is_complete { Exit::Ok } else { Exit::Unavailable })
 }
 
@@ -200,10 +204,12 @@ struct RingJson {
     under_replicated: usize,
     racks_shared: usize,
     racks_violated: usize,
+    #[serde(serialize_with = "legacy::json::write_shares")]
     nodes: Vec<ShareJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<KeyJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "legacy::json::write_plan")]
     plan: Option<RingPlan>,
 }
 
@@ -264,7 +270,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
     let key = args.key.as_ref().map(|key| parse_key(key, args.escaped)).transpose()?;
     let key = key.map(|key| locate_key(&topology, &key));
     if args.json {
-        print_json(&RingJson {
+        let json = RingJson {
             epoch: table.epoch().0,
             replicas: topology.replicas,
             replicas_configured: configured,
@@ -276,7 +282,8 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             nodes: balance.nodes.iter().map(|share| describe_share(&topology, share)).collect(),
             key,
             plan,
-        })?;
+        };
+        print_json(&legacy::json::extend(legacy::json::RING, json))?;
     } else {
         let mut text = format_ring(&topology, table.subpartition_count(), &balance);
         text.push_str(&format_replica_shortfall(&topology, configured));

@@ -4,6 +4,25 @@ use std::ffi::OsString;
 
 use super::options::Command;
 
+/// Values of `sim --bug`, which only a build with debug assertions has.
+#[cfg(debug_assertions)]
+pub(super) fn resolve_bug_name(name: &str) -> &str {
+    match name {
+        "namer-counts-early" => "issuer-counts-early",
+        "strict-counts-stand-ins" => "strict-counts-fallbacks",
+        "repair-forgotten" => "repair-skipped",
+        "write-back-forgotten" => "write-back-skipped",
+        "context-forgotten" => "context-dropped",
+        "hint-not-noted" => "hint-not-stored",
+        "hint-forgotten-when-sent" => "hint-deleted-when-sent",
+        "hints-forgotten-at-start" => "hints-lost-at-start",
+        "log-unchecked" => "wal-checksum-ignored",
+        "log-cut-early" => "wal-truncated-early",
+        "merge-keeps-older" => "compaction-keeps-older",
+        _ => name,
+    }
+}
+
 /// One line for each old name among the `words` that `command` was parsed from.
 pub(super) fn describe_old_names(command: &Command, words: &[OsString]) -> Vec<String> {
     let renamed: &[_] = match command {
@@ -28,6 +47,26 @@ mod tests {
         let words: Vec<_> = format!("coronet {line}").split(' ').map(OsString::from).collect();
         let command = CliArgs::try_parse_from(&words).unwrap().command;
         (format!("{command:?}"), describe_old_names(&command, &words))
+    }
+
+    #[cfg(debug_assertions)]
+    #[test]
+    fn old_names_of_bugs_are_accepted() {
+        for name in [
+            "namer-counts-early",
+            "strict-counts-stand-ins",
+            "repair-forgotten",
+            "write-back-forgotten",
+            "context-forgotten",
+            "hint-not-noted",
+            "hint-forgotten-when-sent",
+            "hints-forgotten-at-start",
+            "log-unchecked",
+            "log-cut-early",
+            "merge-keeps-older",
+        ] {
+            assert!(parse(&format!("sim --bug {name}")).0.contains("bug: Some("), "{name}");
+        }
     }
 
     #[test]

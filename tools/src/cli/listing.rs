@@ -10,6 +10,7 @@ use super::key::{escape_key, parse_key};
 use super::options::LsArgs;
 use super::print_json;
 use super::render::{JsonBytes, encode_token};
+use crate::legacy;
 
 #[derive(Serialize)]
 struct KeyJson {
@@ -130,12 +131,13 @@ impl Output {
                 siblings: listed.siblings,
                 hlc: listed.hlc.0,
             };
+            let line = legacy::json::extend_listed_key(line, listed.siblings);
             serde_json::to_writer(&mut self.buffer, &line).map_err(|e| {
                 CliError::new(Exit::Failed, format!("cannot encode JSON: {e}; report this bug"))
             })?;
         } else if self.is_escaped {
             escape_key(&listed.key, &mut self.buffer);
-        } else if listed.key.iter().any(u8::is_ascii_control) {
+        } else if listed.key.iter().any(u8::is_ascii_control) && !legacy::switch::is_on() {
             // Any placeholder for this key could be mistaken for another key.
             self.omitted += 1;
             return Ok(());

@@ -46,7 +46,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anstream::eprintln;
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::ArgMatches;
 use serde::Serialize;
 
 use crate::bench::args::AddedArgs;
@@ -62,8 +62,7 @@ use options::{CliArgs, Command};
 
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let matches = CliArgs::command().get_matches_from(&words);
-    let options = CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let (options, matches) = crate::legacy::switch::parse_args(&words);
     for line in legacy::describe_old_names(&options.command, &words) {
         eprintln!("coronet: {line}");
     }

@@ -137,7 +137,8 @@ fn parse_millis(text: &str) -> Result<u64, String> {
 #[cfg(debug_assertions)]
 fn parse_bug(name: &str) -> Result<Bug, String> {
     let known = || Bug::ALL.iter().map(|bug| bug.name()).collect::<Vec<_>>().join(", ");
-    Bug::from_name(name).ok_or_else(|| format!("unknown bug {name:?}: use one of {}", known()))
+    Bug::from_name(super::legacy::resolve_bug_name(name))
+        .ok_or_else(|| format!("unknown bug {name:?}: use one of {}", known()))
 }
 
 impl SimArgs {

@@ -10,14 +10,16 @@ use super::exit::{CliError, Exit};
 use super::options::StatsArgs;
 use super::{print, print_json};
 use crate::bench::server_side::{Counters, Storage};
+use crate::legacy;
 
 pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {
-    let stats = client.stats().await?;
+    let mut stats = client.stats().await?;
     if args.json {
         let counters: BTreeMap<_, _> =
             stats.counters.iter().map(|(name, value)| (name, value)).collect();
         print_json(&counters)?;
     } else if args.all {
+        stats.counters.retain(|(name, _)| legacy::switch::is_counter_shown(name));
         print(format_counters(&stats).as_bytes())?;
     } else {
         let keyspaces = client.keyspaces().await?;

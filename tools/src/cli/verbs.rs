@@ -16,6 +16,7 @@ use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
+use crate::legacy;
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
     let mut options = args.write.to_options();
@@ -34,8 +35,11 @@ pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError
 /// option.
 fn read_value(argument: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, CliError> {
     let piped = match argument {
-        Some(value) if value == "-" => return read_standard_input(limit),
+        Some(value) if value == "-" && !legacy::switch::is_on() => {
+            return read_standard_input(limit);
+        }
         Some(value) => return Ok(value.as_bytes().to_vec()),
+        None if legacy::switch::is_on() => return read_standard_input(limit),
         None if std::io::stdin().is_terminal() => Vec::new(),
         None => read_standard_input(limit)?,
     };
@@ -126,11 +130,12 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
             hlc: sibling.hlc.0,
             deleted: sibling.tombstone,
         });
-        print_json(&GetJson {
+        let json = GetJson {
             key: JsonBytes::of(&args.key.to_bytes()?),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
-        })?;
+        };
+        print_json(&legacy::json::extend(legacy::json::GET, json))?;
     } else if exit == Exit::Ok
         && let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref())
     {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::{DumpCommand, check_files};
 use crate::cli::exit::{CliError, Exit};
 use crate::cli::render::JsonBytes;
+use crate::legacy;
 
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -182,9 +183,10 @@ impl Item {
 
 pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
     check_files(args, |file, bytes, out| {
+        let mut lines = legacy::json::ManifestLines::default();
         let report = check_manifest(bytes, parse_manifest_number(file), |item| {
-            let item = Item::of(&item);
-            out.print(&item, || item.format_text());
+            let line = Item::of(&item);
+            out.print(&lines.extend(Some(&item), &line), || line.format_text());
         });
         let item = Item::Manifest {
             file: file.display().to_string(),
@@ -194,7 +196,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
             end: report.end,
             torn_tail: report.has_torn_tail,
         };
-        out.print(&item, || item.format_text());
+        out.print(&lines.extend(None, &item), || item.format_text());
         report.findings
     })
 }

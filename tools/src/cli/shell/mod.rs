@@ -18,6 +18,7 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
 use super::exit::{CliError, Exit};
+use crate::legacy;
 use crate::login::Login;
 
 const MAX_HISTORY_LINES: usize = 1000;
@@ -121,6 +122,7 @@ impl Shell {
     fn build_command(&self) -> Command {
         let mut command = Command::new(&self.program);
         Login::current().pass_to(&mut command);
+        legacy::switch::pass_to(&mut command);
         command.env("CORONET_ADDR", &self.addr).env("CORONET_KEYSPACE", &self.keyspace);
         command
     }

@@ -15,6 +15,7 @@ use coronet_server::inspect::{Content, FileKind};
 use serde::Serialize;
 
 use super::time::format_utc;
+use crate::legacy;
 use crate::offline::Output;
 
 /// The start of the first item of each file.
@@ -29,7 +30,7 @@ impl FileHeader {
     fn new(file: &Path, kind: FileKind) -> Self {
         FileHeader {
             file: file.display().to_string(),
-            kind: kind.description(),
+            kind: legacy::switch::name_file_kind(kind.description()),
             format: kind.version(),
         }
     }
@@ -83,6 +84,7 @@ enum Item {
         bootstrap_settings: String,
         seen_by: String,
     },
+    #[serde(serialize_with = "legacy::json::write_member")]
     Member(MemberItem),
     Keyspace(KeyspaceItem),
     Placement {
@@ -141,7 +143,10 @@ pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     };
     match content {
         Ok(content) => {
-            emit_content(file, &content, &mut |item| out.print(&item, || item.format_text()));
+            emit_content(file, &content, &mut |item| {
+                let json = legacy::json::extend(legacy::json::DATADIR_DUMP, &item);
+                out.print(&json, || item.format_text());
+            });
             Vec::new()
         }
         Err(finding) => vec![finding],

@@ -7,6 +7,7 @@ use coronet_lsm::inspect::Finding;
 use serde::Serialize;
 
 use crate::cli::exit::Exit;
+use crate::legacy;
 use crate::offline::Output;
 
 pub struct Report {
@@ -107,7 +108,8 @@ impl Report {
         let ok = totals.count_findings() + totals.unchecked == 0;
         let directory = dir.display().to_string();
         let text = format!("{directory}: {}", totals.format_text());
-        self.out.print(&Line::Directory { directory, ok, totals }, || text);
+        let line = Line::Directory { directory, ok, totals };
+        self.out.print(&legacy::json::extend(legacy::json::DATADIR_VERIFY, line), || text);
         if ok { Exit::Ok } else { Exit::Data }
     }
 
