@@ -13,6 +13,7 @@ mod backup;
 mod bench;
 mod data_types;
 mod feed;
+mod legacy;
 mod membership;
 mod operations;
 mod python;
