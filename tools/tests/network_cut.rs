@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
-use coronet_net::client::{ClientError, RequestOptions};
+use coronet_net::client::{ClientError, FeedStart, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, QuorumMode, ReplyFlags};
 
 /// Keys that are read from all replicas after healing.
@@ -194,6 +194,34 @@ fn isolated_node_refuses_strict_requests_immediately() {
     cluster.wait_until_connected(2);
     let healed = read_values(&minority, b"k", &with_strict_quorum().r(Quorum(3)));
     assert_eq!(healed, Some(Values::from([b"after".to_vec()])), "a refused write was applied");
+}
+
+#[test]
+fn client_that_knows_only_the_isolated_node_is_served_by_the_others() {
+    let cluster = Cluster::start_partitionable::<3>(3);
+    let addr = &cluster.addresses()[2];
+    let run = |line: &str| support::expect_success(addr, &line.split(' ').collect::<Vec<_>>());
+    run("keyspace create carts --feed 1MiB");
+    for index in 0..2 {
+        let carts = cluster.connect_client(index).keyspace("carts");
+        wait_until("the keyspace is known", || carts.get(b"k").is_ok());
+    }
+    cluster.proxies.as_ref().unwrap().isolate_nodes(&[2]);
+    for (index, suspects) in [1, 1, 2].into_iter().enumerate() {
+        wait_for_suspects(&cluster.connect_client(index), suspects);
+    }
+    run("put k v --ttl 1h --keyspace carts");
+    assert_eq!(run("get k --keyspace carts"), b"v");
+    assert_eq!(run("ls --keyspace carts"), b"k\n");
+    let connect = || Client::connect(addr.as_str()).unwrap().keyspace("carts");
+    assert!(connect().multi_get(&[b"j", b"k"]).iter().all(Result::is_ok));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let carts =
+        runtime.block_on(coronet_net::client::Client::connect(addr)).unwrap().keyspace("carts");
+    let mut watch = runtime.block_on(carts.watch(b"", FeedStart::Oldest)).unwrap();
+    wait_until("the watch has the write", || {
+        !runtime.block_on(watch.next()).unwrap().changes.is_empty()
+    });
 }
 
 #[test]

@@ -211,9 +211,7 @@ class AsyncClient:
         key = limits.encode_key(key)
         request = requests.build_write(op, key, options.context, limits.encode_value(value))
         reply = await self._send_request(request, cluster.locate_key(key), options)
-        response = replies.decode_written(reply)
-        self._session.clock.observe_write(response.hlc, monotonic())
-        return response
+        return replies.decode_written(reply)
 
     async def _request_keyspaces(
         self, action: KeyspaceAction, name: str, settings: Mapping[str, str | int]

@@ -53,7 +53,7 @@ class RequestOptions(TypedDict, total=False):
     monotonic: bool
     """No later strict read with the same R misses what this read returns."""
     ttl: float | None
-    """Lifetime of the written value, from the first attempt."""
+    """Lifetime of the written value, from the attempt that is applied."""
     timeout: float | None
     """Replaces the client's `request_timeout`."""
     max_retries: int | None

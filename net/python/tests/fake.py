@@ -23,6 +23,7 @@ class NodeConfig:
     epoch: int = 1
     in_flight: int = 1024
     clock_us: int = 1_000_000
+    features: int = 0
     limits: Limits = Limits(17 << 20, 68 << 20, 64 << 10, 16 << 20)
     topology: bytes = pack("<BBHIH", 1, 1, 0, 0, 0)
 
@@ -48,6 +49,7 @@ class Received:
         self.header = RequestHeader(*fields)
         self.header.epoch = epoch
         self.header.is_retry = bool(flags & 2)
+        self.header.is_lifetime = bool(flags & 128)
         self.header.token = body.read_exactly(16) if flags & 1 else None
         self.header.first_attempt_us = body.read_int(8) if flags & 8 else None
         self.header.expiry_ms = body.read_int(8) if flags & 16 else None
@@ -121,8 +123,8 @@ def answer_hello(request: Received) -> None:
     conn = request.conn
     config = conn.node.config
     _, wanted = unpack("<HH", request.body.read_exactly(4))
-    conn.core = wanted if wanted < config.cores else 0
-    body = pack("<BxHIQQ24x", 1, conn.core, PARTITIONS, config.epoch, config.id)
+    conn.core = wanted if wanted < config.cores else conn.core
+    body = pack("<BxHIQQ16xQ", 1, conn.core, PARTITIONS, config.epoch, config.id, config.features)
     body += pack("<5IH", *astuple(config.limits), config.in_flight, config.cores)
     request.reply(body + pack("<H", 4720) * config.cores + pack("<Q", config.clock_us))
 

@@ -6,13 +6,13 @@ from unittest import TestCase
 from coronet import ConnectionLostError, Member, Topology
 from coronet._core.address import parse_address, parse_addresses
 from coronet._core.call import Call, Operation
-from coronet._core.clock import ClockReading, ServerClock
+from coronet._core.clock import ClockReading, NodeClock, ServerClock
 from coronet._core.frame import HEADER_BYTES, Op, Request
 from coronet._core.requests import Keyspace
 from coronet._core.routing import Router, Target
 from coronet._core.settings import TOKEN_BYTES, ClientSettings, RequestSettings
 
-NODE_CLOCK = ClockReading(5_000_000, at=0)
+NODE_CLOCK = NodeClock(ClockReading(5_000_000, at=0), 0, has_lifetimes=True)
 
 
 def create_write(options: RequestSettings) -> Call:
@@ -43,14 +43,14 @@ class CoreTest(TestCase):
             self.assertEqual(call.begin_attempt(False, now=0), timeout)
         self.assertEqual(create_write(RequestSettings(token=None)).begin_attempt(True, now=0), 10)
 
-    def test_clock_follows_the_latest_node(self) -> None:
+    def test_clock_follows_the_latest_time_that_agrees_with_the_node(self) -> None:
         clock = ServerClock()
-        clock.observe_reading(NODE_CLOCK)
-        clock.observe_reading(ClockReading(900_000, at=0))
-        self.assertEqual(clock.estimate_time(1), 6_000_000)
-        clock.observe_write(6_500_000 << 12, now=1)
-        clock.observe_write(60_000_000 << 12, now=1)
-        self.assertEqual(clock.estimate_time(2), 7_500_000)
+        node = NodeClock(ClockReading(4_900_000, at=0), 0, has_lifetimes=True)
+        clock.observe_reading(NODE_CLOCK.reading)
+        self.assertEqual(clock.observe_reading(node.reading).estimate_time(1), 6_000_000)
+        clock.observe_write(6_500_000 << 12, node, now=1)
+        clock.observe_write(60_000_000 << 12, node, now=1)
+        self.assertEqual(clock.observe_reading(node.reading).estimate_time(2), 7_500_000)
 
     def test_node_choice_prefers_untried_replicas_and_leaves_dead_nodes_for_last(self) -> None:
         router = Router()

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 from unittest import IsolatedAsyncioTestCase, TestCase
+from unittest.mock import patch
 
 from coronet import (
     AccessError,
@@ -190,6 +191,13 @@ class SecurityTest(TestCase):
             self.directory / "user-admin.crt", self.directory / "user-admin.key"
         )
         self.connect(tls=self.tls).put("other", "v")
+
+    def test_login_survives_a_new_reading_of_the_clock(self) -> None:
+        client = self.connect(tls=self.tls, user="shop", password=self.password)
+        with patch("time.time", return_value=0):
+            written = client.put("shop/session", "v", ttl=7200, max_retries=0)
+        expires_at = client.get("shop/session").siblings[0].expires_at or 0
+        self.assertEqual(round((expires_at - (written.hlc >> 12) / 1e6) / 3600), 2)
 
     def test_missing_or_wrong_login_is_refused(self) -> None:
         self.assertRaises(AccessError, self.connect, tls=self.tls)

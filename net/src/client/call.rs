@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
-use coronet_ring::{CoreId, Expiry, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::ClientError;
 use super::address::Addresses;
 use super::builder::ClientBuilder;
+use super::clock::ClockReading;
 use super::cluster::{Cluster, ClusterView};
 use super::layout::Layout;
 use super::link::{LinkError, Replies};
 use super::node::Node;
 use super::options::{RequestOptions, TokenChoice};
+use super::stamp::Stamper;
 use super::token::TokenGenerator;
 use super::types::PutResponse;
 use crate::codec::{ErrorReply, KeyspaceAction, Request};
@@ -71,9 +73,7 @@ struct Call<'a> {
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
     /// The first attempt that may have been applied, by the servers' clock and by this client's.
-    first_attempt: Option<(u64, Instant)>,
-    /// A first attempt was refused as too old.
-    was_late: bool,
+    first_attempt: Option<ClockReading>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,9 +149,7 @@ impl ClientInner {
         options: &RequestOptions,
     ) -> Result<PutResponse, ClientError> {
         let replies = self.call(Target::Key(key), request, options).await?;
-        let response = PutResponse::from_replies(&replies)?;
-        self.cluster.clock.observe_write(response.hlc.micros(), Instant::now());
-        Ok(response)
+        PutResponse::from_replies(&replies)
     }
 
     /// Sends a request and retries it until it succeeds, it fails permanently, the retries are
@@ -178,17 +176,23 @@ impl ClientInner {
             deadline,
             in_doubt: false,
             first_attempt: None,
-            was_late: false,
         };
         let mut retries_left = options.max_retries.unwrap_or(settings.max_retries);
         let mut backoff = MIN_BACKOFF;
         let mut tried: Vec<NodeId> = Vec::new();
         let mut last_server_error = None;
+        let mut refused: Vec<NodeId> = Vec::new();
+        let can_fail_over = !matches!(target, Target::Core(_));
+        if can_fail_over && self.cluster.view().is_of_minority() {
+            // A node that is cut off would serve watches and small quorums from what it has.
+            let max_wait = settings.attempt_timeout / 8;
+            self.cluster.probe_suspects(max_wait, deadline, |view| !view.is_of_minority()).await;
+        }
         loop {
             let view = self.cluster.view();
             let node = view.choose_node(target, &tried);
             tried.push(node.id);
-            let has_alternative = view.has_alternative(target, &tried);
+            let mut has_alternative = view.has_alternative(target, &tried);
             let attempt = self.run_attempt(&mut call, &view, &node, has_alternative).await;
             let AttemptError { error, retry } = match attempt {
                 Ok(replies) => {
@@ -202,20 +206,24 @@ impl ClientInner {
             // Without an earlier attempt nothing was applied: the node was slow, or this client's
             // clock lags. The next attempt counts as the first.
             let is_late = error.code() == Some(ErrorCode::TooOld) && !call.in_doubt;
-            let retry = match is_late {
-                true => {
-                    if call.was_late {
-                        node.disconnect(); // the next HELLO reply resynchronizes the clock
-                    }
-                    call.was_late = true;
-                    RetryDecision::After(Duration::ZERO)
-                }
-                false => retry,
-            };
+            let mut retry = if is_late { RetryDecision::After(Duration::ZERO) } else { retry };
             call.in_doubt |= error.possibly_applied() && !is_late;
             if retry == RetryDecision::NodeFailed {
                 node.back_off();
                 self.cluster.refresh_if_stale(&view, None, true);
+            }
+            if retry == RetryDecision::NodeRefused && can_fail_over && retries_left > 0 {
+                refused.push(node.id);
+                self.cluster.refresh_if_stale(&view, Some(&node), false);
+                let has_other = |view: &ClusterView| view.has_alternative(target, &tried);
+                has_alternative = has_other(&self.cluster.view())
+                    || self
+                        .cluster
+                        .probe_suspects(settings.attempt_timeout, deadline, has_other)
+                        .await;
+                if !has_alternative && self.cluster.view().can_overrule(&refused) {
+                    retry = RetryDecision::After(Duration::ZERO);
+                }
             }
             let delay = match retry {
                 RetryDecision::Never => None,
@@ -281,36 +289,35 @@ impl ClientInner {
             let retry = RetryDecision::from_node_failure(error.is_retryable());
             AttemptError { error, retry }
         })?;
-        let clock = &self.cluster.clock;
-        clock.observe_reading(link.clock);
+        let stamper = Stamper {
+            link: &link,
+            servers: &self.cluster.clock,
+            op: call.request.op(),
+            ttl: call.options.ttl,
+        };
         let mut first_attempt = call.first_attempt.filter(|_| call.in_doubt);
         let epoch = view.epoch().or_else(|| Some(node.layout()?.epoch())).unwrap_or_default();
         let mut queued = false;
-        let reply = link.call(&mut queued, |id, out| {
-            let now = Instant::now();
-            let time = match first_attempt {
-                Some((time, at)) => link.clock.limit_to_node(time, at),
-                None => first_attempt.insert((clock.estimate_time(now), now)).0,
-            };
-            let expiry = |ttl: Duration| {
-                let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-                Expiry((time / 1000).saturating_add(millis))
-            };
-            let header = RequestHeader {
+        let encode = |id, out: &mut _| {
+            let mut header = RequestHeader {
                 partition,
                 epoch,
                 keyspace: self.keyspace,
-                first_attempt: is_write.then_some(time),
-                expiry: call.options.ttl.filter(|_| is_write).map(expiry),
                 ..call.build_header(id, deadline)
             };
+            stamper.stamp_header(&mut header, &mut first_attempt);
             call.request.encode(&header, call.token.as_ref(), out);
-        });
+        };
+        let reply = async {
+            stamper.refresh_reading(settings).await?;
+            link.call(&mut queued, encode).await
+        };
         let result = timeout_at(deadline, reply).await;
         call.first_attempt = first_attempt;
         match result {
             Ok(Ok(mut replies)) => {
                 call.options.explain.iter().for_each(|sink| sink.take_explanations(&mut replies));
+                stamper.observe_reply(&replies);
                 check_status(replies, is_repeatable, is_write, deadline < call.deadline)
             }
             Ok(Err(LinkError { sent })) => {
@@ -355,7 +362,7 @@ impl ClientInner {
 impl Call<'_> {
     fn compute_retry_deadline(&self) -> Instant {
         match self.first_attempt {
-            Some((_, at)) if self.in_doubt => self.deadline.min(at + MAX_RETRY_AGE),
+            Some(first) if self.in_doubt => self.deadline.min(first.at + MAX_RETRY_AGE),
             _ => self.deadline,
         }
     }

@@ -1,67 +1,122 @@
-//! The client's estimate of the servers' clocks.
+//! The client's estimates of the nodes' clocks.
+//!
+//! Each connection has its own reading, so a wrong clock affects only the requests to its node.
+//! The client's wall clock only reveals a suspend, during which its monotonic clock stops.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-/// Largest accepted lead of a write's timestamp; the clocks of healthy nodes differ by less.
-const MAX_LEAD_MICROS: u64 = 1_000_000;
+use super::lock;
 
-/// What a node's clock showed when this client connected.
+/// The clocks of healthy nodes differ by less.
+const MAX_SKEW_MICROS: u64 = 1_000_000;
+/// A reading is outdated once the client's two clocks have moved this far apart.
+const MAX_DIVERGENCE: Duration = Duration::from_millis(100);
+/// Limits the readings that timestamps cause: a hybrid clock can stay ahead for hours.
+const DOUBTED_MAX_AGE: Duration = Duration::from_secs(1);
+/// Most groups of agreeing clocks; the oldest is dropped first.
+const MAX_CLOCK_GROUPS: usize = 4;
+
+/// A clock showed at least `time` at the instant `at`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockReading {
     /// Microseconds since the Unix epoch.
     pub time: u64,
-    /// When the reading arrived, so the node's clock was at least at `time` then.
     pub at: Instant,
 }
 
 impl ClockReading {
-    /// Limits the time of a first attempt, made at the instant `at`, to what this node's clock
-    /// showed then. If the time came from a node whose clock is ahead, it could lie in this node's
-    /// future, and other clients' writes since the first attempt would count as older.
-    pub fn limit_to_node(&self, time: u64, at: Instant) -> u64 {
+    pub fn estimate_time(&self, at: Instant) -> u64 {
         let since = to_micros(at.saturating_duration_since(self.at));
         let before = to_micros(self.at.saturating_duration_since(at));
-        time.min(self.time.saturating_add(since).saturating_sub(before))
+        self.time.saturating_add(since).saturating_sub(before)
+    }
+
+    fn agrees_with(&self, other: ClockReading) -> bool {
+        self.estimate_time(other.at).abs_diff(other.time) <= MAX_SKEW_MICROS
     }
 }
 
-/// The latest time that any node has reported, plus the time elapsed since. A write is therefore
-/// never sent with an earlier time than a write that this client knows of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Trust {
+    Trusted,
+    Doubted,
+    Refuted,
+}
+
+/// The clock of a node according to its latest reply to HELLO on one connection.
 #[derive(Debug)]
+pub(super) struct NodeClock {
+    reading: ClockReading,
+    own_wall_time: SystemTime,
+    trust: Trust,
+}
+
+impl NodeClock {
+    pub fn new(time: u64) -> Self {
+        let reading = ClockReading { time, at: Instant::now() };
+        Self { reading, own_wall_time: SystemTime::now(), trust: Trust::Trusted }
+    }
+
+    pub fn reading(&self) -> ClockReading {
+        self.reading
+    }
+
+    pub fn is_outdated(&self, now: Instant, own_wall_time: SystemTime) -> bool {
+        let age = now.saturating_duration_since(self.reading.at);
+        let lead = own_wall_time.duration_since(self.own_wall_time + age);
+        lead.unwrap_or_else(|lag| lag.duration()) > MAX_DIVERGENCE
+            || self.trust == Trust::Refuted
+            || (self.trust == Trust::Doubted && age >= DOUBTED_MAX_AGE)
+    }
+
+    /// The node has refused a write as too old.
+    pub fn refute(&mut self) {
+        self.trust = Trust::Refuted;
+    }
+
+    /// Returns whether the timestamp of a write fits the reading; if not, the reading is doubted.
+    pub fn check_timestamp(&mut self, timestamp: ClockReading) -> bool {
+        let fits = self.reading.agrees_with(timestamp);
+        if !fits && self.trust == Trust::Trusted {
+            self.trust = Trust::Doubted;
+        }
+        fits
+    }
+}
+
+/// The latest time in each group of clocks that agree. Within a group, a write is therefore never
+/// sent with an earlier time than a write that this client knows of.
+#[derive(Debug, Default)]
 pub(super) struct ServerClock {
-    created: Instant,
-    /// Microseconds since the Unix epoch when this clock was created.
-    offset: AtomicU64,
+    /// The group that was used last comes last.
+    groups: Mutex<Vec<ClockReading>>,
 }
 
 impl ServerClock {
-    pub fn new() -> Self {
-        Self { created: Instant::now(), offset: AtomicU64::new(0) }
-    }
-
-    /// Advances the clock to a write's timestamp. Ignores a timestamp more than 1 s ahead, which
-    /// comes from a wrong clock.
-    pub fn observe_write(&self, time: u64, at: Instant) {
-        if time <= self.estimate_time(at).saturating_add(MAX_LEAD_MICROS) {
-            self.observe_reading(ClockReading { time, at });
+    /// Advances the group of the reading, and returns its latest time.
+    pub fn observe_reading(&self, reading: ClockReading) -> ClockReading {
+        let mut latest = reading;
+        let mut groups = lock(&self.groups);
+        groups.retain(|group| {
+            let agrees = group.agrees_with(reading);
+            if agrees && group.estimate_time(latest.at) > latest.time {
+                latest = *group;
+            }
+            !agrees
+        });
+        if groups.len() == MAX_CLOCK_GROUPS {
+            groups.remove(0);
         }
+        groups.push(latest);
+        latest
     }
 
-    pub fn observe_reading(&self, reading: ClockReading) {
-        let offset = reading.time.saturating_sub(self.measure_age_micros(reading.at));
-        self.offset.fetch_max(offset, Ordering::Relaxed);
-    }
-
-    /// Server time at the instant `at`, in microseconds since the Unix epoch.
+    /// The time of the group that was used last, in microseconds since the Unix epoch.
     pub fn estimate_time(&self, at: Instant) -> u64 {
-        self.offset.load(Ordering::Relaxed).saturating_add(self.measure_age_micros(at))
-    }
-
-    fn measure_age_micros(&self, at: Instant) -> u64 {
-        to_micros(at.saturating_duration_since(self.created))
+        lock(&self.groups).last().map_or(0, |group| group.estimate_time(at))
     }
 }
 
@@ -76,23 +131,29 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn differing_readings_advance_the_clock_to_the_latest() {
-        let clock = ServerClock::new();
-        let start = clock.created;
-        clock.observe_reading(ClockReading { time: 1_000_000, at: start });
-        clock.observe_reading(ClockReading { time: 900_000, at: start });
-        assert_eq!(clock.estimate_time(start), 1_000_000);
-        assert_eq!(clock.estimate_time(start + SECOND), 2_000_000);
-        clock.observe_reading(ClockReading { time: 2_500_000, at: start + SECOND });
-        assert_eq!(clock.estimate_time(start + SECOND * 2), 3_500_000);
+    fn reading_advances_to_the_latest_that_agrees_with_it() {
+        let (clock, at) = (ServerClock::default(), Instant::now());
+        let observe = |time| clock.observe_reading(ClockReading { time, at }).time;
+        assert_eq!(observe(1_000_000), 1_000_000);
+        assert_eq!(observe(60_000_000), 60_000_000);
+        assert_eq!(observe(900_000), 1_000_000);
+        assert_eq!(clock.estimate_time(at + SECOND), 2_000_000);
     }
 
     #[test]
-    fn first_attempt_ahead_of_the_node_is_capped() {
+    fn reading_is_extrapolated_in_both_directions() {
         let start = Instant::now();
         let node = ClockReading { time: 5_000_000, at: start + SECOND };
-        assert_eq!(node.limit_to_node(9_000_000, start), 4_000_000);
-        assert_eq!(node.limit_to_node(9_000_000, start + SECOND * 2), 6_000_000);
-        assert_eq!(node.limit_to_node(3_000_000, start), 3_000_000);
+        assert_eq!(node.estimate_time(start), 4_000_000);
+        assert_eq!(node.estimate_time(start + SECOND * 2), 6_000_000);
+    }
+
+    #[test]
+    fn suspend_or_step_of_the_client_outdates_a_reading() {
+        let clock = NodeClock::new(0);
+        let now = clock.reading.at + SECOND * 60;
+        let is_outdated =
+            |seconds: u32| clock.is_outdated(now, clock.own_wall_time + SECOND * seconds);
+        assert_eq!([59, 60, 61].map(is_outdated), [true, false, true]);
     }
 }

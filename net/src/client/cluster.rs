@@ -28,7 +28,7 @@ const MAX_QUERIED_MEMBERS: usize = 5;
 #[derive(Debug)]
 struct Member {
     node: Arc<Node>,
-    /// Whether the cluster can reach the node.
+    /// Whether the node that reported the topology can reach this one.
     is_alive: bool,
 }
 
@@ -40,11 +40,13 @@ pub(super) struct ClusterView {
     /// The node this client connected to first. Preferred for requests that concern no key.
     pub contact: Arc<Node>,
     members: HashMap<NodeId, Member>,
+    /// Number of members that are reported as alive.
+    alive: usize,
 }
 
 impl ClusterView {
     fn standalone(contact: Arc<Node>) -> Self {
-        Self { topology: None, contact, members: HashMap::new() }
+        Self { topology: None, contact, members: HashMap::new(), alive: 0 }
     }
 
     pub(super) fn is_clustered(&self) -> bool {
@@ -77,7 +79,7 @@ impl ClusterView {
             Some(moved) if !contact.is_connected() => Arc::clone(&moved.node),
             _ => contact,
         };
-        Ok(Self { topology: Some(topology), contact, members })
+        Ok(Self { alive: count_alive(&topology), topology: Some(topology), contact, members })
     }
 
     /// Epoch of the placement table; `None` without a topology.
@@ -90,14 +92,35 @@ impl ClusterView {
         self.topology.as_ref()?.table.as_ref().map(PlacementTable::partitions)
     }
 
-    /// Whether a usable node remains that is not among those `tried`.
+    /// Whether the node that reported the topology reaches at most half of the members.
+    pub fn is_of_minority(&self) -> bool {
+        self.is_clustered() && self.alive * 2 <= self.members.len()
+    }
+
+    /// Whether the topology is newer, or from a node that reaches more members.
+    pub fn is_worse_than(&self, topology: &Topology) -> bool {
+        (self.epoch(), self.alive) < (Some(topology.epoch()), count_alive(topology))
+    }
+
+    /// The members that are reported as down.
+    pub fn suspects(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.members.values().filter(|member| !member.is_alive).map(|member| &member.node)
+    }
+
+    /// Whether the last of the nodes that `refused` is a suspect, and a live node may still serve.
+    pub fn can_overrule(&self, refused: &[NodeId]) -> bool {
+        self.suspects().any(|node| refused.last() == Some(&node.id))
+            && self.members.iter().any(|(id, member)| member.is_alive && !refused.contains(id))
+    }
+
+    /// Whether a reachable node remains that is not among those `tried`.
     pub fn has_alternative(&self, target: Target<'_>, tried: &[NodeId]) -> bool {
         let mut untried = self.members.keys().filter(|id| !tried.contains(id));
-        !matches!(target, Target::Core(_)) && untried.any(|id| self.find_usable_node(*id).is_some())
+        !matches!(target, Target::Core(_)) && untried.any(|id| self.is_reachable(*id))
     }
 
     /// Chooses the node for the next attempt: the first usable replica in preference order that was
-    /// not tried yet, then the other nodes. An unusable node counts as tried twice.
+    /// not tried yet, then the other nodes, then suspects. An unreachable node counts as tried twice.
     ///
     /// All clients start with the same replica, so that one replica issues the dots of a key.
     pub fn choose_node(&self, target: Target<'_>, tried: &[NodeId]) -> Arc<Node> {
@@ -118,12 +141,18 @@ impl ClusterView {
         }
         let rank = |id: &NodeId| {
             let attempts = tried.iter().filter(|other| *other == id).count();
-            let penalty = if self.find_usable_node(*id).is_some() { 0 } else { 2 };
+            let penalty = if self.is_reachable(*id) { 0 } else { 2 };
+            let is_last_resort = penalty == 0 && self.find_usable_node(*id).is_none();
             let preference = replicas.iter().position(|other| other == id).unwrap_or(usize::MAX);
             // Spreads the partitions of a failed node over the others.
             let mixed = id.0 as u64
                 ^ u64::from(subpartition.map_or(PartitionId::NONE, |at| at.partition).0);
-            (attempts + penalty, preference, mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15))
+            (
+                attempts + penalty,
+                is_last_resort,
+                preference,
+                mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15),
+            )
         };
         let best = self.members.iter().min_by_key(|(id, _)| (rank(id), **id));
         Arc::clone(best.map_or(&self.contact, |(_, member)| &member.node))
@@ -135,8 +164,15 @@ impl ClusterView {
         (member.is_alive && !member.node.is_backed_off()).then_some(&member.node)
     }
 
+    /// Whether the node is usable, or a suspect that responds to this client.
+    fn is_reachable(&self, id: NodeId) -> bool {
+        self.members.get(&id).is_some_and(|Member { node, is_alive }| {
+            (*is_alive || lock(&node.probe).has_responded()) && !node.is_backed_off()
+        })
+    }
+
     fn is_degraded(&self) -> bool {
-        self.partitions().is_none() || self.members.values().any(|member| !member.is_alive)
+        self.partitions().is_none() || self.alive < self.members.len()
     }
 
     /// Whether the topology has a node in common with this view, and so describes the same cluster.
@@ -157,6 +193,10 @@ impl ClusterView {
         let contact = Arc::clone(&self.contact);
         first.into_iter().chain(members.take(MAX_QUERIED_MEMBERS)).chain([contact]).collect()
     }
+}
+
+fn count_alive(topology: &Topology) -> usize {
+    topology.nodes.iter().filter(|node| node.alive).count()
 }
 
 /// State of the background refresh of the topology.
@@ -197,7 +237,7 @@ impl Cluster {
                     return Ok(Self {
                         settings,
                         addresses,
-                        clock: ServerClock::new(),
+                        clock: ServerClock::default(),
                         initial_layout,
                         view: RwLock::new(Arc::new(view)),
                         refresh: Mutex::new(Refresh::Finished(Instant::now())),

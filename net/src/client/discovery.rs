@@ -1,10 +1,11 @@
 //! Fetches the topology from known members, then from the seeds and up to 64 learned addresses.
+//! Also asks the members that are reported as down.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::address::Address;
 use super::builder::ClientBuilder;
@@ -15,6 +16,7 @@ use super::{ClientError, lock};
 
 /// Time the known members have to respond before all addresses are tried.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Most learned addresses; the oldest are dropped first.
 const MAX_LEARNED_ADDRESSES: usize = 64;
 
@@ -59,6 +61,43 @@ impl Cluster {
             Ok(Some(view)) => Ok(view),
             _ => self.query_all_addresses(&view).await,
         }
+    }
+
+    /// Asks the suspects for their topology. Returns `true` once the view `is_enough`; `false` once
+    /// each probe has ended or run for `max_wait`, or after half of the time until `deadline`.
+    pub(super) async fn probe_suspects(
+        self: &Arc<Self>,
+        max_wait: Duration,
+        deadline: Instant,
+        is_enough: impl Fn(&ClusterView) -> bool,
+    ) -> bool {
+        let now = Instant::now();
+        let until = now + deadline.saturating_duration_since(now) / 2;
+        for node in self.view().suspects().filter(|node| lock(&node.probe).start_if_due()) {
+            tokio::spawn(Arc::clone(self).run_probe(Arc::clone(node)));
+        }
+        loop {
+            let is_awaited =
+                self.view().suspects().any(|node| lock(&node.probe).is_awaited(max_wait));
+            let is_done = is_enough(&self.view());
+            if is_done || !is_awaited || Instant::now() >= until {
+                return is_done;
+            }
+            sleep(PROBE_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn run_probe(self: Arc<Self>, node: Arc<Node>) {
+        let reply = node.fetch_topology(self.settings()).await;
+        let view = self.view();
+        let has_responded = match reply {
+            Ok(Some(topology)) if view.is_worse_than(&topology) => {
+                self.install_topology(&view.contact, topology).is_ok()
+            }
+            Ok(Some(_)) => true,
+            Ok(None) | Err(_) => false,
+        };
+        lock(&node.probe).finish(has_responded);
     }
 
     /// Queries one member at a time and stops at the first that returns a topology.

@@ -46,6 +46,10 @@
 //! The client refreshes its view of the cluster in the background while it is in use. If no known
 //! member responds, it tries every address it was given or has learned, and accepts only nodes of
 //! the same cluster.
+//!
+//! The node that reports others as down may be the one that is cut off. If it reaches at most half
+//! of the nodes, or before a refusal becomes final, the client asks the others itself, and adopts
+//! the view of the node that reaches the most.
 
 // The client runs in ordinary processes: it needs real sockets, timers and randomness, which the
 // deterministic modules of this crate must not use.
@@ -68,10 +72,12 @@ mod multi;
 mod mutate;
 mod node;
 mod options;
+mod probe;
 mod raw;
 mod region;
 mod report;
 mod salted;
+mod stamp;
 pub mod tls;
 mod token;
 mod topology;
@@ -177,7 +183,7 @@ impl Client {
         self.inner.layout()
     }
 
-    /// The latest clock of any node that this client has used, in microseconds since the Unix
+    /// The clock of the node that this client has used last, in microseconds since the Unix
     /// epoch. Sends no request; meaningful after the first one.
     pub fn estimate_server_micros(&self) -> u64 {
         self.inner.cluster().clock.estimate_time(tokio::time::Instant::now())

@@ -1,7 +1,6 @@
 //! Counters, sets, registers and maps: values whose concurrent writes merge automatically.
 
 use coronet_ring::Hlc;
-use tokio::time::Instant;
 
 use super::call::Target;
 use super::{Client, ClientError, ReplyInfo, RequestOptions};
@@ -62,7 +61,6 @@ impl Client {
         let request = Request::Mutate(PutBody { key, context: options.context_bytes(), value });
         let replies = self.inner.call(Target::Key(key), &request, options).await?;
         let reply = MutateReply::decode(&replies.last.body)?;
-        self.inner.cluster().clock.observe_write(reply.hlc.micros(), Instant::now());
         let info = ReplyInfo::new(replies.node, &replies.last.header);
         Ok(MutateResponse { result: reply.result, hlc: reply.hlc, info })
     }

@@ -14,6 +14,7 @@ use super::builder::ClientBuilder;
 use super::call::Target;
 use super::layout::Layout;
 use super::link::Link;
+use super::probe::Probe;
 use super::tls::encrypt_stream;
 use super::topology::Topology;
 use super::{ClientError, lock};
@@ -51,6 +52,7 @@ pub(super) struct Node {
     layout: Mutex<Option<Arc<Layout>>>,
     links: Mutex<HashMap<CoreId, Arc<LinkSlot>>>,
     backoff_until: Mutex<Option<Instant>>,
+    pub probe: Mutex<Probe>,
 }
 
 impl Node {
@@ -64,6 +66,7 @@ impl Node {
             layout: Mutex::default(),
             links: Mutex::default(),
             backoff_until: Mutex::default(),
+            probe: Mutex::default(),
         }
     }
 
@@ -85,6 +88,7 @@ impl Node {
             layout: Mutex::new(Some(Arc::clone(&layout))),
             links: Mutex::new(HashMap::from([(core, Arc::new(slot))])),
             backoff_until: Mutex::default(),
+            probe: Mutex::default(),
         };
         Ok((node, layout))
     }
@@ -165,12 +169,6 @@ impl Node {
         Ok(link)
     }
 
-    /// Closes all connections; the next request opens a new one.
-    pub fn disconnect(&self) {
-        let links: Vec<_> = lock(&self.links).values().filter_map(|s| s.current_link()).collect();
-        links.iter().for_each(|link| link.disconnect());
-    }
-
     /// Fetches the cluster's topology; `None` if the node is standalone.
     pub async fn fetch_topology(
         &self,
@@ -193,7 +191,10 @@ impl Node {
         let reply = match timeout_at(deadline, call).await {
             Ok(Ok(replies)) => replies.last,
             Ok(Err(_)) => return Err(ClientError::ConnectionLost { possibly_applied: false }),
-            Err(_) => return Err(ClientError::Timeout { possibly_applied: false }),
+            Err(_) => {
+                link.close_if_stalled(settings.stall_timeout);
+                return Err(ClientError::Timeout { possibly_applied: false });
+            }
         };
         match reply.header.status {
             Status::Error(code) => {
@@ -209,6 +210,11 @@ impl Node {
             }
         }
     }
+}
+
+pub(super) fn build_hello(settings: &ClientBuilder, core: CoreId) -> Hello<'_> {
+    let credentials = settings.credentials.as_ref().map(CredentialsBuf::as_credentials);
+    Hello { credentials, ..Hello::new(core, &settings.name) }
 }
 
 fn to_connect_error(address: &Address, port: u16, source: std::io::Error) -> ClientError {
@@ -232,14 +238,13 @@ async fn open_link(
     let opening = async {
         let stream = TcpStream::connect((address.host.as_str(), port)).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let credentials = settings.credentials.as_ref().map(CredentialsBuf::as_credentials);
-        let hello = Hello { credentials, ..Hello::new(core, &settings.name) };
+        let hello = build_hello(settings, core);
         let (link, reply) = match &settings.tls {
             Some(config) => {
                 let stream = encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
                 Link::open(stream, &hello, settings.max_in_flight).await?
             }
-            None if credentials.is_some()
+            None if hello.credentials.is_some()
                 && !stream.peer_addr().map_err(failed)?.ip().is_loopback() =>
             {
                 let text = "a password is sent to other machines only over TLS: enable TLS";

@@ -86,8 +86,8 @@ impl RequestOptions {
         self
     }
 
-    /// Lifetime of the written value, instead of that of the keyspace. Counts from the first
-    /// attempt.
+    /// Lifetime of the written value, instead of that of the keyspace. Counts from the attempt
+    /// that is applied.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);

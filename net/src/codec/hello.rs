@@ -98,7 +98,7 @@ pub struct HelloReply {
     pub epoch: Epoch,
     pub node_id: NodeId,
     pub incarnation: Incarnation,
-    /// Feature bits of the node: [`HelloReply::ASSUMES_OLD_CLIENTS`].
+    /// Feature bits of the node: [`HelloReply::ASSUMES_OLD_CLIENTS`], [`HelloReply::LIFETIMES`].
     pub features: u64,
     pub limits: Limits,
     /// Most requests the client may have in flight on the connection.
@@ -112,6 +112,8 @@ pub struct HelloReply {
 impl HelloReply {
     /// The node takes a client that does not reveal its release for one of 57a38a05.
     pub const ASSUMES_OLD_CLIENTS: u64 = 1;
+    /// The node understands [`RequestFlags::LIFETIME`](crate::RequestFlags::LIFETIME).
+    pub const LIFETIMES: u64 = 2;
 
     pub fn write(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(&[self.version, 0]);

@@ -87,6 +87,9 @@ flag_set! {
         IF_UNCHANGED = 5,
         /// Send an explanation ahead of the last frame of the reply.
         EXPLAIN = 6,
+        /// The expiry counts from now instead of from the Unix epoch. Only for nodes that announce
+        /// [`HelloReply::LIFETIMES`](crate::codec::HelloReply::LIFETIMES).
+        LIFETIME = 7,
     }
 }
 

@@ -81,10 +81,20 @@ pub struct RequestHeader {
     /// clocks. Sent in front of the body if known.
     pub first_attempt: Option<u64>,
     /// Expiry of the written value. Sent in front of the body unless the keyspace's TTL applies.
+    /// A duration with [`RequestFlags::LIFETIME`]: see [`Self::resolve_expiry`].
     pub expiry: Option<Expiry>,
 }
 
 impl RequestHeader {
+    /// When the written value expires. Reads the clock only for a lifetime.
+    #[inline]
+    pub fn resolve_expiry(&self, wall_micros: impl FnOnce() -> u64) -> Option<Expiry> {
+        let Expiry(millis) = self.expiry?;
+        let start =
+            if self.flags.contains(RequestFlags::LIFETIME) { wall_micros() / 1000 } else { 0 };
+        Some(Expiry(start.saturating_add(millis)))
+    }
+
     pub fn new(op: Op, request_id: u64) -> Self {
         Self {
             op,

@@ -147,6 +147,8 @@ impl<'a> RequestFrame<'a> {
                 .split_first_chunk::<8>()
                 .ok_or_else(|| frame.refuse_frame(ErrorCode::BadFrame, "expiry is truncated"))?;
             (Some(Expiry(u64::from_le_bytes(*time))), body)
+        } else if flags.contains(RequestFlags::LIFETIME) {
+            return Err(frame.refuse_frame(ErrorCode::InvalidArgument, "LIFETIME needs EXPIRY"));
         } else {
             (None, body)
         };

@@ -6,7 +6,9 @@
 #[path = "../fake/mod.rs"]
 mod fake;
 
+mod clocks;
 mod cluster;
+mod cut_off;
 mod discovery;
 mod failover;
 mod retries;

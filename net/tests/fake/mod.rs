@@ -54,8 +54,9 @@ pub struct NodeConfig {
     pub limits: Limits,
     pub node_id: NodeId,
     pub epoch: Epoch,
-    /// What the node's clock shows whenever a client connects.
+    /// What the node's clock shows in each reply to HELLO.
     pub wall_micros: u64,
+    pub features: u64,
     /// `None` for a standalone node.
     pub topology: Option<TopologyReply>,
 }
@@ -88,6 +89,7 @@ impl Default for NodeConfig {
             node_id: NodeId(42),
             epoch: Epoch(1),
             wall_micros: 1_000_000,
+            features: 0,
             topology: None,
         }
     }
@@ -111,10 +113,14 @@ pub struct FakeConn {
 
 impl FakeConn {
     /// Returns the next request, or `None` once the client closed the connection. Handles TOPOLOGY
-    /// itself.
+    /// and HELLO itself.
     pub async fn next(&mut self) -> Option<ReceivedRequest> {
         loop {
             let request = self.read_frame().await?;
+            if request.header.op == Op::Hello {
+                self.reply_to_hello(&request).await;
+                continue;
+            }
             if request.header.op != Op::Topology {
                 return Some(request);
             }
@@ -205,13 +211,18 @@ impl FakeConn {
     }
 
     async fn accept_handshake(&mut self) -> bool {
-        let Some(request) = self.next().await else { return false };
+        let Some(request) = self.read_frame().await else { return false };
         assert_eq!(request.header.op, Op::Hello);
         let hello = Hello::decode(&request.body).unwrap();
         self.core = match hello.wanted_core {
             CoreId::ANY => CoreId(0),
             wanted => wanted,
         };
+        self.reply_to_hello(&request).await;
+        true
+    }
+
+    async fn reply_to_hello(&mut self, request: &ReceivedRequest) {
         let reply = HelloReply {
             version: 1,
             core: self.core,
@@ -219,14 +230,13 @@ impl FakeConn {
             epoch: self.config.epoch,
             node_id: self.config.node_id,
             incarnation: Incarnation(1),
-            features: 0,
+            features: self.config.features,
             limits: self.config.limits,
             in_flight: self.config.in_flight,
             ports: vec![4720; usize::from(self.config.cores)],
-            wall_micros: self.config.wall_micros,
+            wall_micros: self.node_config.lock().unwrap().wall_micros,
         };
-        self.reply(&request, Status::Ok, |body| reply.write(body)).await;
-        true
+        self.reply(request, Status::Ok, |body| reply.write(body)).await;
     }
 }
 
@@ -311,7 +321,7 @@ impl FakeNode {
         self.config.lock().unwrap().clone()
     }
 
-    /// Affects future connections, and the epoch and topology in replies on open ones.
+    /// Affects future connections, and the clock, epoch and topology in replies on open ones.
     pub fn set_config(&self, config: NodeConfig) {
         *self.config.lock().unwrap() = config;
     }

@@ -3,11 +3,13 @@
 import os
 from dataclasses import dataclass
 from enum import Enum, auto
+from math import ceil
 from random import SystemRandom
 
 from ..errors import ConnectError, CoronetError, ErrorCode, ServerError
-from .clock import ClockReading, ServerClock
-from .frame import Op, Request, RequestHeader, encode_request
+from .clock import ClockReading, NodeClock, ServerClock
+from .frame import Op, Reply, Request, RequestHeader, encode_request
+from .replies import check_status
 from .requests import Keyspace
 from .routing import Target
 from .settings import TOKEN_BYTES, ClientSettings, RequestSettings, encode_quorum
@@ -43,8 +45,6 @@ class Failure(Enum):
     """Retried on another node at once; without one, only if the request sets `max_retries`."""
     LATE = auto()
     """A first attempt was too old, and not applied. The next attempt counts as the first."""
-    CLOCK_LAGS = auto()
-    """Late for the second time: a new connection must read the node's clock."""
 
 
 @dataclass(slots=True)
@@ -76,7 +76,7 @@ class Call:
         self._clock = clock
         self._attempt_timeout = settings.attempt_timeout
         timeout = settings.request_timeout if options.timeout is None else options.timeout
-        self._deadline = now + timeout
+        self.deadline = now + timeout
         self._retries_left = (
             settings.max_retries if options.max_retries is None else options.max_retries
         )
@@ -93,16 +93,15 @@ class Call:
             token = options.token
             self._header.token = os.urandom(TOKEN_BYTES) if isinstance(token, str) else token
         self._is_repeatable = not self.is_write or options.token is not None
-        self._attempt = _Attempt(self._deadline)
+        self._attempt = _Attempt(self.deadline)
         self._first_attempt = ClockReading(0, now)
         self._backoff = _MIN_BACKOFF
         self._is_in_doubt = False
-        self._was_late = False
         self._last_server_error: ServerError | None = None
 
     def begin_attempt(self, has_alternative: bool, now: float) -> float:
         """Returns the attempt's deadline. A stuck node must leave time for another one."""
-        deadline = self._deadline
+        deadline = self.deadline
         if has_alternative and self._is_repeatable:
             share = max((deadline - now) / 2, _MIN_ATTEMPT_TIME)
             deadline = min(deadline, now + min(self._attempt_timeout, share))
@@ -110,7 +109,7 @@ class Call:
         return deadline
 
     def encode_attempt(
-        self, request_id: int, epoch: int, node_clock: ClockReading, now: float
+        self, request_id: int, epoch: int, node_clock: NodeClock, now: float
     ) -> bytes:
         """From here on the attempt counts as sent."""
         time_left = self._attempt.deadline - now
@@ -118,26 +117,43 @@ class Call:
         self._header.deadline_us = int(max(1, min(time_left * 1e6, _MAX_DEADLINE_MICROS)))
         self._header.request_id = request_id
         self._header.epoch = epoch
-        self._clock.observe_reading(node_clock)
         if self.is_write:
             self._stamp_write(node_clock, now)
         self._attempt.is_sent = True
         return encode_request(self.operation.request, self._header)
 
-    def _stamp_write(self, node_clock: ClockReading, now: float) -> None:
+    def _stamp_write(self, node_clock: NodeClock, now: float) -> None:
+        header = self._header
+        micros = self._clock.observe_reading(node_clock.reading).estimate_time(now)
         if self._is_in_doubt:
             # With a time in this node's future, what others wrote since would count as older.
-            micros = min(
-                self._first_attempt.micros, node_clock.estimate_time(self._first_attempt.at)
-            )
+            first = self._first_attempt
+            header.first_attempt_us = min(first.micros, node_clock.reading.estimate_time(first.at))
         else:
-            micros = self._clock.estimate_time(now)
+            header.first_attempt_us = micros
             self._first_attempt = ClockReading(micros, now)
-        self._header.is_retry = self._is_in_doubt
-        self._header.first_attempt_us = micros
+        header.is_retry = self._is_in_doubt
         ttl = self.operation.options.ttl
         if ttl is not None:
-            self._header.expiry_ms = int(min(micros // 1000 + ttl * 1000, _MAX_EXPIRY_MILLIS))
+            header.is_lifetime = node_clock.has_lifetimes
+            start = 0 if header.is_lifetime else micros // 1000
+            header.expiry_ms = ceil(min(start + ttl * 1000, _MAX_EXPIRY_MILLIS))
+
+    def observe_reply(self, reply: Reply, node_clock: NodeClock, now: float) -> None:
+        """Raises the error of the reply, if it has one."""
+        if reply.header.status == ErrorCode.TOO_OLD:
+            node_clock.refute()
+        check_status(reply, is_write=self.is_write)
+        if self.is_write:
+            hlc = int.from_bytes(reply.bodies[-1][:8], "little")
+            self._clock.observe_write(hlc, node_clock, now)
+
+    def has_retries(self) -> bool:
+        return self._retries_left > 0
+
+    def set_alternative(self, has_alternative: bool) -> None:
+        """Replaces what was known when the attempt began."""
+        self._attempt.has_alternative = has_alternative
 
     def record_failure(self, error: CoronetError) -> Failure:
         if not isinstance(error, ServerError):
@@ -146,9 +162,7 @@ class Call:
             return Failure.NODE_FAILED if error.is_retryable and can_repeat else Failure.PERMANENT
         self._last_server_error = error
         if error.code == ErrorCode.TOO_OLD and not self._is_in_doubt:
-            failure = Failure.CLOCK_LAGS if self._was_late else Failure.LATE
-            self._was_late = True
-            return failure
+            return Failure.LATE
         self._is_in_doubt |= error.possibly_applied
         return self._classify_refusal(error)
 
@@ -165,7 +179,7 @@ class Call:
             case ErrorCode.DEADLINE_EXCEEDED:
                 # Another coordinator may choose faster replicas. A read also gets this error long
                 # before its deadline, if the coordinator loses its link to a replica.
-                has_time = self._attempt.deadline < self._deadline
+                has_time = self._attempt.deadline < self.deadline
                 return Failure.NODE_REFUSED if has_time or not self.is_write else Failure.PERMANENT
             case _:
                 return Failure.TRANSIENT
@@ -173,7 +187,7 @@ class Call:
     def plan_retry(self, failure: Failure, error: CoronetError, now: float) -> float:
         """Returns the delay before the next attempt, or raises the request's final error."""
         delay = self._choose_delay(failure, error)
-        last_retry_at = self._deadline
+        last_retry_at = self.deadline
         if self._is_in_doubt:
             last_retry_at = min(last_retry_at, self._first_attempt.at + _MAX_RETRY_AGE)
         if failure is not Failure.BUSY or self.operation.options.max_retries is not None:

@@ -20,6 +20,7 @@ _FLAG_KEYSPACE = 1 << 2
 _FLAG_FIRST_ATTEMPT = 1 << 3
 _FLAG_EXPIRY = 1 << 4
 _FLAG_EXPLAIN = 1 << 6
+_FLAG_LIFETIME = 1 << 7
 _REPLY_FLAG_MORE = 1 << 1
 _REPLY_FLAG_EXPLANATION = 1 << 7
 _REPLY_FLAG = 1 << 15
@@ -69,6 +70,8 @@ class RequestHeader:
     first_attempt_us: int | None = None
     expiry_ms: int | None = None
     keyspace: int = 0
+    is_lifetime: bool = False
+    """`expiry_ms` counts from now instead of from 1970."""
 
 
 def encode_request(request: Request, header: RequestHeader) -> bytes:
@@ -81,7 +84,7 @@ def encode_request(request: Request, header: RequestHeader) -> bytes:
         flags |= _FLAG_FIRST_ATTEMPT
         flagged_fields += pack("<Q", header.first_attempt_us)
     if header.expiry_ms is not None:
-        flags |= _FLAG_EXPIRY
+        flags |= _FLAG_EXPIRY | (_FLAG_LIFETIME if header.is_lifetime else 0)
         flagged_fields += pack("<Q", header.expiry_ms)
     if header.keyspace:
         flags |= _FLAG_KEYSPACE

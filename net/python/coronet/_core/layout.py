@@ -12,6 +12,7 @@ from .replies import check_status
 from .requests import Limits
 
 _TABLE_MAGIC_AND_VERSION = b"CRPT\x01"
+_FEATURE_LIFETIMES = 2
 _NO_NODE = 0xFFFF
 _MAX_PARTITIONS = 1 << 15
 _MAX_SPLITS = 8
@@ -31,6 +32,9 @@ class Layout:
     in_flight: int
     ports: list[int]
     clock_us: int
+
+    def has_lifetimes(self) -> bool:
+        return bool(self.features & _FEATURE_LIFETIMES)
 
     def choose_port(self, core: int, dialed: int) -> int:
         """Returns `dialed` if all cores share a port, so that port forwarding works."""

@@ -1,10 +1,12 @@
 """Chooses the node and the core for an attempt."""
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..responses import Topology
 from .frame import NO_PARTITION
+from .probe import Probe
 from .xxh3 import compute_xxh3
 
 # Seconds for which other nodes are preferred after a failure.
@@ -34,11 +36,18 @@ def find_core(partition: int, partitions: int, cores: int) -> int:
     return ((partition + 1) * cores - 1) // partitions if partition < partitions else 0
 
 
+def _rank_topology(topology: Topology) -> tuple[int, int]:
+    return topology.epoch, sum(member.is_alive for member in topology.members)
+
+
 class Router:
     """The topology of a cluster, and the failures that this client has seen."""
 
     def __init__(self) -> None:
         self.topology: Topology | None = None
+        # The members that are reported as down.
+        self.suspects: list[str] = []
+        self.probes: defaultdict[str, Probe] = defaultdict(Probe)
         self._is_alive: dict[str, bool] = {}
         self._backoff_until: dict[str, float] = {}
 
@@ -46,6 +55,20 @@ class Router:
         self.topology = topology
         self._is_alive = {member.id: member.is_alive for member in topology.members}
         self._backoff_until = {node: self._backoff_until.get(node, 0) for node in self._is_alive}
+        self.suspects = [member.id for member in topology.members if not member.is_alive]
+
+    def is_of_minority(self) -> bool:
+        """The node that reported the topology reaches at most half of the members."""
+        return 2 * len(self.suspects) >= len(self._is_alive) > 0
+
+    def is_worse_than(self, topology: Topology) -> bool:
+        """The topology is newer, or from a node that reaches more members."""
+        return self.topology is None or _rank_topology(self.topology) < _rank_topology(topology)
+
+    def can_overrule(self, refused: Sequence[str]) -> bool:
+        """The last of the nodes that `refused` is a suspect, and a live node may still serve."""
+        others = (is_alive for node, is_alive in self._is_alive.items() if node not in refused)
+        return refused[-1] in self.suspects and any(others)
 
     def record_failure(self, node: str, now: float) -> None:
         self._backoff_until[node] = now + _NODE_FAILURE_BACKOFF
@@ -53,18 +76,23 @@ class Router:
     def is_usable(self, node: str, now: float) -> bool:
         return self._is_alive.get(node, False) and self._backoff_until[node] <= now
 
+    def _is_reachable(self, node: str, now: float) -> bool:
+        """Usable, or a suspect that responds to this client."""
+        is_up = self._is_alive[node] or self.probes[node].has_responded(now)
+        return is_up and self._backoff_until[node] <= now
+
     def is_degraded(self) -> bool:
         has_table = self.topology is not None and self.topology.preference_lists
         return not has_table or not all(self._is_alive.values())
 
     def has_alternative(self, target: Target, tried: Sequence[str], now: float) -> bool:
         untried = (node for node in self._is_alive if node not in tried)
-        return target.core is None and any(self.is_usable(node, now) for node in untried)
+        return target.core is None and any(self._is_reachable(node, now) for node in untried)
 
     def choose_node(self, target: Target, tried: Sequence[str], now: float) -> str | None:
         """Prefers untried replicas in their order, then other nodes; `None` means the contact.
 
-        An unusable node counts as tried twice. All clients start with the same replica, so that
+        An unreachable node counts as tried twice. All clients start with the same replica, so that
         one replica issues the dots of a key.
         """
         if self.topology is None or target.core is not None:
@@ -76,10 +104,11 @@ class Router:
             if node not in tried and self.is_usable(node, now):
                 return node
 
-        def rank_node(node: str) -> tuple[int, int, int]:
-            attempts = tried.count(node) + (0 if self.is_usable(node, now) else 2)
+        def rank_node(node: str) -> tuple[int, bool, int, int]:
+            attempts = tried.count(node) + (0 if self._is_reachable(node, now) else 2)
             preference = replicas.index(node) if node in replicas else len(replicas)
+            is_last_resort = self._is_reachable(node, now) and not self._is_alive[node]
             # The hash spreads the partitions of a failed node over the others.
-            return attempts, preference, hash((int(node, 16), target.partition))
+            return attempts, is_last_resort, preference, hash((int(node, 16), target.partition))
 
         return min(self._is_alive, key=rank_node, default=None)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 
@@ -18,6 +19,7 @@ _MIN_REFRESH_INTERVAL = 0.1
 _DEGRADED_MAX_AGE = 1.0
 # Time that the known members have to respond before all addresses are tried.
 _MEMBERS_TIMEOUT = 1.0
+_PROBE_POLL_INTERVAL = 0.005
 _MAX_QUERIED_MEMBERS = 5
 _MAX_LEARNED_ADDRESSES = 64
 
@@ -34,6 +36,7 @@ class Cluster:
         self._learned: deque[Address] = deque(maxlen=_MAX_LEARNED_ADDRESSES)
         self._members: dict[str, Node] = {}
         self._refresh: asyncio.Task[None] | None = None
+        self._probing: set[asyncio.Task[None]] = set()
         self._refreshed_at = monotonic()
         self._is_closed = False
         if contact.topology and not settings.pinned:
@@ -74,6 +77,34 @@ class Cluster:
         finally:
             self._refreshed_at = monotonic()
             self._refresh = None
+
+    async def probe_suspects(
+        self, max_wait: float, deadline: float, is_enough: Callable[[], bool]
+    ) -> None:
+        """Asks the members that are reported as down for their topology.
+
+        Waits until `is_enough`, until each probe has ended or run for `max_wait`, or for half of
+        the time until `deadline`.
+        """
+        router = self.router
+        until = (monotonic() + deadline) / 2
+        for node in router.suspects:
+            if not self._is_closed and router.probes[node].start_if_due(monotonic()):
+                task = asyncio.create_task(self._run_probe(self._members[node]))
+                self._probing.add(task)
+                task.add_done_callback(self._probing.discard)
+        while not self._is_closed and not is_enough() and (now := monotonic()) < until:
+            if not any(router.probes[node].is_awaited(max_wait, now) for node in router.suspects):
+                return
+            await asyncio.sleep(_PROBE_POLL_INTERVAL)
+
+    async def _run_probe(self, node: Node) -> None:
+        topology = None
+        with suppress(CoronetError):
+            topology = await node.fetch_topology()
+            if topology and self.router.is_worse_than(topology):
+                self._install_topology(self._contact, topology)
+        self.router.probes[node.id].finish(topology is not None, monotonic())
 
     async def fetch_topology(self, source: Node | None = None) -> Topology | None:
         """Queries `source`, then other members, then every address that the cluster ever had."""
@@ -155,9 +186,10 @@ class Cluster:
         self._is_closed = True
         for node in {self._contact, *self._members.values()}:
             node.retire()
-        if self._refresh:
-            self._refresh.cancel()
-            await asyncio.wait([self._refresh])
+        if tasks := [task for task in (self._refresh, *self._probing) if task]:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         # Transports close their sockets in the next iteration of the loop.
         await asyncio.sleep(0)
 

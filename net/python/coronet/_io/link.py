@@ -2,14 +2,15 @@
 
 import asyncio
 import ssl
+import time
 from collections.abc import Callable
 from ipaddress import ip_address
 from time import monotonic
 from typing import NamedTuple, cast
 
 from .._core.address import Address
-from .._core.clock import ClockReading
-from .._core.frame import Reply, ReplyReader, Request, RequestHeader, encode_request
+from .._core.clock import ClockReading, NodeClock
+from .._core.frame import ANY_CORE, Reply, ReplyReader, Request, RequestHeader, encode_request
 from .._core.layout import Layout, decode_layout
 from .._core.requests import build_hello
 from .._core.settings import ClientSettings
@@ -29,7 +30,7 @@ class Link(asyncio.Protocol):
     """Created by `open_link`."""
 
     layout: Layout
-    clock: ClockReading
+    clock: NodeClock
     _transport: asyncio.Transport
 
     def __init__(self, address: Address) -> None:
@@ -42,6 +43,7 @@ class Link(asyncio.Protocol):
         # HELLO gets id 0, under which a node also refuses a connection.
         self._next_id = 0
         self._permits = asyncio.Semaphore(1)
+        self._reading_clock = asyncio.Lock()
         self._writable = asyncio.Event()
         self._writable.set()
         self._received_at = monotonic()
@@ -61,11 +63,25 @@ class Link(asyncio.Protocol):
             if isinstance(cause, ssl.SSLError):
                 raise create_server_error(ErrorCode.UNAUTHENTICATED, f"TLS: {cause}") from cause
             raise
-        self.clock = ClockReading(self.layout.clock_us, monotonic())
+        self._set_clock(self.layout)
         self._reader.max_reply = self.layout.limits.max_reply
         self._permits = asyncio.Semaphore(
             max(1, min(settings.max_in_flight, self.layout.in_flight))
         )
+
+    async def refresh_clock(self, settings: ClientSettings, *, has_ttl: bool) -> None:
+        """Repeats HELLO if the reading may be wrong. Concurrent writes share one reading."""
+        known = self.clock
+        # An older node would accept an expiry that a step of its clock has put into the past.
+        if (has_ttl and not known.has_lifetimes) or known.is_outdated(monotonic(), time.time()):
+            async with self._reading_clock:
+                if self.clock is known:
+                    reply = await self.send_request(build_hello(ANY_CORE, settings))
+                    self._set_clock(decode_layout(reply))
+
+    def _set_clock(self, hello: Layout) -> None:
+        reading = ClockReading(hello.clock_us, monotonic())
+        self.clock = NodeClock(reading, time.time(), has_lifetimes=hello.has_lifetimes())
 
     def _is_loopback(self) -> bool:
         peer = self._transport.get_extra_info("peername")

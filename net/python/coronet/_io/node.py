@@ -67,15 +67,11 @@ class Node:
             f"no reply from {self.address} in time: check its load, or raise the timeout"
         )
 
-    def close_links(self) -> None:
-        """The next request opens a new connection."""
-        for link in self._links.values():
-            link.close()
-
     def retire(self) -> None:
         """Closes all connections for good, including those that are being opened."""
         self._is_retired = True
-        self.close_links()
+        for link in self._links.values():
+            link.close()
 
 
 class Contact(NamedTuple):

@@ -9,7 +9,6 @@ from .._core.address import Address
 from .._core.call import Call, Failure, Operation
 from .._core.clock import ServerClock
 from .._core.frame import Reply
-from .._core.replies import check_status
 from .._core.routing import find_core
 from .._core.settings import ClientSettings
 from ..errors import ClientClosedError, CoronetError
@@ -21,7 +20,7 @@ class Session:
     """Shared by the clients of all keyspaces."""
 
     def __init__(self, seeds: list[Address], settings: ClientSettings) -> None:
-        self.clock = ServerClock()
+        self._clock = ServerClock()
         self._seeds = seeds
         self._settings = settings
         self._cluster: Cluster | None = None
@@ -58,23 +57,40 @@ class Session:
 
     async def run_operation(self, operation: Operation) -> Reply:
         cluster = await self.ensure_cluster()
-        call = Call(operation, self._settings, self.clock, monotonic())
+        call = Call(operation, self._settings, self._clock, monotonic())
         tried: list[str] = []
+        refused: list[str] = []
+        router = cluster.router
+        max_wait = self._settings.attempt_timeout
+        can_fail_over = operation.target.core is None
+
+        def has_alternative() -> bool:
+            return router.has_alternative(operation.target, tried, monotonic())
+
+        if can_fail_over and router.is_of_minority():
+            # A node that is cut off would serve watches and small quorums from what it has.
+            await cluster.probe_suspects(
+                max_wait / 8, call.deadline, lambda: not router.is_of_minority()
+            )
         while True:
             node = cluster.choose_node(operation.target, tried)
             tried.append(node.id)
-            has_alternative = cluster.router.has_alternative(operation.target, tried, monotonic())
-            deadline = call.begin_attempt(has_alternative, monotonic())
+            deadline = call.begin_attempt(has_alternative(), monotonic())
             try:
                 self._check_usable()
-                return await _run_attempt(call, cluster, node, deadline)
+                return await _run_attempt(call, cluster, node, deadline, self._settings)
             except CoronetError as error:
                 failure = call.record_failure(error)
                 if failure is Failure.NODE_FAILED:
-                    cluster.router.record_failure(node.id, monotonic())
+                    router.record_failure(node.id, monotonic())
                     cluster.refresh_if_stale(None, is_outdated=True)
-                elif failure is Failure.CLOCK_LAGS:
-                    node.close_links()
+                elif failure is Failure.NODE_REFUSED and can_fail_over and call.has_retries():
+                    refused.append(node.id)
+                    if not has_alternative():
+                        await cluster.probe_suspects(max_wait, call.deadline, has_alternative)
+                    call.set_alternative(has_alternative())
+                    if not has_alternative() and router.can_overrule(refused):
+                        failure = Failure.TRANSIENT
                 delay = call.plan_retry(failure, error, monotonic())
             await asyncio.sleep(delay)
 
@@ -85,7 +101,9 @@ class Session:
                 await self._cluster.close()
 
 
-async def _run_attempt(call: Call, cluster: Cluster, node: Node, deadline: float) -> Reply:
+async def _run_attempt(
+    call: Call, cluster: Cluster, node: Node, deadline: float, settings: ClientSettings
+) -> Reply:
     target = call.operation.target
     core = target.core
     if core is None:
@@ -93,6 +111,8 @@ async def _run_attempt(call: Call, cluster: Cluster, node: Node, deadline: float
     try:
         async with asyncio.timeout(deadline - monotonic()):
             link = await node.ensure_link(core)
+            if call.is_write:
+                await link.refresh_clock(settings, has_ttl=call.operation.options.ttl is not None)
             reply = await link.send_frame(
                 lambda request_id: call.encode_attempt(
                     request_id, cluster.epoch, link.clock, monotonic()
@@ -102,5 +122,5 @@ async def _run_attempt(call: Call, cluster: Cluster, node: Node, deadline: float
         raise node.record_timeout() from None
     reply.node = link.layout.node
     cluster.refresh_if_stale(node, is_outdated=reply.header.epoch > cluster.epoch)
-    check_status(reply, is_write=call.is_write)
+    call.observe_reply(reply, link.clock, monotonic())
     return reply

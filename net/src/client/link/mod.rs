@@ -20,7 +20,7 @@ use crate::codec::{Hello, HelloReply};
 use crate::error::Status;
 use crate::frame::ReplyHeader;
 
-use super::clock::ClockReading;
+use super::clock::NodeClock;
 use super::{ClientError, lock};
 
 /// Further requests wait while the output buffer exceeds this size.
@@ -115,7 +115,11 @@ struct LinkInner {
 pub(super) struct Link {
     shared: Arc<LinkInner>,
     task: AbortHandle,
-    pub clock: ClockReading,
+    pub clock: Mutex<NodeClock>,
+    /// Held while the node's clock is being read again.
+    pub reading_clock: tokio::sync::Mutex<()>,
+    /// Whether the node turns a lifetime into an expiry itself.
+    pub has_lifetimes: bool,
 }
 
 impl Link {
@@ -137,8 +141,14 @@ impl Link {
         });
         let task =
             tokio::spawn(io::run_connection(stream, surplus, Arc::clone(&shared))).abort_handle();
-        let clock = ClockReading { time: reply.wall_micros, at: Instant::now() };
-        Ok((Self { shared, task, clock }, reply))
+        let link = Self {
+            shared,
+            task,
+            clock: Mutex::new(NodeClock::new(reply.wall_micros)),
+            reading_clock: tokio::sync::Mutex::default(),
+            has_lifetimes: reply.features & HelloReply::LIFETIMES != 0,
+        };
+        Ok((link, reply))
     }
 
     pub fn is_open(&self) -> bool {
@@ -170,7 +180,7 @@ impl Link {
     }
 
     /// Closes the connection; requests in flight fail as if the node had closed it.
-    pub fn disconnect(&self) {
+    fn disconnect(&self) {
         self.task.abort();
         self.shared.close();
     }

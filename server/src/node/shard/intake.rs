@@ -320,7 +320,7 @@ impl<E: NodeEnv> ShardInner<E> {
             epoch: reply.epoch,
             node_id: self.config.node_id,
             incarnation: self.config.incarnation,
-            features: policy.features(),
+            features: policy.features() | HelloReply::LIFETIMES,
             limits: Limits { max_reply: self.max_reply_bytes(), ..self.wire_limits },
             in_flight: u32::try_from(self.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.config.port; usize::from(self.config.cores)],

@@ -235,7 +235,7 @@ impl<E: NodeEnv> ShardInner<E> {
             first_attempt: request.header.first_attempt,
             attempt: self.build_attempt(request.header.first_attempt),
             ttl: keyspace.settings.ttl,
-            expiry: request.header.expiry,
+            expiry: request.header.resolve_expiry(|| self.engine.wall_micros()),
             if_unchanged: request.header.flags.contains(RequestFlags::IF_UNCHANGED),
             replace: conflicts == Conflicts::LastWriteWins || blind_replace,
             options: self.build_put_options(request.header, keyspace, reply.to.arrived),
