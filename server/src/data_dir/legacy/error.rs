@@ -36,7 +36,7 @@ pub enum MigrationError {
     )]
     View(String),
     #[error(
-        "{} is a checkpoint or a standalone node of release 57a38a05 and has no placement, so in a \
+        "{} of release 57a38a05 has no placement, like a checkpoint or a standalone node, so in a \
          cluster it could delete keys that no other node has; the data is unchanged: copy the file \
          `cluster` from the data directory of any member into it, or start it as a standalone node, \
          which cannot return to that cluster",

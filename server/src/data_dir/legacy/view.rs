@@ -40,14 +40,12 @@ pub(super) async fn convert_view<E: Env>(
     if is_member && cluster_replicas.is_none() && abandoned.is_none() {
         return Err(MigrationError::Member { dir: dir.to_owned() });
     }
-    let mut view = match abandoned.or(stored) {
-        Some(view) => view,
-        // Today's release may compute another placement than the one that the keys follow.
-        None if cluster_replicas.is_some() => {
-            return Err(MigrationError::NoPlacement { dir: dir.to_owned() });
-        }
-        None => build_standalone_view(identity),
-    };
+    // Today's release may compute another placement than the one that the keys follow.
+    let has_placement = stored.as_ref().is_some_and(|view| view.delta.topology.is_some());
+    if cluster_replicas.is_some() && !has_placement {
+        return Err(MigrationError::NoPlacement { dir: dir.to_owned() });
+    }
+    let mut view = abandoned.or(stored).unwrap_or_else(|| build_standalone_view(identity));
     let standalone = read_file(env, dir, &KEYSPACES, decode_standalone_keyspaces).await?;
     for keyspace in standalone.into_iter().flatten() {
         adopt_keyspace(&mut view.delta.keyspaces, keyspace, cluster_replicas);
