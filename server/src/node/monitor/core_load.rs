@@ -107,7 +107,7 @@ fn compute_percent(samples: &VecDeque<CpuSample>) -> Option<(CoreId, u64)> {
     let (first, last) = (samples.front()?, samples.back()?);
     let elapsed = last.taken_at.since(first.taken_at).as_micros();
     let used = u128::from(last.cpu_micros.saturating_sub(first.cpu_micros));
-    Some((last.thread, (used * 100).checked_div(elapsed)?.min(100) as u64))
+    Some((last.thread, (used * 100 + elapsed / 2).checked_div(elapsed)?.min(100) as u64))
 }
 
 #[cfg(test)]
