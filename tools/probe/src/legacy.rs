@@ -1,7 +1,7 @@
 //! Second names for fields. The macro is here because this is the one crate below all others.
 
 /// Lets `value.old` read and assign the field `new`, at no cost. A second field would break the
-/// literals of the struct.
+/// literals of the struct, and copy each value that is read (`perf/aliases/run.sh`).
 ///
 /// The struct dereferences to a view of its own bytes whose only public field is the first old
 /// name; that view dereferences to the one for the next name.
