@@ -74,7 +74,7 @@ impl FileKind {
         }
     }
 
-    /// The format version that this release writes and the newest that it reads.
+    /// The newest format version that this release writes and reads.
     pub fn version(self) -> u32 {
         match self {
             FileKind::Identity => identity::VERSION,
@@ -82,6 +82,14 @@ impl FileKind {
             FileKind::ClusterView => codec::STORED_VERSION.into(),
             FileKind::TopologyLog => STATE_VERSION.into(),
             FileKind::Horizon => HORIZON_VERSION.into(),
+        }
+    }
+
+    /// The format version of a file that [`Self::read`] accepts.
+    pub fn version_of(self, bytes: &[u8]) -> u32 {
+        match bytes.get(HEADER_BYTES) {
+            Some(&version) if self == FileKind::ClusterView => version.into(),
+            _ => self.version(),
         }
     }
 

@@ -50,3 +50,36 @@ fn restored_placement_table_is_not_replaced_by_bootstrap() {
     let node = Gossip::restore(changed, build_config(1), &stored).unwrap();
     assert_eq!(node.table(), Some(&table));
 }
+
+#[test]
+fn pledged_snapshot_differs_only_in_its_version_and_needs_that_support() {
+    use coronet_ring::gossip::snapshot::{decode, decode_pledge};
+    use coronet_ring::upgrade::ClusterVersion;
+
+    let node = Gossip::new(build_member(0), build_config(1));
+    let [first, second, later] = [1, 2, 9].map(|pledge| {
+        let mut stored = Vec::new();
+        node.encode_pledged_snapshot(ClusterVersion(pledge), &mut stored);
+        stored
+    });
+    let body = 1..first.len() - 8;
+    assert_eq!((first[0], second[0], &first[body.clone()]), (2, 3, &second[body]));
+    assert_eq!(decode(&first).unwrap(), decode(&second).unwrap());
+    assert_eq!(decode_pledge(&second, ClusterVersion(2)), Ok(ClusterVersion(2)));
+    assert_eq!(decode_pledge(&second, ClusterVersion(1)), Err(FormatError::Version(3)));
+    assert_eq!(decode(&later), Err(FormatError::Version(10)));
+}
+
+#[test]
+fn cluster_version_causes_no_conflict_and_outlasts_a_topology_without_it() {
+    let version = coronet_ring::upgrade::ClusterVersion(2);
+    let mut node = Gossip::new(build_member(0), build_config(1));
+    let mut unraised = node.clone();
+    assert!(node.adopt_cluster_version(version));
+    let next = Topology::first(
+        node.table().unwrap().rebalance(Epoch(7), node.table().unwrap().nodes().to_vec()).unwrap(),
+    );
+    assert!(node.adopt_topology(next.clone()) && unraised.adopt_topology(next));
+    assert_eq!(node.topology().unwrap().cluster_version(), version);
+    assert_eq!(node.build_summary(), unraised.build_summary());
+}

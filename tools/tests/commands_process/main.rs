@@ -20,6 +20,7 @@ mod python;
 mod regions;
 mod removal;
 mod training;
+mod upgrade;
 mod verbs;
 
 use std::process::Child;

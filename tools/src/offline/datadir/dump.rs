@@ -143,7 +143,10 @@ pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
     };
     match content {
         Ok(content) => {
-            emit_content(file, &content, &mut |item| {
+            emit_content(file, &content, &mut |mut item| {
+                if let Item::View { header, .. } = &mut item {
+                    header.format = FileKind::ClusterView.version_of(bytes);
+                }
                 let json = legacy::json::extend(legacy::json::DATADIR_DUMP, &item);
                 out.print(&json, || item.format_text());
             });

@@ -111,6 +111,12 @@ fn find_other_version(path: &Path, kind: FileKind) -> Option<Finding> {
 
 fn verify_conversion_record(path: &Path, out: &mut Report) {
     match std::fs::read(path) {
+        Ok(bytes)
+            if let Err(error) = Converted::parse(&bytes)
+                && error.kind.is_other_release() =>
+        {
+            out.add_unchecked_file(path, &Finding::new(error.offset, error.to_string()));
+        }
         Ok(bytes) => out.add_file(
             path,
             bytes.len(),
