@@ -283,12 +283,13 @@ impl<'a> TypedWrite<'a> {
     }
 
     /// The expiry that a client has set lasts as long as the value; without one, each write starts
-    /// the keyspace's time to live again.
+    /// the keyspace's time to live again. That counts from the timestamp, with which
+    /// [`TypedState::load`] tells a concurrent write from one after the expiry.
     fn update_expiry(&mut self) -> Expiry {
         let requested =
             self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
-        self.state.expiry.map_or(Expiry::after(self.wall, self.change.ttl), |chosen| chosen.expiry)
+        self.state.expiry.map_or(Expiry::after(self.hlc, self.change.ttl), |chosen| chosen.expiry)
     }
 
     fn encode_object(

@@ -91,3 +91,22 @@ impl Replica {
         read_value(&self.object(), self.clock.get() / 1000).unwrap()
     }
 }
+
+#[test]
+fn hybrid_clock_that_is_ahead_drops_no_concurrent_increment_of_a_live_key() {
+    let increment = |second: u64| {
+        let value = Mutation::increment(1).encode();
+        let ttl = Some(std::time::Duration::from_secs(40));
+        let change =
+            Change { kind: WriteKind::Mutation, value: Some(&value), ttl, ..Change::default() };
+        let now = Hlc::from_micros(3_600_000_000 + second);
+        let last_dot = Dot::new(Actor(second), 0);
+        let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+        let mut object = Vec::new();
+        super::apply_at(None, &change, issuer, second * 1_000_000, &mut object).unwrap();
+        object
+    };
+    let merged = crate::merge_all([&increment(1)[..], &increment(18)]).unwrap().unwrap();
+    let value = super::read_value(&crate::ObjectRef::decode(&merged).unwrap(), 44_000);
+    assert_eq!(value, Ok(Some(super::TypedValue::Counter(2))));
+}
