@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use coronet_net::client::{Client, Topology};
+use coronet_net::ErrorCode;
+use coronet_net::client::{Client, ClientError, Topology};
 use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::NodeId;
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
@@ -26,7 +27,7 @@ pub struct UpgradeArgs {
 
 pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result<Exit, CliError> {
     let Some(versions) = client.versions().await? else {
-        let text = "the cluster stays at version 1: this node runs release 0.1.0: upgrade it";
+        let text = "this node runs release 0.1.0: upgrade it, and see `coronet status`";
         return Err(CliError::new(Exit::Unavailable, text));
     };
     let current = versions.cluster_version;
@@ -36,7 +37,7 @@ pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result
             format!("cluster version {current} is the newest that the nodes support\n").as_bytes(),
         )?;
     } else if args.yes {
-        client.raise_cluster_version(ClusterVersion(newest)).await?;
+        client.raise_cluster_version(ClusterVersion(newest)).await.map_err(describe_failure)?;
         print(format!("raised the cluster version from {current} to {newest}\n").as_bytes())?;
     } else {
         let text = format!(
@@ -46,6 +47,23 @@ pub(super) async fn raise_version(client: &Client, args: &UpgradeArgs) -> Result
         return Err(CliError::new(Exit::Usage, text));
     }
     Ok(Exit::Ok)
+}
+
+/// The node's text has the advice; that for reads and writes would mislead.
+fn describe_failure(error: ClientError) -> CliError {
+    match error {
+        ClientError::Server { code: ErrorCode::NotEnoughReplicas, text, .. } => {
+            CliError::new(Exit::Unavailable, text)
+        }
+        ClientError::Server { code: ErrorCode::InDoubt, text, .. } => {
+            CliError::new(Exit::InDoubt, text)
+        }
+        ClientError::ConnectionLost { .. } => CliError::new(
+            Exit::InDoubt,
+            "the connection was lost, and the raise may have begun: see `coronet status`",
+        ),
+        error => error.into(),
+    }
 }
 
 fn find_highest(versions: &VersionStatus, select: fn(&NodeRelease) -> u8) -> u8 {
@@ -94,7 +112,7 @@ impl Releases {
         } else if outdated.is_empty() {
             format!("; all nodes support {newest}: end the upgrade with `coronet cluster upgrade`")
         } else {
-            format!("; version {newest} needs the new release on {outdated}")
+            format!("; version {newest} needs the new release running on {outdated}")
         };
         format!("cluster version: {current}{next}\n")
     }
@@ -134,6 +152,16 @@ mod tests {
         });
         let versions = VersionStatus::new(ClusterVersion(current), nodes.collect());
         Releases(Some(versions)).format_text(&build_topology())
+    }
+
+    #[test]
+    fn raise_that_may_have_begun_is_in_doubt() {
+        let possibly_applied = false;
+        let late =
+            ClientError::Server { code: ErrorCode::InDoubt, text: String::new(), possibly_applied };
+        for error in [late, ClientError::ConnectionLost { possibly_applied }] {
+            assert_eq!(describe_failure(error).exit, Exit::InDoubt);
+        }
     }
 
     #[test]
