@@ -497,3 +497,67 @@ fn get_with_repeated_headers_decodes_like_a_parsed_one() {
         }
     }
 }
+
+/// A PUT, a PATCH and a DELETE with a further header.
+fn build_writes(header: &str) -> [String; 3] {
+    [("PUT", r#"{"value":"v"}"#), ("PATCH", r#"{"increment":1}"#), ("DELETE", "{}")].map(
+        |(method, body)| {
+            let len = body.len();
+            format!("{method} /kv/k HTTP/1.1\r\n{header}\r\nContent-Length: {len}\r\n\r\n{body}")
+        },
+    )
+}
+
+#[test]
+fn write_with_a_header_that_cannot_be_honored_is_refused() {
+    for (name, value, status) in [
+        ("If-Match", "\"1\"", 400),
+        ("If-None-Match", "*", 400),
+        ("If-Unmodified-Since", "Sat, 29 Oct 1994 19:43:31 GMT", 400),
+        ("If", "([\"1\"])", 400),
+        ("Content-Range", "bytes 0-12/100", 400),
+        ("Content-Encoding", "gzip", 415),
+        ("Content-Encoding", "identity\r\nContent-Encoding: br", 415),
+    ] {
+        let header = format!("{}: {value}", name.to_lowercase());
+        let mut conn = Connection::new();
+        for write in build_writes(&header) {
+            assert!(conn.send_bytes(&write).is_empty(), "{write}");
+            let response = conn.take_output();
+            assert_eq!(parse_response(&response).0, status, "{write}");
+            assert!(response.contains(&format!("header {name} ")), "{response}");
+            assert_eq!(response.contains("\r\nAccept-Encoding: identity\r\n"), status == 415);
+        }
+        let read = format!("GET /kv/k HTTP/1.1\r\n{header}\r\n{header}\r\n\r\n");
+        assert_eq!(parse_frames(&conn.send_bytes(read)).len(), 1);
+    }
+}
+
+#[test]
+fn headers_without_a_meaning_for_a_write_are_ignored() {
+    let headers = "Content-Encoding: Identity\r\nContent-Encoding: UTF-8\r\nRange: bytes=0-1\r\n\
+                   If-Range: \"1\"\r\nIf-Modified-Since: 0\r\nCache-Control: no-cache";
+    let without_body = "DELETE /kv/k HTTP/1.1\r\nContent-Encoding: gzip\r\n\r\n".to_owned();
+    for write in build_writes(headers).into_iter().chain([without_body]) {
+        assert_eq!(parse_frames(&Connection::new().send_bytes(&write)).len(), 1, "{write}");
+    }
+}
+
+#[test]
+fn responses_forbid_caching() {
+    let mut conn = Connection::new();
+    let mut responses = Vec::new();
+    let values: [&[u8]; 2] = [b"milk", b"tea"];
+    for count in 0..=2 {
+        let header = parse_frames(&conn.send_bytes("GET /kv/k HTTP/1.1\r\n\r\n"))[0].header;
+        let write_body = |body: &mut Vec<u8>| write_siblings(body, &values[..count]);
+        responses.push(conn.deliver_reply(&header, Status::Ok, write_body));
+    }
+    for request in ["POST /kv/k", "GET /"] {
+        conn.send_bytes(format!("{request} HTTP/1.1\r\n\r\n"));
+        responses.push(conn.take_output());
+    }
+    for response in responses {
+        assert_eq!(response.matches("\r\nCache-Control: no-store\r\n").count(), 1, "{response}");
+    }
+}

@@ -274,6 +274,8 @@ fn documented_responses_are_those_of_the_server() {
             check_schema(&document, &content["schema"], &body);
             seen.insert(status);
         }
+        let encoded = format_request_with_body(&method, &url, "Content-Encoding: gzip\r\n", "{}");
+        seen.insert(send_request(&encoded, NodeReply::Values(&[b"a"])).0);
         assert!(documented.keys().eq(&seen), "{method} {url} returns only {seen:?}");
     }
 }

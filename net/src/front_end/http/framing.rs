@@ -10,6 +10,7 @@ use std::mem::MaybeUninit;
 use httparse::Status;
 
 use super::refusal::Refusal;
+use super::unsupported::UnsupportedHeaders;
 
 const MAX_HEADERS: usize = 64;
 /// Includes the chunk's size, its extension and the line ending.
@@ -75,6 +76,7 @@ pub(super) struct Head<'a> {
     /// HTTP/1.1 rather than 1.0.
     is_1_1: bool,
     fields: [Option<&'a str>; FIELDS.len()],
+    pub(super) unsupported: UnsupportedHeaders,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -236,9 +238,13 @@ impl<'a> Head<'a> {
             target: request.path.unwrap_or_default(),
             is_1_1: request.version == Some(1),
             fields: [None; FIELDS.len()],
+            unsupported: UnsupportedHeaders::default(),
         };
         for header in request.headers.iter() {
-            let Some(index) = find_field(header.name) else { continue };
+            let Some(index) = find_field(header.name) else {
+                head.unsupported.record_header(header.name, header.value);
+                continue;
+            };
             let Ok(value) = std::str::from_utf8(header.value) else {
                 return Err(Refusal::fatal(
                     400,

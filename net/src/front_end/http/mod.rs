@@ -14,6 +14,7 @@ mod mutation;
 mod refusal;
 mod request;
 mod response;
+mod unsupported;
 mod watch;
 
 use base64::alphabet;

@@ -63,9 +63,7 @@ pub(super) fn write_report(
         ReportKind::Status | ReportKind::Settings => (200, JSON_CONTENT_TYPE),
         ReportKind::Metrics => (200, PROMETHEUS_CONTENT_TYPE),
     };
-    let mut response = ResponseWriter::start(out, status, content_type, options);
-    response.start_header("Cache-Control").extend_from_slice(b"no-store");
-    response.finish(|body| {
+    ResponseWriter::start(out, status, content_type, options).finish(|body| {
         body.extend_from_slice(report);
         if !report.ends_with(b"\n") {
             body.push(b'\n');

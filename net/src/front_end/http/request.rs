@@ -111,6 +111,9 @@ pub(super) fn decode<'a>(
         None if path == "watch" => return watch::decode(head, keyspace, query, limits),
         None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
     };
+    if key.is_some() && matches!(head.method, "PUT" | "PATCH" | "DELETE") {
+        head.unsupported.check_write(&message.body)?;
+    }
     let (action, is_raw) = match (head.method, key) {
         ("GET" | "HEAD", Some(key)) => (Action::Get { key }, is_raw_accepted(head)),
         ("GET" | "HEAD", None) => (decode_list(query, limits)?, false),

@@ -50,7 +50,8 @@ impl<'a> ResponseWriter<'a> {
             // Writing to a `Vec` cannot fail.
             _ => drop(write!(out, "HTTP/1.1 {status} {}", describe_status(status))),
         }
-        out.extend_from_slice(b"\r\nContent-Type: ");
+        // Otherwise caches may reuse a 200, 300, 404, 405 or 410 (RFC 9111, 4.2.2).
+        out.extend_from_slice(b"\r\nCache-Control: no-store\r\nContent-Type: ");
         out.extend_from_slice(content_type.as_bytes());
         out.extend_from_slice(b"\r\nContent-Length: ");
         let length_at = out.len();
@@ -100,6 +101,9 @@ pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: Respo
     let mut response = ResponseWriter::start(out, refusal.status, JSON_CONTENT_TYPE, options);
     if let Some(methods) = refusal.allow {
         response.start_header("Allow").extend_from_slice(methods.as_bytes());
+    }
+    if refusal.status == 415 {
+        response.start_header("Accept-Encoding").extend_from_slice(b"identity");
     }
     response.finish(|body| write_error_body(body, &refusal.text));
 }
