@@ -289,6 +289,17 @@ impl FrontEnd {
         }
     }
 
+    /// Refuses the first request that was not read yet, and closes the connection.
+    pub fn refuse_pipeline(&mut self, reason: &str) {
+        if self.is_closed() {
+            return;
+        }
+        match &mut self.connection {
+            Connection::Http(http) => http.refuse_pipeline(reason, &mut self.output),
+            Connection::Resp(resp) => resp.refuse_pipeline(reason, &mut self.output),
+        }
+    }
+
     /// Refuses a request whose remainder did not arrive in time, and closes the connection.
     pub fn on_timeout(&mut self) {
         match &mut self.connection {

@@ -64,6 +64,16 @@ impl ConnectionHandler for CoreHandler {
         !self.core.is_connected(conn)
     }
 
+    fn admit_read_ahead(&self, conn: ConnId) -> bool {
+        self.core.shard().is_some_and(|shard| shard.admit_read_ahead(conn))
+    }
+
+    fn refuse_pipeline(&self, conn: ConnId) {
+        if let Some(shard) = self.core.shard() {
+            shard.refuse_pipeline(conn);
+        }
+    }
+
     fn tick(&self) {
         self.core.tick();
         self.service.record_tick(self.env.core());

@@ -54,6 +54,10 @@ pub(super) struct Connection {
     pub(super) paused: bool,
     /// The handler has output beyond the send in flight.
     pub(super) output_pending: bool,
+    /// The handler buffers input until the send in flight completes.
+    pub(super) is_reading_ahead: bool,
+    /// The connection is in the list of those that may stall.
+    pub(super) is_watched: bool,
     /// The peer closed its sending side.
     pub(super) input_ended: bool,
     /// The handler has not seen `disconnect` yet.
@@ -78,6 +82,8 @@ impl Connection {
             receive: ReceiveState::Off,
             paused: false,
             output_pending: false,
+            is_reading_ahead: false,
+            is_watched: false,
             input_ended: false,
             is_attached: true,
             tls,
@@ -108,7 +114,7 @@ impl Connection {
         }
     }
 
-    fn fd(&self) -> RawFd {
+    pub(super) fn fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 
@@ -149,11 +155,19 @@ impl Connection {
     }
 
     /// Whether the handler takes input now. A client that does not read its replies may send no
-    /// further requests. On a peer link only one side sends messages; the other reports progress,
-    /// which must arrive during a long send.
+    /// further requests, until it stalls. On a peer link only one side sends messages; the other
+    /// reports progress, which must arrive during a long send.
     pub(super) fn can_accept_input(&self) -> bool {
         let has_unread_replies = self.kind.is_client() && self.is_sending() && self.output_pending;
-        !self.paused && !has_unread_replies
+        (!self.paused && !has_unread_replies) || self.is_reading_ahead
+    }
+
+    /// Whether the node reads from this client only after the client has read.
+    pub(super) fn can_stall(&self) -> bool {
+        !self.can_accept_input()
+            && self.is_sending()
+            && self.kind.is_client()
+            && self.stage == Stage::Open
     }
 
     /// The previous send must have completed.
@@ -169,6 +183,7 @@ impl Connection {
     pub(super) fn complete_send(&mut self, core: &Core, count: usize) -> Option<Vec<u8>> {
         self.sent += count;
         if self.sending.as_ref().is_some_and(|output| self.sent >= output.0.len()) {
+            self.is_reading_ahead = false;
             return self.sending.take().map(SendBuffer::finish);
         }
         if self.sending.is_some() {

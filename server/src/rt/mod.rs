@@ -56,6 +56,7 @@ mod park_timer;
 mod ring;
 mod serve;
 mod socket;
+mod stall;
 mod task_queues;
 mod timers;
 mod tls;

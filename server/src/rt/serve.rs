@@ -64,6 +64,14 @@ pub trait ConnectionHandler: 'static {
         false
     }
 
+    /// A client sends requests and reads no replies: whether the handler takes more of its input.
+    fn admit_read_ahead(&self, _conn: ConnId) -> bool {
+        false
+    }
+
+    /// A client has waited in vain for `admit_read_ahead`, and still reads no replies.
+    fn refuse_pipeline(&self, _conn: ConnId) {}
+
     /// Called about every 50 ms, for timeouts.
     fn tick(&self);
 

@@ -17,6 +17,7 @@ use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
 use super::serve::{ConnectionHandler, NetStats, ServeOptions};
+use super::stall::{PIPELINE_TIMEOUT, READ_AHEAD_DELAY, measure_stall};
 use crate::node::ConnId;
 
 /// Low bits of a connection id: its slot in `connections`. The bits above are a counter and never
@@ -54,6 +55,8 @@ pub(super) struct Sockets {
     moving: Vec<ConnId>,
     /// The connections that have a deadline, so that a tick need not visit all.
     closing: Vec<ConnId>,
+    /// The clients that may stall, each once.
+    watched: Vec<ConnId>,
     listeners: Vec<Listener>,
     /// The tasks that accept on the TLS thread.
     tls_listeners: Vec<AbortHandle>,
@@ -75,6 +78,7 @@ impl Sockets {
             spare: Vec::new(),
             moving: Vec::new(),
             closing: Vec::new(),
+            watched: Vec::new(),
             listeners: Vec::new(),
             tls_listeners: Vec::new(),
             stats: NetStats::default(),
@@ -203,6 +207,7 @@ impl Sockets {
             connection.receive = ReceiveState::Off;
         }
         let stage = connection.stage;
+        let was_reading_ahead = connection.is_reading_ahead;
         let mut input = InputState::Open;
         if let Some(buffer) = completion.buffer_id() {
             let len = usize::try_from(completion.result).unwrap_or(0);
@@ -210,6 +215,7 @@ impl Sockets {
             if let (Stage::Open | Stage::Moving(_), Some(handler)) = (stage, &self.handler) {
                 let bytes = self.buffers.filled(buffer, len);
                 input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
+                connection.is_reading_ahead = was_reading_ahead && handler.admit_read_ahead(id);
             }
             self.buffers.recycle(buffer);
         }
@@ -221,7 +227,7 @@ impl Sockets {
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => {}
             _ => return self.abort_connection(core, id),
         }
-        if !more {
+        if !more || was_reading_ahead {
             self.reconcile_connection(core, id);
         }
     }
@@ -348,6 +354,10 @@ impl Sockets {
                 return;
             }
         };
+        if !wants_input && !connection.is_watched && connection.can_stall() {
+            connection.is_watched = true;
+            self.watched.push(id);
+        }
         match connection.receive {
             ReceiveState::Off if wants_input && !connection.input_ended => {
                 connection.start_receive(core)
@@ -424,6 +434,9 @@ impl Sockets {
         if let Some(handler) = &self.handler {
             handler.tick();
         }
+        for id in std::mem::take(&mut self.watched) {
+            self.resolve_stall(core, id);
+        }
         let now = Instant::now();
         for id in std::mem::take(&mut self.closing) {
             match find_connection(&mut self.connections, id) {
@@ -432,6 +445,21 @@ impl Sockets {
                 None => {}
             }
         }
+    }
+
+    /// Reads on if the client sends its whole pipeline before it reads a reply.
+    fn resolve_stall(&mut self, core: &Core, id: ConnId) {
+        let Some(connection) = find_connection(&mut self.connections, id) else { return };
+        connection.is_watched = false;
+        let Some(handler) = self.handler.as_ref().filter(|_| connection.can_stall()) else {
+            return;
+        };
+        let stall = measure_stall(connection.fd());
+        connection.is_reading_ahead = stall >= READ_AHEAD_DELAY && handler.admit_read_ahead(id);
+        if !connection.is_reading_ahead && stall >= PIPELINE_TIMEOUT {
+            handler.refuse_pipeline(id);
+        }
+        self.reconcile_connection(core, id);
     }
 
     /// Advances the shutdown; called every turn once the process is stopping.

@@ -371,6 +371,11 @@ impl HttpConnection {
         });
     }
 
+    pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {
+        let refusal = Refusal::fatal(413, reason.to_owned());
+        self.refuse_request(&refusal, ResponseOptions::default(), output);
+    }
+
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
         let text = "the rest of the request did not arrive in time: reconnect and send it again";
         self.refuse_request(&Refusal::fatal(408, text), ResponseOptions::default(), output);

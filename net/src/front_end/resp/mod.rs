@@ -376,6 +376,11 @@ impl RespConnection {
         }
     }
 
+    pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {
+        self.refuse_command(&format!("ERR {reason}"), output);
+        self.is_closed = true;
+    }
+
     pub(super) fn on_timeout(&mut self, output: &mut Vec<u8>) {
         self.refuse_command(
             "ERR the rest of the command did not arrive in time: reconnect and send it again",

@@ -94,6 +94,23 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.on_output_sent(conn);
     }
 
+    /// The client sends requests and reads no replies: whether the shell may pass more of its input
+    /// although the connection is paused. The shell asks again after each [`Self::receive`].
+    pub fn admit_read_ahead(&self, conn: ConnId) -> bool {
+        self.inner.env.output_ready();
+        self.inner.connections.admit_read_ahead(conn)
+    }
+
+    /// Drops the requests that have not started, and all further input. The connection closes after
+    /// the replies to the others and an error.
+    pub fn refuse_pipeline(&self, id: ConnId) {
+        let inner = &self.inner;
+        let Some(mut conn) = inner.connections.get(id) else { return };
+        conn.refuse_pipeline();
+        inner.connections.mark_dirty(&mut conn, id);
+        inner.env.output_ready();
+    }
+
     /// Ends the open HTTP connections with their next response.
     pub fn announce_stop(&self) {
         self.inner.connections.for_each(|_, conn| {

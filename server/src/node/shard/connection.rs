@@ -4,12 +4,14 @@ use std::task::Waker;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::Op;
 use coronet_net::front_end::FrontEnd;
+use coronet_net::{ErrorCode, Op, ReplyHeader};
 
 use super::access::{ClientSession, PendingLogin};
 use super::explain::PendingExplanation;
 use super::multi;
+use super::read_ahead::ReadAhead;
+use super::reply::{RequestError, write_error};
 use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
 use crate::node::monitor::ReplyGroup;
@@ -84,6 +86,8 @@ const MIN_BYTES_PER_SECOND: usize = 32 << 10;
 pub(super) struct Connection {
     /// An incomplete frame, or everything received while paused.
     input: Vec<u8>,
+    /// Follows `input`.
+    pub(super) read_ahead: ReadAhead,
     /// Reply frames that the shell or the front end has not taken yet.
     pub(super) output: Vec<u8>,
     /// Translates HTTP or the Redis protocol; `None` for the binary protocol.
@@ -134,6 +138,7 @@ impl Connection {
     pub(super) fn new(now: Nanos) -> Self {
         Connection {
             input: Vec::new(),
+            read_ahead: ReadAhead::Off,
             output: Vec::new(),
             front_end: None,
             has_greeted: false,
@@ -205,7 +210,7 @@ impl Connection {
     /// Requests that are not executed yet, and replies that are not sent yet.
     pub(super) fn measure_buffers(&self) -> usize {
         let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
-        self.input.len() + frames + self.output_len() + self.sending_bytes
+        self.input.len() + self.read_ahead.bytes() + frames + self.output_len() + self.sending_bytes
     }
 
     /// Whether the front end may translate further requests.
@@ -278,6 +283,22 @@ impl Connection {
         if !self.is_closing {
             self.input.extend_from_slice(bytes);
         }
+    }
+
+    /// See [`super::Shard::refuse_pipeline`].
+    pub(super) fn refuse_pipeline(&mut self) {
+        let text = format!(
+            "the pipeline is too long: {} bytes of requests wait behind unread replies and were \
+             not executed; read replies while you send, or raise memory.client_buffers",
+            self.take_input().len() + self.read_ahead.bytes()
+        );
+        self.read_ahead = ReadAhead::Discarding;
+        self.has_ended = true;
+        if let Some(front_end) = &mut self.front_end {
+            return front_end.refuse_pipeline(&text);
+        }
+        let error = RequestError::new(ErrorCode::TooManyInFlight, text);
+        write_error(&mut self.output, &ReplyHeader::new(0, 0, error.code.into()), &error);
     }
 
     /// Whether requests wait to be executed, or bytes for the rest of one.
@@ -365,8 +386,12 @@ impl Connection {
     }
 
     fn is_paused(&self, limits: &Limits) -> bool {
+        self.read_ahead.is_buffering() || !self.can_execute_input(limits)
+    }
+
+    pub(super) fn can_execute_input(&self, limits: &Limits) -> bool {
         let is_blocked = self.front_end.as_ref().is_some_and(|front_end| front_end.is_blocked());
-        is_blocked || !self.can_accept_input(limits)
+        !is_blocked && self.can_accept_input(limits)
     }
 
     /// Returns whether input is paused, and records that the shell knows it.
@@ -398,7 +423,7 @@ impl Connection {
 
     /// The timeout that the client has exceeded. Time that it waits for this node does not count.
     pub(super) fn check_timeouts(&self, limits: &Limits, now: Nanos) -> Option<Timeout> {
-        if self.is_closing || self.hand_over.is_some() {
+        if self.is_closing || self.hand_over.is_some() || !self.read_ahead.is_off() {
             return None;
         }
         if (!self.has_greeted || self.is_anonymous())

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 
 use super::connection::{Connection, Limits};
+use super::read_ahead::ReadAhead;
 use super::{Map, new_map};
 use crate::node::ConnId;
 use crate::node::message::ReplyAddress;
@@ -64,9 +65,25 @@ impl Connections {
     /// follows unsent replies must also fit the first half of the core's limit: refusing it does less
     /// harm than an eviction.
     pub(super) fn has_room_for_reply(&self, conn: &Connection, start: usize) -> bool {
-        let total = self.buffered_bytes.get() + (conn.output.len() - start);
+        // A long pipeline must not take the room of its own replies.
+        let others = self.buffered_bytes.get().saturating_sub(conn.read_ahead.bytes());
+        let total = others + (conn.output.len() - start);
         conn.has_room_for_reply(&self.limits, start)
             && (total <= self.limits.max_buffered_bytes / 2 || !conn.has_backlog(start))
+    }
+
+    /// A pipeline may take half of the core's limit, while a quarter stays free for other clients.
+    pub(super) fn admit_read_ahead(&self, id: ConnId) -> bool {
+        let Some(mut conn) = self.get(id) else { return false };
+        let max_bytes = self.limits.max_buffered_bytes;
+        let has_room = conn.read_ahead.bytes() < max_bytes / 2
+            && self.buffered_bytes.get() < max_bytes / 4 * 3;
+        let is_admitted = has_room && conn.has_greeted && !conn.is_anonymous();
+        if is_admitted {
+            conn.read_ahead.start();
+            self.mark_dirty(&mut conn, id);
+        }
+        is_admitted || matches!(conn.read_ahead, ReadAhead::Discarding)
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {

@@ -68,7 +68,9 @@ impl<E: NodeEnv> ShardInner<E> {
         add(&self.counters.bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
         conn.is_held = !self.startup.is_over();
-        if conn.has_input() || !conn.can_accept_requests(self.connections.current_limits()) {
+        if !conn.read_ahead.is_off() {
+            conn.read_ahead.push(bytes);
+        } else if conn.has_input() || !conn.can_accept_requests(self.connections.current_limits()) {
             conn.buffer_input(bytes);
             self.execute_buffered(&mut conn, id, now);
         } else {
@@ -87,6 +89,22 @@ impl<E: NodeEnv> ShardInner<E> {
             let input = conn.take_input();
             let used = self.execute_input(conn, id, &input, now);
             conn.return_input(input, used, now);
+        }
+    }
+
+    /// Continues a pipeline that was read ahead, with at most one further chunk.
+    #[cold]
+    fn execute_read_ahead(self: &Rc<Self>, conn: &mut Connection, id: ConnId, now: Nanos) {
+        conn.restart_deadlines(now);
+        conn.record_partial_frame(false, false, now);
+        self.execute_buffered(conn, id, now);
+        if conn.can_execute_input(self.connections.current_limits()) {
+            let chunk = conn.read_ahead.take_chunk();
+            conn.buffer_input(&chunk);
+            self.execute_buffered(conn, id, now);
+            // The chunk may hold no whole request, whose reply would bring the next turn.
+            self.connections.mark_dirty(conn, id);
+            self.env.output_ready();
         }
     }
 
@@ -411,14 +429,21 @@ impl<E: NodeEnv> ShardInner<E> {
         add(&self.counters.bytes_sent, conn.sending_bytes as u64);
         self.record_sent_replies(&mut conn, now);
         // There is room again: execute buffered requests. Their replies go out next time.
-        self.execute_buffered(&mut conn, id, now);
+        if conn.read_ahead.is_buffering() {
+            self.execute_read_ahead(&mut conn, id, now);
+        } else {
+            self.execute_buffered(&mut conn, id, now);
+        }
         self.connections.count_buffers(&mut conn);
         if conn.has_output() {
             self.connections.mark_dirty(&mut conn, id);
             self.env.output_ready();
         }
         let limits = self.connections.current_limits();
-        let is_done = conn.has_ended && conn.in_flight() == 0 && conn.can_accept_requests(limits);
+        let is_done = conn.has_ended
+            && conn.in_flight() == 0
+            && !conn.read_ahead.is_buffering()
+            && conn.can_accept_requests(limits);
         OutputState {
             close_after: !conn.has_output() && (conn.is_closing || is_done),
             paused: conn.report_pause(limits),

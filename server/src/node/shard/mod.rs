@@ -3,7 +3,8 @@
 //! The path of a request:
 //!
 //! 1. `intake` cuts frames from the received bytes. It stops reading from a connection whose
-//!    requests in flight or unsent replies reach their [`Limits`].
+//!    requests in flight or unsent replies reach their [`Limits`], unless its client reads only
+//!    after it has sent everything (`read_ahead`).
 //! 2. `dispatch` checks the deadline and finds the owner of the key. A request for another core is
 //!    forwarded whole.
 //! 3. `quorums` decides whether the owning core can reply alone: its copy is enough for the
@@ -68,6 +69,7 @@ mod open;
 mod outcome;
 mod quorums;
 mod read;
+mod read_ahead;
 mod recount;
 mod relay;
 mod replica;

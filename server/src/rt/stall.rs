@@ -1,0 +1,29 @@
+//! Detects a client that waits to send requests while the node waits to send replies.
+
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+/// After 20 ms without progress the node reads ahead. A client that reads its replies rarely gets
+/// there, so its socket continues to slow it down.
+pub(super) const READ_AHEAD_DELAY: Duration = Duration::from_millis(20);
+/// After 5 s without progress, a pipeline for which the node has no room is refused.
+pub(super) const PIPELINE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time since the socket last transmitted data; zero if it has no unread input. A send in
+/// flight reports no progress, so only the kernel can tell a slow client from a stalled one.
+#[allow(unsafe_code)]
+pub(super) fn measure_stall(socket: RawFd) -> Duration {
+    let mut unread: libc::c_int = 0;
+    // SAFETY: FIONREAD writes one int. After a failure it stays 0.
+    unsafe { libc::ioctl(socket, libc::FIONREAD, &raw mut unread) };
+    if unread == 0 {
+        return Duration::ZERO;
+    }
+    // SAFETY: plain data, for which all zeros is valid.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut len = size_of_val(&info) as libc::socklen_t;
+    let into = (&raw mut info).cast();
+    // SAFETY: the kernel writes at most `len` bytes. After a failure they stay 0.
+    unsafe { libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len) };
+    Duration::from_millis(info.tcpi_last_data_sent.into())
+}
