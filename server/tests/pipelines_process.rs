@@ -29,6 +29,7 @@ fn start_node(dir: &tempfile::TempDir, cores: &str, client_buffers: &str) -> Nod
     let mut command = build_command();
     command.env("CORONET_MEMORY_CLIENT_BUFFERS", client_buffers);
     command.env("CORONET_MEMORY_BLOCK_CACHE", "16 MiB").env("CORONET_LIMITS_VALUE", "2 MiB");
+    command.env("CORONET_MEMORY_MEMTABLE", "8 MiB");
     let args = ["--data-dir", dir.path().to_str().unwrap(), "--cores", cores, "--resp", &resp];
     Node::start_with(&mut command, port, &args)
 }
@@ -92,4 +93,40 @@ fn pipeline_beyond_the_limit_ends_with_an_error() {
         let (served, rest) = replies.split_once("the pipeline is too long").expect("an error");
         assert!(served.contains(MARKER) && !rest.contains(MARKER), "{protocol:?}");
     }
+}
+
+fn read_peak_memory_mib(node: &Node) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    peak.trim_end_matches("kB").trim().parse::<usize>().unwrap() >> 10
+}
+
+/// Reads 1 GB on connections whose earlier replies were small.
+fn assert_large_reads_are_bounded(node: &Node, keys: usize) {
+    let mut streams: Vec<_> = (0..4).map(|_| connect(node, Protocol::Resp)).collect();
+    for stream in &mut streams {
+        let reads: String = (0..400).map(|n| format!("STRLEN absent{n}\r\n")).collect();
+        stream.write_all(reads.as_bytes()).unwrap();
+        stream.read_exact(&mut [0; 400 * ":0\r\n".len()]).unwrap();
+    }
+    let before = read_peak_memory_mib(node);
+    let reads: String = (0..250).map(|n| format!("STRLEN {}\r\n", n % keys)).collect();
+    streams.iter_mut().for_each(|stream| stream.write_all(reads.as_bytes()).unwrap());
+    let replies: String = streams.into_iter().map(read_replies).collect();
+    let served = replies.matches(":1000000\r\n").count();
+    assert!(served > 0 && served + replies.matches("-ERR busy").count() == 1000, "{replies}");
+    let growth = read_peak_memory_mib(node) - before;
+    assert!(growth < 400, "{growth} MiB for {served} values");
+}
+
+#[test]
+fn pipelined_reads_of_large_values_take_bounded_memory() {
+    const KEYS: usize = 64;
+    let dir = create_dir();
+    let node = start_node(&dir, "2", "64 MiB");
+    let client = node.connect_client();
+    for key in 0..KEYS {
+        client.put(key.to_string().as_bytes(), &vec![7; 1_000_000]).unwrap();
+    }
+    assert_large_reads_are_bounded(&node, KEYS);
 }

@@ -213,6 +213,16 @@ impl<E: Env> Keyspace<E> {
         self.tree.multi_get(keys, self.engine.visible_seq()).await
     }
 
+    /// Like [`Keyspace::multi_get`], but passes on each value as soon as it is read, with the
+    /// position of its key, so that they need not all be in memory at once.
+    pub async fn multi_get_each(
+        &self,
+        keys: &[Vec<u8>],
+        deliver: impl FnMut(usize, Option<Vec<u8>>),
+    ) -> Result<()> {
+        self.tree.multi_get_each(keys, self.engine.visible_seq(), deliver).await
+    }
+
     /// See [`Engine::scan`].
     pub async fn scan(&self, options: impl Into<ScanOptions>) -> Result<Scan<E>> {
         self.tree.scan(options.into(), self.engine.visible_seq()).await

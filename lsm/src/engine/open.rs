@@ -144,6 +144,7 @@ async fn recover_engine<E: Env>(
         clock: ExpiryClock::new(env.now(), env.wall_micros()),
         trees: RefCell::default(),
         keyspace_changes: Mutex::default(),
+        blob_reads: std::array::from_fn(|_| Mutex::new(())),
         huge_reads: Default::default(),
         active_bytes: Cell::new(0),
         closing: Cell::new(false),

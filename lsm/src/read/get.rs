@@ -11,6 +11,7 @@ use crate::stats::EngineStats;
 use crate::table::{Hit, Lookup, Table};
 use crate::version::{LiveTable, Version};
 use crate::{EntryKind, Millis, Result, Seq, key_hash};
+use futures_util::lock::Mutex;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::rc::Rc;
 
@@ -221,17 +222,28 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// The newest values as of `at`, from one point in time. Keys in the same block share its read.
     pub async fn multi_get(&self, keys: &[Vec<u8>], at: Seq) -> Result<Vec<Option<Vec<u8>>>> {
-        let now = self.engine.now();
         let mut values = vec![None; keys.len()];
+        self.multi_get_each(keys, at, |n, value| values[n] = value).await?;
+        Ok(values)
+    }
+
+    /// Like [`Self::multi_get`], but passes on each value, with its position, once it is read.
+    pub async fn multi_get_each(
+        &self,
+        keys: &[Vec<u8>],
+        at: Seq,
+        mut deliver: impl FnMut(usize, Option<Vec<u8>>),
+    ) -> Result<()> {
+        let now = self.engine.now();
         let mut missing = Vec::new();
         for (n, key) in keys.iter().enumerate() {
             match self.try_get(key, at, || now, |value| value.map(<[u8]>::to_vec))? {
-                Attempt::Done(value) => values[n] = value,
+                Attempt::Done(value) => deliver(n, value),
                 Attempt::NeedsIo(_, read) => missing.push((n, read)),
             }
         }
         if missing.is_empty() {
-            return Ok(values);
+            return Ok(());
         }
         let version = self.versions.current();
         let started_at = self.env.now();
@@ -241,10 +253,10 @@ impl<E: Env> KeyspaceTree<E> {
         });
         let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
         while let Some((n, value)) = reads.try_next().await? {
-            values[n] = value.into_visible(now);
+            deliver(n, value.into_visible(now));
         }
         self.record_disk_read(started_at, |stats| &mut stats.multi_get_latency);
-        Ok(values)
+        Ok(())
     }
 
     /// Records the latency of a read that went to disk. Reads from memory are not timed, because
@@ -274,9 +286,16 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Value::Absent);
         }
         let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
-        let locks = &self.engine.huge_reads;
-        let lock = &locks[key_hash(key) as usize % locks.len()];
-        let _guard = if blob.is_huge() { Some(lock.lock().await) } else { None };
+        let (locks, free) = if blob.is_huge() {
+            (&self.engine.huge_reads[..], None)
+        } else {
+            let locks = &self.engine.blob_reads[..];
+            (locks, locks.iter().find_map(Mutex::try_lock))
+        };
+        let _guard = match free {
+            Some(guard) => guard,
+            None => locks[key_hash(key) as usize % locks.len()].lock().await,
+        };
         let value = blob.read(Caching::Fill(&self.cache)).await;
         value
             .map(Value::Blob)

@@ -37,6 +37,12 @@ pub trait NodeEnv: Env {
     /// arrive in order, each exactly once.
     fn send(&self, to: CoreId, message: CoreMessage);
 
+    /// Sum of [`CoreMessage::count_transit_bytes`] over the messages of all cores that wait for the
+    /// core `to`, if the shell counts them.
+    fn transit_bytes(&self, _to: CoreId) -> usize {
+        0
+    }
+
     /// A connection has output or a new state: the shell calls
     /// [`next_dirty`](super::Shard::next_dirty) before it sleeps again.
     fn output_ready(&self);

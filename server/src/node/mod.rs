@@ -36,6 +36,7 @@ mod report_collector;
 pub mod shard;
 pub(crate) mod state_file;
 mod stats;
+mod transit;
 
 pub use self::core::{ControlRole, NodeCore};
 pub use cluster::{

@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use coronet_lsm::env::Nanos;
+use crossbeam_utils::CachePadded;
 
 use super::coop::RunnableCount;
 use super::driver_waker::DriverWaker;
@@ -43,12 +44,14 @@ pub(super) enum Envelope {
     },
 }
 
-/// State shared by all cores. The request path does not touch it.
+/// State shared by all cores. Only requests with large values touch it.
 pub(super) struct ProcessState {
     /// Zero of `Env::now` on all cores.
     pub(super) origin: Instant,
     /// Open connections of all cores.
     pub(super) connections: AtomicUsize,
+    /// Indexed by the receiving core; see `NodeEnv::transit_bytes`.
+    pub(super) transit_bytes: Vec<CachePadded<AtomicUsize>>,
     pub(super) stop: AtomicBool,
     /// Wakes every core when the process stops.
     pub(super) doorbells: Vec<Arc<Doorbell>>,
@@ -61,6 +64,25 @@ impl ProcessState {
     pub(super) fn post(&self, to: CoreId, envelope: Envelope) {
         if self.mailboxes[to.index()].send(envelope).is_ok() {
             self.doorbells[to.index()].wake();
+        }
+    }
+
+    /// A control core that shares the executor of a data core also shares its count.
+    pub(super) fn transit_bytes_to(&self, to: CoreId) -> &AtomicUsize {
+        &self.transit_bytes[to.index() % self.transit_bytes.len()]
+    }
+
+    #[inline]
+    pub(super) fn record_transit(&self, to: CoreId, message: &CoreMessage) {
+        if let bytes @ 1.. = message.count_transit_bytes() {
+            self.transit_bytes_to(to).fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn record_delivery(&self, to: CoreId, message: &CoreMessage) {
+        if let bytes @ 1.. = message.count_transit_bytes() {
+            self.transit_bytes_to(to).fetch_sub(bytes, Ordering::Relaxed);
         }
     }
 

@@ -8,6 +8,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos, OpenMode, TaskClass};
@@ -219,7 +220,12 @@ impl NodeEnv for RtEnv {
     }
 
     fn send(&self, to: CoreId, message: CoreMessage) {
+        self.core.process.record_transit(to, &message);
         self.core.send(to, Envelope::Message(message));
+    }
+
+    fn transit_bytes(&self, to: CoreId) -> usize {
+        self.core.process.transit_bytes_to(to).load(Ordering::Relaxed)
     }
 
     fn output_ready(&self) {

@@ -166,6 +166,7 @@ where
     let process = Arc::new(ProcessState {
         origin: Instant::now(),
         connections: AtomicUsize::new(0),
+        transit_bytes: (0..count).map(|_| AtomicUsize::new(0).into()).collect(),
         stop: AtomicBool::new(false),
         mailboxes,
         doorbells: ports.iter().map(|port| Arc::clone(port.doorbell())).collect(),

@@ -57,6 +57,7 @@ impl Mailbox {
     }
 
     pub fn send(&self, message: CoreMessage) {
+        self.process.record_transit(self.core, &message);
         self.process.post(self.core, Envelope::Message(message));
     }
 }

@@ -151,6 +151,9 @@ impl Sockets {
 
     /// Handles a message from another core.
     pub(super) fn deliver(&mut self, core: &Core, envelope: Envelope) {
+        if let Envelope::Message(message) = &envelope {
+            core.process.record_delivery(core.id, message);
+        }
         match (envelope, &self.handler) {
             (Envelope::Message(message), Some(handler)) => handler.on_core_message(message),
             (Envelope::Socket { socket, kind, unread, tls }, Some(_)) => {

@@ -1,7 +1,10 @@
 //! Many clients share the memory of a core.
 
+use std::time::Duration;
+
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{ErrorCode, Status};
+use coronet_server::node::ShardConfig;
 
 use crate::support::{Conn, TestNode, build_config};
 
@@ -106,4 +109,47 @@ fn replies_that_are_larger_than_expected_are_refused_instead_of_evicting_their_c
     let replies = conn.take_replies();
     let busy = replies.iter().filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
     assert_eq!((replies.len(), busy.count(), read_counters(&node).1), (100, 68, 0));
+}
+
+/// Eight clients of core 0, whose earlier replies were small, each send 1,000 reads for core 1.
+fn flood_with_reads(node: &TestNode, prepare: impl Fn()) -> Vec<Conn<'_>> {
+    let [small, large] = [0, 1].map(|salt| node.find_key(1, salt));
+    let clients: Vec<_> = (0..8).map(|_| node.connect_client(0)).collect();
+    clients[0].put(&large, VALUE);
+    for conn in &clients {
+        (0..100).for_each(|_| drop(conn.get(&small)));
+    }
+    prepare();
+    clients.iter().for_each(|conn| conn.send_bytes(&encode_gets(conn, &large, 1000)));
+    clients
+}
+
+#[test]
+fn reads_wait_while_64_mib_are_in_transit_to_the_core_of_their_clients() {
+    let node = TestNode::new(2);
+    let clients = flood_with_reads(&node, || {});
+    let count_served = || {
+        let replies = clients.iter().flat_map(Conn::take_replies);
+        replies.filter(|reply| reply.status() == Status::Ok).count()
+    };
+    node.deliver_messages();
+    node.advance_time(Duration::from_millis(10));
+    node.deliver_messages();
+    let first = count_served();
+    assert!((63..=64).contains(&((first * VALUE.len()) >> 20)), "{first} replies");
+    node.settle();
+    assert_eq!(first + count_served(), 8000);
+}
+
+#[test]
+fn reads_are_busy_while_64_mib_of_copies_wait_for_the_coordinator() {
+    let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(2) });
+    let clients = flood_with_reads(&node, || node.pretend_replicas());
+    node.deliver_messages();
+    let copies = node.take_coordinated().len();
+    assert!((63..=64).contains(&((copies * VALUE.len()) >> 20)), "{copies} copies");
+    node.deliver_messages();
+    let replies = clients.iter().flat_map(Conn::take_replies);
+    let busy = replies.filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
+    assert_eq!(copies + busy.count(), 8000);
 }

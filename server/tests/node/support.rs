@@ -53,6 +53,11 @@ impl NodeEnv for CoreEnv {
         self.messages.borrow_mut().push_back((to, message));
     }
 
+    fn transit_bytes(&self, core: CoreId) -> usize {
+        let messages = self.messages.borrow();
+        messages.iter().filter(|(to, _)| *to == core).map(|(_, it)| it.count_transit_bytes()).sum()
+    }
+
     fn output_ready(&self) {}
 
     fn dial(&self, _: u64, address: &str) {

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use coronet_ring::Replication;
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::quorum::CoordinationError;
 
 use super::coordination::Coordination;
 use super::explain::ExplainedTurn;
@@ -14,7 +15,7 @@ use super::requests::Input;
 use super::rpc::OutgoingRequest;
 use crate::node::message::ReplyTo;
 use crate::node::replica_sets::KeyspacePlacement;
-use crate::node::{CoreMessage, NodeEnv, to_nanos};
+use crate::node::{CoreMessage, NodeEnv, to_nanos, transit};
 
 impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
@@ -102,7 +103,10 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// Sends the outcome to the core that holds the client's connection, which encodes the reply.
-    pub(super) fn send_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
+    pub(super) fn send_outcome(&self, reply_to: ReplyTo, mut outcome: RequestOutcome) {
+        if !transit::has_room_for_outcome(&self.env, &outcome, reply_to.core()) {
+            outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        }
         self.env.send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
     }
 

@@ -9,14 +9,31 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 
 use crate::node::expected_size::ExpectedSize;
+use crate::node::transit::MIN_COUNTED_BYTES;
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 const MAX_RUNNING_REQUESTS_PER_NODE: usize = 1024;
 /// Header fields, ids and timestamps of a response.
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
+
+/// Refuses a large copy while 128 MiB are on their way to its node: the running reads have found
+/// far larger values than expected.
+#[inline]
+pub(super) fn limit_response(
+    response: ReplicaResponse,
+    undelivered_bytes: impl FnOnce() -> Option<u64>,
+) -> ReplicaResponse {
+    let is_large =
+        matches!(&response, ReplicaResponse::Copy(Some(copy)) if copy.len() >= MIN_COUNTED_BYTES);
+    if is_large && undelivered_bytes().is_some_and(|bytes| bytes >= 4 * MAX_RESPONSE_BYTES as u64) {
+        return ReplicaResponse::Refused(ReplicaError::Busy);
+    }
+    response
+}
 
 pub(super) struct InboundRequest {
     pub message: PeerMessage,
@@ -151,6 +168,15 @@ mod tests {
         assert_eq!(start_all(&mut requests, 0), 1);
         requests.finish_request(PEER);
         assert_eq!(start_all(&mut requests, 0), 1);
+    }
+
+    #[test]
+    fn full_link_refuses_only_large_copies() {
+        let copy = |bytes| ReplicaResponse::Copy(Some(vec![0; bytes]));
+        let full = || Some(128 << 20);
+        assert_eq!(limit_response(copy(4096), full), ReplicaResponse::Refused(ReplicaError::Busy));
+        assert_eq!(limit_response(copy(4096), || Some(127 << 20)), copy(4096));
+        assert_eq!(limit_response(copy(100), full), copy(100));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use coronet_ring::coordinate::message::{
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::coordination::{Coordination, CoordinationEvent};
+use super::inbound::limit_response;
 use super::lanes::LaneId;
 use super::link::compute_timeout_micros;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
@@ -147,6 +148,8 @@ impl<E: NodeEnv> Coordination<E> {
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
                 self.lanes[lane].inbound.record_response(rpc.node, count_object_bytes(&response));
+                let response =
+                    limit_response(response, || self.lanes[lane].links.undelivered_bytes(rpc.node));
                 self.lanes[lane].links.send(rpc.node, &PeerMessage::Response { rpc_id, response });
                 if is_last {
                     self.lanes[lane].finish_request(rpc.node, bytes);

@@ -219,10 +219,13 @@ impl Connection {
     }
 
     /// Whether the requests that the front end has translated may be executed. They are executed
-    /// despite a full output if the replies in it are waiting for them.
+    /// despite a full output if the replies in it can only be waiting for them, until the
+    /// connection is due for eviction.
     pub(super) fn can_accept_translated(&self, limits: &Limits) -> bool {
         self.can_accept_input(limits)
             || (self.can_accept_requests(limits)
+                && self.in_flight == 0
+                && self.output_len() <= limits.max_buffered_bytes
                 && self.front_end.as_deref().is_some_and(|front_end| !front_end.has_output()))
     }
 

@@ -103,6 +103,7 @@ use super::legacy::ClientPolicy;
 use super::load_shedding::LoadShedder;
 use super::map::{Map, new_map};
 use super::replica_sets::ReplicaSets;
+use super::transit::WaitingReads;
 use super::{CoreMessage, CoreStats, LiveSettings, NodeEnv};
 use access::AccessControl;
 use actors::Actors;
@@ -169,6 +170,7 @@ struct ShardInner<E: NodeEnv> {
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     multi_gets: MultiGets,
+    waiting_reads: WaitingReads<E>,
     shedder: RefCell<LoadShedder>,
     scratch: RefCell<Scratch>,
     durable_commits: CommitQueue<CommitWaiter>,

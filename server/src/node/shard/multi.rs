@@ -31,14 +31,14 @@ use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{KeyReads, Operation, ReplyTo};
 use crate::node::object_view::resolve_conflict_policy;
-use crate::node::{ConnId, CoreMessage, NodeEnv, to_micros, to_nanos};
+use crate::node::{ConnId, CoreMessage, NodeEnv, to_micros, to_nanos, transit};
 
 /// A frame ends once its body reaches 256 KiB.
 const MAX_FRAME_BODY_BYTES: usize = 256 << 10;
 const MAX_BATCH_KEYS: usize = 256;
 /// Bounds the objects of a batch; the last object may exceed the limit.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Bounds one read of the engine, whose objects are all in memory at once.
+/// Keys that are read from disk at the same time.
 const MAX_DISK_READ_KEYS: usize = 32;
 
 type KeyResult = Result<Option<Vec<u8>>, ErrorCode>;
@@ -64,13 +64,20 @@ struct KeyBatch {
 struct RunningBatches {
     last_id: u64,
     batches: BTreeMap<u64, KeyBatch>,
+    /// Sum of [`KeyBatch::bytes`].
+    bytes: usize,
+    /// From this sum on, further objects are dropped as "busy".
+    max_bytes: usize,
 }
 
 /// The MULTI_GET requests of this core's connections.
-#[derive(Default)]
 pub(super) struct MultiGets(RefCell<RunningBatches>);
 
 impl MultiGets {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        MultiGets(RefCell::new(RunningBatches { max_bytes, ..RunningBatches::default() }))
+    }
+
     fn borrow_running(&self) -> RefMut<'_, RunningBatches> {
         self.0.borrow_mut()
     }
@@ -86,6 +93,7 @@ impl MultiGets {
     pub(super) fn drop_batches(&self, closed: ConnId) {
         let closed: Vec<_> =
             self.0.borrow_mut().batches.extract_if(.., |_, batch| batch.conn == closed).collect();
+        self.0.borrow_mut().bytes -= closed.iter().map(|(_, batch)| batch.bytes).sum::<usize>();
         closed.into_iter().filter_map(|(_, batch)| batch.task).for_each(Waker::wake);
     }
 
@@ -97,7 +105,7 @@ impl MultiGets {
     }
 
     fn finish_key(&self, id: u64, index: u16, result: KeyResult, acks: Option<AckSummary>) {
-        let mut running = self.0.borrow_mut();
+        let running = &mut *self.0.borrow_mut();
         let Some(batch) = running.batches.get_mut(&id) else { return };
         let Ok(at) = batch.indexes.binary_search(&index) else { return };
         let slot = &mut batch.results[at];
@@ -105,10 +113,14 @@ impl MultiGets {
             return;
         }
         let len = result.as_ref().map_or(0, |object| object.as_ref().map_or(0, Vec::len));
-        let is_full = len > 0 && batch.bytes >= MAX_BATCH_BYTES;
+        let is_full =
+            len > 0 && (batch.bytes >= MAX_BATCH_BYTES || running.bytes >= running.max_bytes);
         *slot = Some(if is_full { Err(ErrorCode::Busy) } else { result });
         batch.largest = batch.largest.max(len);
-        batch.bytes += if is_full { 0 } else { len };
+        if !is_full {
+            batch.bytes += len;
+            running.bytes += len;
+        }
         batch.missing -= 1;
         if let Some(acks) = acks {
             batch.acks = Some(batch.acks.map_or(acks, |all| combine_acks(all, acks)));
@@ -167,8 +179,11 @@ impl<E: NodeEnv> ShardInner<E> {
             multi_get.batch_keys =
                 (MAX_BATCH_BYTES / batch.largest.max(1)).clamp(1, MAX_BATCH_KEYS);
             multi_get.postpone_busy_keys(&mut batch);
-            if !self.send_results(&multi_get, &batch) || !self.wait_for_room(&multi_get.reply).await
-            {
+            let is_open = self.send_results(&multi_get, &batch);
+            // No limit counts the objects of a finished batch.
+            drop(batch);
+            self.evict_connections();
+            if !is_open || !self.wait_for_room(&multi_get.reply).await {
                 return; // the connection has closed
             }
         }
@@ -229,9 +244,10 @@ impl<E: NodeEnv> ShardInner<E> {
             }
         }
         poll_fn(|task| {
-            let mut running = self.multi_gets.borrow_running();
+            let running = &mut *self.multi_gets.borrow_running();
             let Some(batch) = running.batches.get_mut(&id) else { return Poll::Ready(None) };
             if batch.missing == 0 || deadline <= self.env.now() {
+                running.bytes -= batch.bytes;
                 return Poll::Ready(running.batches.remove(&id));
             }
             batch.task = Some(task.waker().clone());
@@ -269,9 +285,17 @@ impl<E: NodeEnv> ShardInner<E> {
                 true => ReadPath::Remote,
                 false => self.choose_read_path(&request, &replicas),
             };
+            let hashed = HashedKey { key: &key, hash, leaf };
             let own_copy = match path {
-                ReadPath::Remote => None,
-                _ => self.read_cached_copy(&keyspace, HashedKey { key: &key, hash, leaf }),
+                ReadPath::Remote => Ok(None),
+                ReadPath::Alone => self.read_cached_copy(&keyspace, hashed, || core),
+                ReadPath::First => {
+                    self.read_cached_copy(&keyspace, hashed, || self.find_coordinator(hashed))
+                }
+            };
+            let Ok(own_copy) = own_copy else {
+                self.refuse_key(reply_to, ReplicaError::Busy);
+                continue;
             };
             bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
             match (path, own_copy) {
@@ -283,8 +307,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
                 (_, own_copy) => {
                     let operation = Operation::Get { request: request.clone(), own_copy };
-                    let key = HashedKey { key: &key, hash, leaf };
-                    self.start_coordinator(reply_to, &keyspace, key, operation);
+                    self.start_coordinator(reply_to, &keyspace, hashed, operation);
                 }
             }
         }
@@ -305,20 +328,23 @@ impl<E: NodeEnv> ShardInner<E> {
     ) {
         let mut count = 4; // until the size of the objects is known
         while !reads.is_empty() && bytes < MAX_BATCH_BYTES {
-            let (reply_to, keys): (Vec<_>, Vec<_>) = reads.drain(..count.min(reads.len())).unzip();
-            let found = keyspace.tree.multi_get(&keys).await;
+            let group = reads.drain(..count.min(reads.len())).map(|(to, key)| (Some(to), key));
+            let (mut waiting, keys): (Vec<_>, Vec<_>) = group.unzip();
             let mut largest = 1;
-            for (at, reply_to) in reply_to.into_iter().enumerate() {
-                match &found {
-                    Ok(found) => {
-                        let object = found.get(at).cloned().flatten();
-                        let len = object.as_ref().map_or(0, Vec::len);
-                        bytes += len;
-                        largest = largest.max(len);
-                        self.send_own_copy(reply_to, object);
-                    }
-                    Err(error) => self.refuse_key(reply_to, to_replica_error(error)),
+            let read = keyspace.tree.multi_get_each(&keys, |at, object| {
+                let Some(reply_to) = waiting[at].take() else { return };
+                let len = object.as_ref().map_or(0, Vec::len);
+                bytes += len;
+                largest = largest.max(len);
+                if transit::has_room(&self.env, object.as_deref(), || reply_to.core()) {
+                    self.send_own_copy(reply_to, object);
+                } else {
+                    self.refuse_key(reply_to, ReplicaError::Busy);
                 }
+            });
+            if let Err(error) = read.await {
+                let error = to_replica_error(&error);
+                waiting.into_iter().flatten().for_each(|to| self.refuse_key(to, error));
             }
             count = (MAX_BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
         }

@@ -33,6 +33,7 @@ use crate::node::counters::Counters;
 use crate::node::load_shedding::LoadShedder;
 use crate::node::message::Operation;
 use crate::node::replica_sets::ReplicaSets;
+use crate::node::transit::WaitingReads;
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpenError {
@@ -60,6 +61,9 @@ impl<E: NodeEnv> Shard<E> {
         let hints = HintStore::open(engine.clone(), &expiring).await?;
         let to_u32 = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
         let limits = &config.limits;
+        let multi_gets = MultiGets::new(limits.max_buffered_bytes / 2);
+        let cores = usize::from(config.cores) + usize::from(config.control_cores);
+        let waiting_reads = WaitingReads::new(env.clone(), cores);
         let inner = Rc::new(ShardInner {
             me: env.core(),
             live: Cell::new(config.live),
@@ -78,7 +82,8 @@ impl<E: NodeEnv> Shard<E> {
             access: OnceCell::new(),
             client_policy: RefCell::default(),
             forwarded_in_flight: Cell::new(0),
-            multi_gets: MultiGets::default(),
+            multi_gets,
+            waiting_reads,
             shedder: RefCell::new(LoadShedder::new()),
             scratch: RefCell::default(),
             durable_commits: CommitQueue::default(),

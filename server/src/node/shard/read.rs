@@ -20,7 +20,7 @@ use crate::node::PendingReply;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
-use crate::node::{NodeEnv, to_nanos};
+use crate::node::{CoreId, NodeEnv, to_nanos, transit};
 
 /// A read that this core can serve alone, once the disk has delivered the object.
 struct DiskRead<E: NodeEnv> {
@@ -66,7 +66,9 @@ impl<E: NodeEnv> ShardInner<E> {
         };
         if path != ReadPath::Alone {
             let own_copy = match path {
-                ReadPath::First => self.read_cached_copy(keyspace, key),
+                ReadPath::First => {
+                    self.read_cached_copy(keyspace, key, || self.find_coordinator(key))?
+                }
                 ReadPath::Alone | ReadPath::Remote => None,
             };
             let operation = Operation::Get { request: get, own_copy };
@@ -79,12 +81,15 @@ impl<E: NodeEnv> ShardInner<E> {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
-        let read =
-            keyspace.tree.get_cached(&scratch.key, |stored| write_reply(reply, view, stored, out));
+        let read = keyspace.tree.get_cached(&scratch.key, |stored| {
+            let has_room =
+                !reply.is_forwarded || transit::has_room(&self.env, stored, || reply.to.core);
+            has_room.then(|| write_reply(reply, view, stored, out))
+        });
         let has_others = replicas.replicas.len() > 1;
         match read {
-            Ok(CachedRead::Done(Ok(()))) => Ok(ReplyState::Written),
-            Ok(CachedRead::Done(Err(error))) if !has_others => Err(error),
+            Ok(CachedRead::Done(Some(Ok(())))) => Ok(ReplyState::Written),
+            Ok(CachedRead::Done(Some(Err(error)))) if !has_others => Err(error),
             Err(error) if !has_others => Err(error.into()),
             Ok(_) | Err(_) => {
                 count(&self.counters.gets_from_disk);
@@ -103,20 +108,28 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
-    /// This node's copy of a key, if it is in memory.
+    pub(super) fn find_coordinator(&self, key: HashedKey<'_>) -> CoreId {
+        let layout = self.config.control_layout();
+        layout.address_of(layout.choose_control_core(key.leaf.partition, self.me))
+    }
+
+    /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.
     pub(super) fn read_cached_copy(
         &self,
         keyspace: &OpenKeyspace<E>,
         key: HashedKey<'_>,
-    ) -> Option<Option<Vec<u8>>> {
+        to: impl FnOnce() -> CoreId,
+    ) -> Result<Option<Option<Vec<u8>>>, RequestError> {
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.key.clear();
         write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
-        let copy = keyspace.tree.get_cached(&scratch.key, |stored| stored.map(<[u8]>::to_vec));
+        let copy = keyspace.tree.get_cached(&scratch.key, |stored| {
+            transit::has_room(&self.env, stored, to).then(|| stored.map(<[u8]>::to_vec))
+        });
         match copy {
-            Ok(CachedRead::Done(copy)) => Some(copy),
+            Ok(CachedRead::Done(copy)) => copy.map(Some).ok_or_else(RequestError::overloaded),
             // The coordinator repeats the read with a deadline, and can fail over.
-            Ok(CachedRead::NeedsIo(_)) | Err(_) => None,
+            Ok(CachedRead::NeedsIo(_)) | Err(_) => Ok(None),
         }
     }
 
@@ -124,10 +137,12 @@ impl<E: NodeEnv> ShardInner<E> {
     async fn get_from_disk(&self, read: DiskRead<E>) {
         let DiskRead { keyspace, engine_key, client, request } = read;
         let reply = &client.reply;
+        let to = reply.to.core;
         let stored = match request {
-            None => keyspace.tree.get(&engine_key).await,
+            None => self.waiting_reads.read(&keyspace.tree, &engine_key, to).await,
             Some(request) => {
-                let from_disk = std::pin::pin!(keyspace.tree.get(&engine_key));
+                let from_disk =
+                    std::pin::pin!(self.waiting_reads.read(&keyspace.tree, &engine_key, to));
                 let time_left = to_nanos(request.deadline).since(self.env.now());
                 let delay = READ_FAILOVER_DELAY.min(time_left / 4);
                 let timeout = std::pin::pin!(self.env.sleep(delay));

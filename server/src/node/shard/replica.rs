@@ -31,7 +31,7 @@ use super::write::{CommitWaiter, build_delta, to_sync_mode};
 use super::{ShardInner, StoredEntry, relay, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
-use crate::node::{ControlMessage, NodeEnv, ShardRequest};
+use crate::node::{ControlId, ControlMessage, NodeEnv, ShardRequest, transit};
 
 /// A write that waits for its commit.
 #[derive(Debug)]
@@ -393,13 +393,18 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             stored => ReplicaResponse::Copy(stored.map(<[u8]>::to_vec)),
         };
-        match keyspace.tree.get_cached(&key, to_response) {
-            Ok(CachedRead::Done(response)) => self.send_response(rpc_id, response),
-            Ok(CachedRead::NeedsIo(to_response)) => {
+        let find_control = || self.config.control_layout().address_of(ControlId::of_rpc(rpc_id));
+        let read = keyspace.tree.get_cached(&key, |stored| {
+            transit::has_room(&self.env, stored, find_control).then(|| to_response(stored))
+        });
+        match read {
+            Ok(CachedRead::Done(Some(response))) => self.send_response(rpc_id, response),
+            Ok(CachedRead::Done(None) | CachedRead::NeedsIo(_)) => {
+                let control = find_control();
                 let shard = Rc::clone(self);
                 let tree = keyspace.tree.clone();
                 self.env.spawn(TaskClass::Foreground, async move {
-                    match tree.get(&key).await {
+                    match shard.waiting_reads.read(&tree, &key, control).await {
                         Ok(stored) => shard.send_response(rpc_id, to_response(stored.as_deref())),
                         Err(error) => shard.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }

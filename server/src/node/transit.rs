@@ -1,0 +1,100 @@
+//! Bounds the values that reads have sent to another core and that it has not taken yet.
+//!
+//! A connection admits reads by the size of its earlier replies. If the values are larger, the
+//! cores that read them would fill the queues between the cores faster than those are emptied.
+
+use std::time::Duration;
+
+use coronet_lsm::Keyspace;
+use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use futures_util::lock::Mutex;
+
+use super::message::Operation;
+use super::{ControlMessage, CoreId, CoreMessage, NodeEnv};
+
+/// Smaller values are not counted: they cost about as much as the state of their request, and the
+/// count is shared between threads.
+pub(super) const MIN_COUNTED_BYTES: usize = 2 << 10;
+/// Per receiving core; the last value of each sender may exceed the limit.
+const MAX_TRANSIT_BYTES: usize = 64 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl CoreMessage {
+    /// What the message adds to [`NodeEnv::transit_bytes`].
+    #[inline]
+    pub fn count_transit_bytes(&self) -> usize {
+        let value = match self {
+            CoreMessage::Reply { frame: value, .. }
+            | CoreMessage::Outcome {
+                outcome: RequestOutcome::Read { object: Some(value), .. },
+                ..
+            }
+            | CoreMessage::Control(ControlMessage::Response {
+                response: ReplicaResponse::Copy(Some(value)),
+                ..
+            }) => value,
+            CoreMessage::Control(ControlMessage::Coordinate(request)) => match &request.operation {
+                Operation::Get { own_copy: Some(Some(value)), .. } => value,
+                _ => return 0,
+            },
+            _ => return 0,
+        };
+        if value.len() < MIN_COUNTED_BYTES { 0 } else { value.len() }
+    }
+}
+
+/// Whether a value may be sent now. `to` is called only for large values.
+#[inline]
+pub(super) fn has_room(
+    env: &impl NodeEnv,
+    value: Option<&[u8]>,
+    to: impl FnOnce() -> CoreId,
+) -> bool {
+    value.is_none_or(|value| value.len() < MIN_COUNTED_BYTES)
+        || env.transit_bytes(to()) < MAX_TRANSIT_BYTES
+}
+
+/// Whether a coordinator may send its outcome. It cannot wait, so it has twice the room.
+#[inline]
+pub(super) fn has_room_for_outcome(
+    env: &impl NodeEnv,
+    outcome: &RequestOutcome,
+    to: CoreId,
+) -> bool {
+    let RequestOutcome::Read { object: Some(value), .. } = outcome else { return true };
+    value.len() < MIN_COUNTED_BYTES || env.transit_bytes(to) < 2 * MAX_TRANSIT_BYTES
+}
+
+/// The reads of a data core that wait for room, without their values.
+pub(super) struct WaitingReads<E> {
+    env: E,
+    /// Indexed by the receiving core. Only the holder polls.
+    turns: Vec<Mutex<()>>,
+}
+
+impl<E: NodeEnv> WaitingReads<E> {
+    /// `cores`: data cores and control cores.
+    pub(super) fn new(env: E, cores: usize) -> Self {
+        WaitingReads { env, turns: (0..cores).map(|_| Mutex::new(())).collect() }
+    }
+
+    /// Returns the value once it may be sent to the core `to`.
+    pub(super) async fn read(
+        &self,
+        tree: &Keyspace<E>,
+        key: &[u8],
+        to: CoreId,
+    ) -> coronet_lsm::Result<Option<Vec<u8>>> {
+        let value = tree.get(key).await?;
+        if has_room(&self.env, value.as_deref(), || to) {
+            return Ok(value);
+        }
+        drop(value);
+        let _turn = self.turns[to.index()].lock().await;
+        while self.env.transit_bytes(to) >= MAX_TRANSIT_BYTES {
+            self.env.sleep(POLL_INTERVAL).await;
+        }
+        tree.get(key).await
+    }
+}
