@@ -26,6 +26,8 @@ use crate::sim::NodeTransport;
 const MAX_STEP_MILLIS: u64 = 1_500;
 /// A node that goes back this soon after a request may or may not have pledged.
 const MAX_RACE_MILLIS: u64 = 300;
+/// Healing ends neither the stall of a core nor a disk operation that hangs already.
+const LINGER_TIME: Duration = Duration::from_secs(15);
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Runs a seed.
@@ -120,7 +122,7 @@ fn finish_upgrade(world: &mut World) {
     while let Some(old) = find_old_host(world) {
         install_release(world, old, Release::this());
     }
-    world.run_for(SETTLE_TIME);
+    world.run_for(LINGER_TIME + SETTLE_TIME);
     request_raise(world, 0);
     world.run_for(SETTLE_TIME);
     let env = &world.sim.node_env("operator");
