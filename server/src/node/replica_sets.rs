@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
     Epoch, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
 };
@@ -92,6 +93,10 @@ impl ReplicaSets {
 
     pub fn topology(&self) -> Option<&Topology> {
         self.view.topology.as_deref()
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.topology().map_or(ClusterVersion::FIRST, Topology::cluster_version)
     }
 
     /// For tasks, which cannot borrow the topology across an await.

@@ -93,6 +93,7 @@ use coronet_lsm::env::Nanos;
 use coronet_lsm::{Engine, Result, SyncMode};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::quorum::ReplicaSet;
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
     CoreId, Dot, Hlc, HybridClock, PartitionId, PartitionMap, Replication, Subpartition, Topology,
 };
@@ -282,6 +283,10 @@ impl<E: NodeEnv> ShardInner<E> {
     /// The same for all keys.
     fn count_replicas(&self, replication: Replication) -> usize {
         self.replicas(Subpartition::default(), replication).replicas.len()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.replica_sets.borrow().cluster_version()
     }
 
     fn can_have_imports(&self) -> bool {
