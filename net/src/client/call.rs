@@ -306,6 +306,8 @@ impl ClientInner {
                 ..call.build_header(id, deadline)
             };
             stamper.stamp_header(&mut header, &mut first_attempt);
+            let is_given = is_write && matches!(call.options.token, TokenChoice::Given(_));
+            header.flags.set(RequestFlags::GIVEN_TOKEN, is_given && link.has_lifetimes);
             call.request.encode(&header, call.token.as_ref(), out);
         };
         let reply = async {

@@ -90,6 +90,12 @@ flag_set! {
         /// The expiry counts from now instead of from the Unix epoch. Only for nodes that announce
         /// [`HelloReply::LIFETIMES`](crate::codec::HelloReply::LIFETIMES).
         LIFETIME = 7,
+        /// The application has chosen the token, and may repeat the write without the time of its
+        /// first attempt. Only for nodes that understand `LIFETIME`.
+        GIVEN_TOKEN = 8,
+        /// A PUT only changes the expiry of the values that its context covers. Only for nodes that
+        /// understand `LIFETIME`.
+        TOUCH = 9,
     }
 }
 

@@ -85,7 +85,10 @@ fn merge_objects(
     let mut ours = ours.siblings().peekable();
     while let Some(dot) = ours.peek().into_iter().chain(theirs.peek()).map(|next| next.dot).min() {
         match (ours.next_if(|next| next.dot == dot), theirs.next_if(|next| next.dot == dot)) {
-            (Some(own), Some(other)) => siblings.push(resolve_same_dot(own, other)),
+            (Some(own), Some(other)) => {
+                superseded.outlast(own.expiry.max(other.expiry));
+                siblings.push(resolve_same_dot(own, other));
+            }
             (Some(own), None) if !their_context.contains(dot) => siblings.push(own),
             (Some(own), None) if seeded(Bug::MergeKeepsReplaced) => siblings.push(own),
             (None, Some(other)) if !our_context.contains(dot) => siblings.push(other),
@@ -104,8 +107,8 @@ fn merge_objects(
     object::encode(&context, &siblings, &superseded, into)
 }
 
-/// Both copies hold a sibling with this dot. The two differ only after corruption or if a dot was
-/// issued twice; then every replica must choose the same one.
+/// Both copies hold a sibling with this dot. The two differ after a [touch](super::touch); then
+/// every replica must choose the same one.
 fn resolve_same_dot<'a>(a: SiblingRef<'a>, b: SiblingRef<'a>) -> SiblingRef<'a> {
     let key = |s: &SiblingRef<'a>| (s.hlc, s.tombstone, s.token, s.expiry, s.value);
     let chosen = if key(&a) >= key(&b) { a } else { b };

@@ -16,6 +16,9 @@
 //!   sees, all or the newest by [`hlc`]. The client returns the context of its last read or write
 //!   with its next write; a write without one is *blind* and creates a sibling.
 //!
+//! A blind write that replaces may take a [`second_step`], a [`touch`] changes only an expiry, and
+//! a [`repetition`] pins its token.
+//!
 //! Invariants: an actor never issues a dot twice, not even after a deletion or a crash. A replica
 //! that lost writes of its own would break this; [`amnesia`] detects it and demands a new
 //! incarnation. Nothing is pruned by size or age: a tombstone retains the key's version vector
@@ -31,9 +34,13 @@ pub mod expiry;
 pub mod hlc;
 pub mod merge;
 pub mod object;
+mod pinned;
+pub mod repetition;
 pub mod resolve;
 pub mod restore;
+pub mod second_step;
 pub mod superseded;
+pub mod touch;
 pub mod update;
 pub mod vector;
 

@@ -26,6 +26,7 @@
 //! | 1 | up to 4 times: hybrid timestamp u64, XXH3-64 of the token u64, flags u8 (1: superseded by a later write); ascending |
 //! | 2 | hybrid timestamp u64 of the newest token that exceeded the limit of 4 |
 //! | 3 | expiry u64 of the last superseded sibling, unless a present sibling expires later |
+//! | 4 | pinned tokens: timestamp u64 of the newest one that exceeded their limit; then up to 4096 times, ascending: XXH3-64 u64, timestamp u64, fate u8 (1: superseded, 2: by a later write) |
 
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
@@ -34,6 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{SiblingRef, Token};
+use super::pinned::{Fate, PINNED_AGE_MICROS, PinnedToken, PinnedTokens};
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
 
@@ -50,6 +52,7 @@ pub const MAX_TOKENS: usize = 4;
 const EXTENSION_TOKENS: u8 = 1;
 const EXTENSION_FORGOTTEN: u8 = 2;
 const EXTENSION_KEEP_UNTIL: u8 = 3;
+const EXTENSION_PINNED: u8 = 4;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
@@ -68,6 +71,12 @@ struct SupersededToken {
     by_later: bool,
 }
 
+impl SupersededToken {
+    fn fate(&self) -> Fate {
+        if self.by_later { Fate::SupersededByLater } else { Fate::Superseded }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupersededWrites {
     /// Ascending by time, each write once. A write adds one before it drops the oldest.
@@ -76,22 +85,59 @@ pub struct SupersededWrites {
     forgotten: Hlc,
     /// The latest expiry of a superseded sibling; 0 unless it is later than those of the siblings.
     keep_until: Expiry,
+    /// Boxed, because few objects have any.
+    pinned: Option<Box<PinnedTokens>>,
 }
 
 impl Default for SupersededWrites {
     fn default() -> Self {
-        SupersededWrites { tokens: SmallVec::new(), forgotten: Hlc(0), keep_until: Expiry(0) }
+        SupersededWrites {
+            tokens: SmallVec::new(),
+            forgotten: Hlc(0),
+            keep_until: Expiry(0),
+            pinned: None,
+        }
     }
 }
 
 impl SupersededWrites {
-    /// When the write with this token was applied, if it was and has been superseded since.
+    /// When the write with this token was applied, if it has been superseded since or is pinned.
     pub fn find(&self, token: &Token) -> Option<Hlc> {
-        if self.tokens.is_empty() {
+        if self.tokens.is_empty() && self.pinned.is_none() {
             return None;
         }
         let hash = xxh3_64(token);
-        self.tokens.iter().find(|known| known.hash == hash).map(|known| known.written)
+        let known = self.tokens.iter().find(|known| known.hash == hash).map(|known| known.written);
+        known.or_else(|| Some(self.pinned.as_ref()?.find(hash)?.written))
+    }
+
+    /// Whether the write with this token is known to be superseded.
+    pub(super) fn contains(&self, token: &Token) -> bool {
+        self.find_fate(xxh3_64(token)) > Some(Fate::Applied)
+    }
+
+    fn find_fate(&self, hash: u64) -> Option<Fate> {
+        let pinned = self.pinned.as_ref().and_then(|pinned| pinned.find(hash));
+        let known = self.tokens.iter().find(|known| known.hash == hash);
+        known.map(SupersededToken::fate).max(pinned.map(|pinned| pinned.fate))
+    }
+
+    /// Remembers a token beyond [`MAX_TOKENS`] and beyond the expiry of the values. `now`: the wall
+    /// clock in microseconds.
+    pub(super) fn pin(&mut self, token: &Token, written: Hlc, now: u64) {
+        let token = PinnedToken { hash: xxh3_64(token), written, fate: Fate::Applied };
+        self.pinned.get_or_insert_default().insert(token);
+        self.outlast(Expiry(now.saturating_add(PINNED_AGE_MICROS) / 1000));
+    }
+
+    /// Timestamp up to which pinned tokens may have been dropped early.
+    pub(super) fn forgotten_pinned(&self) -> Hlc {
+        self.pinned.as_ref().map_or(Hlc(0), |pinned| pinned.forgotten())
+    }
+
+    /// Retains the object at least until this time.
+    pub(super) fn outlast(&mut self, expiry: Expiry) {
+        self.keep_until = self.keep_until.max(expiry);
     }
 
     /// Timestamp up to which writes may have been superseded without leaving a token.
@@ -107,7 +153,7 @@ impl SupersededWrites {
     /// had been applied.
     pub(crate) fn add(&mut self, sibling: &SiblingRef<'_>, by_later: bool) {
         let by_later = by_later || sibling.repeated;
-        self.keep_until = self.keep_until.max(sibling.expiry);
+        self.outlast(sibling.expiry);
         if let Some(token) = sibling.token
             && !seeded(Bug::RetryUndoesLaterWrite)
         {
@@ -130,18 +176,20 @@ impl SupersededWrites {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.keep_until = self.keep_until.max(other.keep_until);
         other.tokens.iter().for_each(|token| self.insert(*token));
+        if let Some(pinned) = &other.pinned {
+            self.pinned.get_or_insert_default().merge(pinned);
+        }
     }
 
     /// Marks siblings whose write a later one has superseded under another dot. The mark stays when
     /// the token is forgotten.
     pub(super) fn mark_repeated(&self, siblings: &mut [SiblingRef<'_>]) {
-        if !self.tokens.iter().any(|token| token.by_later) {
+        if !self.tokens.iter().any(|token| token.by_later) && self.pinned.is_none() {
             return;
         }
         for sibling in siblings {
             let Some(hash) = sibling.token.map(|token| xxh3_64(token)) else { continue };
-            sibling.repeated |=
-                self.tokens.iter().any(|known| known.hash == hash && known.by_later);
+            sibling.repeated |= self.find_fate(hash) == Some(Fate::SupersededByLater);
         }
     }
 
@@ -150,6 +198,10 @@ impl SupersededWrites {
         let last_expiry = siblings.iter().map(|sibling| sibling.expiry).max();
         if self.keep_until <= last_expiry.unwrap_or(Expiry::NEVER) {
             self.keep_until = Expiry(0);
+        }
+        if let Some(pinned) = &mut self.pinned {
+            self.tokens.iter().for_each(|token| pinned.record_fate(token.hash, token.fate()));
+            pinned.prune();
         }
         if self.tokens.is_empty() && self.forgotten == Hlc(0) {
             return;
@@ -181,6 +233,7 @@ impl SupersededWrites {
                     && read_tokens(body).is_sorted_by(|a, b| a < b)
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
+            EXTENSION_PINNED => PinnedTokens::is_valid(body),
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -193,6 +246,7 @@ impl SupersededWrites {
             EXTENSION_TOKENS => self.tokens = read_tokens(body).collect(),
             EXTENSION_FORGOTTEN => self.forgotten = Hlc(number()),
             EXTENSION_KEEP_UNTIL => self.keep_until = Expiry(number()),
+            EXTENSION_PINNED => self.pinned = Some(Box::new(PinnedTokens::read(body))),
             _ => {}
         }
     }
@@ -209,6 +263,9 @@ impl SupersededWrites {
         }
         write_nonzero(&mut extensions, EXTENSION_FORGOTTEN, self.forgotten.0);
         write_nonzero(&mut extensions, EXTENSION_KEEP_UNTIL, self.keep_until.0);
+        if let Some(pinned) = &self.pinned {
+            extensions.push(EXTENSION_PINNED, |into| pinned.write(into));
+        }
     }
 }
 

@@ -144,7 +144,7 @@ impl Change<'_> {
     }
 
     /// Whether the write supersedes siblings that its client has not seen.
-    fn can_replace_unseen(&self) -> bool {
+    pub(super) fn can_replace_unseen(&self) -> bool {
         let is_blind = self.context.is_none() || seeded(Bug::DeleteIgnoresContext);
         // A blind deletion removes all siblings that this replica has.
         let replaces = self.replace && !seeded(Bug::BlindWriteKeepsSiblings);
@@ -178,12 +178,23 @@ pub struct AppliedChange {
 impl AppliedChange {
     /// What the client gets back: the result of a mutation, or else the context for its next write.
     pub fn encode_reply(&self, key_hash: u64, secret: u64) -> Result<Vec<u8>, ContextError> {
-        if let Some(result) = self.result {
-            return Ok(result.to_le_bytes().to_vec());
-        }
-        let mut context = Vec::new();
-        self.context.encode(key_hash, secret, &mut context)?;
-        Ok(context)
+        let mut reply = Vec::new();
+        self.write_reply(key_hash, secret, &mut reply)?;
+        Ok(reply)
+    }
+
+    #[inline]
+    pub(crate) fn write_reply(
+        &self,
+        key_hash: u64,
+        secret: u64,
+        into: &mut Vec<u8>,
+    ) -> Result<(), ContextError> {
+        let Some(result) = self.result else {
+            return self.context.encode(key_hash, secret, into).map(drop);
+        };
+        into.extend_from_slice(&result.to_le_bytes());
+        Ok(())
     }
 
     /// Checks the size of the new object. Only writes that add a value beside others are limited:
@@ -222,8 +233,9 @@ pub enum ChangeError {
     TooLarge { bytes: u64, limit: u64 },
     /// The write may have been applied and superseded, or would undo later ones.
     #[error(
-        "the write arrived too long after its first attempt: it may have been applied, and others \
-         may have changed the key since; read the key and write again"
+        "the write arrived too long after its first attempt, or its key is too busy to tell: it \
+         may have been applied, and others may have changed the key since; \
+         read the key and write again"
     )]
     TooOld,
     /// The key has writes that the context does not cover.

@@ -305,8 +305,9 @@ pub enum ReplicaError {
     TooLarge { bytes: u64, limit: u64 },
     /// The write may have been applied and superseded, or would undo later ones.
     #[error(
-        "the write arrived too long after its first attempt: it may have been applied, and others \
-         may have changed the key since; read the key and write again"
+        "the write arrived too long after its first attempt, or its key is too busy to tell: it \
+         may have been applied, and others may have changed the key since; \
+         read the key and write again"
     )]
     TooOld,
     /// The write was conditional, and the key has writes that its context does not cover.

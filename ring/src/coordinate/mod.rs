@@ -27,6 +27,7 @@ pub mod get;
 pub mod list;
 pub mod message;
 pub mod outcome;
+pub mod preface;
 pub mod put;
 pub mod quorum;
 

@@ -7,6 +7,7 @@ mod copies;
 mod lasting_copy;
 mod listing;
 mod moving;
+mod steps;
 mod timing;
 mod world;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::preface::is_report;
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
 /// `elapsed` counts from the arrival of the request.
@@ -47,6 +48,9 @@ pub(super) fn describe_request(request: &ReplicaRequest) -> String {
 
 pub(super) fn describe_response(response: &ReplicaResponse) -> String {
     match response {
+        ReplicaResponse::Applied { object, .. } if is_report(response) => {
+            format!("has more: {}", describe_object(Some(object)))
+        }
         ReplicaResponse::Applied { object, .. } => {
             format!("applied: {}", describe_object(Some(object)))
         }

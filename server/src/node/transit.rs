@@ -8,6 +8,7 @@ use std::time::Duration;
 use coronet_lsm::Keyspace;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::preface::is_report;
 use futures_util::lock::Mutex;
 
 use super::message::Operation;
@@ -29,11 +30,11 @@ impl CoreMessage {
             | CoreMessage::Outcome {
                 outcome: RequestOutcome::Read { object: Some(value), .. },
                 ..
+            } => value,
+            CoreMessage::Control(ControlMessage::Response { response, .. }) => {
+                let Some(copy) = find_copy(response) else { return 0 };
+                copy
             }
-            | CoreMessage::Control(ControlMessage::Response {
-                response: ReplicaResponse::Copy(Some(value)),
-                ..
-            }) => value,
             CoreMessage::Control(ControlMessage::Coordinate(request)) => match &request.operation {
                 Operation::Get { own_copy: Some(Some(value)), .. } => value,
                 _ => return 0,
@@ -41,6 +42,16 @@ impl CoreMessage {
             _ => return 0,
         };
         if value.len() < MIN_COUNTED_BYTES { 0 } else { value.len() }
+    }
+}
+
+/// The stored object that a replica has read or reported.
+#[inline]
+pub(super) fn find_copy(response: &ReplicaResponse) -> Option<&Vec<u8>> {
+    match response {
+        ReplicaResponse::Copy(copy) => copy.as_ref(),
+        ReplicaResponse::Applied { object, .. } if is_report(response) => Some(object),
+        _ => None,
     }
 }
 

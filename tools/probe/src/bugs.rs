@@ -57,6 +57,12 @@ crate::named_enum! {
         RetryShownTwice = "retry-shown-twice",
         /// A late retry of a blind write undoes what others have written since.
         RetryUndoesLaterWrite = "retry-undoes-later-write",
+        /// A blind write supersedes only what its issuing replica has.
+        SecondStepSkipped = "second-step-skipped",
+        /// A change of expiry writes the value again.
+        ExpiryRewritesValue = "expiry-rewrites-value",
+        /// The token of a repeated write is forgotten after four later writes.
+        PinnedTokenForgotten = "pinned-token-forgotten",
         /// The clock by which values expire follows a brief jump of the wall clock.
         ClockSpikeTrusted = "clock-spike-trusted",
         /// Values do not expire.

@@ -16,6 +16,7 @@ mod feed;
 mod legacy;
 mod membership;
 mod operations;
+mod ordering;
 mod python;
 mod regions;
 mod removal;

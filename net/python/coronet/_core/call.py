@@ -133,6 +133,8 @@ class Call:
             header.first_attempt_us = micros
             self._first_attempt = ClockReading(micros, now)
         header.is_retry = self._is_in_doubt
+        is_generated = isinstance(self.operation.options.token, str)
+        header.is_given_token = node_clock.has_lifetimes and not is_generated
         ttl = self.operation.options.ttl
         if ttl is not None:
             header.is_lifetime = node_clock.has_lifetimes

@@ -21,6 +21,7 @@ _FLAG_FIRST_ATTEMPT = 1 << 3
 _FLAG_EXPIRY = 1 << 4
 _FLAG_EXPLAIN = 1 << 6
 _FLAG_LIFETIME = 1 << 7
+_FLAG_GIVEN_TOKEN = 1 << 8
 _REPLY_FLAG_MORE = 1 << 1
 _REPLY_FLAG_EXPLANATION = 1 << 7
 _REPLY_FLAG = 1 << 15
@@ -72,13 +73,14 @@ class RequestHeader:
     keyspace: int = 0
     is_lifetime: bool = False
     """`expiry_ms` counts from now instead of from 1970."""
+    is_given_token: bool = False
 
 
 def encode_request(request: Request, header: RequestHeader) -> bytes:
     flags = (_FLAG_RETRY if header.is_retry else 0) | (_FLAG_EXPLAIN if header.explain else 0)
     flagged_fields = b""
     if header.token is not None:
-        flags |= _FLAG_TOKEN
+        flags |= _FLAG_TOKEN | (_FLAG_GIVEN_TOKEN if header.is_given_token else 0)
         flagged_fields += header.token
     if header.first_attempt_us is not None:
         flags |= _FLAG_FIRST_ATTEMPT

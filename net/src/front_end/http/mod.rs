@@ -259,6 +259,7 @@ impl HttpConnection {
                 // Without an idempotency key, each attempt is a new write, first sent now.
                 token = Some(call.token.unwrap_or_else(|| self.tokens.next()));
                 header.first_attempt = call.token.is_none().then_some(context.now);
+                header.flags.set(crate::RequestFlags::GIVEN_TOKEN, call.token.is_some());
             }
         }
         call.to_request().encode_without_checksum(&header, token.as_ref(), frames);

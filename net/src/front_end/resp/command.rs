@@ -95,10 +95,10 @@ pub(super) enum UpdateReply {
     IsChanged,
 }
 
-/// Reads a key and writes it again, unless another client has written it in between.
+/// Reads a key, then changes its value or expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Update {
-    /// `None` rewrites the current value, and does nothing if there is none.
+    /// `None` changes only the expiry, and does nothing if there is no value.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: NewExpiry,
     pub(super) reply: UpdateReply,

@@ -16,6 +16,7 @@ mod scan;
 mod session;
 mod table;
 mod task;
+mod update;
 
 use coronet_ring::key_hash;
 
@@ -32,7 +33,8 @@ use reply::Encoder;
 use requests::{Requests, WriteOptions};
 use scan::{KeyCount, Scan};
 use session::Session;
-use task::{ManyTask, Task, UpdateTask};
+use task::{ManyTask, Task};
+use update::UpdateTask;
 
 /// Each command reserves this many consecutive request ids.
 const MAX_COMMAND_REQUESTS: u64 = 1 << 16;

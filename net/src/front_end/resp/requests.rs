@@ -33,6 +33,13 @@ impl Requests<'_> {
         request.encode_without_checksum(&header, None, self.frames);
     }
 
+    /// Reads a key, and waits until enough replicas have the result.
+    pub(super) fn send_monotonic_get(&mut self, id: u64, key: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.consistency.monotonic = true;
+        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
     /// Deletes what the context covers, and what the issuing replica has beyond it.
     pub(super) fn send_delete(&mut self, id: u64, body: DeleteBody<'_>) {
         let options = WriteOptions { replace: !body.context.is_empty(), ..WriteOptions::default() };
@@ -53,6 +60,7 @@ impl Requests<'_> {
         header.consistency.lww = options.replace;
         header.expiry = options.expiry;
         header.first_attempt = Some(self.now);
+        header.flags.set(RequestFlags::TOUCH, options.is_touch);
         if options.if_unchanged {
             header.flags = header.flags | RequestFlags::IF_UNCHANGED;
         }
@@ -67,6 +75,8 @@ pub(super) struct WriteOptions {
     pub(super) expiry: Option<Expiry>,
     /// Refuse the write if another client has written the key since the context was read.
     pub(super) if_unchanged: bool,
+    /// Change only the expiry of what the context covers.
+    pub(super) is_touch: bool,
     /// Also supersede the siblings outside the context.
     pub(super) replace: bool,
 }

@@ -4,19 +4,16 @@ use std::borrow::Cow;
 
 use coronet_ring::Expiry;
 
-use super::command::{ManyKeys, NewExpiry, ReadReply, Update, UpdateReply};
+use super::command::{ManyKeys, ReadReply};
 use super::data_types::{TypedCommand, WRONG_TYPE_ERROR, describe_type, read_string};
 use super::reply::Encoder;
-use super::requests::{Requests, WriteOptions};
+use super::requests::Requests;
 use super::scan::{KeyCount, Scan};
-use crate::codec::{
-    DeleteBody, ErrorReply, GetReply, ListPage, MutateReply, PutBody, PutReply, ReplySibling,
-};
+use super::update::UpdateTask;
+use crate::codec::{DeleteBody, ErrorReply, GetReply, ListPage, PutReply, ReplySibling};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFlags, ReplyFrame, Status};
+use crate::{ErrorCode, ReplyFlags, ReplyFrame, Status};
 
-/// Most attempts of a conditional write while other clients change the key.
-const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// Most bytes of values that one MGET collects.
 const MAX_COLLECTED_BYTES: usize = 64 << 20;
 
@@ -43,17 +40,6 @@ pub(super) enum Task {
     Login,
 }
 
-/// Reads a key, then writes it under the condition that it has not changed.
-#[derive(Debug)]
-pub(super) struct UpdateTask {
-    pub(super) key: Vec<u8>,
-    pub(super) update: Update,
-    /// The value before the update.
-    old: Option<Vec<u8>>,
-    attempts: u32,
-    result: Option<Result<bool, String>>,
-}
-
 /// A multi-key command, executed as one request per key.
 #[derive(Debug)]
 pub(super) struct ManyTask {
@@ -73,89 +59,6 @@ enum ManyKind {
     /// Number of keys that existed.
     Deleting(usize),
     Write,
-}
-
-impl UpdateTask {
-    pub(super) fn new(key: &[u8], update: Update) -> Self {
-        UpdateTask { key: key.to_vec(), update, old: None, attempts: 0, result: None }
-    }
-
-    /// Returns true once the result is known.
-    fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
-        let id = reply.header.request_id;
-        self.result = match (reply.header.status, GetReply::decode(reply.body)) {
-            (Status::Error(ErrorCode::Changed), _) if self.attempts < MAX_UPDATE_ATTEMPTS => {
-                requests.send_get(id, &self.key, Quorum::DEFAULT);
-                None
-            }
-            (Status::Error(code), _) => Some(Err(format_error(code, reply.body))),
-            (_, Ok(found)) if reply.header.op == crate::Op::Get.to_u8() => {
-                let newest = find_newest_sibling(&found);
-                self.old = newest.as_ref().and_then(read_string).map(Cow::into_owned);
-                let is_collection = newest.is_some() && self.old.is_none();
-                if is_collection && self.update.reply == UpdateReply::OldValue {
-                    Some(Err(WRONG_TYPE_ERROR.to_owned()))
-                } else {
-                    let is_sent = self.send_update(id, &found, requests);
-                    if is_sent { None } else { Some(Ok(false)) }
-                }
-            }
-            // The issuing replica lacks the value; the next read repairs it, or finds no value.
-            _ if MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 0) => {
-                if self.attempts >= MAX_UPDATE_ATTEMPTS {
-                    Some(Err("ERR the replica does not have the value yet: retry".to_owned()))
-                } else {
-                    requests.send_get(id, &self.key, Quorum::DEFAULT);
-                    None
-                }
-            }
-            _ => Some(Ok(true)),
-        };
-        self.result.is_some()
-    }
-
-    /// Sends the conditional write that updates the value in `found`. Sends nothing and returns
-    /// false if the key has no value to rewrite or is already persistent.
-    fn send_update(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) -> bool {
-        let sibling = find_newest_sibling(found);
-        let old_expiry = sibling.map_or(Expiry::NEVER, |sibling| sibling.expiry);
-        let expiry = match self.update.expiry {
-            NewExpiry::Default => None,
-            NewExpiry::Keep if sibling.is_none() => None,
-            NewExpiry::Keep => Some(old_expiry),
-            NewExpiry::At(expiry) => Some(expiry),
-        };
-        let is_already_persistent = expiry == Some(Expiry::NEVER) && old_expiry == Expiry::NEVER;
-        let is_typed = sibling.is_some_and(|sibling| sibling.typed);
-        if is_typed && self.update.value.is_none() && !is_already_persistent {
-            self.attempts += 1;
-            let value = &Mutation::from(MutationOp::Touch).encode();
-            let options = WriteOptions { expiry, ..WriteOptions::default() };
-            requests.send_mutation(id, PutBody { key: &self.key, context: &[], value }, options);
-            return true;
-        }
-        let value = match (&self.update.value, &self.old) {
-            (Some(value), _) => value,
-            (None, Some(value)) if !is_already_persistent => value,
-            (None, _) => return false,
-        };
-        self.attempts += 1;
-        let put = PutBody { key: &self.key, context: found.context(), value };
-        let options = WriteOptions { expiry, if_unchanged: true, ..WriteOptions::default() };
-        requests.send_put(id, put, options);
-        true
-    }
-
-    fn write_reply(&self, encoder: &mut Encoder<'_>) {
-        match (&self.result, self.update.reply) {
-            (Some(Err(error)), _) => encoder.write_error(error),
-            (_, UpdateReply::Ok) => encoder.write_simple("OK"),
-            (_, UpdateReply::OldValue) => encoder.write_optional(self.old.as_deref()),
-            (result, UpdateReply::IsChanged) => {
-                encoder.write_integer(i64::from(matches!(result, Some(Ok(true)))));
-            }
-        }
-    }
 }
 
 impl ManyTask {
@@ -342,7 +245,7 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
     }
 }
 
-fn format_error(code: ErrorCode, body: &[u8]) -> String {
+pub(super) fn format_error(code: ErrorCode, body: &[u8]) -> String {
     if code == ErrorCode::WrongType {
         return WRONG_TYPE_ERROR.to_owned();
     }

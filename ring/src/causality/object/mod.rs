@@ -140,6 +140,11 @@ impl<'a> SiblingRef<'a> {
         self.expiry == Expiry::NEVER
     }
 
+    /// A tombstone without a time only records a [touch](super::touch).
+    pub fn is_touch_marker(&self) -> bool {
+        self.tombstone && !self.typed && self.hlc == Hlc(0)
+    }
+
     /// Includes 24 bytes for token and expiry.
     fn max_encoded_len(&self) -> usize {
         SIBLING_HEADER_BYTES + 24 + self.value.len()
@@ -243,7 +248,7 @@ impl<'a> ObjectRef<'a> {
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
     /// repeated, and all are returned.
     pub fn current(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
-        let shows_repeated = self.siblings().all(|sibling| sibling.repeated);
+        let shows_repeated = self.siblings().all(|it| it.repeated || it.is_touch_marker());
         self.siblings().filter(move |sibling| shows_repeated || !sibling.repeated)
     }
 

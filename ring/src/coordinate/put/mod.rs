@@ -18,6 +18,7 @@
 //! A lost apply request may have been executed. It is retried on another replica only if the write
 //! has a token: then the write may get two dots, but readers see it once.
 
+mod rounds;
 mod slots;
 mod start;
 
@@ -32,6 +33,7 @@ use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::hlc::Hlc;
 use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
+use rounds::{Round, record_failover};
 use slots::{SlotState, WriteSlots};
 
 pub use crate::legacy::paths::coordinate_put::*;
@@ -63,6 +65,12 @@ pub struct PutCoordinator {
     issuer: usize,
     apply_deadline: Micros,
     applied: Option<AppliedWrite>,
+    round: Round,
+    /// What replicas have read or reported in this round.
+    copies: Vec<Vec<u8>>,
+    /// For hints, in case that the second step fails.
+    first_object: Option<Vec<u8>>,
+    announces_failovers: bool,
     /// When busy replicas get the object again.
     busy_retry_at: Micros,
     busy_retries: u32,
@@ -79,7 +87,7 @@ impl PutCoordinator {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        response: ReplicaResponse,
+        mut response: ReplicaResponse,
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
@@ -89,16 +97,23 @@ impl PutCoordinator {
         if self.phase.is_done() {
             return;
         }
+        if self.collect_copy(at, &mut response) {
+            return self.advance_request(now, effects);
+        }
         if !matches!(response, ReplicaResponse::Applied { stored: false, .. }) {
             self.slots[at].record_last_response();
         }
         match response {
             ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
                 let applied = AppliedWrite { object, delta, context, hlc, siblings };
-                self.on_applied(at, applied, stored, effects);
+                if self.round.is_answered_by(&applied) {
+                    self.on_applied(at, applied, stored, effects);
+                }
             }
             ReplicaResponse::Stored if self.applied.is_some() => {
-                if self.slots[at].state != SlotState::Failed && !self.slots[at].is_hint_in_doubt() {
+                let slot = &self.slots[at];
+                let is_early = slot.is_in_doubt() && (slot.successor.is_some() || self.is_blind());
+                if slot.state != SlotState::Failed && !is_early {
                     self.slots[at].state = SlotState::Stored;
                 }
             }
@@ -203,11 +218,14 @@ impl PutCoordinator {
     }
 
     fn can_retry_apply(&self) -> bool {
-        self.applied.is_none() && self.has_token()
+        self.applied.is_none() && self.has_token() && !matches!(self.round, Round::Lookup { .. })
     }
 
     fn has_token(&self) -> bool {
-        self.write.as_ref().is_some_and(|write| write.token.is_some())
+        match self.round {
+            Round::SecondStep { has_token, .. } => has_token,
+            _ => self.write.as_ref().is_some_and(|write| write.token.is_some()),
+        }
     }
 
     /// Sends the object again, or leaves hints once the client has its reply.
@@ -231,6 +249,9 @@ impl PutCoordinator {
         let Some(mut write) = self.write.clone() else { return };
         if self.maybe_applied && write.kind.is_mutation() {
             write.kind = WriteKind::RetriedMutation;
+        }
+        if self.maybe_applied && self.announces_failovers {
+            record_failover(&mut write);
         }
         let Some(at) = self.slots.find_unsent() else {
             self.apply_deadline = self.options.deadline;
@@ -341,9 +362,10 @@ impl PutCoordinator {
     }
 
     fn send_hint(&self, at: usize, effects: &mut Vec<Effect>) {
-        if let Some(applied) = &self.applied {
+        let applied = self.applied.as_ref().map(|applied| &applied.object);
+        if let Some(object) = applied.or(self.first_object.as_ref()) {
             let target = self.slots[at].replica.node;
-            effects.push(Effect::Hint { target, object: applied.object.clone() });
+            effects.push(Effect::Hint { target, object: object.clone() });
         }
     }
 
@@ -353,13 +375,15 @@ impl PutCoordinator {
             return;
         }
         if !self.phase.has_replied() {
+            self.advance_lookup(now, effects);
             self.ensure_lasting_copy(effects);
+            let is_acknowledged = self.is_acknowledged() && !self.start_second_step(now, effects);
             let is_possible = self.is_quorum(SlotState::is_usable);
             match &self.applied {
-                Some(applied) if self.is_acknowledged() => {
+                Some(applied) if is_acknowledged => {
                     let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
-                        context: applied.context.clone(),
+                        context: self.round.build_reply(applied),
                         hlc: applied.hlc,
                         siblings: applied.siblings,
                         acks,

@@ -56,6 +56,8 @@ pub(super) struct ReplicaSlot {
     pub successor: Option<NodeId>,
     /// Requests to the assigned node without their last response; several after a retried apply.
     unanswered: u32,
+    /// The node has not responded to the read of a lookup.
+    pub is_reading: bool,
     /// The replica belongs to the set that serves reads.
     is_serving: bool,
     /// The replica belongs to the second set of a moving partition.
@@ -74,10 +76,16 @@ impl ReplicaSlot {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
 
-    /// Whether the request with the hint for `successor` may be unanswered or refused: responses do
-    /// not name their request, and may overtake each other.
-    pub(super) fn is_hint_in_doubt(&self) -> bool {
-        self.successor.is_some() && (self.unanswered > 0 || self.state.is_busy())
+    /// Whether the last request may be unanswered or refused: responses do not name their request,
+    /// and may overtake each other.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.unanswered > 0 || self.state.is_busy()
+    }
+
+    /// Whether the node is to be read.
+    pub(super) fn start_lookup(&mut self) -> bool {
+        self.is_reading = self.is_serving && self.state.is_usable();
+        self.is_reading
     }
 
     fn is_serving_replica(&self) -> bool {
@@ -123,6 +131,7 @@ impl WriteSlots {
             is_incomplete: false,
             successor: None,
             unanswered: 0,
+            is_reading: false,
             is_serving,
             is_moving: replicas.is_moving(replica.node),
             is_filled,
@@ -155,10 +164,30 @@ impl WriteSlots {
     }
 
     /// The first node that has not received the write: complete replicas, then incomplete ones,
-    /// then fallbacks.
+    /// then fallbacks. Of equals, one that owes no response.
     pub(super) fn find_unsent(&self) -> Option<usize> {
         let unsent = (0..self.len()).filter(|at| self[*at].state == SlotState::Unsent);
-        unsent.min_by_key(|at| (!self[*at].is_serving_replica(), self[*at].is_incomplete))
+        unsent.min_by_key(|at| {
+            let slot = &self[*at];
+            (!slot.is_serving_replica(), slot.is_incomplete, slot.is_reading || slot.is_in_doubt())
+        })
+    }
+
+    /// N, without the new replicas of a partition that moves.
+    pub(super) fn count_replicas(&self) -> usize {
+        self.slots.iter().filter(|slot| slot.is_serving).count()
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.slots.iter().any(|slot| slot.is_reading)
+    }
+
+    /// Prepares all nodes that have not failed for another object.
+    pub(super) fn reopen(&mut self) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.state.is_usable()) {
+            slot.state = SlotState::Unsent;
+            slot.successor = None;
+        }
     }
 
     pub(super) fn has_state(&self, matches: impl Fn(SlotState) -> bool) -> bool {
@@ -226,6 +255,7 @@ impl WriteSlots {
         slot.state = SlotState::Failed;
         slot.successor = None;
         slot.unanswered = 0;
+        slot.is_reading = false;
         let is_sloppy = self.mode == QuorumMode::Sloppy || seeded(Bug::StrictCountsFallbacks);
         if is_sloppy && !self.fallbacks.is_empty() {
             mark(Mark::FallbackWrites);

@@ -1,6 +1,7 @@
 //! The parameters of a client write, and the start of its coordinator.
 
 use super::PutCoordinator;
+use super::rounds::Round;
 use super::slots::{SlotState, WriteSlots};
 use crate::coordinate::message::{ClientWrite, Durability, ReplicaResponse};
 use crate::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
@@ -75,7 +76,7 @@ impl PutCoordinator {
             put.finish_request(effects);
             return put;
         }
-        put.send_apply(now, effects);
+        put.start_first_round(now, effects);
         put
     }
 
@@ -124,6 +125,10 @@ impl PutCoordinator {
             issuer: 0,
             apply_deadline: now,
             applied: None,
+            round: Round::FirstStep,
+            copies: Vec::new(),
+            first_object: None,
+            announces_failovers: false,
             busy_retry_at: 0,
             busy_retries: 0,
             was_busy: false,

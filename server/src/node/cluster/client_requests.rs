@@ -89,7 +89,9 @@ impl<E: NodeEnv> Coordination<E> {
                 Coordinator::Get(GetCoordinator::start(request, &replicas, &mut effects))
             }
             Operation::Put(put) => {
-                Coordinator::Put(PutCoordinator::start(put, &replicas, now, &mut effects))
+                let mut put = PutCoordinator::start(put, &replicas, now, &mut effects);
+                put.announce_failovers();
+                Coordinator::Put(put)
             }
             Operation::PutApplied { options, applied, rpc_id } => {
                 commit_rpc = Some(rpc_id);

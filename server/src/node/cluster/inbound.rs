@@ -12,7 +12,7 @@ use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 
 use crate::node::expected_size::ExpectedSize;
-use crate::node::transit::MIN_COUNTED_BYTES;
+use crate::node::transit::{MIN_COUNTED_BYTES, find_copy};
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
@@ -27,8 +27,7 @@ pub(super) fn limit_response(
     response: ReplicaResponse,
     undelivered_bytes: impl FnOnce() -> Option<u64>,
 ) -> ReplicaResponse {
-    let is_large =
-        matches!(&response, ReplicaResponse::Copy(Some(copy)) if copy.len() >= MIN_COUNTED_BYTES);
+    let is_large = find_copy(&response).is_some_and(|copy| copy.len() >= MIN_COUNTED_BYTES);
     if is_large && undelivered_bytes().is_some_and(|bytes| bytes >= 4 * MAX_RESPONSE_BYTES as u64) {
         return ReplicaResponse::Refused(ReplicaError::Busy);
     }

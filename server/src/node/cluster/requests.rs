@@ -21,6 +21,7 @@ use super::pending_rpc::{PendingRpc, RpcPurpose};
 use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
 use crate::node::message::ReplyTo;
+use crate::node::transit::find_copy;
 use crate::node::{ControlId, to_micros};
 
 const READ_REPAIRS_PER_SECOND: u32 = 2_000;
@@ -260,6 +261,12 @@ impl Requests {
         Some(PendingRpc { node: rpc.node, purpose, sent_at: rpc.sent_at })
     }
 
+    /// Only the coordinator of a client request, here or on another node, expects a report.
+    pub(super) fn takes_reports(&self, rpc_id: u64) -> bool {
+        let purpose = self.rpcs.get(&rpc_id).map(|rpc| &rpc.purpose);
+        matches!(purpose, Some(RpcPurpose::Request { .. } | RpcPurpose::Inbound { .. }))
+    }
+
     /// Whether `from` may respond to this RPC: only the node that got the request, and this node to
     /// requests of others. Counts all other responses as late: most arrive after their request has
     /// ended.
@@ -353,10 +360,16 @@ impl Requests {
         let Some(request) = self.running.get_mut(&id) else { return Vec::new() };
         if let Input::Response { response, .. } = &input {
             let bytes = count_object_bytes(response);
-            let is_write = matches!(request.coordinator, Coordinator::Put(_));
-            if !is_write && bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
-                let error = CoordinationError::Refused(ReplicaError::Busy);
-                return vec![Effect::Reply(RequestOutcome::Failed(error)), Effect::Done];
+            if bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
+                let Coordinator::Put(put) = &mut request.coordinator else {
+                    let error = CoordinationError::Refused(ReplicaError::Busy);
+                    return vec![Effect::Reply(RequestOutcome::Failed(error)), Effect::Done];
+                };
+                if find_copy(response).is_some() {
+                    let mut effects = Vec::new();
+                    put.abandon_write(&mut effects);
+                    return effects;
+                }
             }
             request.bytes += bytes;
             self.bytes += bytes;

@@ -1,10 +1,11 @@
 //! Requests to replicas, on this node and on others, and their responses.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::PeerMessage;
+use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
+use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response, is_report};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::coordination::{Coordination, CoordinationEvent};
@@ -85,7 +86,7 @@ impl<E: NodeEnv> Coordination<E> {
     pub(super) fn send_request(
         &mut self,
         to: NodeId,
-        request: OutgoingRequest,
+        mut request: OutgoingRequest,
         purpose: RpcPurpose,
     ) -> Result<(), ReplicaError> {
         let now = self.env.now();
@@ -102,6 +103,10 @@ impl<E: NodeEnv> Coordination<E> {
             // has gossiped. Transfers rely on that.
             _ => LaneId::FIRST,
         };
+        if matches!(request.request, ReplicaRequest::Apply { .. }) && self.lacks_prefaces(lane, to)
+        {
+            downgrade_request(&mut request.request)?;
+        }
         let rpc_id = self.requests.add_rpc(PendingRpc { node: to, purpose, sent_at: now });
         if to == self.me {
             self.send_to_shard(request.into_shard_request(rpc_id, topology));
@@ -126,6 +131,10 @@ impl<E: NodeEnv> Coordination<E> {
         sent
     }
 
+    fn lacks_prefaces(&self, lane: LaneId, node: NodeId) -> bool {
+        self.lanes[lane].links.outbound_version(node).is_some_and(|it| it < PREFACES_SINCE)
+    }
+
     pub(super) fn send_to_shard(&self, request: ShardRequest) {
         let core = self.partition_map.core_of(request.partition);
         self.env.send(core, CoreMessage::ShardRequest(request));
@@ -139,14 +148,21 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// A response from another node, or from a data core of this one (`from` is this node).
-    pub(super) fn on_response(&mut self, from: NodeId, rpc_id: u64, response: ReplicaResponse) {
+    pub(super) fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: ReplicaResponse) {
         if !self.requests.admit_response(rpc_id, from, self.me) {
             return;
         }
         let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. });
+        if is_report(&response) && !self.requests.takes_reports(rpc_id) {
+            return;
+        }
         let Some(rpc) = self.requests.on_response(rpc_id, is_last) else { return };
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
+                if !is_last && self.lacks_prefaces(lane, rpc.node) {
+                    let Some(older) = downgrade_response(response) else { return };
+                    response = older;
+                }
                 self.lanes[lane].inbound.record_response(rpc.node, count_object_bytes(&response));
                 let response =
                     limit_response(response, || self.lanes[lane].links.undelivered_bytes(rpc.node));

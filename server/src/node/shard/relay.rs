@@ -29,7 +29,8 @@ pub(super) fn execute_request<E: NodeEnv>(
     match request {
         RelayRequest::Import { object, regions_version, hint_for } => {
             let durability = Durability::Durable;
-            let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
+            let options =
+                WriteOptions { rpc_id, cycle, keyspace, durability, hint_for, is_reported: false };
             let owner = Rc::clone(shard);
             shard.update_replica(engine_key, options, move |shard, options, key, stored| {
                 check_regions_version(shard, regions_version)?;

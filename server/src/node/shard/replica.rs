@@ -10,25 +10,26 @@ use coronet_lsm::{CachedRead, ScanRange};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
-use coronet_ring::causality::update::Change;
 use coronet_ring::collection::garbage::has_only_extra_ghosts;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
 };
-use coronet_ring::{CausalContext, Cycle, MergeOutcome, NodeId, PartitionId, key_hash, merge};
+use coronet_ring::coordinate::preface::build_report;
+use coronet_ring::{Cycle, MergeOutcome, NodeId, PartitionId, merge};
 
 use super::anti_entropy::ObjectWrite;
 use super::feed::{Logging, choose_logging, send_chunk, stage_change};
 use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
 use super::hint_format::{HintLocation, encode_hint_key};
+use super::issuer::KeyIssuer;
 use super::keyspaces::OpenKeyspace;
 use super::leaf_listing::LeafListing;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
-use super::write::{CommitWaiter, build_delta, to_sync_mode};
-use super::{ShardInner, StoredEntry, relay, to_user_key, write_engine_key};
+use super::write::{CommitWaiter, to_sync_mode};
+use super::{ShardInner, StoredEntry, relay, to_leaf, to_partition, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
 use crate::node::object_view::decode_object;
 use crate::node::{ControlId, ControlMessage, NodeEnv, ShardRequest, transit};
@@ -49,6 +50,8 @@ pub(super) struct WriteOptions<E: NodeEnv> {
     pub durability: Durability,
     /// The replica that missed the write.
     pub hint_for: Option<NodeId>,
+    /// The coordinator wants to know if this replica has more than the merged object.
+    pub is_reported: bool,
 }
 
 /// Selects one page of the keys with a prefix.
@@ -127,37 +130,45 @@ impl<E: NodeEnv> ShardInner<E> {
         let ShardRequest { rpc_id, partition, cycle, .. } = request;
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
         write_engine_key(partition, &request.key, &mut engine_key);
+        // Hints and read repairs have no deadline.
+        let is_reported = request.deadline.is_some();
+        let build_options = |keyspace, durability, hint_for| WriteOptions {
+            is_reported,
+            rpc_id,
+            cycle,
+            keyspace,
+            durability,
+            hint_for,
+        };
         match request.request {
             ReplicaRequest::Apply { write, durability, hint_for } => {
-                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
+                let options = build_options(keyspace, durability, hint_for);
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     shard.apply_write(options, key, stored, &write)
                 });
             }
             ReplicaRequest::Merge { object, durability, hint_for } => {
-                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
+                let options = build_options(keyspace, durability, hint_for);
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     shard.merge_object(options, key, stored, &object)
                 });
             }
             ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
-                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for };
+                let options = build_options(keyspace, durability, hint_for);
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     let object = expand_delta(&shard.counters, stored, &delta)?;
                     shard.merge_object(options, key, stored, &object)
                 });
             }
             ReplicaRequest::TakeOver { copy } if self.is_incomplete(partition, &keyspace) => {
-                let durability = Durability::Durable;
-                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
+                let options = build_options(keyspace, Durability::Durable, None);
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     shard.take_over_copy(options, key, stored, copy)
                 });
             }
             ReplicaRequest::TakeOver { .. } => self.refuse_rpc(rpc_id, ReplicaError::Invalid),
             ReplicaRequest::DropGhosts { dots } => {
-                let durability = Durability::Durable;
-                let options = WriteOptions { rpc_id, cycle, keyspace, durability, hint_for: None };
+                let options = build_options(keyspace, Durability::Durable, None);
                 self.update_replica(engine_key, options, move |shard, options, key, stored| {
                     let left = remove_ghosts(shard, stored, &dots)?;
                     shard.put_object(
@@ -230,43 +241,40 @@ impl<E: NodeEnv> ShardInner<E> {
         stored: Option<&[u8]>,
         write: &ClientWrite,
     ) -> Result<Vec<u8>, ReplicaError> {
-        let hash = options.keyspace.id.bind_hash(key_hash(to_user_key(key)));
-        let secret = self.config.context_secret;
-        let client_context = match write.context.as_slice() {
-            [] => None,
-            bytes => Some(
-                CausalContext::decode(bytes, hash, secret).map_err(|_| ReplicaError::BadContext)?,
-            ),
-        };
-        let change = Change {
-            kind: write.kind,
-            value: write.value.as_deref(),
-            context: client_context.as_ref(),
-            replace: write.replace,
-            token: write.token.as_ref(),
-            attempt: self.build_attempt(write.first_attempt),
-            ttl: options.keyspace.settings.ttl,
-            expiry: write.expiry,
-            if_unchanged: write.if_unchanged,
-        };
         let mut object = Vec::new();
         let entry = StoredEntry { key, stored };
-        let applied = self.apply_change(&options.keyspace, entry, &change, &mut object)?;
-        let context =
-            applied.encode_reply(hash, secret).map_err(|_| ReplicaError::TooManySiblings)?;
+        let issuer = KeyIssuer { shard: self, keyspace: &options.keyspace, entry };
+        let applied = issuer.apply_request(write, &mut object)?;
         self.put_object(options, ObjectWrite::new(key, &object, stored), Logging::Logged)?;
-        self.send_response(
-            options.rpc_id,
-            ReplicaResponse::Applied {
-                object: object.clone(),
-                delta: build_delta(write.kind, stored, &object),
-                context,
-                hlc: applied.hlc,
-                siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
-                stored: false,
-            },
-        );
+        self.send_response(options.rpc_id, applied);
         Ok(object)
+    }
+
+    /// Shows the coordinator the merged copy if it has siblings that `incoming` has not seen.
+    fn report_copy(
+        &self,
+        options: &WriteOptions<E>,
+        key: &[u8],
+        incoming: &ObjectRef<'_>,
+        merged: &[u8],
+    ) -> Result<(), ReplicaError> {
+        let seen = incoming.context();
+        let copy = ObjectRef::decode(merged).map_err(|_| ReplicaError::Corrupt)?;
+        // A removal from a typed value would spread the ghosts that it leaves.
+        let can_spread_ghosts = incoming.siblings().any(|sibling| sibling.typed)
+            && self.is_incomplete(to_partition(key), &options.keyspace);
+        if can_spread_ghosts || copy.siblings().all(|sibling| seen.contains(sibling.dot)) {
+            return Ok(());
+        }
+        let control = self.config.control_layout().address_of(ControlId::of_rpc(options.rpc_id));
+        if !transit::has_room(&self.env, Some(merged), || control) {
+            return Err(ReplicaError::Busy);
+        }
+        if !self.is_replica(to_leaf(key), &options.keyspace) {
+            self.garbage.record_disturbance();
+        }
+        self.send_response(options.rpc_id, build_report(merged.to_vec()));
+        Ok(())
     }
 
     /// Merges an object into this replica's copy. Writes the copy even if nothing changed, because
@@ -300,10 +308,15 @@ impl<E: NodeEnv> ShardInner<E> {
         if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
             return Err(ReplicaError::Invalid);
         }
+        if merged != MergeOutcome::Replaced && options.is_reported {
+            self.report_copy(options, key, &incoming_object, &object)?;
+        }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
         let replaced = if is_forgotten { Some(&object[..]) } else { stored };
         let logging = match merged == MergeOutcome::Unchanged {
             true => Logging::Skipped,
+            // Nothing tells the time of a touch.
+            false if is_touched(&incoming_object) => Logging::Logged,
             false => choose_logging(self, &options.keyspace, key, latest),
         };
         self.put_object(options, ObjectWrite::new(key, &object, replaced), logging)?;
@@ -467,6 +480,10 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn refuse_rpc(&self, rpc_id: u64, error: ReplicaError) {
         self.send_response(rpc_id, ReplicaResponse::Refused(error));
     }
+}
+
+fn is_touched(object: &ObjectRef<'_>) -> bool {
+    object.len() > 1 && object.siblings().any(|sibling| sibling.is_touch_marker())
 }
 
 fn expand_delta(

@@ -5,27 +5,30 @@
 //! control core gets the new object and collects the rest of the quorum.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use coronet_lsm::{CachedRead, Commit, Seq, SyncMode};
 use coronet_net::codec::{PutReply, Request};
-use coronet_net::{Durability, ErrorCode, FrameWriter, Op, RequestFlags, RequestHeader, Status};
-use coronet_ring::causality::restore;
+use coronet_net::{Durability, ErrorCode, FrameWriter, RequestFlags, Status};
+use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
 };
+use coronet_ring::causality::{restore, touch};
 use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::data_types::{self, Issuer};
-use coronet_ring::{CausalContext, Conflicts, Expiry, Hlc, PartitionId, Token};
+use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::coordinate::put::PutRequest;
+use coronet_ring::data_types::{self, Issuer, MutationError};
+use coronet_ring::{CausalContext, Conflicts, Hlc, PartitionId};
 
 use super::anti_entropy::ObjectWrite;
 use super::dispatch::{ReplyState, RoutedRequest};
 use super::feed::stage_change;
 use super::hint_format::HintLocation;
+use super::issuer::KeyIssuer;
 use super::key_locks::KeyUpdate;
 use super::keyspaces::OpenKeyspace;
+use super::parsed_write::{ParsedWrite, classify_write, find_repetition, is_touch};
 use super::quorums::WritePath;
 use super::replica::ReplicaWrite;
 use super::reply::RequestError;
@@ -61,15 +64,6 @@ pub(super) fn to_sync_mode(durability: Durability) -> SyncMode {
     }
 }
 
-fn classify_write(header: &RequestHeader) -> WriteKind {
-    match header.op {
-        Op::Mutate if header.flags.contains(RequestFlags::RETRY) => WriteKind::RetriedMutation,
-        Op::Mutate => WriteKind::Mutation,
-        Op::Restore => WriteKind::Restore,
-        _ => WriteKind::Plain,
-    }
-}
-
 /// Only a mutation is known to leave most of the stored object unchanged.
 pub(super) fn build_delta(
     kind: WriteKind,
@@ -77,25 +71,6 @@ pub(super) fn build_delta(
     object: &[u8],
 ) -> Option<Vec<u8>> {
     encode_delta(stored.filter(|_| kind.is_mutation())?, object)
-}
-
-/// A client's write without its value.
-struct ParsedWrite {
-    kind: WriteKind,
-    context: Option<CausalContext>,
-    token: Option<Token>,
-    /// When the client first sent the write, in microseconds since the Unix epoch.
-    first_attempt: Option<u64>,
-    attempt: Option<Attempt>,
-    ttl: Option<Duration>,
-    /// The expiry that the client has requested.
-    expiry: Option<Expiry>,
-    if_unchanged: bool,
-    /// Also replaces siblings that the context does not cover.
-    replace: bool,
-    options: PutOptions,
-    /// Hash of key and keyspace, to which contexts are bound.
-    hash: u64,
 }
 
 /// A write to the only copy that waits for the lock of its key.
@@ -114,24 +89,6 @@ struct LocalWrite<'a, E: NodeEnv> {
     value: Option<&'a [u8]>,
 }
 
-impl ParsedWrite {
-    fn to_change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
-        let context = self.context.as_ref();
-        let token = self.token.as_ref();
-        Change {
-            kind: self.kind,
-            value,
-            context,
-            replace: self.replace,
-            token,
-            attempt: self.attempt,
-            ttl: self.ttl,
-            expiry: self.expiry,
-            if_unchanged: self.if_unchanged,
-        }
-    }
-}
-
 impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn execute_write(
         self: &Rc<Self>,
@@ -140,6 +97,11 @@ impl<E: NodeEnv> ShardInner<E> {
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         let (context, value) = match &request.body {
+            // Replicas know a touch as a mutation without bytes.
+            Request::Put(put) if is_touch(request.header) => (put.context, Some(&[][..])),
+            Request::Mutate(put) if put.value.is_empty() => {
+                return Err(ChangeError::Mutation(MutationError::Malformed).into());
+            }
             Request::Put(put) | Request::Mutate(put) | Request::Restore(put) => {
                 (put.context, Some(put.value))
             }
@@ -181,6 +143,8 @@ impl<E: NodeEnv> ShardInner<E> {
                 }
             }
             WritePath::First if self.is_incomplete(key.leaf.partition, keyspace) => None,
+            // The coordinator looks for an earlier attempt first.
+            WritePath::First if write.repetition.is_some() => None,
             WritePath::First => self.apply_as_issuer(&mut scratch, &local, key.leaf.partition)?,
             WritePath::Remote => None,
         };
@@ -190,7 +154,7 @@ impl<E: NodeEnv> ShardInner<E> {
                 write: ClientWrite {
                     kind: write.kind,
                     value: value.map(<[u8]>::to_vec),
-                    context: context.to_vec(),
+                    context: Preface::new(write.repetition).encode(context),
                     replace: write.replace,
                     token: write.token,
                     first_attempt: write.first_attempt,
@@ -232,6 +196,7 @@ impl<E: NodeEnv> ShardInner<E> {
             kind,
             context,
             token: request.token.copied(),
+            repetition: request.token.and(find_repetition(request.header)),
             first_attempt: request.header.first_attempt,
             attempt: self.build_attempt(request.header.first_attempt),
             ttl: keyspace.settings.ttl,
@@ -285,6 +250,9 @@ impl<E: NodeEnv> ShardInner<E> {
         let last_dot = self.last_dot(to_partition(key));
         let max_value_bytes = self.limits().max_value_bytes;
         let applied = match data_types::is_typed_write(stored, change) {
+            true if touch::is_touch(change) => {
+                touch::apply(stored, change, last_dot, wall_micros, into)?
+            }
             true => {
                 let can_have_imports = self.can_have_imports();
                 let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
@@ -304,9 +272,13 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(applied)
     }
 
-    fn encode_context(&self, hash: u64, applied: &AppliedChange) -> Result<Vec<u8>, RequestError> {
-        applied
-            .encode_reply(hash, self.config.context_secret)
+    fn encode_context(
+        &self,
+        hash: u64,
+        note: Option<Note<'_>>,
+        applied: &AppliedChange,
+    ) -> Result<Vec<u8>, RequestError> {
+        encode_noted_reply(note, applied, hash, self.config.context_secret)
             .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
     }
 
@@ -340,8 +312,8 @@ impl<E: NodeEnv> ShardInner<E> {
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             *stored_sum = anti_entropy::compute_stored_sum(key, stored);
-            let entry = StoredEntry { key, stored };
-            let applied = self.apply_change(keyspace, entry, &write.to_change(value), object);
+            let issuer = KeyIssuer { shard: self, keyspace, entry: StoredEntry { key, stored } };
+            let applied = issuer.apply(&write.to_change(value), write.repetition, object);
             applied.inspect(|_| compare(stored, object))
         })?;
         Ok(match read {
@@ -362,12 +334,15 @@ impl<E: NodeEnv> ShardInner<E> {
         let applied = self.apply_to_cached_copy(scratch, local, |old, new| {
             delta = build_delta(local.write.kind, old, new);
         });
+        let change = local.write.to_change(local.value);
         let applied = match applied {
+            Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => return Ok(None),
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
             Ok(Some(applied)) => applied?,
         };
         let LocalWrite { keyspace, write, .. } = *local;
-        let context = self.encode_context(write.hash, &applied)?;
+        let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
+        let context = self.encode_context(write.hash, note, &applied)?;
         let sync_mode = to_sync_mode(write.options.durability);
         let Ok(commit) = self.write_object(scratch, keyspace, sync_mode) else {
             return Ok(None);
@@ -398,7 +373,7 @@ impl<E: NodeEnv> ShardInner<E> {
         reply: &PendingReply,
     ) -> Result<(), RequestError> {
         let LocalWrite { keyspace, write, .. } = *local;
-        let encoded_context = self.encode_context(write.hash, applied)?;
+        let encoded_context = self.encode_context(write.hash, None, applied)?;
         let sync_mode = to_sync_mode(write.options.durability);
         let commit = self.write_object(scratch, keyspace, sync_mode)?;
         let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
@@ -451,8 +426,9 @@ impl<E: NodeEnv> ShardInner<E> {
         scratch.object.clear();
         scratch.stored_sum = anti_entropy::compute_stored_sum(engine_key, stored);
         let entry = StoredEntry { key: engine_key, stored };
+        let issuer = KeyIssuer { shard: self, keyspace, entry };
         let applied =
-            self.apply_change(keyspace, entry, &write.to_change(value), &mut scratch.object)?;
+            issuer.apply(&write.to_change(value), write.repetition, &mut scratch.object)?;
         scratch.key.clear();
         scratch.key.extend_from_slice(engine_key);
         let local = LocalWrite { keyspace: keyspace.as_ref(), write, value };

@@ -1,0 +1,173 @@
+//! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL or
+//! GET.
+
+use std::borrow::Cow;
+
+use coronet_ring::Expiry;
+
+use super::command::{NewExpiry, Update, UpdateReply};
+use super::data_types::{WRONG_TYPE_ERROR, read_string};
+use super::reply::Encoder;
+use super::requests::{Requests, WriteOptions};
+use super::task::{find_newest_sibling, format_error};
+use crate::codec::{GetReply, MutateReply, PutBody};
+use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
+
+/// Most writes of one command. The last one of a SET has no condition.
+const MAX_ATTEMPTS: u32 = 32;
+
+/// The request whose reply is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Read,
+    /// A read that also repairs the replicas, because none had all that the last one found.
+    RepairingRead,
+    Touch,
+    TypedTouch,
+    /// Writes a value if the key has not changed since the read.
+    Write,
+    /// Waits until reads see the write that came in between.
+    Wait,
+}
+
+#[derive(Debug)]
+pub(super) struct UpdateTask {
+    key: Vec<u8>,
+    update: Update,
+    step: Step,
+    /// The value before the update.
+    old: Option<Vec<u8>>,
+    attempts: u32,
+    /// False once a replica of release 4d45d51d has refused a touch.
+    can_touch: bool,
+    result: Option<Result<bool, String>>,
+}
+
+impl UpdateTask {
+    /// The caller sends the first read.
+    pub(super) fn new(key: &[u8], update: Update) -> Self {
+        UpdateTask {
+            key: key.to_vec(),
+            update,
+            step: Step::Read,
+            old: None,
+            attempts: 0,
+            can_touch: true,
+            result: None,
+        }
+    }
+
+    /// Returns true once the result is known.
+    pub(super) fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
+        let id = reply.header.request_id;
+        let can_retry = self.attempts < MAX_ATTEMPTS;
+        let is_missed = || MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 0);
+        match (self.step, reply.header.status) {
+            (Step::Wait, _) | (Step::RepairingRead, Status::Error(_)) => {
+                self.read_key(id, requests)
+            }
+            (Step::Write, Status::Error(ErrorCode::Changed)) if can_retry => {
+                self.step = Step::Wait;
+                let put = PutBody { key: &self.key, context: &[], value: &[] };
+                requests.send_put(id, put, WriteOptions { is_touch: true, ..Default::default() });
+            }
+            (Step::Touch, Status::Error(ErrorCode::Changed)) if can_retry => {
+                self.repair_key(id, requests);
+            }
+            (Step::Touch, Status::Error(ErrorCode::InvalidArgument)) => {
+                self.can_touch = false;
+                self.read_key(id, requests);
+            }
+            // A SET has replaced the value since the read.
+            (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
+                self.repair_key(id, requests);
+            }
+            (_, Status::Error(code)) => self.result = Some(Err(format_error(code, reply.body))),
+            (Step::Read | Step::RepairingRead, _) => match GetReply::decode(reply.body) {
+                Ok(found) => self.on_read(id, &found, requests),
+                Err(error) => {
+                    self.result = Some(Err(format!("ERR invalid reply: {error}; report this bug")));
+                }
+            },
+            (Step::TypedTouch, _) if is_missed() && can_retry => self.repair_key(id, requests),
+            (Step::TypedTouch, _) if is_missed() => {
+                let text = "ERR the replica does not have the value yet: retry";
+                self.result = Some(Err(text.to_owned()));
+            }
+            (Step::Touch | Step::TypedTouch | Step::Write, _) => self.result = Some(Ok(true)),
+        }
+        self.result.is_some()
+    }
+
+    fn read_key(&mut self, id: u64, requests: &mut Requests<'_>) {
+        self.step = Step::Read;
+        requests.send_get(id, &self.key, Quorum::DEFAULT);
+    }
+
+    fn repair_key(&mut self, id: u64, requests: &mut Requests<'_>) {
+        self.step = Step::RepairingRead;
+        requests.send_monotonic_get(id, &self.key);
+    }
+
+    fn on_read(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) {
+        let newest = find_newest_sibling(found);
+        self.old = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+        let expiry = match self.update.expiry {
+            NewExpiry::Default => None,
+            NewExpiry::Keep => newest.map(|sibling| sibling.expiry),
+            NewExpiry::At(expiry) => Some(expiry),
+        };
+        let is_persistent = found.iter().all(|sibling| sibling.expiry == Expiry::NEVER);
+        let is_noop = newest.is_none() || (is_persistent && expiry == Some(Expiry::NEVER));
+        if newest.is_some() && self.old.is_none() && self.update.reply == UpdateReply::OldValue {
+            self.result = Some(Err(WRONG_TYPE_ERROR.to_owned()));
+        } else if is_noop && self.update.value.is_none() {
+            self.result = Some(Ok(false));
+        } else {
+            self.attempts += 1;
+            self.step = match newest {
+                _ if self.update.value.is_some() => Step::Write,
+                Some(sibling) if sibling.typed => Step::TypedTouch,
+                _ if self.can_touch => Step::Touch,
+                _ => Step::Write,
+            };
+            self.send_change(id, found.context(), expiry, requests);
+        }
+    }
+
+    fn send_change(
+        &self,
+        id: u64,
+        context: &[u8],
+        expiry: Option<Expiry>,
+        requests: &mut Requests<'_>,
+    ) {
+        let key = &self.key;
+        if self.step == Step::TypedTouch {
+            let value = &Mutation::from(MutationOp::Touch).encode();
+            let options = WriteOptions { expiry, ..WriteOptions::default() };
+            return requests.send_mutation(id, PutBody { key, context: &[], value }, options);
+        }
+        let value = self.update.value.as_deref().or(self.old.as_deref()).unwrap_or_default();
+        let replace = self.update.value.is_some() && self.attempts >= MAX_ATTEMPTS;
+        let options = WriteOptions {
+            expiry,
+            if_unchanged: !replace,
+            is_touch: self.step == Step::Touch,
+            replace,
+            ..WriteOptions::default()
+        };
+        requests.send_put(id, PutBody { key, context, value }, options);
+    }
+
+    pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
+        match (&self.result, self.update.reply) {
+            (Some(Err(error)), _) => encoder.write_error(error),
+            (_, UpdateReply::Ok) => encoder.write_simple("OK"),
+            (_, UpdateReply::OldValue) => encoder.write_optional(self.old.as_deref()),
+            (result, UpdateReply::IsChanged) => {
+                encoder.write_integer(i64::from(matches!(result, Some(Ok(true)))));
+            }
+        }
+    }
+}

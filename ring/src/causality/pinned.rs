@@ -1,0 +1,123 @@
+//! Tokens that an object remembers however many writes follow: those of writes that have been
+//! repeated, or that their application may repeat.
+//!
+//! Like the rest of [`superseded`](super::superseded), they merge as a union and read no clock.
+
+use super::hlc::Hlc;
+use super::superseded::RETRY_HORIZON_MICROS;
+use crate::bytes::Reader;
+
+/// Most pinned tokens of one object: 68 KiB.
+pub(super) const MAX_PINNED_TOKENS: usize = 4096;
+/// A token goes once it is this much older than the newest one; 10 s allow for clock skew.
+pub(super) const PINNED_AGE_MICROS: u64 = RETRY_HORIZON_MICROS + 10_000_000;
+/// The newest tokens stay at any age, because a twin may be behind a long network partition.
+const MIN_PINNED_TOKENS: usize = 8;
+/// Hash u64, time u64, fate u8.
+const ENTRY_BYTES: usize = 17;
+
+/// What has become of a write. It only advances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fate {
+    Applied,
+    Superseded,
+    SupersededByLater,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PinnedToken {
+    /// XXH3-64 of the token.
+    pub hash: u64,
+    pub written: Hlc,
+    pub fate: Fate,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct PinnedTokens {
+    /// Ascending by hash.
+    tokens: Vec<PinnedToken>,
+    /// The newest token that was dropped because of [`MAX_PINNED_TOKENS`].
+    forgotten: Hlc,
+}
+
+impl PinnedTokens {
+    fn locate(&self, hash: u64) -> Result<usize, usize> {
+        self.tokens.binary_search_by_key(&hash, |token| token.hash)
+    }
+
+    pub(super) fn find(&self, hash: u64) -> Option<PinnedToken> {
+        self.locate(hash).ok().map(|at| self.tokens[at])
+    }
+
+    pub(super) fn forgotten(&self) -> Hlc {
+        self.forgotten
+    }
+
+    pub(super) fn insert(&mut self, token: PinnedToken) {
+        match self.locate(token.hash) {
+            Ok(at) => {
+                let known = &mut self.tokens[at];
+                known.written = known.written.max(token.written);
+                known.fate = known.fate.max(token.fate);
+            }
+            Err(at) => self.tokens.insert(at, token),
+        }
+    }
+
+    /// Ignores a token that is not pinned.
+    pub(super) fn record_fate(&mut self, hash: u64, fate: Fate) {
+        if let Some(known) = self.find(hash) {
+            self.insert(PinnedToken { fate, ..known });
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &PinnedTokens) {
+        self.forgotten = self.forgotten.max(other.forgotten);
+        other.tokens.iter().for_each(|token| self.insert(*token));
+    }
+
+    pub(super) fn prune(&mut self) {
+        if self.tokens.len() <= MIN_PINNED_TOKENS {
+            return;
+        }
+        let mut times: Vec<_> = self.tokens.iter().map(|token| token.written).collect();
+        let mut find_newest = |rank| *times.select_nth_unstable_by(rank, |a, b| b.cmp(a)).1;
+        let too_old = Hlc::from_micros(find_newest(0).micros().saturating_sub(PINNED_AGE_MICROS));
+        let oldest = too_old.min(find_newest(MIN_PINNED_TOKENS - 1));
+        if self.tokens.len() > MAX_PINNED_TOKENS {
+            self.forgotten = self.forgotten.max(find_newest(MAX_PINNED_TOKENS));
+        }
+        self.tokens.retain(|token| token.written >= oldest && token.written > self.forgotten);
+    }
+
+    pub(super) fn is_valid(body: &[u8]) -> bool {
+        let Some(entries) = body.get(8..) else { return false };
+        let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
+        rest.is_empty()
+            && entries.len() <= MAX_PINNED_TOKENS
+            && entries.iter().all(|[.., fate]| *fate <= Fate::SupersededByLater as u8)
+            && entries.iter().map(|entry| Reader::new(entry).u64()).is_sorted_by(|a, b| a < b)
+    }
+
+    /// `body` must be [valid](Self::is_valid).
+    pub(super) fn read(body: &[u8]) -> Self {
+        let mut reader = Reader::new(body);
+        let forgotten = Hlc(reader.u64().unwrap_or_default());
+        let tokens = std::iter::from_fn(|| {
+            let hash = reader.u64()?;
+            let written = Hlc(reader.u64()?);
+            let fates = [Fate::Applied, Fate::Superseded, Fate::SupersededByLater];
+            Some(PinnedToken { hash, written, fate: *fates.get(usize::from(reader.u8()?))? })
+        });
+        PinnedTokens { tokens: tokens.collect(), forgotten }
+    }
+
+    pub(super) fn write(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&self.forgotten.0.to_le_bytes());
+        for token in &self.tokens {
+            into.extend_from_slice(&token.hash.to_le_bytes());
+            into.extend_from_slice(&token.written.0.to_le_bytes());
+            into.push(token.fate as u8);
+        }
+    }
+}

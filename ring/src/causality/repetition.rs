@@ -1,0 +1,69 @@
+//! Keeps a repeated write from being applied again, however many writes came between.
+
+use coronet_probe::{Bug, seeded};
+
+use super::hlc::Hlc;
+use super::object::{self, ObjectRef, SiblingList};
+use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
+use super::update::{AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind};
+
+/// Why a write may have other attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Repetition {
+    /// The coordinator has sent it to another replica before.
+    Failover = 1,
+    /// The client has sent it before.
+    Retry,
+    /// The application has chosen the token. Nothing tells a repetition from the first attempt.
+    GivenToken,
+}
+
+impl Repetition {
+    /// Pins the token in `object`, the result of `applied`. `now`: the wall clock in microseconds.
+    ///
+    /// # Errors
+    /// [`ChangeError::TooOld`] if the write was not recognized, but may have been applied before.
+    /// The caller discards the object.
+    pub fn guard_write(
+        self,
+        stored: Option<&[u8]>,
+        (change, applied): (&Change<'_>, &AppliedChange),
+        now: u64,
+        object: &mut Vec<u8>,
+    ) -> Result<(), ChangeError> {
+        // Receipts cover the retries of mutations.
+        let is_guarded = change.kind == WriteKind::Plain || self == Repetition::GivenToken;
+        let Some(token) = change.token.filter(|_| is_guarded) else { return Ok(()) };
+        if seeded(Bug::PinnedTokenForgotten) || seeded(Bug::RetryUndoesLaterWrite) {
+            return Ok(());
+        }
+        let known = stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?.superseded();
+        if !applied.is_retry
+            && (known.find(token).is_some() || self.can_be_forgotten(&known, change, now))
+        {
+            return Err(ChangeError::TooOld);
+        }
+        let unpinned = std::mem::take(object);
+        let unpinned = ObjectRef::decode(&unpinned)?;
+        let siblings: SiblingList<'_> = unpinned.siblings().collect();
+        let mut superseded = unpinned.superseded();
+        superseded.pin(token, applied.hlc, now);
+        superseded.prune_tokens(&siblings);
+        Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
+    }
+
+    fn can_be_forgotten(self, known: &SupersededWrites, change: &Change<'_>, now: u64) -> bool {
+        let (forgotten, first) = match (self, change.attempt) {
+            (Repetition::GivenToken, _) => {
+                (known.forgotten_pinned(), now.saturating_sub(RETRY_HORIZON_MICROS))
+            }
+            (Repetition::Retry, Some(attempt)) => (known.forgotten(), attempt.first),
+            (Repetition::Retry, None) | (Repetition::Failover, _) => return false,
+        };
+        // A time further in the future comes from a wrong clock and proves nothing.
+        let skew = LATE_WRITE_AGE_MICROS;
+        forgotten != Hlc(0)
+            && (first.saturating_sub(skew)..=now.saturating_add(skew)).contains(&forgotten.micros())
+    }
+}

@@ -1,0 +1,214 @@
+//! The second step of a blind write: it supersedes what other replicas had beyond the issuing one.
+//!
+//! The step takes a new dot, for a twin of the write. Without one, two concurrent writes could each
+//! remove the other, and leave nothing. If the write has been superseded meanwhile, its twin is
+//! hidden, and readers see it only if nothing else is left.
+
+use super::context::CausalContext;
+use super::dot::Dot;
+use super::hlc::Hlc;
+use super::merge::merge_all;
+use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
+use super::update::{
+    AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, issue_dot,
+};
+use crate::data_types::{self, Mutation};
+
+/// What the first step of a blind write, deletion or removal has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FirstStep<'a> {
+    /// Counter 0 if the write was recognized, and has no sibling any more.
+    pub(crate) dot: Dot,
+    pub(crate) hlc: Hlc,
+    /// Microseconds since the Unix epoch.
+    pub(crate) first_attempt: u64,
+    /// An earlier attempt had applied the write.
+    pub(crate) is_retry: bool,
+    pub(crate) is_deletion: bool,
+    pub(crate) has_token: bool,
+    /// The encoded mutation of a removal from a typed value; otherwise empty.
+    pub(crate) removal: &'a [u8],
+}
+
+impl<'a> FirstStep<'a> {
+    /// `None` if the write supersedes nothing beyond its context.
+    #[inline]
+    pub fn describe(change: &Change<'a>, applied: &AppliedChange) -> Option<Self> {
+        if change.context.is_some() || change.if_unchanged {
+            return None;
+        }
+        let removal = match change.kind {
+            WriteKind::Plain if change.can_replace_unseen() => &[],
+            WriteKind::Plain | WriteKind::Restore => return None,
+            WriteKind::Mutation | WriteKind::RetriedMutation => change
+                .value
+                .filter(|bytes| Mutation::decode(bytes).is_ok_and(|it| it.is_removal()))?,
+        };
+        Some(FirstStep {
+            dot: applied.dot.unwrap_or(Dot { actor: crate::Actor(0), counter: 0 }),
+            hlc: applied.hlc,
+            first_attempt: change.attempt.map_or(applied.hlc.micros(), |attempt| attempt.first),
+            is_retry: applied.is_retry,
+            is_deletion: change.value.is_none(),
+            has_token: change.token.is_some(),
+            removal,
+        })
+    }
+}
+
+#[derive(Debug)]
+pub struct SecondStep<'a> {
+    first: FirstStep<'a>,
+    /// The sibling of the first step.
+    own: Option<SiblingRef<'a>>,
+    /// The object of the first step, then the copies that replicas made of it.
+    copies: Vec<ObjectRef<'a>>,
+    /// The context of all copies.
+    seen: CausalContext,
+    /// Whether the write removes from a typed value, or deletes one.
+    is_typed: bool,
+    /// The wall clock in microseconds.
+    now: u64,
+}
+
+impl<'a> SecondStep<'a> {
+    /// `copies` begins with the object of the first step.
+    pub fn new(first: FirstStep<'a>, copies: &[&'a [u8]], now: u64) -> Result<Self, ObjectError> {
+        let merged = merge_all(copies.iter().copied())?.ok_or(ObjectError::Length)?;
+        let is_typed = !first.removal.is_empty()
+            || (first.is_deletion && data_types::is_typed_write(Some(&merged), &Change::default()));
+        let seen = ObjectRef::decode(&merged)?.context();
+        let copies = copies.iter().map(|copy| ObjectRef::decode(copy));
+        let copies = copies.collect::<Result<Vec<_>, _>>()?;
+        let own = copies[0].siblings().find(|sibling| sibling.dot == first.dot);
+        Ok(SecondStep { first, own, copies, seen, is_typed, now })
+    }
+
+    pub fn token(&self) -> Option<&'a Token> {
+        self.own?.token
+    }
+
+    /// The write that takes the place of [`apply`](Self::apply) for a typed value.
+    ///
+    /// # Errors
+    /// [`ChangeError::TooOld`] if the write is late, and the value has later mutations.
+    pub fn to_typed_change(&self) -> Result<Option<Change<'_>>, ChangeError> {
+        if !self.is_typed {
+            return Ok(None);
+        }
+        let earlier = self.find_earlier_attempt();
+        let mut others = self.list_siblings().filter(|sibling| !self.is_own(sibling));
+        if others.any(|other| self.is_later(&other, earlier)) {
+            return if earlier.is_some() { Ok(None) } else { Err(ChangeError::TooOld) };
+        }
+        let value = Some(self.first.removal).filter(|removal| !removal.is_empty());
+        let kind = if value.is_some() { WriteKind::Mutation } else { WriteKind::Plain };
+        Ok(Some(Change { kind, value, context: Some(&self.seen), ..Change::default() }))
+    }
+
+    /// Appends the new object to `into`. `merged`: this replica's copy, merged with all others.
+    pub fn apply(
+        &self,
+        merged: &[u8],
+        last_dot: Dot,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let stored = ObjectRef::decode(merged)?;
+        let targets = self.list_targets();
+        let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
+            stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
+        let newest = replaced.iter().map(|old| old.hlc).max();
+        let (Some(own), Some(newest), false) = (self.own, newest, self.is_typed) else {
+            into.extend_from_slice(merged);
+            return Ok(self.describe_result(&stored, None));
+        };
+        // The value may have a new expiry by now.
+        let current = self.find_current(&stored);
+        let mut superseded = stored.superseded();
+        for old in &replaced {
+            superseded.add(old, current.is_some() && old.hlc.micros() <= self.first.first_attempt);
+        }
+        // Readers recognize twins by their token.
+        siblings.retain(|sibling| own.token.is_some() || sibling.dot != own.dot);
+        let (context, dot) = issue_dot(stored.context(), &Change::default(), last_dot)?;
+        let hlc = own.hlc.max(Hlc(newest.0.saturating_add(1)));
+        let twin = SiblingRef { dot, hlc, repeated: current.is_none(), ..current.unwrap_or(own) };
+        siblings.push(twin);
+        siblings.sort_unstable_by_key(|sibling| sibling.dot);
+        superseded.mark_repeated(&mut siblings);
+        superseded.prune_tokens(&siblings);
+        let start = into.len();
+        object::encode(&context, &siblings, &superseded, into)?;
+        Ok(self.describe_result(&ObjectRef::decode(&into[start..])?, Some(twin)))
+    }
+
+    fn list_siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> {
+        self.copies.iter().flat_map(ObjectRef::siblings)
+    }
+
+    fn is_own(&self, sibling: &SiblingRef<'_>) -> bool {
+        sibling.dot == self.first.dot || (sibling.token.is_some() && sibling.token == self.token())
+    }
+
+    /// The write's sibling in a copy, unless the write is superseded there under any dot.
+    fn find_current<'b>(&self, copy: &ObjectRef<'b>) -> Option<SiblingRef<'b>> {
+        let is_superseded = self.token().is_some_and(|token| copy.superseded().contains(token));
+        let own = copy.siblings().find(|sibling| sibling.dot == self.first.dot);
+        own.filter(|own| !own.repeated && !is_superseded)
+    }
+
+    /// When the write was first applied, if it has another attempt. That one may have been
+    /// acknowledged, and followed by other writes.
+    fn find_earlier_attempt(&self) -> Option<Hlc> {
+        let twins = self.list_siblings().filter(|it| self.is_own(it) && it.dot != self.first.dot);
+        let times = twins.map(|twin| twin.hlc).chain(self.first.is_retry.then_some(self.first.hlc));
+        times.min().map(|time| time.min(self.first.hlc))
+    }
+
+    /// Whether a sibling may have been written after the write had ended for its client.
+    fn is_later(&self, other: &SiblingRef<'_>, earlier_attempt: Option<Hlc>) -> bool {
+        let in_time = self.first.first_attempt.saturating_add(LATE_WRITE_AGE_MICROS);
+        earlier_attempt.is_some_and(|applied| other.hlc > applied)
+            || (self.now > in_time && other.hlc.micros() > in_time)
+    }
+
+    /// The siblings to supersede.
+    fn list_targets(&self) -> Vec<Dot> {
+        let earlier = self.find_earlier_attempt();
+        let mut targets = Vec::new();
+        for copy in &self.copies {
+            let others = || copy.siblings().filter(|sibling| !self.is_own(sibling));
+            let mut bound = Hlc(u64::MAX);
+            if self.find_current(copy).is_none() {
+                // One of the siblings has superseded the write, and only their times tell which.
+                let superseded = self.token().and_then(|token| copy.superseded().find(token));
+                let newest = others().map(|it| it.hlc).max();
+                bound = superseded.unwrap_or(self.first.hlc).min(newest.unwrap_or_default());
+            }
+            let older = others().filter(|it| it.hlc < bound && !self.is_later(it, earlier));
+            targets.extend(older.map(|sibling| sibling.dot));
+        }
+        targets
+    }
+
+    fn describe_result(
+        &self,
+        object: &ObjectRef<'_>,
+        twin: Option<SiblingRef<'_>>,
+    ) -> AppliedChange {
+        let dot = twin.map_or(self.first.dot, |twin| twin.dot);
+        let is_own = |sibling: &SiblingRef<'_>| self.is_own(sibling) || sibling.dot == dot;
+        let others = object.current().filter(|sibling| !is_own(sibling)).count();
+        let mut context = if others == 0 { object.context() } else { CausalContext::default() };
+        context.observe(self.first.dot);
+        object.siblings().filter(is_own).for_each(|own| context.observe(own.dot));
+        AppliedChange {
+            context: context.limit_dots(dot),
+            hlc: twin.map_or(self.first.hlc, |twin| twin.hlc),
+            is_retry: true,
+            dot: twin.map(|twin| twin.dot),
+            siblings: others + usize::from(object.current().any(|sibling| is_own(&sibling))),
+            result: (!self.first.removal.is_empty()).then_some(0),
+        }
+    }
+}

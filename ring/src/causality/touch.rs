@@ -1,0 +1,93 @@
+//! Changes the expiry of plain values without writing them again.
+//!
+//! A value retains its dot, so whatever supersedes it also ends the change. Its timestamp advances
+//! by one tick, which decides between two copies of the same dot. Digests and contexts notice only
+//! dots, so the change also leaves a [marker](SiblingRef::is_touch_marker) with a new one.
+
+use super::dot::Dot;
+use super::expiry::Expiry;
+use super::hlc::Hlc;
+use super::object::{self, ObjectRef, SiblingList, SiblingRef};
+use super::update::{AppliedChange, Change, ChangeError, issue_dot};
+
+/// An older touch may have been repeated on another replica, and followed by the next one.
+const MAX_FRESH_AGE_MICROS: u64 = 400_000;
+
+/// Whether the write is a touch of plain values: a mutation without bytes.
+#[inline]
+pub fn is_touch(change: &Change<'_>) -> bool {
+    change.kind.is_mutation() && change.value.is_some_and(<[u8]>::is_empty)
+}
+
+/// Gives the plain values that the client has read a new expiry, and appends the object to `into`.
+/// Values that were replaced since the read count as touched just before. Without an expiry or a
+/// context nothing changes. `now`: the wall clock in microseconds.
+///
+/// # Errors
+/// [`ChangeError::Changed`] if this replica lacks what was read, or if that has expired.
+pub fn apply(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    last_dot: Dot,
+    now: u64,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    let stored_bytes = stored_bytes.ok_or(ChangeError::Changed)?;
+    let stored = ObjectRef::decode(stored_bytes)?;
+    let seen = change.context.cloned().unwrap_or_default();
+    let is_read = |old: &SiblingRef<'_>| !old.tombstone && !old.typed && seen.contains(old.dot);
+    let is_live = |old: &SiblingRef<'_>| !old.expiry.has_passed(now / 1000);
+    let last_expiry = stored.values().filter(is_read).map(|value| value.expiry).max();
+    if !stored.context().covers(&seen) {
+        return Err(ChangeError::Changed);
+    }
+    let mut applied = AppliedChange {
+        context: seen.clone(),
+        hlc: Hlc::from_micros(now),
+        is_retry: false,
+        dot: None,
+        siblings: 1,
+        result: Some(1),
+    };
+    let (Some(expiry), Some(last_expiry)) = (change.expiry, last_expiry) else {
+        into.extend_from_slice(stored_bytes);
+        return Ok(applied);
+    };
+    let age = change.attempt.map_or(0, |attempt| now.saturating_sub(attempt.first));
+    let is_overtaken = age > MAX_FRESH_AGE_MICROS
+        && stored.siblings().any(|old| old.is_touch_marker() && !seen.contains(old.dot));
+    if is_overtaken || last_expiry.has_passed(now / 1000) {
+        return Err(ChangeError::Changed);
+    }
+    let mut superseded = stored.superseded();
+    let mut siblings = SiblingList::new();
+    for old in stored.siblings() {
+        superseded.outlast(old.expiry);
+        if is_read(&old) && is_live(&old) {
+            siblings.push(SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old });
+        } else if !old.is_touch_marker() {
+            siblings.push(old);
+        }
+    }
+    let (context, dot) = issue_dot(stored.context(), change, last_dot)?;
+    // A lasting marker would keep the object alive if an expiring value replaced the touched one.
+    siblings.push(build_marker(dot, if expiry == Expiry::NEVER { last_expiry } else { expiry }));
+    siblings.sort_unstable_by_key(|sibling| sibling.dot);
+    superseded.prune_tokens(&siblings);
+    object::encode(&context, &siblings, &superseded, into)?;
+    applied.dot = Some(dot);
+    Ok(applied)
+}
+
+fn build_marker(dot: Dot, expiry: Expiry) -> SiblingRef<'static> {
+    SiblingRef {
+        dot,
+        hlc: Hlc(0),
+        tombstone: true,
+        repeated: false,
+        typed: false,
+        token: None,
+        expiry,
+        value: &[],
+    }
+}

@@ -1,0 +1,199 @@
+//! What coordinator and replicas tell each other about a write, beyond the messages of release
+//! 4d45d51d. Those are public types that cannot grow, so it precedes their contexts, which never
+//! begin with 255. Little endian; a *string* is a length u32 and that many bytes.
+//!
+//! | part | precedes | content |
+//! |---|---|---|
+//! | [`Preface`] | the context of a write | 255, repetition u8, note as a string, count u8 and that many objects as strings |
+//! | note | the context of an applied write | 255, flags u8 (1 retry, 2 deletion, 4 token, 8 second step), dot, timestamp u64, first attempt u64, removal as a string |
+//!
+//! A *report* is an applied write without context and siblings: a replica has merged an object, and
+//! has more than that object. It precedes the acknowledgment.
+
+use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use crate::bytes::Reader;
+use crate::causality::context::ContextError;
+use crate::causality::dot::{DOT_BYTES, Dot};
+use crate::causality::hlc::Hlc;
+use crate::causality::repetition::Repetition;
+use crate::causality::second_step::FirstStep;
+use crate::causality::update::AppliedChange;
+
+const TAG: u8 = 255;
+const FLAG_RETRY: u8 = 1;
+const FLAG_DELETION: u8 = 2;
+const FLAG_TOKEN: u8 = 4;
+const FLAG_SECOND_STEP: u8 = 8;
+/// A note without a removal. Longer than the result of a mutation, which may begin with [`TAG`].
+const NOTE_BYTES: usize = 2 + DOT_BYTES + 8 + 8 + 4;
+/// A context with 4 actors.
+const USUAL_CONTEXT_BYTES: usize = 86;
+
+/// What the coordinator adds to a client's write.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Preface<'a> {
+    pub repetition: Option<Repetition>,
+    /// Asks for the second step of this write.
+    pub first_step: Option<FirstStep<'a>>,
+    /// Objects that the replica merges first.
+    pub copies: Vec<&'a [u8]>,
+}
+
+impl<'a> Preface<'a> {
+    pub fn new(repetition: Option<Repetition>) -> Self {
+        Preface { repetition, ..Preface::default() }
+    }
+
+    /// Splits the preface from the client's context; `None` if it is malformed.
+    pub fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let Some(rest) = bytes.strip_prefix(&[TAG]) else { return Some((Self::default(), bytes)) };
+        let mut reader = Reader::new(rest);
+        let repetition = match reader.u8()? {
+            0 => None,
+            1 => Some(Repetition::Failover),
+            2 => Some(Repetition::Retry),
+            3 => Some(Repetition::GivenToken),
+            _ => return None,
+        };
+        let first_step = match read_string(&mut reader)? {
+            [] => None,
+            note => Some(Note::decode(note)?.first_step),
+        };
+        let copies = (0..reader.u8()?).map(|_| read_string(&mut reader)).collect::<Option<_>>()?;
+        Some((Preface { repetition, first_step, copies }, reader.rest()))
+    }
+
+    /// An empty preface takes no bytes.
+    pub fn encode(&self, context: &[u8]) -> Vec<u8> {
+        if *self == Self::default() {
+            return context.to_vec();
+        }
+        let mut bytes = vec![TAG, self.repetition.map_or(0, |repetition| repetition as u8)];
+        let mut note = Vec::new();
+        if let Some(first_step) = self.first_step {
+            Note::after_first_step(first_step).write(&mut note);
+        }
+        write_string(&note, &mut bytes);
+        let count = u8::try_from(self.copies.len()).unwrap_or(u8::MAX);
+        bytes.push(count);
+        self.copies.iter().take(count.into()).for_each(|copy| write_string(copy, &mut bytes));
+        bytes.extend_from_slice(context);
+        bytes
+    }
+}
+
+/// What the issuing replica tells the coordinator of a blind write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Note<'a> {
+    pub(super) first_step: FirstStep<'a>,
+    pub(super) is_second_step: bool,
+}
+
+impl<'a> Note<'a> {
+    pub fn after_first_step(first_step: FirstStep<'a>) -> Self {
+        Note { first_step, is_second_step: false }
+    }
+
+    pub fn after_second_step(first_step: FirstStep<'a>) -> Self {
+        Note { first_step, is_second_step: true }
+    }
+
+    /// The note that precedes a reply, if any.
+    #[inline]
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes.strip_prefix(&[TAG])?);
+        let flags = reader.u8()?;
+        let first_step = FirstStep {
+            dot: Dot::read(&mut reader)?,
+            hlc: Hlc(reader.u64()?),
+            first_attempt: reader.u64()?,
+            is_retry: flags & FLAG_RETRY != 0,
+            is_deletion: flags & FLAG_DELETION != 0,
+            has_token: flags & FLAG_TOKEN != 0,
+            removal: read_string(&mut reader)?,
+        };
+        Some(Note { first_step, is_second_step: flags & FLAG_SECOND_STEP != 0 })
+    }
+
+    #[inline]
+    fn write(&self, into: &mut Vec<u8>) {
+        let first = &self.first_step;
+        let mut flags = 0;
+        flags |= if first.is_retry { FLAG_RETRY } else { 0 };
+        flags |= if first.is_deletion { FLAG_DELETION } else { 0 };
+        flags |= if first.has_token { FLAG_TOKEN } else { 0 };
+        flags |= if self.is_second_step { FLAG_SECOND_STEP } else { 0 };
+        into.extend_from_slice(&[TAG, flags]);
+        first.dot.write(into);
+        into.extend_from_slice(&first.hlc.0.to_le_bytes());
+        into.extend_from_slice(&first.first_attempt.to_le_bytes());
+        write_string(first.removal, into);
+    }
+}
+
+/// [`AppliedChange::encode_reply`] behind a note.
+pub fn encode_noted_reply(
+    note: Option<Note<'_>>,
+    applied: &AppliedChange,
+    key_hash: u64,
+    secret: u64,
+) -> Result<Vec<u8>, ContextError> {
+    let Some(note) = note else { return applied.encode_reply(key_hash, secret) };
+    let mut bytes = Vec::with_capacity(NOTE_BYTES + USUAL_CONTEXT_BYTES);
+    note.write(&mut bytes);
+    applied.write_reply(key_hash, secret, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// What the client gets of an applied write.
+pub(super) fn strip_note(reply: &[u8]) -> &[u8] {
+    &reply[Note::decode(reply).map_or(0, |note| NOTE_BYTES + note.first_step.removal.len())..]
+}
+
+pub fn build_report(object: Vec<u8>) -> ReplicaResponse {
+    let context = Vec::new();
+    ReplicaResponse::Applied {
+        object,
+        delta: None,
+        context,
+        hlc: Hlc(0),
+        siblings: 0,
+        stored: false,
+    }
+}
+
+#[inline]
+pub fn is_report(response: &ReplicaResponse) -> bool {
+    matches!(response, ReplicaResponse::Applied { siblings: 0, context, .. } if context.is_empty())
+}
+
+/// Removes the preface for a node of release 4d45d51d, which cannot take a second step.
+pub fn downgrade_request(request: &mut ReplicaRequest) -> Result<(), ReplicaError> {
+    if let ReplicaRequest::Apply { write, .. } = request {
+        let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
+        if preface.first_step.is_some() {
+            return Err(ReplicaError::Incomplete);
+        }
+        write.context = context.to_vec();
+    }
+    Ok(())
+}
+
+/// Removes the note for a node of release 4d45d51d; `None` for a report.
+pub fn downgrade_response(mut response: ReplicaResponse) -> Option<ReplicaResponse> {
+    if let ReplicaResponse::Applied { context, .. } = &mut response {
+        *context = strip_note(context).to_vec();
+    }
+    Some(response).filter(|response| !is_report(response))
+}
+
+fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let len = reader.u32()?;
+    reader.take(len as usize)
+}
+
+fn write_string(bytes: &[u8], into: &mut Vec<u8>) {
+    into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // messages are far below 4 GiB
+    into.extend_from_slice(bytes);
+}

@@ -1,0 +1,178 @@
+//! The rounds that a healthy write does without: the lookup before a repeated write, and the second
+//! step of a blind one.
+
+use coronet_probe::{Bug, seeded};
+
+use super::slots::SlotState;
+use super::{AppliedWrite, PutCoordinator};
+use crate::causality::merge::merge_all;
+use crate::causality::object::ObjectRef;
+use crate::causality::repetition::Repetition;
+use crate::coordinate::message::{ClientWrite, ReplicaRequest, ReplicaResponse};
+use crate::coordinate::preface::{Note, Preface, is_report, strip_note};
+use crate::coordinate::{Effect, Micros};
+
+/// The objects of a second step must fit into one message between nodes.
+const MAX_STEP_BYTES: usize = 256 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Round {
+    /// Reads W replicas, one of which knows an earlier attempt if that was acknowledged.
+    Lookup {
+        missing: usize,
+    },
+    FirstStep,
+    /// `removed`: the result of the first step of a removal.
+    SecondStep {
+        has_token: bool,
+        removed: Option<i64>,
+    },
+}
+
+impl Round {
+    /// Whether a response belongs to this round, not to an apply request that had timed out.
+    pub(super) fn is_answered_by(self, applied: &AppliedWrite) -> bool {
+        !matches!(self, Round::SecondStep { .. })
+            || Note::decode(&applied.context).is_some_and(|note| note.is_second_step)
+    }
+
+    /// The client's next context, or the result of its mutation.
+    pub(super) fn build_reply(self, applied: &AppliedWrite) -> Vec<u8> {
+        let reply = strip_note(&applied.context);
+        match (self, read_result(reply)) {
+            // Both steps may have removed the same member.
+            (Round::SecondStep { removed: Some(first), .. }, Some(second)) => {
+                first.max(second).to_le_bytes().to_vec()
+            }
+            _ => reply.to_vec(),
+        }
+    }
+}
+
+fn read_result(reply: &[u8]) -> Option<i64> {
+    reply.try_into().ok().map(i64::from_le_bytes)
+}
+
+/// Tells the next issuing replica that another one may have applied the write.
+pub(super) fn record_failover(write: &mut ClientWrite) {
+    if let Some((mut preface, context)) = Preface::decode(&write.context) {
+        preface.repetition.get_or_insert(Repetition::Failover);
+        write.context = preface.encode(context);
+    }
+}
+
+impl PutCoordinator {
+    /// Announces a failover to the next issuing replica, which must understand a [`Preface`].
+    pub fn announce_failovers(&mut self) {
+        self.announces_failovers = true;
+    }
+
+    /// There is no room for the copy of a replica: a write that needs it ends in doubt.
+    pub fn abandon_write(&mut self, effects: &mut Vec<Effect>) {
+        if self.is_blind() || matches!(self.round, Round::Lookup { .. }) {
+            self.fail_request(self.build_in_doubt_error(), effects);
+        }
+    }
+
+    pub(super) fn start_first_round(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
+        let usable = self.slots.count_serving(SlotState::is_usable).acknowledgments.into();
+        let missing = self.options.quorum.count_awaited(self.slots.count_replicas(), usable);
+        if preface.is_none_or(|(preface, _)| preface.repetition.is_none()) || missing <= Some(1) {
+            return self.send_apply(now, effects);
+        }
+        self.round = Round::Lookup { missing: missing.unwrap_or(0) };
+        for at in 0..self.slots.len() {
+            if self.slots[at].start_lookup() {
+                let request = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+                effects.push(Effect::Send { to: self.slots[at].assigned.node, request });
+            }
+        }
+    }
+
+    /// Sends the write with the copies once W replicas have responded, or all that can.
+    pub(super) fn advance_lookup(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        let Round::Lookup { missing } = self.round else { return };
+        if missing > 0 && self.slots.is_reading() {
+            return;
+        }
+        self.round = Round::FirstStep;
+        let copies = std::mem::take(&mut self.copies);
+        if let Ok(Some(merged)) = merge_all(copies.iter().map(Vec::as_slice))
+            && let Some(write) = &mut self.write
+            && let Some((preface, context)) = Preface::decode(&write.context)
+        {
+            write.context = Preface { copies: vec![&merged], ..preface }.encode(context);
+        }
+        if self.is_quorum(SlotState::is_usable) {
+            self.send_apply(now, effects);
+        }
+    }
+
+    /// Whether the write is blind. Only the response to a replica's last request then counts: an
+    /// earlier one may lack the report, or belong to the first step.
+    pub(super) fn is_blind(&self) -> bool {
+        self.applied.as_ref().is_some_and(|applied| Note::decode(&applied.context).is_some())
+    }
+
+    /// Takes reports and the responses to a lookup; false for any other response.
+    #[inline]
+    pub(super) fn collect_copy(&mut self, at: usize, response: &mut ReplicaResponse) -> bool {
+        let is_report = is_report(response);
+        let slot = &mut self.slots[at];
+        match response {
+            ReplicaResponse::Applied { object, .. } if is_report => {
+                let is_needed = self.round == Round::FirstStep && !self.phase.has_replied();
+                if is_needed && self.is_blind() && !self.copies.contains(object) {
+                    self.copies.push(std::mem::take(object));
+                }
+            }
+            ReplicaResponse::Copy(copy) if slot.is_reading => {
+                slot.is_reading = false;
+                if let Round::Lookup { missing } = &mut self.round {
+                    *missing = missing.saturating_sub(1);
+                    self.copies.extend(copy.take());
+                }
+            }
+            ReplicaResponse::Refused(_) if slot.is_reading && slot.state.is_pending() => {
+                // The node may have refused the read, and apply the write.
+                self.maybe_applied = true;
+                return false;
+            }
+            ReplicaResponse::Refused(_) if slot.is_reading => slot.is_reading = false,
+            _ => return false,
+        }
+        true
+    }
+
+    /// Starts the second step of a write that has its acknowledgments, if it needs one.
+    pub(super) fn start_second_step(&mut self, now: Micros, effects: &mut Vec<Effect>) -> bool {
+        let Some(applied) = &self.applied else { return false };
+        let Some(note) = Note::decode(&applied.context) else { return false };
+        // The earlier attempt may have ended before its second step.
+        let is_unfinished = note.first_step.is_retry
+            && ObjectRef::decode(&applied.object).is_ok_and(|object| object.len() > 1);
+        let is_needed = !note.is_second_step && (is_unfinished || !self.copies.is_empty());
+        if !is_needed || seeded(Bug::SecondStepSkipped) {
+            return false;
+        }
+        let reports = std::mem::take(&mut self.copies);
+        if reports.iter().map(Vec::len).sum::<usize>() + applied.object.len() > MAX_STEP_BYTES {
+            self.abandon_write(effects);
+            return true;
+        }
+        let copies = [&applied.object].into_iter().chain(&reports).map(Vec::as_slice).collect();
+        let preface = Preface { repetition: None, first_step: Some(note.first_step), copies };
+        self.write = Some(ClientWrite { context: preface.encode(&[]), ..ClientWrite::default() });
+        let removed = read_result(strip_note(&applied.context));
+        self.round = Round::SecondStep { has_token: note.first_step.has_token, removed };
+        self.first_object = self.applied.take().map(|applied| applied.object);
+        self.slots.reopen();
+        self.announces_failovers = true;
+        // The first request of this step is no failover.
+        self.maybe_applied = false;
+        self.send_apply(now, effects);
+        self.maybe_applied = true;
+        true
+    }
+}

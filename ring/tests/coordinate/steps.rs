@@ -1,0 +1,270 @@
+//! Second steps, touches and pinned tokens, on the copies of one key.
+
+use coronet_ring::anti_entropy::leaves::compute_digest;
+use coronet_ring::causality::merge::merge_all;
+use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::second_step::{FirstStep, SecondStep};
+use coronet_ring::causality::touch;
+use coronet_ring::causality::update::{
+    AppliedChange, Attempt, Change, ChangeError, WriteKind, apply,
+};
+use coronet_ring::coordinate::preface::Preface;
+use coronet_ring::{Actor, Conflicts, Dot, Expiry, Hlc, ObjectRef, Token, select_visible};
+
+use crate::world::Rng;
+
+/// Microseconds.
+const NOW: u64 = 1_000_000_000;
+
+#[derive(Clone)]
+struct Replica {
+    last_dot: Dot,
+    stored: Option<Vec<u8>>,
+    clock: u64,
+}
+
+fn start_replicas() -> [Replica; 3] {
+    [1, 2, 3].map(|n| Replica {
+        last_dot: Dot { actor: Actor(n), counter: 0 },
+        stored: None,
+        clock: NOW,
+    })
+}
+
+/// The token is the value, too.
+fn build_blind(token: &Token) -> Change<'_> {
+    Change { value: Some(token), token: Some(token), replace: true, ..Change::default() }
+}
+
+impl Replica {
+    fn write(
+        &mut self,
+        change: &Change<'_>,
+        repetition: Option<Repetition>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let (stored, mut object) = (self.stored.as_deref(), Vec::new());
+        self.clock += 1;
+        let applied =
+            apply(stored, change, self.last_dot, Hlc::from_micros(self.clock), &mut object)?;
+        if let Some(repetition) = repetition {
+            repetition.guard_write(stored, (change, &applied), self.clock, &mut object)?;
+        }
+        self.stored = Some(object);
+        Ok(applied)
+    }
+
+    fn put(&mut self, value: u8) {
+        self.write(&build_blind(&[value; 16]), None).unwrap();
+    }
+
+    fn touch(&mut self, read: &Replica, expiry: Expiry) -> Result<(), ChangeError> {
+        let context = Some(&read.object().context());
+        let change = Change {
+            kind: WriteKind::Mutation,
+            context,
+            expiry: Some(expiry),
+            ..Change::default()
+        };
+        let mut object = Vec::new();
+        touch::apply(self.stored.as_deref(), &change, self.last_dot, self.clock, &mut object)?;
+        self.stored = Some(object);
+        Ok(())
+    }
+
+    fn take_second_step(&mut self, first: FirstStep<'_>, copies: [&Replica; 2]) {
+        copies.iter().for_each(|copy| self.merge(copy));
+        let step = SecondStep::new(first, &copies.map(Replica::bytes), self.clock).unwrap();
+        let mut object = Vec::new();
+        step.apply(self.bytes(), self.last_dot, &mut object).unwrap();
+        self.stored = Some(object);
+    }
+
+    fn merge(&mut self, other: &Replica) {
+        self.stored =
+            merge_all(self.stored.iter().chain(&other.stored).map(Vec::as_slice)).unwrap();
+    }
+
+    fn bytes(&self) -> &[u8] {
+        self.stored.as_deref().unwrap()
+    }
+
+    fn object(&self) -> ObjectRef<'_> {
+        ObjectRef::decode(self.bytes()).unwrap()
+    }
+
+    fn read(&self, conflicts: Conflicts) -> Vec<u8> {
+        select_visible(&self.object(), conflicts, self.clock / 1000).map(|it| it.value[0]).collect()
+    }
+}
+
+/// A blind write with W = 2: the state of its issuer and of the other replica after each message.
+struct Flight<'a> {
+    nodes: [usize; 2],
+    first: Option<FirstStep<'a>>,
+    states: Vec<Replica>,
+    acknowledged_before: Vec<u8>,
+}
+
+/// Runs 5 writes in a random interleaving; `check` gets each quorum's values and the superseded ones.
+fn interleave_writes(seed: u64, skew: usize, check: impl Fn(&[u8], &[u8])) {
+    let mut rng = Rng(seed);
+    let mut replicas = start_replicas();
+    replicas.iter_mut().for_each(|replica| replica.clock += rng.draw_below(skew) as u64);
+    let tokens = [0, 1, 2, 3, 4].map(|value| [value; 16]);
+    let mut flights = tokens.map(|_| {
+        let issuer = rng.draw_below(3);
+        let nodes = [issuer, (issuer + 1 + rng.draw_below(2)) % 3];
+        Flight { nodes, first: None, states: Vec::new(), acknowledged_before: Vec::new() }
+    });
+    let (mut acknowledged, mut superseded, mut at) = (Vec::new(), Vec::new(), 0);
+    while acknowledged.len() < tokens.len() {
+        replicas.iter_mut().for_each(|replica| replica.clock += 10);
+        at = if rng.is_hit(50) { at } else { rng.draw_below(tokens.len()) };
+        let flight = &mut flights[at];
+        let replica = &mut replicas[flight.nodes[flight.states.len() % 2]];
+        match &flight.states[..] {
+            [] => {
+                let change = build_blind(&tokens[at]);
+                flight.first = FirstStep::describe(&change, &replica.write(&change, None).unwrap());
+                flight.acknowledged_before.clone_from(&acknowledged);
+            }
+            [applied] | [_, _, applied] => replica.merge(applied),
+            [applied, report] => replica.take_second_step(flight.first.unwrap(), [applied, report]),
+            _ => continue,
+        }
+        flight.states.push(replica.clone());
+        if flight.states.len() == 4 {
+            acknowledged.push(tokens[at][0]);
+            // Under skew, a write that has overtaken this one supersedes them at its own reply.
+            let own = flight.states[0].object().values().next().unwrap().dot;
+            if skew == 1 || flight.states[1].object().siblings().any(|it| it.dot == own) {
+                superseded.extend(&flight.acknowledged_before);
+            }
+        }
+        if acknowledged.len() == tokens.len() {
+            flights.iter().for_each(|flight| superseded.extend(&flight.acknowledged_before));
+        }
+        for node in (0..3).filter(|_| !acknowledged.is_empty()) {
+            let mut quorum = replicas[node].clone();
+            quorum.merge(&replicas[(node + 1) % 3]);
+            check(&quorum.read(Conflicts::Siblings), &superseded);
+        }
+    }
+}
+
+#[test]
+fn blind_writes_supersede_earlier_ones_and_leave_a_value_in_any_interleaving() {
+    for (seed, skew) in (0..3000).zip([1, 1_000_000].into_iter().cycle()) {
+        interleave_writes(seed, skew, |values, superseded| {
+            assert!(!values.is_empty(), "seed {seed}");
+            assert!(!values.iter().any(|value| superseded.contains(value)), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn second_step_does_not_undo_the_deletion_of_its_write() {
+    let [mut a, mut b, _] = start_replicas();
+    b.put(1);
+    let change = build_blind(&[2; 16]);
+    let first = FirstStep::describe(&change, &a.write(&change, None).unwrap()).unwrap();
+    let applied = a.clone();
+    b.merge(&applied);
+    a.write(&Change::default(), None).unwrap();
+    a.take_second_step(first, [&applied, &b]);
+    assert!(a.object().is_deleted());
+}
+
+#[test]
+fn touch_loses_against_a_concurrent_write_or_deletion() {
+    for change in [Change::default(), build_blind(&[2; 16])] {
+        let [mut a, mut b, _] = start_replicas();
+        a.put(1);
+        b.merge(&a);
+        a.clock += 5_000_000;
+        a.touch(&b, Expiry(NOW)).unwrap();
+        b.write(&change, None).unwrap();
+        a.merge(&b);
+        for conflicts in [Conflicts::Siblings, Conflicts::LastWriteWins] {
+            assert_eq!(a.read(conflicts), Vec::from_iter(change.value.map(|_| 2)));
+        }
+    }
+}
+
+#[test]
+fn later_touch_wins_and_changes_the_digest() {
+    let [mut a, mut b, mut c] = start_replicas();
+    a.put(1);
+    for expiry in [Expiry(NOW), Expiry(2 * NOW), Expiry(NOW / 2), Expiry::NEVER] {
+        assert_eq!(c.touch(&a, expiry), Err(ChangeError::Changed));
+        c.merge(&a);
+        b.merge(&a);
+        b.touch(&a, expiry).unwrap();
+        assert_ne!(
+            compute_digest(0, a.bytes(), NOW / 1000),
+            compute_digest(0, b.bytes(), NOW / 1000)
+        );
+        a.merge(&b);
+        assert_eq!(a.bytes(), b.bytes());
+        assert_eq!(Vec::from_iter(a.object().values().map(|value| value.expiry)), [expiry]);
+        // A replica may still have the lasting value.
+        assert_eq!((a.object().len(), a.object().expiry()), (2, Expiry::NEVER));
+    }
+}
+
+#[test]
+fn pinned_token_is_recognized_and_hides_its_twin_after_many_writes() {
+    for repetition in [Repetition::Failover, Repetition::Retry, Repetition::GivenToken] {
+        let [mut a, mut cut_off, _] = start_replicas();
+        cut_off.put(1);
+        a.write(&build_blind(&[1; 16]), Some(repetition)).unwrap();
+        for value in 2..100 {
+            a.clock += 60_000_000;
+            let context = Some(&a.object().context());
+            a.write(&Change { context, ..build_blind(&[value; 16]) }, None).unwrap();
+        }
+        a.put(1);
+        a.merge(&cut_off);
+        assert_eq!(a.read(Conflicts::Siblings), [99]);
+    }
+}
+
+#[test]
+fn retry_whose_token_may_be_forgotten_is_refused() {
+    let [mut a, ..] = start_replicas();
+    (1..10).for_each(|value| a.put(value));
+    let attempt = Some(Attempt { first: NOW, now: a.clock, stable_point: 0 });
+    let retry = Change { attempt, ..build_blind(&[1; 16]) };
+    assert_eq!(a.write(&retry, Some(Repetition::Retry)), Err(ChangeError::TooOld));
+}
+
+#[test]
+fn given_tokens_beyond_the_limit_are_refused_until_the_oldest_may_be_forgotten() {
+    let [mut a, ..] = start_replicas();
+    let write = |a: &mut Replica, n: u128| {
+        a.write(&build_blind(&n.to_le_bytes()), Some(Repetition::GivenToken)).map(|it| it.is_retry)
+    };
+    (0..=4096).for_each(|n| assert_eq!(write(&mut a, n), Ok(false)));
+    assert_eq!([write(&mut a, 0), write(&mut a, 1)], [Err(ChangeError::TooOld), Ok(true)]);
+    a.clock += 71_000_000;
+    assert_eq!(write(&mut a, 5000), Ok(false));
+    assert!(a.bytes().len() < 400);
+}
+
+#[test]
+fn preface_and_pinned_token_have_fixed_bytes() {
+    let [mut a, ..] = start_replicas();
+    let change = build_blind(&[1; 16]);
+    let applied = a.write(&change, Some(Repetition::Retry)).unwrap();
+    let [one, hlc, first] = [1, applied.hlc.0, NOW + 1].map(u64::to_le_bytes);
+    let hash = xxhash_rust::xxh3::xxh3_64(&[1; 16]).to_le_bytes();
+    assert!(a.bytes().ends_with(&[&[4, 25, 0, 0, 0][..], &[0; 8], &hash, &hlc, &[0]].concat()));
+    let mut preface = Preface::new(Some(Repetition::Retry));
+    preface.first_step = FirstStep::describe(&change, &applied);
+    preface.copies = vec![b"copy"];
+    let note = [&[255, 4][..], &one, &one, &hlc, &first, &[0; 4]].concat();
+    let bytes = [&[255, 2, 38, 0, 0, 0][..], &note, &[1, 4, 0, 0, 0], b"copy"].concat();
+    assert_eq!(preface.encode(&[]), bytes);
+    assert_eq!(Preface::decode(&bytes), Some((preface, &[][..])));
+    assert!((1..bytes.len()).all(|len| Preface::decode(&bytes[..len]).is_none()));
+}

@@ -1,0 +1,133 @@
+//! Applies a write that a coordinator has sent: with the copies of other replicas, as a repetition,
+//! or as the second step of a blind write.
+
+use coronet_ring::causality::merge::merge_all;
+use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::second_step::{FirstStep, SecondStep};
+use coronet_ring::causality::touch;
+use coronet_ring::causality::update::{AppliedChange, Change, ChangeError};
+use coronet_ring::coordinate::message::{ClientWrite, ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::{CausalContext, ObjectRef, key_hash};
+
+use super::keyspaces::OpenKeyspace;
+use super::write::build_delta;
+use super::{ShardInner, StoredEntry, to_partition, to_user_key};
+use crate::node::NodeEnv;
+
+/// This core as the issuing replica of one key.
+pub(super) struct KeyIssuer<'a, E: NodeEnv> {
+    pub shard: &'a ShardInner<E>,
+    pub keyspace: &'a OpenKeyspace<E>,
+    pub entry: StoredEntry<'a>,
+}
+
+impl<E: NodeEnv> KeyIssuer<'_, E> {
+    /// Puts the new object into the empty buffer `object`; the caller stores it.
+    pub(super) fn apply_request(
+        &self,
+        write: &ClientWrite,
+        object: &mut Vec<u8>,
+    ) -> Result<ReplicaResponse, ReplicaError> {
+        let hash = self.keyspace.id.bind_hash(key_hash(to_user_key(self.entry.key)));
+        let secret = self.shard.config.context_secret;
+        let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
+        let context = (!context.is_empty()).then(|| CausalContext::decode(context, hash, secret));
+        let context = context.transpose().map_err(|_| ReplicaError::BadContext)?;
+        let merged = self.merge_copies(&preface.copies)?;
+        let stored = merged.as_deref().or(self.entry.stored);
+        let informed = KeyIssuer { entry: StoredEntry { stored, ..self.entry }, ..*self };
+        let (applied, note) = if let Some(first) = preface.first_step {
+            let applied = informed.take_second_step(first, &preface, object)?;
+            (applied, Some(Note::after_second_step(first)))
+        } else {
+            let change = self.to_change(write, context.as_ref());
+            let applied = match informed.apply(&change, preface.repetition, object) {
+                // Another replica may have the value.
+                Err(ChangeError::Changed) if touch::is_touch(&change) && !write.is_last_resort => {
+                    return Err(ReplicaError::Incomplete);
+                }
+                applied => applied?,
+            };
+            let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
+            (applied, note)
+        };
+        let context = encode_noted_reply(note, &applied, hash, secret);
+        Ok(ReplicaResponse::Applied {
+            object: object.clone(),
+            delta: build_delta(write.kind, self.entry.stored, object),
+            context: context.map_err(|_| ReplicaError::TooManySiblings)?,
+            hlc: applied.hlc,
+            siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
+            stored: false,
+        })
+    }
+
+    #[inline]
+    pub(super) fn apply(
+        &self,
+        change: &Change<'_>,
+        repetition: Option<Repetition>,
+        object: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let Some(repetition) = repetition else {
+            return self.shard.apply_change(self.keyspace, self.entry, change, object);
+        };
+        let applied = self.shard.apply_change(self.keyspace, self.entry, change, object)?;
+        let now = self.shard.engine.wall_micros();
+        repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
+        Ok(applied)
+    }
+
+    fn to_change<'a>(
+        &self,
+        write: &'a ClientWrite,
+        context: Option<&'a CausalContext>,
+    ) -> Change<'a> {
+        Change {
+            kind: write.kind,
+            value: write.value.as_deref(),
+            context,
+            replace: write.replace,
+            token: write.token.as_ref(),
+            attempt: self.shard.build_attempt(write.first_attempt),
+            ttl: self.keyspace.settings.ttl,
+            expiry: write.expiry,
+            if_unchanged: write.if_unchanged,
+        }
+    }
+
+    /// `None` without copies.
+    fn merge_copies(&self, copies: &[&[u8]]) -> Result<Option<Vec<u8>>, ReplicaError> {
+        if copies.is_empty() {
+            return Ok(None);
+        }
+        for copy in copies {
+            let copy = ObjectRef::decode(copy).map_err(|_| ReplicaError::Invalid)?;
+            self.shard.detect_lost_writes(self.keyspace, self.entry, &copy.context(), Some(&copy));
+        }
+        let all = self.entry.stored.into_iter().chain(copies.iter().copied());
+        merge_all(all).map_err(|_| ReplicaError::Corrupt)
+    }
+
+    fn take_second_step(
+        &self,
+        first: FirstStep<'_>,
+        preface: &Preface<'_>,
+        object: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let StoredEntry { key, stored } = self.entry;
+        let now = self.shard.engine.wall_micros();
+        let step = SecondStep::new(first, &preface.copies, now)?;
+        if let Some(change) = step.to_typed_change()? {
+            return self.apply(&Change { ttl: self.keyspace.settings.ttl, ..change }, None, object);
+        }
+        let last_dot = self.shard.last_dot(to_partition(key));
+        let applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
+        if let Some(repetition) = preface.repetition {
+            let change = Change { token: step.token(), ..Change::default() };
+            repetition.guard_write(stored, (&change, &applied), now, object)?;
+        }
+        Ok(applied)
+    }
+}

@@ -1,0 +1,70 @@
+//! What the header of a client's write asks for.
+
+use std::time::Duration;
+
+use coronet_net::{Op, RequestFlags, RequestHeader};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::update::{Attempt, Change, WriteKind};
+use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::{CausalContext, Expiry, Token};
+
+/// A client's write without its value.
+pub(super) struct ParsedWrite {
+    pub kind: WriteKind,
+    pub context: Option<CausalContext>,
+    pub token: Option<Token>,
+    pub repetition: Option<Repetition>,
+    /// When the client first sent the write, in microseconds since the Unix epoch.
+    pub first_attempt: Option<u64>,
+    pub attempt: Option<Attempt>,
+    pub ttl: Option<Duration>,
+    /// The expiry that the client has requested.
+    pub expiry: Option<Expiry>,
+    pub if_unchanged: bool,
+    /// Also replaces siblings that the context does not cover.
+    pub replace: bool,
+    pub options: PutOptions,
+    /// Hash of key and keyspace, to which contexts are bound.
+    pub hash: u64,
+}
+
+impl ParsedWrite {
+    pub(super) fn to_change<'a>(&'a self, value: Option<&'a [u8]>) -> Change<'a> {
+        let context = self.context.as_ref();
+        let token = self.token.as_ref();
+        Change {
+            kind: self.kind,
+            value,
+            context,
+            replace: self.replace,
+            token,
+            attempt: self.attempt,
+            ttl: self.ttl,
+            expiry: self.expiry,
+            if_unchanged: self.if_unchanged,
+        }
+    }
+}
+
+pub(super) fn is_touch(header: &RequestHeader) -> bool {
+    header.flags.contains(RequestFlags::TOUCH)
+        && !(header.expiry.is_some() && seeded(Bug::ExpiryRewritesValue))
+}
+
+pub(super) fn find_repetition(header: &RequestHeader) -> Option<Repetition> {
+    if header.flags.contains(RequestFlags::GIVEN_TOKEN) {
+        return Some(Repetition::GivenToken);
+    }
+    header.flags.contains(RequestFlags::RETRY).then_some(Repetition::Retry)
+}
+
+pub(super) fn classify_write(header: &RequestHeader) -> WriteKind {
+    match header.op {
+        Op::Mutate if header.flags.contains(RequestFlags::RETRY) => WriteKind::RetriedMutation,
+        Op::Mutate => WriteKind::Mutation,
+        Op::Put if is_touch(header) => WriteKind::Mutation,
+        Op::Restore => WriteKind::Restore,
+        _ => WriteKind::Plain,
+    }
+}

@@ -1,0 +1,134 @@
+//! Blind writes, changes of expiry and repetitions never undo or miss an acknowledged write.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use coronet_net::client::blocking::Client;
+use coronet_net::{ErrorCode, Mutation};
+
+use crate::cluster::{Cluster, with_strict_quorum};
+use crate::support::find_free_addresses;
+
+const SETTINGS: &[(&str, &str)] =
+    &[("CORONET_PARTITIONS", "16"), ("CORONET_CLUSTER_REPAIR_RATE", "0")];
+
+fn read_values(client: &Client, key: &[u8]) -> Vec<Vec<u8>> {
+    let found = client.get_with(key, &with_strict_quorum()).unwrap();
+    found.siblings.iter().map(|sibling| sibling.value.to_vec()).collect()
+}
+
+/// Runs `write` while node 2 is down, and returns its client once the node with the hints is.
+fn write_without_last_node(cluster: &mut Cluster, write: impl FnOnce(&Client)) -> Client {
+    cluster.kill_node(2);
+    write(&cluster.connect_client(0));
+    cluster.kill_node(0);
+    cluster.restart_node(2);
+    cluster.wait_until_connected(2);
+    cluster.connect_client(2)
+}
+
+#[test]
+fn blind_writes_through_a_node_that_lags_supersede_what_it_has_missed() {
+    let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
+    let behind = write_without_last_node(&mut cluster, |client| {
+        for key in ["replaced", "without token", "deleted"] {
+            client.put(key.as_bytes(), b"old").unwrap();
+        }
+        for key in ["deleted set", "emptied set", "replaced set"] {
+            client.mutate(key.as_bytes(), &Mutation::add_members(["old"])).unwrap();
+        }
+    });
+    let written = behind.put(b"replaced", b"new").unwrap();
+    behind.put(b"replaced set", b"new").unwrap();
+    behind.put_with(b"without token", b"new", &with_strict_quorum().without_token()).unwrap();
+    behind.delete(b"deleted").unwrap();
+    behind.delete(b"deleted set").unwrap();
+    assert_eq!(
+        behind.mutate(b"emptied set", &Mutation::remove_members(["old"])).unwrap().result,
+        1
+    );
+    for key in ["replaced", "without token", "replaced set"] {
+        assert_eq!(read_values(&behind, key.as_bytes()), [b"new"], "{key}");
+    }
+    behind.delete_with(b"replaced", &with_strict_quorum().context(written.context)).unwrap();
+    for key in ["deleted", "deleted set", "emptied set", "replaced"] {
+        assert!(read_values(&behind, key.as_bytes()).is_empty(), "{key}");
+    }
+}
+
+#[test]
+fn repetition_after_many_writes_changes_nothing_through_a_node_that_lags() {
+    let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
+    let once = with_strict_quorum().token([7; 16]);
+    let behind = write_without_last_node(&mut cluster, |client| {
+        client.put_with(b"put", b"first", &once).unwrap();
+        client.delete_with(b"delete", &once).unwrap();
+        client.mutate_with(b"count", &Mutation::increment(1), &once).unwrap();
+        for n in 0..50 {
+            client.put(b"put", &[n]).unwrap();
+            client.put(b"delete", &[n]).unwrap();
+            client.mutate(b"count", &Mutation::increment(1)).unwrap();
+        }
+    });
+    behind.put_with(b"put", b"first", &once).unwrap();
+    behind.delete_with(b"delete", &once).unwrap();
+    assert_eq!([read_values(&behind, b"put"), read_values(&behind, b"delete")], [[[49]]; 2]);
+    if let Err(error) = behind.mutate_with(b"count", &Mutation::increment(1), &once) {
+        assert_eq!(error.code(), Some(ErrorCode::TooOld));
+    }
+    assert_eq!(
+        cluster.connect_client(1).mutate(b"count", &Mutation::increment(0)).unwrap().result,
+        51
+    );
+}
+
+struct Redis(BufReader<TcpStream>);
+
+impl Redis {
+    /// Restarts the node with a RESP port, and connects twice.
+    fn connect(cluster: &mut Cluster, node: usize) -> [Redis; 2] {
+        let address: &str = find_free_addresses::<1>().concat().leak();
+        cluster.stop_node(node);
+        cluster.settings = [SETTINGS, &[("CORONET_LISTEN_RESP", address)]].concat();
+        cluster.restart_node(node);
+        cluster.wait_until_connected(node);
+        [(); 2].map(|()| Redis(BufReader::new(TcpStream::connect(address).unwrap())))
+    }
+
+    fn send(&mut self, command: &str) -> &mut Self {
+        self.0.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
+        self
+    }
+
+    /// Panics at an error.
+    fn read(&mut self) -> String {
+        let line = (&mut self.0).lines().next().unwrap().unwrap();
+        assert!(!line.starts_with('-'), "{line}");
+        if line.starts_with('$') && line != "$-1" { self.read() } else { line }
+    }
+}
+
+#[test]
+fn change_of_expiry_neither_undoes_nor_fails_beside_a_write() {
+    let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
+    let [mut a, same_node] = Redis::connect(&mut cluster, 0);
+    let [other_node, _] = Redis::connect(&mut cluster, 1);
+    let writes = [
+        ("DEL k", "$-1"),
+        ("SET k new", "new"),
+        ("SET k new KEEPTTL", "new"),
+        ("SET k new GET", "new"),
+        ("EXPIRE k 900", "old"),
+    ];
+    for mut b in [same_node, other_node] {
+        for touch in ["EXPIRE k 700", "PERSIST k", "GETEX k EX 700"].repeat(5) {
+            for (write, left) in writes {
+                a.send("SET k old EX 600").read();
+                b.send(write);
+                a.send(touch).read();
+                b.read();
+                assert_eq!(b.send("GET k").read(), left, "{touch} beside {write}");
+            }
+        }
+    }
+}
