@@ -92,8 +92,7 @@ fn merge_objects(
             (Some(own), None) if !their_context.contains(dot) => siblings.push(own),
             (Some(own), None) if seeded(Bug::MergeKeepsReplaced) => siblings.push(own),
             (None, Some(other)) if !our_context.contains(dot) => siblings.push(other),
-            // Only the replica that superseded a sibling knows whether a later write did.
-            (Some(old), None) | (None, Some(old)) => superseded.add(&old, false),
+            (Some(old), None) | (None, Some(old)) => superseded.add_dropped(&old),
             (None, None) => break,
         }
     }

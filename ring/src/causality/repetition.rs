@@ -61,9 +61,6 @@ impl Repetition {
             (Repetition::Retry, Some(attempt)) => (known.forgotten(), attempt.first),
             (Repetition::Retry, None) | (Repetition::Failover, _) => return false,
         };
-        // A time further in the future comes from a wrong clock and proves nothing.
-        let skew = LATE_WRITE_AGE_MICROS;
-        forgotten != Hlc(0)
-            && (first.saturating_sub(skew)..=now.saturating_add(skew)).contains(&forgotten.micros())
+        forgotten != Hlc(0) && forgotten.micros() >= first.saturating_sub(LATE_WRITE_AGE_MICROS)
     }
 }

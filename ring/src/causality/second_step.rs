@@ -177,18 +177,32 @@ impl<'a> SecondStep<'a> {
         let earlier = self.find_earlier_attempt();
         let mut targets = Vec::new();
         for copy in &self.copies {
-            let others = || copy.siblings().filter(|sibling| !self.is_own(sibling));
-            let mut bound = Hlc(u64::MAX);
-            if self.find_current(copy).is_none() {
-                // One of the siblings has superseded the write, and only their times tell which.
-                let superseded = self.token().and_then(|token| copy.superseded().find(token));
-                let newest = others().map(|it| it.hlc).max();
-                bound = superseded.unwrap_or(self.first.hlc).min(newest.unwrap_or_default());
-            }
-            let older = others().filter(|it| it.hlc < bound && !self.is_later(it, earlier));
+            let bound = self.find_bound(copy, earlier);
+            let others = copy.siblings().filter(|sibling| !self.is_own(sibling));
+            let older = others.filter(|it| it.hlc < bound && !self.is_later(it, earlier));
             targets.extend(older.map(|sibling| sibling.dot));
         }
         targets
+    }
+
+    /// Siblings of the copy from this time on stay, because they may have superseded the write.
+    fn find_bound(&self, copy: &ObjectRef<'_>, earlier_attempt: Option<Hlc>) -> Hlc {
+        let others = || copy.siblings().filter(|sibling| !self.is_own(sibling));
+        let newest = others().max_by_key(|sibling| sibling.hlc);
+        let (None, Some(newest)) = (self.find_current(copy), newest) else { return Hlc(u64::MAX) };
+        let is_one_write = others()
+            .all(|it| it.dot == newest.dot || (it.token.is_some() && it.token == newest.token));
+        if is_one_write {
+            return Hlc(0);
+        }
+        // No clock can tell the successor from an earlier write. A write without other attempts has
+        // no reply yet, so it may replace both.
+        let superseded = copy.superseded();
+        let is_repeated = earlier_attempt.is_some()
+            || copy.siblings().any(|sibling| self.is_own(&sibling))
+            || self.token().is_some_and(|token| superseded.is_pinned(token));
+        let applied = self.token().and_then(|token| superseded.find(token));
+        if is_repeated { applied.unwrap_or(self.first.hlc).min(newest.hlc) } else { Hlc(u64::MAX) }
     }
 
     fn describe_result(

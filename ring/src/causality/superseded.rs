@@ -116,6 +116,18 @@ impl SupersededWrites {
         self.find_fate(xxh3_64(token)) > Some(Fate::Applied)
     }
 
+    pub(super) fn is_pinned(&self, token: &Token) -> bool {
+        self.pinned.as_ref().is_some_and(|pinned| pinned.find(xxh3_64(token)).is_some())
+    }
+
+    /// Remembers a sibling that a merge drops. Only the replica that superseded it knows whether a
+    /// later write did; if that has left no record, a context has covered the sibling. The result
+    /// depends on the order of merges until they meet, so only pinned tokens use that.
+    pub(super) fn add_dropped(&mut self, sibling: &SiblingRef<'_>) {
+        let was_read = sibling.token.is_some_and(|it| self.is_pinned(it) && !self.contains(it));
+        self.add(sibling, was_read);
+    }
+
     fn find_fate(&self, hash: u64) -> Option<Fate> {
         let pinned = self.pinned.as_ref().and_then(|pinned| pinned.find(hash));
         let known = self.tokens.iter().find(|known| known.hash == hash);

@@ -60,11 +60,9 @@ impl Attempt {
         self.is_late().then(|| Hlc::from_micros(latest))
     }
 
-    /// Whether the write is late and `other` was applied in between. A timestamp in the future
-    /// comes from a wrong clock and proves nothing.
+    /// Whether the write is late and `other` may have been applied in between.
     fn is_late_after(self, other: Hlc) -> bool {
-        other.micros() > self.first.saturating_add(LATE_WRITE_AGE_MICROS)
-            && other.micros() <= self.now
+        other.micros() > self.first.saturating_add(LATE_WRITE_AGE_MICROS) && self.is_late()
     }
 }
 
@@ -385,9 +383,8 @@ pub(crate) fn check_age(
         return Ok(());
     };
     let has_expired = attempt.now > attempt.first.saturating_add(RETRY_HORIZON_MICROS);
-    // A time in the future comes from a wrong clock and proves nothing.
-    let is_forgotten = attempt.is_late()
-        && (attempt.first..=attempt.now).contains(&superseded.forgotten().micros());
+    let is_forgotten = attempt.is_late() && superseded.forgotten().micros() >= attempt.first;
+    // A stable point in the future comes from a wrong clock and proves nothing.
     let is_collected = (attempt.first..attempt.now).contains(&attempt.stable_point);
     if has_expired || is_forgotten || is_collected || change.can_undo_later_write(stored, attempt) {
         return Err(ChangeError::TooOld);

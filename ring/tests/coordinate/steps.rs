@@ -135,14 +135,7 @@ fn interleave_writes(seed: u64, skew: usize, check: impl Fn(&[u8], &[u8])) {
         flight.states.push(replica.clone());
         if flight.states.len() == 4 {
             acknowledged.push(tokens[at][0]);
-            // Under skew, a write that has overtaken this one supersedes them at its own reply.
-            let own = flight.states[0].object().values().next().unwrap().dot;
-            if skew == 1 || flight.states[1].object().siblings().any(|it| it.dot == own) {
-                superseded.extend(&flight.acknowledged_before);
-            }
-        }
-        if acknowledged.len() == tokens.len() {
-            flights.iter().for_each(|flight| superseded.extend(&flight.acknowledged_before));
+            superseded.extend(&flight.acknowledged_before);
         }
         for node in (0..3).filter(|_| !acknowledged.is_empty()) {
             let mut quorum = replicas[node].clone();
@@ -154,7 +147,7 @@ fn interleave_writes(seed: u64, skew: usize, check: impl Fn(&[u8], &[u8])) {
 
 #[test]
 fn blind_writes_supersede_earlier_ones_and_leave_a_value_in_any_interleaving() {
-    for (seed, skew) in (0..3000).zip([1, 1_000_000].into_iter().cycle()) {
+    for (seed, skew) in (0..5000).zip([1, 1_000_000].into_iter().cycle()) {
         interleave_writes(seed, skew, |values, superseded| {
             assert!(!values.is_empty(), "seed {seed}");
             assert!(!values.iter().any(|value| superseded.contains(value)), "seed {seed}");
@@ -227,6 +220,17 @@ fn pinned_token_is_recognized_and_hides_its_twin_after_many_writes() {
         a.merge(&cut_off);
         assert_eq!(a.read(Conflicts::Siblings), [99]);
     }
+}
+
+#[test]
+fn twin_is_hidden_although_the_next_issuer_had_neither_attempt() {
+    let [mut a, mut b, mut c] = start_replicas();
+    a.put(1);
+    let written = b.write(&build_blind(&[1; 16]), Some(Repetition::Retry)).unwrap();
+    c.write(&Change { context: Some(&written.context), ..Change::default() }, None).unwrap();
+    b.merge(&c);
+    a.merge(&b);
+    assert!(a.object().is_deleted());
 }
 
 #[test]
