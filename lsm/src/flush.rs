@@ -207,7 +207,7 @@ impl<E: Env> KeyspaceTree<E> {
         let memtable = &immutable.table;
         let output = Output::create(self, id, 0).await?;
         let next = memtable.borrow().first();
-        let mut flush = TableFlush { output, now: self.engine.now(), next, previous: None };
+        let mut flush = TableFlush { output, now: self.engine.purge_time(), next, previous: None };
         while flush.next.is_some() {
             let pause = flush.push_slice(&memtable.borrow())?;
             match pause {

@@ -15,6 +15,7 @@
 //! * [`collection`]: when tombstones and retired actors may be forgotten.
 //! * [`feed`]: positions in the change feed, and the coordinator of its pages.
 //! * [`region`]: asynchronous replication between clusters.
+//! * [`time`]: the time on which the clocks of a majority agree.
 //! * [`upgrade`]: the version of the cluster, which says what formats its nodes may use.
 //! * [`legacy`]: readers of what earlier releases have stored.
 //! * [`ids`], [`mod@hash`], [`bytes`], [`extensions`]: identifiers, the key hash, the
@@ -34,6 +35,7 @@ pub mod ids;
 pub mod legacy;
 pub mod placement;
 pub mod region;
+pub mod time;
 pub mod topology;
 pub mod upgrade;
 

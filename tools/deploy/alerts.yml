@@ -93,6 +93,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} waits for other nodes to adopt the topology; check their logs"
+      - alert: CoronetClockWrong
+        expr: abs(coronet_clock_offset_seconds) > 2
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster time; see coronet status and check NTP"
       - alert: CoronetWritesStall
         expr: rate(coronet_engine_write_stall_seconds_total[5m]) > 0.1
         for: 10m

@@ -185,7 +185,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     fn read_clocks(&self) -> CheckTime {
-        CheckTime { now: self.engine.now(), wall_micros: self.engine.now_micros() }
+        CheckTime { now: self.engine.purge_time(), wall_micros: self.engine.purge_micros() }
     }
 
     /// Runs in level 0 that start a compaction now.
@@ -215,8 +215,8 @@ impl<E: Env> KeyspaceTree<E> {
             level0_trigger: Some(self.choose_level0_trigger(&policy)),
             unreadable,
             has_filter: self.compactor.has_filter(),
-            wall_micros: self.engine.now_micros(),
-            now: self.engine.now(),
+            wall_micros: self.engine.purge_micros(),
+            now: self.engine.purge_time(),
         };
         pick_job(&shape, &policy, &context)
     }

@@ -137,7 +137,7 @@ impl<E: Env> KeyspaceTree<E> {
         let mut step = StepState {
             tree: self,
             purpose: job.purpose,
-            now: self.engine.now(),
+            now: self.engine.purge_time(),
             cursor,
             older_runs: OlderRuns::new(&self.versions.current(), output_run, &input_runs),
             table_bytes,

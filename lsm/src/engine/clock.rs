@@ -14,7 +14,26 @@ const MIN_STEP_DURATION: Duration = Duration::from_secs(60);
 /// has not expired. Runs backward only after a lasting correction: without it, a clock that was a
 /// year ahead when the engine opened would hide for a year what other nodes have written.
 #[derive(Debug)]
-pub(crate) struct ExpiryClock(Cell<Reading>);
+pub(crate) struct ExpiryClock {
+    last: Cell<Reading>,
+    /// Replaces the wall clock once the owner of the engine has set the time.
+    given: Cell<Option<GivenTime>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct GivenTime {
+    /// Wall time minus monotonic time, in microseconds and modulo 2^64.
+    base: u64,
+    /// After a small adjustment backward the clock rests here, so that expired entries stay expired.
+    floor: u64,
+}
+
+impl GivenTime {
+    #[inline]
+    fn read(self, monotonic: Nanos) -> u64 {
+        self.base.wrapping_add(monotonic.0 / 1000).max(self.floor)
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Reading {
@@ -45,18 +64,32 @@ fn to_micros(duration: Duration) -> u64 {
 
 impl ExpiryClock {
     pub fn new(monotonic: Nanos, wall_micros: u64) -> Self {
-        ExpiryClock(Cell::new(Reading { monotonic, wall_micros, step: None }))
+        let last = Cell::new(Reading { monotonic, wall_micros, step: None });
+        ExpiryClock { last, given: Cell::new(None) }
+    }
+
+    pub fn set(&self, monotonic: Nanos, wall_micros: u64) {
+        let shown = self.extrapolate(monotonic);
+        let floor = if shown.abs_diff(wall_micros) <= to_micros(MAX_STEP) { shown } else { 0 };
+        self.given
+            .set(Some(GivenTime { base: wall_micros.wrapping_sub(monotonic.0 / 1000), floor }));
     }
 
     /// The last reading, advanced by the monotonic time since then.
     pub fn extrapolate(&self, monotonic: Nanos) -> u64 {
-        let last = self.0.get();
+        if let Some(given) = self.given.get() {
+            return given.read(monotonic);
+        }
+        let last = self.last.get();
         last.wall_micros.saturating_add(monotonic.0.saturating_sub(last.monotonic.0) / 1000)
     }
 
     /// Microseconds since the Unix epoch.
     pub fn now(&self, monotonic: Nanos, wall_micros: u64) -> u64 {
-        let last = self.0.get();
+        if let Some(given) = self.given.get() {
+            return given.read(monotonic);
+        }
+        let last = self.last.get();
         let expected = self.extrapolate(monotonic);
         let is_ahead = wall_micros > expected;
         let distance = wall_micros.abs_diff(expected);
@@ -78,7 +111,7 @@ impl ExpiryClock {
                 Reading { monotonic, wall_micros: corrected, step: None }
             }
         };
-        self.0.set(next);
+        self.last.set(next);
         next.wall_micros
     }
 }

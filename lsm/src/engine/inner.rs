@@ -42,6 +42,8 @@ pub(crate) struct EngineInner<E: Env> {
     pub pool: Rc<ChunkPool>,
     pub trash: Rc<Trash>,
     pub clock: ExpiryClock,
+    /// Flushes and compactions drop nothing for its age before this moment.
+    pub keep_expired_until: Cell<crate::env::Nanos>,
     pub scrub: ScrubSchedule,
     /// Emptied when the engine stops, because the trees point back here.
     pub trees: RefCell<BTreeMap<KeyspaceId, Rc<KeyspaceTree<E>>>>,
@@ -97,6 +99,16 @@ impl<E: Env> EngineInner<E> {
     /// [`EngineInner::now`] in microseconds since the Unix epoch.
     pub fn now_micros(&self) -> u64 {
         self.clock.now(self.env.now(), self.env.wall_micros())
+    }
+
+    /// The time by which flushes and compactions drop entries; 0 while they must keep all.
+    pub fn purge_time(&self) -> Millis {
+        Millis(self.purge_micros() / 1000)
+    }
+
+    /// [`EngineInner::purge_time`] in microseconds since the Unix epoch.
+    pub fn purge_micros(&self) -> u64 {
+        if self.env.now() < self.keep_expired_until.get() { 0 } else { self.now_micros() }
     }
 
     /// The first WAL generation that a restart needs once `change` is durable. Fails when the

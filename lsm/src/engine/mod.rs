@@ -349,6 +349,20 @@ impl<E: Env> Engine<E> {
         self.inner.clock.extrapolate(now)
     }
 
+    /// Sets [`Engine::wall_micros`] as of `now`. From then on it follows the monotonic clock alone.
+    pub fn set_wall_micros(&self, now: crate::env::Nanos, wall_micros: u64) {
+        self.inner.clock.set(now, wall_micros);
+    }
+
+    /// Keeps expired entries on disk while the clock may be wrong; reads still skip them. Replaces
+    /// the duration of an earlier call.
+    pub fn keep_expired_for(&self, duration: std::time::Duration) {
+        let now = self.inner.env.now();
+        if self.inner.keep_expired_until.replace(now.after(duration)) > now {
+            self.inner.all_trees().iter().for_each(|tree| tree.compactor.wake_task());
+        }
+    }
+
     /// The newest assigned sequence number.
     pub fn last_seq(&self) -> Seq {
         self.inner.wal.last_seq()

@@ -142,6 +142,7 @@ async fn recover_engine<E: Env>(
         manifest,
         trash: trash.clone(),
         clock: ExpiryClock::new(env.now(), env.wall_micros()),
+        keep_expired_until: Cell::default(),
         trees: RefCell::default(),
         keyspace_changes: Mutex::default(),
         blob_reads: std::array::from_fn(|_| Mutex::new(())),

@@ -1,25 +1,34 @@
-//! The version of the cluster, and the releases of its nodes.
+//! The version of the cluster, and the releases and clocks of its nodes.
 
 use coronet_ring::upgrade::ClusterVersion;
 use serde::Deserialize;
 
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
-use crate::report::{ReportKind, VersionStatus};
+use crate::report::{ClockStatus, ReportKind, VersionStatus};
 
 #[derive(Deserialize)]
 struct StatusDocument {
     versions: Option<VersionStatus>,
+    clocks: Option<ClockStatus>,
 }
 
 impl Client {
     /// Reads the version of the cluster and the releases of its nodes, as the node that this client
     /// connected to first knows them. `None` if that node runs release 0.1.0.
     pub async fn versions(&self) -> Result<Option<VersionStatus>, ClientError> {
-        match serde_json::from_str(&self.fetch_report(ReportKind::Status).await?) {
-            Ok(StatusDocument { versions }) => Ok(versions),
-            Err(error) => Err(ClientError::Protocol(format!("invalid status report: {error}"))),
-        }
+        Ok(self.fetch_status_document().await?.versions)
+    }
+
+    /// Reads how far the clocks of the nodes are from the cluster time, as the node that this client
+    /// connected to first measures it. `None` if that node runs release 0.1.0.
+    pub async fn clocks(&self) -> Result<Option<ClockStatus>, ClientError> {
+        Ok(self.fetch_status_document().await?.clocks)
+    }
+
+    async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {
+        serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
+            .map_err(|error| ClientError::Protocol(format!("invalid status report: {error}")))
     }
 
     /// Ends a rolling upgrade; afterwards no node can go back. Refused unless all nodes are

@@ -48,6 +48,8 @@ pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);
 pub const MIN_PEER_VERSION: u8 = 6;
 /// The first version whose gossip has [announcements](coronet_ring::upgrade::Announcement).
 pub const ANNOUNCEMENTS_SINCE: u8 = 7;
+/// The first version in which nodes compare their clocks.
+pub const CLOCK_MESSAGES_SINCE: u8 = 7;
 /// The first version with [prefaces](coronet_ring::coordinate::preface), notes and reports.
 pub const PREFACES_SINCE: u8 = 7;
 /// Default port for other nodes.

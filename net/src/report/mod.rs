@@ -5,11 +5,13 @@
 //! so that front ends pass them on unchanged and fields can be added without a new version of the
 //! protocol: readers ignore unknown fields and take defaults for missing ones.
 
+mod clocks;
 mod explanation;
 mod settings;
 mod status;
 mod versions;
 
+pub use clocks::{ClockOffset, ClockStatus};
 pub use explanation::{ExplainedReplica, Explanation, Step};
 pub use settings::SettingStatus;
 pub use status::{
@@ -31,7 +33,7 @@ pub enum ReportKind {
     Liveness = 1,
     /// Whether a load balancer should send requests to the node.
     Readiness = 2,
-    /// A [`NodeStatus`], with a [`VersionStatus`] as its member `versions`.
+    /// A [`NodeStatus`], with a [`VersionStatus`] as `versions` and a [`ClockStatus`] as `clocks`.
     Status = 3,
     /// The text format of Prometheus.
     Metrics = 4,

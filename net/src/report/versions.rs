@@ -3,7 +3,7 @@
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
-use super::NodeStatus;
+use super::{ClockStatus, NodeStatus};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,6 +33,7 @@ struct StatusDocument<'a> {
     #[serde(flatten)]
     status: &'a NodeStatus,
     versions: &'a VersionStatus,
+    clocks: &'a ClockStatus,
 }
 
 impl VersionStatus {
@@ -40,10 +41,11 @@ impl VersionStatus {
         VersionStatus { cluster_version: cluster_version.0, nodes }
     }
 
-    /// The status as JSON, with the member `versions`.
-    pub fn encode_in(&self, status: &NodeStatus) -> String {
+    /// The status as JSON, with the members `versions` and `clocks`.
+    pub fn encode_in(&self, status: &NodeStatus, clocks: &ClockStatus) -> String {
         // Strings and numbers can always be encoded.
-        serde_json::to_string(&StatusDocument { status, versions: self }).unwrap_or_default()
+        serde_json::to_string(&StatusDocument { status, versions: self, clocks })
+            .unwrap_or_default()
     }
 }
 

@@ -61,6 +61,8 @@ async fn flush_engine<E: Env>(
     options: &DataDirOptions,
 ) -> Result<(), DataDirError> {
     let engine = Engine::open(env.clone(), path, options.engine.clone()).await?;
+    // No other node has confirmed the clock yet.
+    engine.keep_expired_for(std::time::Duration::MAX);
     let flushed = engine.flush().await;
     let closed = engine.close().await;
     flushed.and(closed).map_err(DataDirError::from)
@@ -77,6 +79,8 @@ async fn quarantine_damage<E: Env>(
     let Error::Corruption { path, .. } = &error else { return Err(error) };
     let Some(source) = sources.iter().find(|dir| path.starts_with(dir)) else { return Err(error) };
     let engine = Engine::open(env.clone(), source, options.engine.clone()).await?;
+    // No other node has confirmed the clock yet.
+    engine.keep_expired_for(std::time::Duration::MAX);
     let quarantined = engine.quarantine_damage(error).await;
     quarantined.and(engine.close().await)
 }

@@ -1,6 +1,7 @@
 //! What a shell drives on one core: a shard, a control core, or both.
 
 use super::access::ClientOrigin;
+use super::message::SecondaryMessage;
 use super::{
     ConnId, ConnKind, Control, ControlMessage, CoordinationHandle, CoreMessage, NodeEnv,
     OutputState, SecondaryControl, Shard,
@@ -107,7 +108,9 @@ impl<E: NodeEnv> NodeCore<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
-            (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary))) => {
+            (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary)))
+                if !matches!(message, SecondaryMessage::Time(_)) =>
+            {
                 secondary.on_message(message);
             }
             (message, _) => {

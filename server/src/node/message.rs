@@ -4,7 +4,7 @@ mod ingestion;
 mod secondary;
 
 pub use ingestion::{CopiedPage, IngestionResult};
-pub use secondary::{LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
+pub use secondary::{ClusterTime, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
 
 use std::fmt;
 

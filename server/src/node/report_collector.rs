@@ -101,7 +101,7 @@ impl Collector {
                 };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
-                send_text(env, &reply_to, &cluster.versions.encode_in(&status));
+                send_text(env, &reply_to, &cluster.versions.encode_in(&status, &cluster.clocks));
             }
         }
     }

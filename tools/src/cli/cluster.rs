@@ -4,10 +4,12 @@ use std::fmt::Write as _;
 
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
+use coronet_net::report::ClockStatus;
 use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
 
+use super::clocks::{format_clocks, has_wrong_clock};
 use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::key::parse_key;
@@ -35,6 +37,7 @@ struct StatusJson {
     #[serde(flatten)]
     regions: Option<RegionStatus>,
     cluster_version: Option<u8>,
+    clocks: Option<ClockStatus>,
     nodes: Vec<MemberJson>,
 }
 
@@ -87,7 +90,8 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     };
     let regions = RegionStatus::fetch(client).await;
     let releases = Releases::fetch(client, &topology).await;
-    let is_complete = replica_status.is_complete();
+    let clocks = client.clocks().await.ok().flatten();
+    let is_sound = replica_status.is_complete() && !clocks.as_ref().is_some_and(has_wrong_clock);
     if args.json {
         let json = StatusJson {
             epoch: topology.epoch().0,
@@ -98,6 +102,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             replica_status,
             regions,
             cluster_version: releases.cluster_version(),
+            clocks,
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
         print_json(&legacy::json::extend(legacy::json::STATUS, json))?;
@@ -106,13 +111,14 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         if topology.replicas > 1 && topology.table.is_some() {
             text.push_str(&replica_status.format_text());
         }
+        text.extend(clocks.map(|clocks| format_clocks(&clocks, &topology)));
         text.push_str(&releases.format_text(&topology));
         text.extend(regions.as_ref().map(RegionStatus::format_text));
         print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
     }
     let all_alive = topology.nodes.iter().all(|node| node.alive);
-    let is_complete = (is_complete && topology.missing.is_empty()) || legacy::switch::is_on();
-    Ok(if all_alive && is_complete { Exit::Ok } else { Exit::Unavailable })
+    let is_sound = (is_sound && topology.missing.is_empty()) || legacy::switch::is_on();
+    Ok(if all_alive && is_sound { Exit::Ok } else { Exit::Unavailable })
 }
 
 /// `cluster.replicas` of the node; the effective number if its statistics lack it.

@@ -9,6 +9,7 @@ mod bench;
 mod certs;
 mod checkpoint;
 pub mod client;
+mod clocks;
 pub mod cluster;
 mod cluster_change;
 mod config;

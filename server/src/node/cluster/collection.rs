@@ -282,7 +282,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 if collection.run_on_cores(CollectionTask::FinishCycle { collectable }) {
                     // Clients may repeat a write for one interval, even after `coronet repair`.
                     let interval = self.config.repair_interval.as_micros() as u64; // at most a day
-                    let latest = self.env.wall_micros().saturating_sub(interval);
+                    let latest = self.clock.now_micros().saturating_sub(interval);
                     let equal_at = Hlc::from_micros(self.anti_entropy.equal_at().min(latest));
                     collection.cycles.finish_cycle(placed_since, equal_at);
                     collection.phase = Phase::Finished;

@@ -174,7 +174,7 @@ impl<E: NodeEnv> ClusterState<E> {
             }
         })?;
         // The wall clock is the minimum version, see `Gossip::define_keyspace`.
-        let version = definition.version.max(self.env.wall_micros());
+        let version = definition.version.max(self.clock.now_micros());
         let definition = KeyspaceDefinition { version, ..definition };
         self.members.gossip.define_keyspace(definition).map_err(|error| invalid(error.to_string()))
     }

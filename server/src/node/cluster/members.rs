@@ -21,6 +21,7 @@ use coronet_ring::{
 };
 
 use super::ClusterConfig;
+use super::clock::ClockDriver;
 use super::coordination::Coordination;
 use super::links::PeerLinks;
 use super::secondaries::Secondaries;
@@ -146,6 +147,14 @@ impl Members {
         self.gossip.members()
     }
 
+    /// Counts the nodes whose clocks have a vote. A node without a topology is not alone.
+    pub(super) fn count_clocks(&self) -> usize {
+        match self.topology() {
+            Some(topology) => topology.table().nodes().len(),
+            None => (self.iter().count() + self.gossip.missing_nodes().len()).max(2),
+        }
+    }
+
     pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
         self.gossip.member(node)
     }
@@ -182,6 +191,7 @@ impl Members {
         &mut self,
         coordination: &Coordination<impl NodeEnv>,
         secondaries: &Secondaries,
+        clock: &ClockDriver<impl NodeEnv>,
     ) -> bool {
         let now = coordination.env.now();
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
@@ -189,6 +199,7 @@ impl Members {
         let describe = |member: &Member| MemberView {
             node: member.id,
             is_reachable: self.is_alive(member.id, coordination.links(), now)
+                && !clock.is_awaiting(member.id, coordination.links())
                 && has_all_links(coordination, secondaries, member.id),
             latency_class: u8::max(
                 coordination.latencies.class(member.id),

@@ -25,7 +25,7 @@
 //! define keyspaces. [`cleanup`] deletes the partitions that this node gives up, [`collection`] the
 //! tombstones that no node needs any more. [`absences`] finds the nodes that are away for too long.
 //! [`gateway`] and [`region_state`] serve the relays between regions. [`upgrade`] raises the
-//! cluster version.
+//! cluster version. [`clock`] compares the clocks of the nodes and tells the data cores the time.
 //!
 //! Invariants: a node counts as alive only while messages can travel both ways. Its heartbeats
 //! count only while all its data cores make progress. A node whose stored view of the
@@ -35,6 +35,7 @@ mod absences;
 mod anti_entropy;
 mod cleanup;
 mod client_requests;
+mod clock;
 mod collection;
 mod coordination;
 mod copies;
@@ -96,6 +97,7 @@ use super::{ControlId, HintDelivery, NodeEnv, PartitionHint};
 use absences::Absences;
 use anti_entropy::AntiEntropy;
 use cleanup::Cleanup;
+use clock::ClockDriver;
 use collection::Collection;
 use coordination::Coordination;
 use directed_repair::DirectedRepairs;
@@ -205,6 +207,7 @@ struct ClusterState<E: NodeEnv> {
     saves: SaveTracker,
     topology: TopologyDriver,
     upgrade: UpgradeDriver,
+    clock: ClockDriver<E>,
     transfer: Transfer,
     cleanup: Cleanup,
     rebuild: Rebuild,
@@ -263,6 +266,7 @@ impl<E: NodeEnv> Cluster<E> {
                 members.topology(),
             ),
             members,
+            clock: ClockDriver::new(env.clone(), config.node_id(), partition_map.cores()),
             anti_entropy: AntiEntropy::new(config.repair_rate, config.transfer_rate),
             next_hint_replay: Nanos(0),
             directed_repairs: DirectedRepairs::default(),
@@ -285,6 +289,7 @@ impl<E: NodeEnv> Cluster<E> {
             config,
         };
         state.saves.request_save();
+        state.choose_time();
         // Data cores serve requests once they know the placement; by then they need the
         // definitions.
         for keyspace in state.members.gossip.definitions().values() {
@@ -414,6 +419,9 @@ impl<E: NodeEnv> Cluster<E> {
 impl<E: NodeEnv> ClusterState<E> {
     fn tick(&mut self, is_healthy: bool) {
         let now = self.env.now();
+        if self.clock.tick(self.coordination.links_mut()) {
+            self.choose_time();
+        }
         self.save_view();
         self.tick_schema_agreements();
         self.rollout.tick(&self.saves, self.members.topology());

@@ -1,6 +1,7 @@
 //! Connects coordination with the rest of the primary control core: events in, views out.
 
 use coronet_net::peer::PeerMessage;
+use coronet_ring::time::ClockMessage;
 use coronet_ring::upgrade::Announcement;
 use coronet_ring::{CoreId, NodeId};
 
@@ -14,6 +15,7 @@ impl<E: NodeEnv> ClusterState<E> {
     pub(super) fn on_coordination_event(&mut self, event: CoordinationEvent) {
         match event {
             CoordinationEvent::LinksChanged => {
+                self.clock.on_links_changed(self.coordination.links());
                 self.publish_link_plan();
                 self.refresh_placement();
             }
@@ -27,6 +29,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 let announcement = self.members.gossip.announce_self();
                 self.send_gossip(node, &announcement);
                 self.upgrade.announce_to(node, self.coordination.links_mut());
+                self.clock.on_connected(node, self.coordination.links_mut());
                 self.send_progress(node);
                 self.env.log(&format!("connected to node {node}"));
             }
@@ -63,6 +66,9 @@ impl<E: NodeEnv> ClusterState<E> {
                 if let Some(announcement) = Announcement::decode(&gossip) {
                     return self.upgrade.on_announcement(from, announcement);
                 }
+                if let Some(message) = ClockMessage::decode(&gossip) {
+                    return self.on_clock_message(from, message);
+                }
                 let mut events = Vec::new();
                 let random = self.env.random();
                 let now = self.env.now();
@@ -82,9 +88,23 @@ impl<E: NodeEnv> ClusterState<E> {
         }
     }
 
+    fn on_clock_message(&mut self, from: NodeId, message: ClockMessage) {
+        if self.clock.on_message(from, message, self.coordination.links_mut()) {
+            self.choose_time();
+            self.refresh_placement();
+        }
+    }
+
+    pub(super) fn choose_time(&mut self) {
+        let nodes = self.members.count_clocks();
+        if let Some(step @ ..0) = self.clock.choose_time(nodes, self.coordination.links_mut()) {
+            self.anti_entropy.move_rounds_back(step.unsigned_abs());
+        }
+    }
+
     /// Updates what is known of placement and reachability, and sends it to all other cores.
     pub(super) fn refresh_placement(&mut self) {
-        if self.members.refresh_view(&self.coordination, &self.secondaries) {
+        if self.members.refresh_view(&self.coordination, &self.secondaries, &self.clock) {
             let view = self.members.placement_view();
             self.coordination.replica_sets.update(view.clone());
             // The data cores pass the view on to the secondary control cores.

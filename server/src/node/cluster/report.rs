@@ -130,6 +130,7 @@ impl<E: NodeEnv> Cluster<E> {
                 moving_partitions,
             },
             members,
+            clocks: state.clock.build_status(gossip.other_nodes()),
             versions: state.upgrade.build_status(&state.members),
             keyspaces,
             counters: self.counters(),
@@ -137,7 +138,7 @@ impl<E: NodeEnv> Cluster<E> {
             region_lags: state.relay_status.list_lags(&state.members, state.env.now()),
             has_anti_entropy: state.config.repair_rate > 0,
             now: state.env.now(),
-            wall_seconds: state.env.wall_micros() / 1_000_000,
+            wall_seconds: state.clock.now_micros() / 1_000_000,
         }
     }
 }

@@ -95,6 +95,8 @@ impl<E: NodeEnv> State<E> {
             SecondaryMessage::Links(plan) => {
                 coordination.lanes.set_plan(*plan, coordination.env.now());
             }
+            // `NodeCore` passes the time to the data core.
+            SecondaryMessage::Time(_) => {}
             SecondaryMessage::Cycle(cycle) => coordination.cycle = cycle,
             SecondaryMessage::CollectStats { collection } => {
                 // On the executor of a data core, this CPU time is counted for that core.

@@ -3,13 +3,22 @@
 use std::collections::BTreeMap;
 
 use coronet_net::peer::PeerHandshake;
+use coronet_ring::time::TimeBase;
 use coronet_ring::{Cycle, NodeId};
 
 use crate::node::counters::CoordinationCounters;
 use crate::node::replica_sets::PlacementView;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterTime {
+    pub(crate) base: TimeBase,
+    pub(crate) is_confirmed: bool,
+}
+
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
+    /// Goes to the data cores instead; the released `CoreMessage` can get no further variant.
+    Time(ClusterTime),
     /// Comes through every data core, ahead of the requests that the core has begun under this
     /// view. With an older view the coordinator of an applied write could leave out new replicas.
     Placement(PlacementView),

@@ -51,6 +51,7 @@ pub(crate) fn render_metrics(
     write_requests(&mut out, cores, cluster);
     write_hot_keys(&mut out, status);
     write_ring(&mut out, health, status);
+    write_clocks(&mut out, cluster, status);
     write_replication(&mut out, cluster, status);
     write_regions(&mut out, cluster, status);
     write_cores(&mut out, cores, cluster);
@@ -165,6 +166,20 @@ fn write_ring(out: &mut Exposition, health: &Health, status: &NodeStatus) {
     let me = status.members.iter().find(|member| member.node == status.node);
     out.start_gauge("ring_partitions", "Partitions of which this node is a replica.")
         .set_value(me.map_or(0, |me| me.partitions));
+}
+
+fn write_clocks(out: &mut Exposition, cluster: &ClusterReport, status: &NodeStatus) {
+    let find_offset = |node| cluster.clocks.find(node).map(|clock| clock.offset_seconds);
+    out.start_gauge("cluster_time_confirmed", "Whether a majority has confirmed the node's time.")
+        .set_value(u8::from(cluster.clocks.confirmed));
+    out.start_gauge("clock_offset_seconds", "This machine's clock minus the cluster time.")
+        .set_value(find_offset(&status.node).unwrap_or_default());
+    out.start_gauge("member_clock_offset_seconds", "The member's clock minus the cluster time.");
+    for member in &status.members {
+        if let Some(offset) = find_offset(&member.node) {
+            out.add_sample(&[("member", &member.node), ("address", &member.address)], offset);
+        }
+    }
 }
 
 fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &NodeStatus) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::report::{MemberStatus, RingStatus, VersionStatus};
+use coronet_net::report::{ClockStatus, MemberStatus, RingStatus, VersionStatus};
 use coronet_ring::{CoreId, KeyspaceId, NodeId};
 
 use super::hot_keys::{CountedKey, LargestValues};
@@ -66,6 +66,7 @@ pub(crate) struct ClusterReport {
     pub me: NodeId,
     pub ring: RingStatus,
     pub members: Vec<MemberStatus>,
+    pub clocks: ClockStatus,
     pub versions: VersionStatus,
     pub keyspaces: BTreeMap<KeyspaceId, String>,
     /// The cluster counters under their STATS names.

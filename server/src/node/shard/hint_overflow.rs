@@ -93,7 +93,7 @@ impl<E: NodeEnv> ShardInner<E> {
             true => 0,
             false => engine_key.len() + object.len(),
         };
-        let value = HintValue::new(engine_key, copy_bytes, self.env.wall_micros());
+        let value = HintValue::new(engine_key, copy_bytes, self.engine.wall_micros());
         self.hint_counts.record_write(target, value);
         value
     }
@@ -174,7 +174,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn put_partition_hint(&self, rpc_id: u64, hint: PartitionHint) -> coronet_lsm::Result<()> {
         let engine_key = hint.partition.0.to_be_bytes();
-        let value = HintValue::new(&engine_key, 0, self.env.wall_micros());
+        let value = HintValue::new(&engine_key, 0, self.engine.wall_micros());
         let mut batch = WriteBatch::new();
         let key = encode_hint_key(hint.target, hint.keyspace, &engine_key);
         let location = self.hints.put(&mut batch, &key, value, None);

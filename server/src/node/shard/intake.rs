@@ -453,9 +453,6 @@ impl<E: NodeEnv> ShardInner<E> {
 
     pub(super) fn tick(&self) {
         let now = self.env.now();
-        // The engine measures how long a step of the wall clock lasts, even while no request needs
-        // the time.
-        self.engine.wall_micros();
         for line in self.engine.take_incidents() {
             self.env.log(&line);
         }

@@ -70,6 +70,8 @@ pub(crate) async fn index_engine<E: NodeEnv>(
         ..options.clone()
     };
     let engine = Engine::open(env.clone(), dir, options).await?;
+    // No other node has confirmed the clock yet.
+    engine.keep_expired_for(std::time::Duration::MAX);
     let indexed = index_keyspaces(env, &engine, on_indexed).await;
     indexed.and(engine.close().await)
 }

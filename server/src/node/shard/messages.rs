@@ -58,6 +58,9 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::HintResponse { delivery, is_stored } => {
                 inner.on_hint_response(*delivery, is_stored);
             }
+            CoreMessage::Secondary(SecondaryMessage::Time(time)) => {
+                inner.clock.borrow_mut().adopt_time(&inner.engine, time, inner.env.now());
+            }
             // `NodeCore` passes control messages to the control core.
             CoreMessage::Control(_) | CoreMessage::Secondary(_) => {}
         }

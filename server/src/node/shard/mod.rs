@@ -32,6 +32,7 @@ mod admin;
 mod anti_entropy;
 mod checkpoint_files;
 mod clients;
+mod clock;
 mod commits;
 mod config;
 mod connection;
@@ -97,7 +98,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
-    CoreId, Dot, Hlc, HybridClock, PartitionId, PartitionMap, Replication, Subpartition, Topology,
+    CoreId, Dot, Hlc, PartitionId, PartitionMap, Replication, Subpartition, Topology,
 };
 
 use super::access::UserDirectory;
@@ -165,7 +166,7 @@ struct ShardInner<E: NodeEnv> {
     /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
     wire_limits: coronet_net::Limits,
-    clock: RefCell<HybridClock>,
+    clock: RefCell<clock::ShardClock>,
     connections: Connections,
     /// Empty if the node has no users.
     access: OnceCell<AccessControl<E>>,

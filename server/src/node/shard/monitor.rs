@@ -211,7 +211,7 @@ impl<E: NodeEnv> ShardInner<E> {
             most_written: monitor.writes.list_candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
-            hints: self.hint_counts.list_backlogs(self.env.wall_micros()),
+            hints: self.hint_counts.list_backlogs(self.engine.wall_micros()),
         })));
     }
 

@@ -9,6 +9,7 @@ use coronet_lsm::{Engine, SyncMode};
 use coronet_ring::{PartitionMap, PartitionMapError};
 
 use super::actors::Actors;
+use super::clock::CONFIRMATION_TIMEOUT;
 use super::commits::CommitQueue;
 use super::connections::Connections;
 use super::expiring::ExpiringKeyspaces;
@@ -50,6 +51,7 @@ impl<E: NodeEnv> Shard<E> {
     pub async fn open(env: E, dir: &Path, config: ShardConfig) -> Result<Self, OpenError> {
         let partition_map = PartitionMap::new(config.partitions, config.cores)?;
         let engine = Engine::open(env.clone(), dir, config.engine.clone()).await?;
+        engine.keep_expired_for(CONFIRMATION_TIMEOUT);
         // The keyspace of the hints is created last, so it shows that the engine has been in use.
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
         let own = partition_map.range_of(env.core());

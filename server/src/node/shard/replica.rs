@@ -287,10 +287,8 @@ impl<E: NodeEnv> ShardInner<E> {
         incoming: &[u8],
     ) -> Result<Vec<u8>, ReplicaError> {
         let incoming_object = ObjectRef::decode(incoming).map_err(|_| ReplicaError::Invalid)?;
-        // An error means that the timestamp is far ahead of this clock: the object is stored, but
-        // the clock does not advance.
         let latest = incoming_object.latest_hlc();
-        let _ = self.clock.borrow_mut().observe(latest, self.engine.wall_micros());
+        self.clock.borrow_mut().observe(&self.env, latest, self.engine.wall_micros());
         let mut object = Vec::new();
         let merged = merge(stored, incoming, &mut object).map_err(|_| ReplicaError::Corrupt)?;
         if seeded(Bug::MergeOverwrites) {

@@ -196,6 +196,14 @@ impl AntiEntropy {
         self.round.iter_mut().for_each(Round::skip_replica);
     }
 
+    /// Follows a step back of the cluster time. Otherwise past rounds would seem to cover the
+    /// writes that follow, and the stable point would pass them.
+    pub(super) fn move_rounds_back(&mut self, micros: u64) {
+        let seconds = micros.div_ceil(1_000_000);
+        self.round_started_at = self.round_started_at.saturating_sub(seconds);
+        self.counters.equal_at = self.counters.equal_at.saturating_sub(seconds);
+    }
+
     fn start_round(&mut self, scope: RoundScope, now: Micros, wall_micros: u64, duration: Micros) {
         self.last_round += 1;
         self.round_started_at = wall_micros / 1_000_000;
@@ -248,7 +256,7 @@ impl<E: NodeEnv> ClusterState<E> {
             let scope = self.build_repair_scope();
             self.anti_entropy.finish_round(is_equal, &scope);
             let duration = self.config.repair_interval.as_micros() as u64; // at most a day
-            self.anti_entropy.start_round(scope, now, self.env.wall_micros(), duration);
+            self.anti_entropy.start_round(scope, now, self.clock.now_micros(), duration);
         }
         self.start_sessions();
     }
@@ -410,7 +418,7 @@ impl<E: NodeEnv> ClusterState<E> {
             scope.keyspaces.dedup();
         }
         let now = to_micros(self.env.now());
-        self.anti_entropy.start_round(scope, now, self.env.wall_micros(), 0);
+        self.anti_entropy.start_round(scope, now, self.clock.now_micros(), 0);
         self.start_sessions();
         Ok(self.anti_entropy.last_round)
     }

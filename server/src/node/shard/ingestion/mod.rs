@@ -297,8 +297,7 @@ fn try_stage_copy<E: NodeEnv>(
     {
         return false;
     }
-    // An error means that the timestamp is far ahead of this clock, which then does not advance.
-    let _ = shard.clock.borrow_mut().observe(latest, shard.engine.wall_micros());
+    shard.clock.borrow_mut().observe(&shard.env, latest, shard.engine.wall_micros());
     let entry = StoredEntry { key, stored: None };
     shard.detect_lost_writes(keyspace, entry, &object.context(), Some(&object));
     shard.record_fallback_copy(keyspace, key);
