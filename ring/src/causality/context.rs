@@ -38,7 +38,10 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 14;
 const CHECK_BYTES: usize = 8;
 
-/// Most actors in the version vector of one key: 4 KiB when encoded.
+/// A single dot in the context of a read that has returned a typed value. Merges drop it.
+pub(crate) const TYPED_MARK: Dot = Dot { actor: Actor(u64::MAX), counter: 1 };
+
+/// Most actors of an encoded context, 4 KiB, and of a stored object under cluster version 1.
 pub const MAX_VECTOR_ENTRIES: usize = 256;
 
 /// Most single dots of an encoded context.
@@ -122,7 +125,8 @@ impl CausalContext {
     /// Whether this context has seen every write that `other` has. Single dots never add up to a
     /// vector entry, because an actor's counters have gaps.
     pub fn covers(&self, other: &CausalContext) -> bool {
-        self.vector.covers(&other.vector) && other.dots.iter().all(|dot| self.contains(*dot))
+        self.vector.covers(&other.vector)
+            && other.dots.iter().all(|dot| self.contains(*dot) || *dot == TYPED_MARK)
     }
 
     /// The highest counter seen of an actor, single dots included; 0 if none.
@@ -132,7 +136,7 @@ impl CausalContext {
     }
 
     fn drop_covered(&mut self) {
-        self.dots.retain(|dot| !self.vector.contains(*dot));
+        self.dots.retain(|dot| !self.vector.contains(*dot) && *dot != TYPED_MARK);
     }
 
     /// Adds one write, but not the writes between the vector and it.
@@ -150,6 +154,9 @@ impl CausalContext {
     /// unseen one. After a write nothing is lost, because the written object covers the dots of
     /// the context that came with the write.
     pub(crate) fn limit_dots(mut self, keep: Dot) -> Self {
+        if self.is_wide() {
+            self.trim_vector(|actor| actor == keep.actor);
+        }
         let mut excess = self.dots.len().saturating_sub(MAX_DOTS);
         self.dots.retain(|dot| {
             let drop = excess > 0 && *dot != keep;
@@ -157,6 +164,32 @@ impl CausalContext {
             !drop
         });
         self
+    }
+
+    pub(crate) fn is_wide(&self) -> bool {
+        self.vector.len() > MAX_VECTOR_ENTRIES
+    }
+
+    /// Retains the 256 entries of the highest rank. The object that the client has read still
+    /// rejects what the others cover.
+    #[cold]
+    pub(crate) fn trim_vector<Rank: Ord>(&mut self, rank: impl Fn(Actor) -> Rank) {
+        let mut entries = self.vector.entries().to_vec();
+        entries.sort_by_cached_key(|entry| (rank(entry.actor), entry.counter));
+        self.vector = entries.into_iter().rev().take(MAX_VECTOR_ENTRIES).collect();
+    }
+
+    /// Selects entries of the version vector.
+    pub fn retain_entries(&mut self, is_retained: impl Fn(Dot) -> bool) {
+        self.vector.retain(is_retained);
+    }
+
+    pub(crate) fn retain_dots(&mut self, is_retained: impl Fn(Dot) -> bool) {
+        self.dots.retain(|dot| is_retained(*dot));
+    }
+
+    pub(crate) fn is_typed(&self) -> bool {
+        self.dots.last() == Some(&TYPED_MARK)
     }
 
     pub fn contains(&self, dot: Dot) -> bool {

@@ -25,7 +25,7 @@
 //! until [`collection`](crate::collection) has shown that no copy needs it.
 //!
 //! Limits: client writes may leave [64 siblings](update::MAX_WRITE_SIBLINGS), merges
-//! [1024](object::MAX_SIBLINGS); a version vector has [256 entries](context::MAX_VECTOR_ENTRIES).
+//! [1024](object::MAX_SIBLINGS); a context has [256 entries](context::MAX_VECTOR_ENTRIES).
 
 pub mod amnesia;
 pub mod context;

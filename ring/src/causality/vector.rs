@@ -6,7 +6,7 @@ use super::dot::Dot;
 use crate::ids::Actor;
 
 /// An entry covers all writes of its actor up to its counter. Sorted by actor, searched by binary
-/// search: a vector has one entry per actor that issued writes, at most 256 when stored.
+/// search: a vector has one entry per actor that issued writes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct VersionVector {
     /// Inline up to one entry per replica and one spare; allocating them was 1 % of a write.
@@ -49,6 +49,10 @@ impl VersionVector {
             }
             Err(at) => self.entries.insert(at, dot),
         }
+    }
+
+    pub(crate) fn retain(&mut self, is_retained: impl Fn(Dot) -> bool) {
+        self.entries.retain(|entry| is_retained(*entry));
     }
 
     pub fn merge(&mut self, other: &VersionVector) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::retired::to_settled_mark;
 use crate::causality::context::CausalContext;
 use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
@@ -29,7 +30,7 @@ fn has_retired_actors(object: &ObjectRef<'_>) -> bool {
     }
     let active = collect_active_actors(object);
     let idle = list_context_entries(object).filter(|entry| !active.contains(&entry.actor));
-    idle.count() > MAX_IDLE_ENTRIES
+    idle.count() > MAX_IDLE_ENTRIES || data_types::find_unsettled_step(object).is_some()
 }
 
 fn list_context_entries(object: &ObjectRef<'_>) -> impl Iterator<Item = Dot> {
@@ -37,7 +38,7 @@ fn list_context_entries(object: &ObjectRef<'_>) -> impl Iterator<Item = Dot> {
 }
 
 /// Includes actors with a part in a typed value: the context of a removal must cover their dots.
-fn collect_active_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
+pub(crate) fn collect_active_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
     let mut actors = data_types::collect_actors(object);
     actors.extend(object.siblings().map(|sibling| sibling.dot.actor));
     actors
@@ -53,6 +54,9 @@ pub fn strip_garbage(object: &ObjectRef<'_>) -> Result<Option<Vec<u8>>, ObjectEr
     let mut context = CausalContext::new(vector.collect());
     let dots = object.dot_entries().filter(|dot| active.contains(&dot.actor));
     dots.for_each(|dot| context.observe(dot));
+    if let Some(step) = data_types::find_unsettled_step(object) {
+        context.observe_through(to_settled_mark(step));
+    }
     let siblings: Vec<_> = object.siblings().collect();
     let mut stripped = Vec::new();
     object::encode(&context, &siblings, &SupersededWrites::default(), &mut stripped)?;

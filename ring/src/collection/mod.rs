@@ -34,3 +34,4 @@
 pub mod cycles;
 pub mod forgotten;
 pub mod garbage;
+pub mod retired;

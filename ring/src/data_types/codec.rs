@@ -5,10 +5,11 @@
 //! | version | u8, 1 |
 //! | seen | list of dots |
 //! | entries | list of path, dot, kind u8, the fields of that kind of [`Content`] |
-//! | removals | list of dot, timestamp u64, list of seen dots, list of prefixes |
+//! | removals | list of dot, timestamp u64, list of seen dots, list of prefixes; [notes](super::notes) come last |
 //! | receipts | list of dot and the fields of a [`Receipt`]; the two times of evicted ones, u64 |
 //! | expiry | list of at most one: timestamp u64, expiry u64 |
 
+use super::notes::{list_notes, read_notes};
 use super::receipts::{Receipt, Receipts};
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState};
 use crate::bytes::Reader;
@@ -34,12 +35,7 @@ pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
         key.dot.write(into);
         write_content(content, into);
     });
-    write_list(state.removals.iter(), &mut bytes, |(dot, removal), into| {
-        dot.write(into);
-        write_u64(removal.hlc.0, into);
-        write_vector(&removal.seen, into);
-        write_list(removal.prefixes.iter(), into, write_bytes);
-    });
+    write_removals(state, &mut bytes);
     write_list(state.receipts.by_dot.iter(), &mut bytes, |(dot, receipt), into| {
         dot.write(into);
         write_receipt(receipt, into);
@@ -51,6 +47,23 @@ pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
         write_u64(chosen.expiry.0, into);
     });
     bytes
+}
+
+fn write_removals(state: &TypedState<'_>, into: &mut Vec<u8>) {
+    let notes = list_notes(state);
+    let count = (state.removals.len() + notes.len()) as u32; // a frame is below 4 GiB
+    into.extend_from_slice(&count.to_le_bytes());
+    let mut write = |dot: Dot, removal: &Removal<'_>| {
+        dot.write(into);
+        write_u64(removal.hlc.0, into);
+        write_vector(&removal.seen, into);
+        write_list(removal.prefixes.iter(), into, write_bytes);
+    };
+    state.removals.iter().for_each(|(dot, removal)| write(*dot, removal));
+    for (number, note) in (0..).zip(notes) {
+        let removal = Removal { hlc: Hlc(0), seen: note.dots, prefixes: vec![&note.prefix] };
+        write(Dot::new(Actor(number), 0), &removal);
+    }
 }
 
 pub(super) fn decode_state(bytes: &[u8]) -> Result<TypedState<'_>, ObjectError> {
@@ -77,7 +90,7 @@ fn read_state<'a>(
         let key = EntryKey { path: read_bytes(reader)?, dot: read_dot(reader)? };
         Some((key, read_content(reader)?))
     })?;
-    let removals = read_list(reader, |reader| {
+    let mut removals: Vec<_> = read_list(reader, |reader| {
         let dot = read_dot(reader)?;
         let hlc = Hlc(reader.u64()?);
         let seen = read_list(reader, &read_dot)?;
@@ -93,7 +106,12 @@ fn read_state<'a>(
         1 => Some(ChosenExpiry { chosen_at: Hlc(reader.u64()?), expiry: Expiry(reader.u64()?) }),
         _ => return None,
     };
-    Some(TypedState { seen, entries, removals, receipts, expiry })
+    let notes =
+        removals.extract_if(.., |(dot, _)| dot.counter == 0).map(|(_, note)| note).collect();
+    let removals = removals.into_iter().collect();
+    let mut state = TypedState { seen, entries, removals, receipts, expiry, ..Default::default() };
+    read_notes(notes, &mut state)?;
+    Some(state)
 }
 
 fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
@@ -190,7 +208,36 @@ pub(super) fn read_list<'a, T, List: FromIterator<T>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_types::consolidation::{Consolidation, Phase};
+    use crate::data_types::lifetime::Lifetime;
+    use crate::data_types::shares::{Deduction, Shares};
     use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn notes_have_fixed_bytes() {
+        let dot = |counter| Dot::new(Actor(1), counter);
+        let vector = |counter| VersionVector::from_iter([dot(counter)]);
+        let deduction = Deduction { since: 8, sum: -9, hlc: Hlc(10) };
+        let state = TypedState {
+            seen: [crate::collection::retired::to_settled_mark(dot(13))].into_iter().collect(),
+            lifetime: Lifetime { born: 2, written: 3, expired: vector(4), ended_by: Hlc(5) },
+            shares: Shares {
+                borders: [dot(6)].into(),
+                deductions: [(EntryKey { path: b"path", dot: dot(7) }, deduction)].into(),
+            },
+            consolidation: Some(Consolidation {
+                round: 11,
+                phase: Phase::Combined,
+                anchor: dot(12),
+                step: dot(13),
+                sealed: vector(14),
+                combined_at: Some(dot(15)),
+            }),
+            ..TypedState::default()
+        };
+        let bytes = pin_bytes("typed.notes", &encode_state(&state));
+        assert_eq!(decode_state(&bytes), Ok(state));
+    }
 
     #[test]
     fn typed_state_has_fixed_bytes() {
@@ -220,6 +267,7 @@ mod tests {
                 retries_evicted_until: 16,
             },
             expiry: Some(ChosenExpiry { chosen_at: Hlc(17), expiry: Expiry(18) }),
+            ..TypedState::default()
         };
         let bytes = pin_bytes("typed.state", &encode_state(&state));
         assert_eq!(decode_state(&bytes), Ok(state));

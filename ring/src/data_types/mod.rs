@@ -14,16 +14,22 @@
 //!
 //! A state has *receipts* of recent mutations. By them a replica recognizes a retry, and a merge
 //! recognizes *twins*: one mutation that two replicas have applied. Increments without a receipt
-//! are folded into one *share* per actor.
+//! are folded into one *share* per actor. A *consolidation* moves the entries of many actors under
+//! one dot.
 //!
 //! Invariants: a sibling never changes, so copies that have seen the same writes have the same
 //! bytes. The vector of an object retains every actor that has an entry. Of twin increments, all
 //! replicas count the same one.
 
 mod codec;
+mod consolidation;
+mod lifetime;
 mod mutation;
+mod notes;
 mod path;
 mod receipts;
+mod removal;
+mod shares;
 mod state;
 mod value;
 mod write;
@@ -34,11 +40,15 @@ mod tests;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use receipts::MAX_RECEIPTS;
 pub use value::{DataType, TypedValue};
-pub use write::{Issuer, apply, apply_at, is_typed_write};
+pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
 
 use std::collections::BTreeSet;
 
-use crate::{Actor, Conflicts, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, select_visible};
+use crate::collection::retired::{MAX_UNWORN_ACTORS, to_settled_mark};
+use crate::{
+    Actor, Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, select_visible,
+};
+use consolidation::Phase;
 use state::TypedState;
 
 /// The merged value of the typed siblings, if any. `now`: milliseconds since the Unix epoch.
@@ -86,11 +96,22 @@ pub fn read_siblings<'a>(
     Ok(siblings)
 }
 
-/// The actors that have an entry in a typed sibling.
+/// The step of a consolidation that waits for the cycles of collection.
+pub(crate) fn find_unsettled_step(object: &ObjectRef<'_>) -> Option<Dot> {
+    object.vector_entries().nth(MAX_UNWORN_ACTORS)?;
+    TypedState::load(object, 0).ok()?.consolidation?.find_unsettled_step(&object.vector())
+}
+
+/// The actors that have an entry in a typed sibling, or that its consolidation needs.
 pub(crate) fn collect_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
     let typed = object.siblings().filter(|sibling| sibling.typed);
     let states = typed.filter_map(|sibling| codec::decode_state(sibling.value).ok());
     let mut actors = BTreeSet::new();
-    actors.extend(states.flat_map(|state| state.entries.into_keys()).map(|key| key.dot.actor));
+    for state in states {
+        actors.extend(state.entries.keys().map(|key| key.dot.actor));
+        if let Some(open) = state.consolidation.filter(|it| it.phase != Phase::Finished) {
+            actors.extend([open.anchor.actor, to_settled_mark(open.step).actor]);
+        }
+    }
     actors
 }

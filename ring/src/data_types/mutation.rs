@@ -12,7 +12,7 @@ pub const MAX_PATH_FIELDS: usize = 8;
 /// No mutation grows a value beyond this size, because each one rewrites all of it on a data core.
 pub const MAX_TYPED_BYTES: usize = 1 << 20;
 
-/// Leaves 32 of the 256 entries of a version vector to merges and removals.
+/// The limit of cluster version 1. Leaves 32 of the 256 entries of a version vector to merges and removals.
 pub(super) const MAX_ACTORS: usize = 224;
 
 /// The mutation was not applied.
@@ -28,8 +28,8 @@ pub enum MutationError {
     )]
     TooLarge,
     #[error(
-        "{MAX_ACTORS} incarnations of nodes have written the key, the limit: copy its value to a \
-         new key"
+        "{MAX_ACTORS} incarnations of nodes have written the key, the limit of cluster version \
+         1: raise the version, see docs/UPGRADING.md"
     )]
     TooManyActors,
     #[error(

@@ -7,7 +7,7 @@ use crate::causality::superseded::TOKEN_AGE_MICROS;
 use crate::{Dot, Hlc, VersionVector};
 
 /// Most receipts of one actor's first attempts, and of all retries. A crashed replica returns under
-/// a new actor and retries are rare, so the receipts of both twins outlast a crash.
+/// a new actor, so its receipts outlast the crash.
 pub const MAX_RECEIPTS: usize = 32;
 
 /// Most receipts in one state: those of retries, of three replicas and of one retired actor.

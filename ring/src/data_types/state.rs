@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use coronet_probe::{Bug, seeded};
 
 use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
+use super::consolidation::Consolidation;
+use super::lifetime::Lifetime;
 use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
 use super::receipts::{Receipts, collect_seen_twins};
+use super::shares::Shares;
 use super::value::{DataType, TypedValue};
 use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
 
@@ -55,7 +58,7 @@ impl Content<'_> {
         }
     }
 
-    fn is_counter(&self) -> bool {
+    pub fn is_counter(&self) -> bool {
         !matches!(self, Content::Member | Content::Register { .. })
     }
 }
@@ -83,7 +86,7 @@ pub(super) struct ChosenExpiry {
     pub expiry: Expiry,
 }
 
-type Entry<'a> = (EntryKey<'a>, Content<'a>);
+pub(super) type Entry<'a> = (EntryKey<'a>, Content<'a>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct TypedState<'a> {
@@ -92,56 +95,71 @@ pub(super) struct TypedState<'a> {
     pub removals: BTreeMap<Dot, Removal<'a>>,
     pub receipts: Receipts,
     pub expiry: Option<ChosenExpiry>,
+    pub lifetime: Lifetime,
+    pub shares: Shares<'a>,
+    pub consolidation: Option<Consolidation>,
 }
 
 impl<'a> TypedState<'a> {
     /// Merges the typed siblings. They expire together, or the removals of one would be undone.
     /// `now`: milliseconds since the Unix epoch.
     pub fn load(object: &ObjectRef<'a>, now: u64) -> Result<Self, ObjectError> {
-        let mut siblings: Vec<_> = object.siblings().filter(|sibling| sibling.typed).collect();
-        siblings.sort_by_key(|sibling| sibling.hlc);
+        let mut states = Vec::with_capacity(object.len());
+        for sibling in object.siblings().filter(|sibling| sibling.typed) {
+            let mut state = decode_state(sibling.value)?;
+            if state.lifetime.written == 0 {
+                state.lifetime.written = sibling.hlc.micros() / 1000;
+                state.lifetime.born = state.lifetime.written;
+            }
+            states.push((sibling, state));
+        }
+        states.sort_by_key(|(sibling, state)| (state.lifetime.written, sibling.hlc));
         let mut merged = TypedState::default();
         let mut last_expiry = None;
-        for (at, sibling) in siblings.iter().enumerate() {
-            let state = decode_state(sibling.value)?;
-            // A write after the expiry begins a new value.
-            if at == 0 || merged.has_expired(last_expiry, now.min(sibling.hlc.micros() / 1000)) {
+        for (at, (sibling, state)) in states.into_iter().enumerate() {
+            if at == 0 {
                 merged = state;
-                last_expiry = None;
             } else {
+                if merged.has_ended_before(&state, last_expiry, now) {
+                    merged.expire();
+                    last_expiry = None;
+                }
                 merged.merge(state);
             }
             last_expiry = last_expiry.max((!sibling.tombstone).then_some(sibling.expiry));
         }
         if merged.has_expired(last_expiry, now) {
-            return Ok(TypedState::default());
-        }
-        if object.len() > 1 {
+            merged.expire();
+        } else if object.len() > 1 {
             merged.cancel_twins();
+            merged.apply_deductions();
             merged.repeat_removals();
         }
         Ok(merged)
     }
 
-    /// `last_expiry`: the latest one of the siblings with a value.
-    fn has_expired(&self, last_expiry: Option<Expiry>, now: u64) -> bool {
-        let expiry = self.expiry.map(|chosen| chosen.expiry).or(last_expiry);
-        expiry.is_some_and(|expiry| expiry.has_passed(now))
-    }
-
-    /// Commutative, associative and idempotent.
-    pub fn merge(&mut self, other: TypedState<'a>) {
+    /// Commutative and idempotent; associative among states of one lifetime.
+    pub fn merge(&mut self, mut other: TypedState<'a>) {
+        self.adopt_consolidation(&other);
+        other.adopt_consolidation(self);
+        let own_extended = other.find_extended_writes(self);
+        let other_extended = self.find_extended_writes(&other);
+        self.merge_lifetime(&other);
         let is_union = seeded(Bug::RemovedMemberReturns);
         self.entries.retain(|key, _| {
-            !other.seen.contains(key.dot) || other.entries.contains_key(key) || is_union
+            !other.seen.contains(key.dot)
+                || other.entries.contains_key(key)
+                || own_extended.contains(key.dot)
+                || is_union
         });
         for (key, content) in other.entries {
             if let Some(own) = self.entries.get_mut(&key) {
                 *own = content.max(*own);
-            } else if !self.seen.contains(key.dot) || is_union {
+            } else if !self.seen.contains(key.dot) || other_extended.contains(key.dot) || is_union {
                 self.entries.insert(key, content);
             }
         }
+        self.shares.merge(other.shares);
         self.seen.merge(&other.seen);
         self.removals.extend(other.removals);
         self.receipts.merge(other.receipts);
@@ -174,14 +192,18 @@ impl<'a> TypedState<'a> {
     pub fn apply_removal(&mut self, removal: &Removal<'a>, twins: &[Vec<Dot>]) {
         let seen_twins = collect_seen_twins(twins, &removal.seen);
         let entries = removal.prefixes.iter().flat_map(|prefix| self.list_entries(prefix));
+        let mut increments = Vec::new();
         for (key, content) in entries.collect::<Vec<_>>() {
             let is_twin = seen_twins.contains(&key.dot);
             if removal.seen.contains(key.dot) || (is_twin && !content.is_counter()) {
                 self.entries.remove(&key);
+                increments.extend(content.is_counter().then_some((key, content)));
             } else if is_twin && matches!(content, Content::Increment(_)) {
                 self.entries.insert(key, Content::Canceled);
             }
         }
+        increments.sort_unstable();
+        self.shares.record_removal(&increments, removal.hlc);
     }
 
     pub fn list_entries(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
@@ -228,7 +250,7 @@ impl<'a> TypedState<'a> {
         waiting.map(Removal::measure_size).sum()
     }
 
-    fn has_receipt(&self, dot: Dot) -> bool {
+    pub fn has_receipt(&self, dot: Dot) -> bool {
         self.receipts.by_dot.contains_key(&dot)
     }
 
@@ -251,18 +273,10 @@ impl<'a> TypedState<'a> {
     pub fn trim_history(&mut self, now: Hlc, stable_point: u64) {
         self.receipts.evict_oldest(stable_point);
         self.evict_removals(now);
-        let counters: Vec<_> =
-            self.list_entries(&[]).filter(|(_, content)| content.is_counter()).collect();
-        for run in
-            counters.chunk_by(|(a, _), (b, _)| a.path == b.path && a.dot.actor == b.dot.actor)
-        {
-            let last = run.iter().rposition(|(key, _)| !self.has_receipt(key.dot));
-            let Some(last) = last else { continue };
-            for (key, _) in &run[..last] {
-                self.entries.remove(key);
-            }
-            self.entries.insert(run[last].0, fold_increments(&run[..=last]));
+        if !self.shares.deductions.is_empty() {
+            self.shares.evict_deductions(stable_point);
         }
+        self.fold_shares();
     }
 
     pub fn build_value(&self) -> Option<TypedValue> {
@@ -270,26 +284,8 @@ impl<'a> TypedState<'a> {
     }
 }
 
-fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 {
+pub(super) fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 {
     entries.fold(0, |sum, (_, content)| sum.saturating_add(content.amount()))
-}
-
-/// The content that replaces the oldest entries of one actor in one counter.
-fn fold_increments<'a>(run: &[Entry<'a>]) -> Content<'a> {
-    let mut earliest = None;
-    let mut left_out = 0_u32;
-    for (key, content) in run {
-        match *content {
-            Content::Share { since, canceled, .. } => {
-                earliest.get_or_insert(since);
-                left_out = left_out.saturating_add(canceled);
-            }
-            Content::Canceled => left_out = left_out.saturating_add(1),
-            _ => earliest = earliest.or(Some(key.dot.counter)),
-        }
-    }
-    let Some(since) = earliest else { return Content::Canceled };
-    Content::Share { since, canceled: left_out, sum: sum_amounts(run.iter().copied()) }
 }
 
 /// The value of sorted entries whose paths are equal up to the offset `start`.

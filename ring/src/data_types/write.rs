@@ -1,17 +1,23 @@
 //! Applies a mutation or a deletion to a typed value, on the issuing replica.
 
+use coronet_probe::{Bug, seeded};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::encode_state;
+use super::lifetime::Lifetime;
 use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 use super::path::{Targets, list_targets};
 use super::receipts::Receipt;
+use super::removal::find_read_writes;
+use super::shares::Shares;
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
 use crate::causality::object;
 use crate::causality::update::{
     AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, check_age,
     find_earlier_attempt, issue_dot,
 };
+use crate::collection::retired::MAX_ACTORS_OF_ONLY_NODE;
 use crate::{CausalContext, Conflicts, Dot, Expiry, Hlc, ObjectRef, SiblingRef, select_visible};
 
 /// What a write needs to know of the issuing replica.
@@ -25,14 +31,32 @@ pub struct Issuer {
     pub can_have_imports: bool,
 }
 
-/// Whether the write is a mutation, or deletes an object with typed siblings and no plain value.
+/// What a write needs to know of the cluster and the keyspace.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Surroundings {
+    /// The wall clock, which judges expiry.
+    pub wall_micros: u64,
+    /// Whether all nodes of the cluster understand the notes of a state.
+    pub can_write_notes: bool,
+    /// Whether another node, of any region, may have a copy or apply an attempt.
+    pub has_peers: bool,
+    /// The stable point says nothing of stale nodes.
+    pub has_stale_nodes: bool,
+    /// Whether the replica may have dropped an expired object of the key.
+    pub can_have_expired: bool,
+}
+
+/// Whether the write is a mutation, or deletes a typed value that the replica or the client has seen.
 #[inline]
 pub fn is_typed_write(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
     if change.value.is_some() {
         return change.kind.is_mutation();
     }
+    if change.context.is_some_and(CausalContext::is_typed) {
+        return true;
+    }
     let Some(Ok(object)) = stored.map(ObjectRef::decode) else { return false };
-    object.siblings().any(|sibling| sibling.typed) && object.values().all(|sibling| sibling.typed)
+    object.siblings().any(|sibling| sibling.typed && (!sibling.tombstone || object.is_deleted()))
 }
 
 /// [`apply_at`] for a replica whose two clocks agree.
@@ -45,7 +69,7 @@ pub fn apply(
     apply_at(stored_bytes, change, issuer, issuer.now.micros(), into)
 }
 
-/// Appends the object after a [typed write](is_typed_write) to `into`. The wall clock judges expiry.
+/// [`apply_in`] without notes and peers.
 pub fn apply_at(
     stored_bytes: Option<&[u8]>,
     change: &Change<'_>,
@@ -53,6 +77,19 @@ pub fn apply_at(
     wall_micros: u64,
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
+    let surroundings = Surroundings { wall_micros, ..Surroundings::default() };
+    apply_in(stored_bytes, change, issuer, surroundings, into)
+}
+
+/// Appends the object after a [typed write](is_typed_write) to `into`.
+pub fn apply_in(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    issuer: Issuer,
+    surroundings: Surroundings,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    let wall_micros = surroundings.wall_micros;
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mutation = change.value.map(Mutation::decode).transpose()?;
     let mutation = mutation.as_ref();
@@ -71,6 +108,7 @@ pub fn apply_at(
         stored,
         change,
         issuer,
+        surroundings,
         mutation,
         targets: &targets,
         state,
@@ -83,7 +121,9 @@ pub fn apply_at(
     write.check_type()?;
     write.state.seen = write.context.vector().clone();
     let old_size = write.state.measure_entries();
+    write.update_lifetime();
     let result = write.change_entries()?;
+    write.consolidate_actors();
     // With a new timestamp, last write wins would hide a plain value that this replica has missed.
     let is_noop = mutation.is_some()
         && !stored.values().any(|sibling| sibling.typed)
@@ -122,6 +162,7 @@ struct TypedWrite<'a> {
     stored: ObjectRef<'a>,
     change: &'a Change<'a>,
     issuer: Issuer,
+    surroundings: Surroundings,
     /// `None` deletes.
     mutation: Option<&'a Mutation>,
     targets: &'a Targets<'a>,
@@ -150,6 +191,15 @@ impl<'a> TypedWrite<'a> {
         self.change.context.is_some_and(|seen| !self.stored.vector().covers(seen.vector()))
     }
 
+    /// Whether another node may hold or receive an earlier attempt whose entries would add to those
+    /// of this one. Only receipts could pair the two, and that node may outrun its receipts.
+    fn can_become_twin(&self) -> bool {
+        self.is_retry()
+            && self.surroundings.has_peers
+            && self.mutation.is_some_and(|it| !it.is_removal() && it.op != MutationOp::Touch)
+            && !seeded(Bug::IncrementCountedTwice)
+    }
+
     /// Refuses a write that may have been applied before, or would undo later ones.
     fn check_order(&self) -> Result<(), ChangeError> {
         let change = self.change;
@@ -161,7 +211,9 @@ impl<'a> TypedWrite<'a> {
             }
         };
         check_age(&self.stored, &self.stored.superseded(), &Change { replace, ..*change })?;
-        if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry()) {
+        if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry())
+            || self.can_become_twin()
+        {
             return Err(ChangeError::TooOld);
         }
         let now = self.wall;
@@ -175,7 +227,7 @@ impl<'a> TypedWrite<'a> {
         let conflicts =
             if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
         let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
-        if values.any(|sibling| !sibling.typed)
+        if (self.mutation.is_some() && values.any(|sibling| !sibling.typed))
             || self.targets.keys().any(|path| self.state.has_other_type(path))
         {
             return Err(MutationError::WrongType);
@@ -195,25 +247,54 @@ impl<'a> TypedWrite<'a> {
             return Err(MutationError::TooLarge);
         }
         let actors = self.context.vector().len();
-        if !is_removal && actors > MAX_ACTORS.max(self.stored.vector_entries().count()) {
+        if !is_removal
+            && !self.surroundings.can_write_notes
+            && actors > MAX_ACTORS.max(self.stored.vector_entries().count())
+        {
             return Err(MutationError::TooManyActors);
         }
         Ok(())
     }
 
+    fn update_lifetime(&mut self) {
+        let Surroundings { wall_micros, can_write_notes, can_have_expired, .. } = self.surroundings;
+        let can_expire = can_have_expired
+            || self.change.ttl.is_some()
+            || self.change.expiry.is_some()
+            || self.state.expiry.is_some()
+            || !self.state.lifetime.expired.is_empty();
+        if can_write_notes && can_expire {
+            self.state.record_write_time(&self.stored.vector(), self.dot, wall_micros / 1000);
+        } else {
+            self.state.lifetime = Lifetime::default();
+        }
+    }
+
+    fn consolidate_actors(&mut self) {
+        // A partner region may run a release that would take combined entries for removed ones.
+        if !self.surroundings.can_write_notes || self.issuer.can_have_imports {
+            return;
+        }
+        if !self.surroundings.has_peers && self.state.seen.len() > MAX_ACTORS_OF_ONLY_NODE {
+            self.state.consolidate_at_once(self.dot);
+        } else {
+            self.state.advance_consolidation(&self.stored, self.dot);
+        }
+    }
+
     /// Returns the result for the client.
-    fn change_entries(&mut self) -> Result<i64, MutationError> {
+    fn change_entries(&mut self) -> Result<i64, ChangeError> {
         let existed = self.count_existing_targets();
         let time = self.first_attempt();
         match self.mutation.map(|mutation| &mutation.op) {
-            Some(MutationOp::Increment(amount)) => return self.increment_counter(*amount),
+            Some(MutationOp::Increment(amount)) => return Ok(self.increment_counter(*amount)?),
             Some(MutationOp::Touch) => return Ok(self.state.has_value(&[]).into()),
             Some(MutationOp::Add(_)) => self.replace_entries(|_| Content::Member),
             Some(MutationOp::Assign(_) | MutationOp::AssignFields(_)) => {
                 self.replace_entries(|value| Content::Register { time, value });
             }
             Some(MutationOp::Remove(_) | MutationOp::RemoveFields(_)) | None => {
-                self.remove_entries();
+                self.remove_entries()?;
             }
         }
         Ok(self.count_existing_targets().abs_diff(existed) as i64) // fewer than 2^20 targets
@@ -246,11 +327,16 @@ impl<'a> TypedWrite<'a> {
         }
     }
 
-    fn remove_entries(&mut self) {
+    fn remove_entries(&mut self) -> Result<(), ChangeError> {
         let seen = match self.change.context {
-            Some(context) => context.vector().clone(),
+            Some(context) => find_read_writes(&self.stored, &self.state, context, self.targets)
+                .ok_or(ChangeError::Changed)?,
             None => self.stored.vector(),
         };
+        if self.mutation.is_none() {
+            // A deletion also holds against a copy whose lifetime was extended.
+            self.state.lifetime.expired.retain(|bound| !seen.contains(bound));
+        }
         let is_waiting = self.is_waiting();
         let mut prefixes: Vec<&[u8]> = self.targets.keys().map(Vec::as_slice).collect();
         prefixes.retain(|prefix| is_waiting || self.state.has_value(prefix));
@@ -259,6 +345,7 @@ impl<'a> TypedWrite<'a> {
             self.state.apply_removal(&removal, &self.state.receipts.list_twins());
             self.state.removals.insert(self.dot, removal);
         }
+        Ok(())
     }
 
     fn record_receipt(&mut self, result: i64, expiry: Expiry) {
@@ -276,20 +363,34 @@ impl<'a> TypedWrite<'a> {
         self.state.receipts.by_dot.insert(self.dot, receipt);
         // The stable point says nothing of twins in other regions, or of values that expire, which
         // anti-entropy skips.
-        let is_covered = expiry == Expiry::NEVER && !self.issuer.can_have_imports;
+        let is_covered = expiry == Expiry::NEVER
+            && !self.issuer.can_have_imports
+            && !self.surroundings.has_stale_nodes;
         let attempt = self.change.attempt.filter(|_| is_covered);
         let stable_point = attempt.map_or(0, |attempt| attempt.stable_point);
         self.state.trim_history(self.hlc, stable_point);
+        if !self.surroundings.can_write_notes && self.state.consolidation.is_none() {
+            self.state.shares = Shares::default();
+        }
     }
 
     /// The expiry that a client has set lasts as long as the value; without one, each write starts
-    /// the keyspace's time to live again. That counts from the timestamp, with which
-    /// [`TypedState::load`] tells a concurrent write from one after the expiry.
+    /// the keyspace's time to live again. Without notes that counts from the timestamp, by which
+    /// [`TypedState::load`] then tells a concurrent write from one after the expiry.
     fn update_expiry(&mut self) -> Expiry {
         let requested =
             self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
-        self.state.expiry.map_or(Expiry::after(self.hlc, self.change.ttl), |chosen| chosen.expiry)
+        let now = if self.surroundings.can_write_notes { self.wall } else { self.hlc };
+        self.state.expiry.map_or(Expiry::after(now, self.change.ttl), |chosen| chosen.expiry)
+    }
+
+    /// Whether the sibling is outside the context of a deletion, which leaves it.
+    fn is_concurrent_plain_value(&self, old: &SiblingRef<'_>) -> bool {
+        let has_context = self.mutation.is_none() && self.change.context.is_some();
+        has_context
+            && !(old.typed || old.tombstone || self.change.replace)
+            && self.change.has_missed(old, self.wall)
     }
 
     fn encode_object(
@@ -300,7 +401,7 @@ impl<'a> TypedWrite<'a> {
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let tombstone = !self.state.has_value(&[]);
-        let siblings = [SiblingRef {
+        let own = SiblingRef {
             dot: self.dot,
             hlc: written,
             tombstone,
@@ -310,21 +411,32 @@ impl<'a> TypedWrite<'a> {
             token: self.change.token.filter(|_| tombstone && self.mutation.is_none()),
             expiry,
             value: &encode_state(&self.state),
-        }];
+        };
+        let mut siblings = SmallVec::<[SiblingRef<'_>; 1]>::from_buf([own]);
         let mut superseded = self.stored.superseded();
-        self.stored.siblings().for_each(|old| superseded.add(&old, false));
+        for old in self.stored.siblings() {
+            match self.is_concurrent_plain_value(&old) {
+                true => siblings.insert(siblings.partition_point(|it| it.dot < old.dot), old),
+                false => superseded.add(&old, false),
+            }
+        }
+        if self.surroundings.has_peers && self.mutation.is_none_or(Mutation::is_removal) {
+            // A replica that misses the removal may extend the lifetime. So the object outlasts its
+            // expiry until collection has shown that all replicas have it.
+            superseded.add(&SiblingRef { expiry: Expiry::NEVER, token: None, ..own }, false);
+        }
         superseded.prune_tokens(&siblings);
         object::encode(&self.context, &siblings, &superseded, into)?;
-        let context = match tombstone {
+        let context = match tombstone && siblings.len() == 1 {
             true => self.context.limit_dots(self.dot),
-            false => self.change.context.cloned().unwrap_or_default(),
+            false => self.change.context.cloned().unwrap_or_default().limit_dots(self.dot),
         };
         Ok(AppliedChange {
             context,
             hlc: self.hlc,
             is_retry: false,
             dot: Some(self.dot),
-            siblings: 1,
+            siblings: siblings.len(),
             result: self.mutation.map(|_| result),
         })
     }

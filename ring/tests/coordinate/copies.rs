@@ -1,6 +1,6 @@
 //! Reads of copies that cannot be decoded or merged.
 
-use coronet_ring::causality::context::MAX_VECTOR_ENTRIES;
+use coronet_ring::causality::object::MAX_STORED_ACTORS;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
@@ -13,9 +13,9 @@ use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 
 use crate::world::build_get_request;
 
-/// An object written by 256 actors, the limit of a version vector.
+/// An object written by 65,535 actors, the limit of a version vector.
 fn encode_object(first_actor: u64) -> Vec<u8> {
-    let actors = first_actor..first_actor + MAX_VECTOR_ENTRIES as u64;
+    let actors = first_actor..first_actor + MAX_STORED_ACTORS as u64;
     let context = CausalContext::new(actors.map(|actor| Dot::new(Actor(actor), 1)).collect());
     let mut bytes = Vec::new();
     Object { context, ..Object::default() }.encode(&mut bytes).unwrap();

@@ -42,14 +42,16 @@ impl ObjectView {
     ) -> Result<Status, ObjectError> {
         let object = decode_object(stored)?;
         let mut status = Status::NotFound;
+        let mut is_typed = false;
         for sibling in select_visible(&object, self.conflicts, self.now) {
+            is_typed |= sibling.typed;
             let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
             if let Some(sibling) = to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry) {
                 status = Status::Ok;
                 reply.push(sibling);
             }
         }
-        reply.finish(|into| self.write_context(&object, into));
+        reply.finish(|into| self.write_context(&object, is_typed, into));
         Ok(status)
     }
 
@@ -76,9 +78,9 @@ impl ObjectView {
         if siblings.peek().is_some() {
             let mut reply = writer.push_found(index);
             siblings.for_each(|sibling| reply.push(sibling));
-            reply.finish(|into| self.write_context(&object, into));
+            reply.finish(|into| self.write_context(&object, is_typed, into));
         } else {
-            writer.push_not_found(index, |into| self.write_context(&object, into));
+            writer.push_not_found(index, |into| self.write_context(&object, is_typed, into));
         }
         Ok(())
     }
@@ -93,11 +95,14 @@ impl ObjectView {
         }))
     }
 
-    fn write_context(&self, object: &ObjectRef<'_>, into: &mut Vec<u8>) {
+    fn write_context(&self, object: &ObjectRef<'_>, is_typed: bool, into: &mut Vec<u8>) {
         if object.is_empty() && seeded(Bug::AbsentWithoutContext) {
             return;
         }
-        object.encode_context(self.hash, self.context_secret, into);
+        match is_typed {
+            true => object.encode_typed_context(self.hash, self.context_secret, into),
+            false => object.encode_context(self.hash, self.context_secret, into),
+        }
     }
 }
 

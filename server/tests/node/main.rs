@@ -20,3 +20,4 @@ mod relay;
 mod replicas;
 mod resp;
 mod support;
+mod wear;

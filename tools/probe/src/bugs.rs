@@ -134,6 +134,8 @@ crate::named_enum! {
         IncrementCountedTwice = "increment-counted-twice",
         /// Concurrent states of a typed value merge to the union of their entries.
         RemovedMemberReturns = "removed-member-returns",
+        /// A typed value combines the entries of its actors without waiting for the other copies.
+        ActorsCombinedEarly = "actors-combined-early",
         /// A restore takes the copy of one node instead of merging all.
         RestoreReadsOneCopy = "restore-reads-one-copy",
         /// A restore takes a key that was just deleted for an unknown one.

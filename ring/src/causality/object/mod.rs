@@ -25,6 +25,7 @@
 //! Siblings are stored ascending by dot, so that equal objects have equal bytes.
 
 mod owned;
+mod read_context;
 
 pub use owned::{Object, Sibling};
 
@@ -56,6 +57,9 @@ const FLAG_TYPED: u8 = 16;
 /// between replicas do not fail.
 pub const MAX_SIBLINGS: usize = 1024;
 
+/// Most actors of a stored object. More than [`MAX_VECTOR_ENTRIES`] need cluster version 2.
+pub const MAX_STORED_ACTORS: usize = u16::MAX as usize;
+
 /// Most single dots of a stored object. They come with contexts of writes that left concurrent
 /// siblings, and disappear when the replica merges the object of the replica that issued them.
 pub const MAX_SINGLE_DOTS: usize = 1024;
@@ -80,8 +84,9 @@ pub enum ObjectError {
     Extension(#[from] ExtensionError),
     #[error(
         "object exceeds a limit of its format: {siblings} of {MAX_SIBLINGS} siblings, {vector} of \
-         {MAX_VECTOR_ENTRIES} vector entries, {dots} of {MAX_SINGLE_DOTS} dots beyond the vector, \
-         largest value {value} bytes of 4 GiB; resolve the siblings of the key"
+         {MAX_STORED_ACTORS} vector entries ({MAX_VECTOR_ENTRIES} under cluster version 1), {dots} \
+         of {MAX_SINGLE_DOTS} dots beyond the vector, largest value {value} bytes of 4 GiB; resolve \
+         the siblings of the key, and check that garbage is collected"
     )]
     TooLarge {
         siblings: usize,
@@ -210,7 +215,7 @@ impl<'a> ObjectRef<'a> {
         let count = usize::from(reader.u16().ok_or(ObjectError::Length)?);
         let entries = usize::from(reader.u16().ok_or(ObjectError::Length)?);
         let single = usize::from(reader.u16().ok_or(ObjectError::Length)?);
-        if count > MAX_SIBLINGS || entries > MAX_VECTOR_ENTRIES || single > MAX_SINGLE_DOTS {
+        if count > MAX_SIBLINGS || single > MAX_SINGLE_DOTS {
             return Err(ObjectError::Malformed);
         }
         let vector = reader.take(entries * DOT_BYTES).ok_or(ObjectError::Length)?;
@@ -290,6 +295,9 @@ impl<'a> ObjectRef<'a> {
     /// next write supersedes what it has read. A superseded write that another replica still has
     /// may then come back as a sibling; an unseen one is never superseded.
     pub fn encode_context(&self, key_hash: u64, secret: u64, into: &mut Vec<u8>) {
+        if self.vector.len() > MAX_VECTOR_ENTRIES * DOT_BYTES {
+            return self.encode_trimmed_context(false, key_hash, secret, into);
+        }
         let mut sibling_dots = Vec::new();
         let mut dots = self.dots;
         if dots.len() > MAX_DOTS * DOT_BYTES {
@@ -298,7 +306,7 @@ impl<'a> ObjectRef<'a> {
             single.take(MAX_DOTS).for_each(|dot| dot.write(&mut sibling_dots));
             dots = &sibling_dots;
         }
-        // The casts are safe: `decode` bounds the vector, `MAX_DOTS` the dots.
+        // The casts are safe: vector and dots are within the limits of a context.
         let counts = EntryCounts {
             vector: (self.vector.len() / DOT_BYTES) as u16,
             dots: (dots.len() / DOT_BYTES) as u16,
@@ -348,6 +356,12 @@ impl<'a> ObjectRef<'a> {
             superseded: self.superseded(),
         }
     }
+}
+
+/// The entries in the version vector of an encoded object; 0 if it has no header.
+#[inline]
+pub fn count_actors(object: &[u8]) -> usize {
+    object.first_chunk::<6>().map_or(0, |[.., low, high]| u16::from_le_bytes([*low, *high]).into())
 }
 
 /// Vector entries must ascend by actor; single dots must ascend and lie beyond the vector.
@@ -408,7 +422,7 @@ pub fn encode(
     let vector = context.vector().entries();
     let dots = context.dots();
     if siblings.len() > MAX_SIBLINGS
-        || vector.len() > MAX_VECTOR_ENTRIES
+        || vector.len() > MAX_STORED_ACTORS
         || dots.len() > MAX_SINGLE_DOTS
         || u32::try_from(value).is_err()
     {
@@ -421,7 +435,7 @@ pub fn encode(
     into.reserve(HEADER_BYTES + (vector.len() + dots.len()) * DOT_BYTES + bytes);
     let start = into.len();
     into.extend_from_slice(&[VERSION, 0]);
-    // The casts are safe: each count is at most 1024.
+    // The casts are safe: the counts are checked above.
     into.extend_from_slice(&(siblings.len() as u16).to_le_bytes());
     into.extend_from_slice(&(vector.len() as u16).to_le_bytes());
     into.extend_from_slice(&(dots.len() as u16).to_le_bytes());

@@ -117,6 +117,13 @@ impl PutCoordinator {
                     self.slots[at].state = SlotState::Stored;
                 }
             }
+            // Only the slow replica can apply the mutation, and it may still respond.
+            ReplicaResponse::Refused(ReplicaError::TooOld)
+                if self.is_mutation_pending_beside(at) =>
+            {
+                self.slots[at].state = SlotState::Unsent;
+                self.apply_deadline = self.options.deadline;
+            }
             ReplicaResponse::Refused(error) if self.applied.is_none() && error.is_final() => {
                 let error = match self.maybe_applied {
                     true => self.build_in_doubt_error(),
@@ -219,6 +226,13 @@ impl PutCoordinator {
 
     fn can_retry_apply(&self) -> bool {
         self.applied.is_none() && self.has_token() && !matches!(self.round, Round::Lookup { .. })
+    }
+
+    fn is_mutation_pending_beside(&self, at: usize) -> bool {
+        self.can_retry_apply()
+            && self.write.as_ref().is_some_and(|write| write.kind.is_mutation())
+            && (0..self.slots.len())
+                .any(|other| other != at && self.slots[other].state.is_pending())
     }
 
     fn has_token(&self) -> bool {

@@ -7,16 +7,6 @@ use crate::anti_entropy::leaves::compute_contribution;
 use crate::collection::garbage::strip_garbage;
 use crate::{Conflicts, Expiry, select_visible};
 
-fn build_set(members: &[&str]) -> Option<TypedValue> {
-    Some(TypedValue::Set(members.iter().map(|member| member.as_bytes().to_vec()).collect()))
-}
-
-fn increment_often(replica: &mut Replica, times: usize) {
-    for _ in 0..times {
-        replica.mutate(Mutation::increment(1)).unwrap();
-    }
-}
-
 #[test]
 fn retry_returns_the_first_result_until_it_is_refused() {
     let [mut a] = create_replicas();
@@ -206,8 +196,9 @@ fn counter_refuses_an_overflow_and_saturates_at_a_merge() {
 }
 
 #[test]
-fn actors_and_depth_are_limited() {
+fn depth_is_limited_and_so_are_actors_without_notes() {
     let [mut a, mut b] = create_replicas();
+    a.surroundings.can_write_notes = false;
     for _ in 0..mutation::MAX_ACTORS {
         increment_often(&mut a, 1);
         a.actor.0 += 1;

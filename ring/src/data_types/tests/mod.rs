@@ -1,14 +1,17 @@
 //! Replicas of one key, for single cases and for random histories.
 
 mod cases;
+mod exactness;
 mod histories;
+mod lifetimes;
+mod wear;
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use super::*;
 use crate::causality::update::{self, Attempt, Change, ChangeError, WriteKind};
-use crate::{Dot, merge_all};
+use crate::{CausalContext, Dot, merge_all};
 
 #[derive(Clone)]
 struct Replica {
@@ -17,8 +20,12 @@ struct Replica {
     /// Microseconds, shared by all replicas; also the source of counters and tokens.
     clock: Rc<Cell<u64>>,
     can_have_imports: bool,
+    surroundings: Surroundings,
+    /// Microseconds by which the hybrid clock is ahead.
+    hybrid_lead: u64,
 }
 
+/// These replicas apply every retry, which makes twins.
 fn create_replicas<const N: usize>() -> [Replica; N] {
     let clock = Rc::new(Cell::new(1));
     std::array::from_fn(|at| Replica {
@@ -26,7 +33,26 @@ fn create_replicas<const N: usize>() -> [Replica; N] {
         copy: None,
         clock: Rc::clone(&clock),
         can_have_imports: false,
+        surroundings: Surroundings { can_write_notes: true, ..Surroundings::default() },
+        hybrid_lead: 0,
     })
+}
+
+fn create_peers<const N: usize>() -> [Replica; N] {
+    create_replicas().map(|mut replica| {
+        replica.surroundings.has_peers = true;
+        replica
+    })
+}
+
+fn build_set(members: &[&str]) -> Option<TypedValue> {
+    Some(TypedValue::Set(members.iter().map(|member| member.as_bytes().to_vec()).collect()))
+}
+
+fn increment_often(replica: &mut Replica, times: usize) {
+    for _ in 0..times {
+        replica.mutate(Mutation::increment(1)).unwrap();
+    }
 }
 
 impl Replica {
@@ -36,7 +62,8 @@ impl Replica {
     }
 
     fn apply_change(&mut self, change: Change<'_>) -> Result<i64, ChangeError> {
-        let now = Hlc::from_micros(self.advance_clock());
+        let now = Hlc::from_micros(self.advance_clock() + self.hybrid_lead);
+        let surroundings = Surroundings { wall_micros: self.clock.get(), ..self.surroundings };
         let last_dot = Dot::new(self.actor, self.clock.get());
         let issuer = Issuer {
             last_dot,
@@ -47,9 +74,10 @@ impl Replica {
         let stored = self.copy.as_deref();
         let mut object = Vec::new();
         let applied = match is_typed_write(stored, &change) {
-            true => apply(stored, &change, issuer, &mut object)?,
+            true => apply_in(stored, &change, issuer, surroundings, &mut object)?,
             false => update::apply(stored, &change, last_dot, now, &mut object)?,
         };
+        applied.encode_reply(0, 0).unwrap();
         self.copy = Some(object);
         Ok(applied.result.unwrap_or_default())
     }
@@ -77,6 +105,19 @@ impl Replica {
             ..Change::default()
         };
         self.mutate_with(mutation, options)
+    }
+
+    fn read_context(&self) -> CausalContext {
+        let mut bytes = Vec::new();
+        match self.value() {
+            Some(_) => self.object().encode_typed_context(0, 0, &mut bytes),
+            None => self.object().encode_context(0, 0, &mut bytes),
+        }
+        CausalContext::decode(&bytes, 0, 0).unwrap()
+    }
+
+    fn delete_with(&mut self, context: &CausalContext) -> Result<i64, ChangeError> {
+        self.apply_change(Change { context: Some(context), ..Change::default() })
     }
 
     fn merge_copy(&mut self, other: &Replica) {

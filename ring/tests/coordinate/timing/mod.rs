@@ -326,3 +326,18 @@ fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
     );
     assert!(matches!(take_request(&mut effects), ReplicaRequest::Merge { .. }));
 }
+
+#[test]
+fn mutation_waits_for_its_slow_replica_if_another_has_no_receipt() {
+    let mut effects = Vec::new();
+    let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    request.write.kind = WriteKind::Mutation;
+    request.write.token = Some([1; 16]);
+    let now = request.options.apply_timeout;
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+    put.tick(now, &mut effects);
+    put.on_response(NodeId(2), ReplicaResponse::Refused(ReplicaError::TooOld), now, &mut effects);
+    put.on_response(NodeId(1), build_applied(true), now, &mut effects);
+    put.on_response(NodeId(2), ReplicaResponse::Stored, now, &mut effects);
+    assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
+}

@@ -11,6 +11,7 @@ use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
 use super::keyspaces::OpenKeyspace;
+use super::wear::WornKey;
 use super::write::build_delta;
 use super::{ShardInner, StoredEntry, to_partition, to_user_key};
 use crate::node::NodeEnv;
@@ -123,7 +124,9 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             return self.apply(&Change { ttl: self.keyspace.settings.ttl, ..change }, None, object);
         }
         let last_dot = self.shard.last_dot(to_partition(key));
-        let applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
+        let mut applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
+        WornKey { shard: self.shard, keyspace: self.keyspace.id, key }
+            .trim_write(object, &mut applied)?;
         if let Some(repetition) = preface.repetition {
             let change = Change { token: step.token(), ..Change::default() };
             repetition.guard_write(stored, (&change, &applied), now, object)?;

@@ -79,6 +79,7 @@ mod replica;
 mod reply;
 mod startup;
 mod trace;
+mod wear;
 mod write;
 
 pub use clients::OutputState;

@@ -28,6 +28,7 @@ use super::keyspaces::OpenKeyspace;
 use super::leaf_listing::LeafListing;
 use super::list::{ENTRIES_PER_YIELD, build_scan_options};
 use super::reply::to_replica_error;
+use super::wear::{WornKey, is_worn};
 use super::write::{CommitWaiter, to_sync_mode};
 use super::{ShardInner, StoredEntry, relay, to_leaf, to_partition, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
@@ -301,6 +302,10 @@ impl<E: NodeEnv> ShardInner<E> {
             let seen = incoming_object.context();
             let entry = StoredEntry { key, stored };
             self.detect_lost_writes(keyspace, entry, &seen, Some(&incoming_object));
+        }
+        if is_worn(&object) {
+            let worn_key = WornKey { shard: self, keyspace: options.keyspace.id, key };
+            worn_key.trim_object(&mut object).map_err(|_| ReplicaError::Corrupt)?;
         }
         let max_value_bytes = self.limits().max_value_bytes;
         if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {

@@ -32,6 +32,7 @@ use super::parsed_write::{ParsedWrite, classify_write, find_repetition, is_touch
 use super::quorums::WritePath;
 use super::replica::ReplicaWrite;
 use super::reply::RequestError;
+use super::wear::{WornKey, describe_surroundings, is_worn};
 use super::{Scratch, ShardInner, StoredEntry, anti_entropy, to_partition, write_engine_key};
 use crate::node::PendingReply;
 use crate::node::counters::count;
@@ -240,8 +241,11 @@ impl<E: NodeEnv> ShardInner<E> {
         if let Some(context) = change.context {
             self.detect_lost_writes(keyspace, entry, context, None);
         }
+        let worn_key = || WornKey { shard: self, keyspace: keyspace.id, key };
         if change.kind == WriteKind::Restore {
-            return restore::apply(stored, change, into);
+            let applied = restore::apply(stored, change, into)?;
+            worn_key().trim_object(into)?;
+            return Ok(applied);
         }
         let wall_micros = self.engine.wall_micros();
         let now = self.clock.borrow_mut().tick(wall_micros);
@@ -249,19 +253,25 @@ impl<E: NodeEnv> ShardInner<E> {
         let now = now.max(Hlc(self.stable_point().0.saturating_add(1)));
         let last_dot = self.last_dot(to_partition(key));
         let max_value_bytes = self.limits().max_value_bytes;
-        let applied = match data_types::is_typed_write(stored, change) {
+        let mut applied = match data_types::is_typed_write(stored, change) {
             true if touch::is_touch(change) => {
                 touch::apply(stored, change, last_dot, wall_micros, into)?
             }
             true => {
                 let can_have_imports = self.can_have_imports();
                 let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
-                data_types::apply_at(stored, change, issuer, wall_micros, into)?
+                let surroundings = describe_surroundings(self, keyspace.id, wall_micros);
+                let trimmed = change.context.and_then(|seen| worn_key().trim_context(stored, seen));
+                let change = Change { context: trimmed.as_ref().or(change.context), ..*change };
+                data_types::apply_in(stored, &change, issuer, surroundings, into)?
             }
             false => {
                 update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
             }
         };
+        if is_worn(into) {
+            worn_key().trim_write(into, &mut applied)?;
+        }
         applied.check_size(change, into.len(), max_value_bytes)?;
         if applied.is_retry {
             count(&self.counters.retries_deduplicated);

@@ -1,10 +1,10 @@
 //! Clients of data types, and the check that each of their mutations has counted once.
 //!
-//! A *round* has a key of its own and fewer mutations than a state has receipts, so its retries
-//! must be exact. Step `n` adds 4^n to a counter, which leaves a digit that shows how often it has
-//! counted, then adds a member to a set. Even steps remove it again; odd ones assign it to a
-//! register. One *hot* counter gets more increments than receipts, without tokens. Each mutation
-//! goes to a random region, with its retries.
+//! A *round* has a key of its own. Step `n` adds 4^n to a counter, which leaves a digit that shows
+//! how often it has counted, then adds a member to a set. Even steps remove it again; odd ones
+//! assign it to a register. Some steps mutate the key through one node until its receipts overflow.
+//! One *hot* counter gets an increment of every step, and so the actors of all crashes and handoffs.
+//! Each mutation goes to a random region, with its retries.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, RequestFlags, RequestHeader, Status, TypedValue};
-use coronet_ring::data_types::read_value;
+use coronet_ring::data_types::{MAX_RECEIPTS, read_value};
 use coronet_ring::{KeyspaceId, ObjectRef, Token};
 use coronet_sim::{Rng, SimEnv};
 
@@ -30,6 +30,7 @@ const MAX_ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT_MICROS: u64 = 3_000_000;
 /// 1 of 3 attempts ends within this time, so that its retry races it.
 const SHORT_TIMEOUT_MICROS: u64 = 2_000;
+const FLOOD_ONE_IN: u64 = 16;
 const HOT_KEY: &str = "typed/hot";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -115,6 +116,9 @@ impl TypedClients {
         let digit = number % STEPS_PER_ROUND;
         let increment = Mutation::increment(1 << (2 * digit)).at(["count"]);
         step.increment.set(self.send_mutation(&key, increment, &[], self.draw_token()).await);
+        if self.draw_below(FLOOD_ONE_IN) == 0 {
+            self.flood_receipts(&key).await;
+        }
         let addition = Mutation::add_members([format_member(digit)]).at(["members"]);
         step.addition.set(self.send_mutation(&key, addition, &[], self.draw_token()).await);
         if digit.is_multiple_of(2)
@@ -129,7 +133,21 @@ impl TypedClients {
             step.assignment.set(self.send_mutation(&key, assignment, &[], self.draw_token()).await);
         }
         let increment = Mutation::increment(1).at(["count"]);
-        step.hot_increment.set(self.send_mutation(HOT_KEY, increment, &[], None).await);
+        let token = self.draw_token().filter(|_| digit != 0);
+        step.hot_increment.set(self.send_mutation(HOT_KEY, increment, &[], token).await);
+    }
+
+    async fn flood_receipts(&self, key: &str) -> Option<()> {
+        let client = self.connect_to_any_node(self.draw_region()).await?;
+        let value = &Mutation::increment(0).at(["count"]).encode();
+        let request = Request::Mutate(PutBody { key: key.as_bytes(), context: &[], value });
+        let mut header = RequestHeader::new(Op::Mutate, 0);
+        header.w = Quorum(1);
+        for _ in (0..MAX_RECEIPTS).take_while(|_| !self.is_stopped.get()) {
+            let reply = client.call(&request, &header, None);
+            with_timeout(&self.env, Duration::from_micros(ATTEMPT_TIMEOUT_MICROS), reply).await??;
+        }
+        Some(())
     }
 
     fn draw_region(&self) -> &Directory {

@@ -114,13 +114,15 @@ fn choose_options(bug: Bug) -> Options {
             has_feed: true,
             ..with_faults(&[Fault::Join, Fault::Leave])
         },
-        Bug::IncrementCountedTwice | Bug::RemovedMemberReturns => Options {
-            nodes: Some(3),
-            clients: Some(1),
-            millis: Some(8_000),
-            has_data_types: true,
-            ..with_faults(&[Fault::Partition])
-        },
+        Bug::ActorsCombinedEarly | Bug::IncrementCountedTwice | Bug::RemovedMemberReturns => {
+            Options {
+                nodes: Some(3),
+                clients: Some(1),
+                millis: Some(8_000),
+                has_data_types: true,
+                ..with_faults(&[Fault::Partition])
+            }
+        }
         Bug::RestoreReadsOneCopy | Bug::RestoreIgnoresTombstone | Bug::RestoreKeepsDots => {
             Options {
                 nodes: Some(3),

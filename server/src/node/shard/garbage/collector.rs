@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use coronet_lsm::{Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::collection::garbage::{has_garbage, strip_garbage};
+use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::{Cycle, Horizon, ObjectRef, PartitionId, Subpartition};
 
+use super::busy::DueObject;
 use super::forgotten::{ForgottenRecords, delete_records};
 use super::index::{CANDIDATES, Candidate, ObjectStamp, build_cycle_range};
 use crate::node::NodeEnv;
@@ -193,14 +194,20 @@ fn collect_object<E: NodeEnv>(
 ) -> Option<Vec<u8>> {
     let StoredEntry { key, stored } = entry;
     let mut batch = build_candidate_deletion(candidate);
-    let is_bug = seeded(Bug::RewrittenKeyCollected);
-    let Some(stored) = stored.filter(|stored| hash_object(stored) == candidate.digest || is_bug)
-    else {
+    let due = stored.and_then(|bytes| {
+        Some(DueObject {
+            candidate,
+            engine_key: key,
+            bytes,
+            object: ObjectRef::decode(bytes).ok()?,
+        })
+    });
+    let stripped =
+        due.as_ref().and_then(|due| due.strip(&shard.garbage, &mut batch, records.is_some()));
+    let Some((DueObject { bytes: stored, object, .. }, stripped)) = due.zip(stripped) else {
         shard.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
         return None;
     };
-    let object = ObjectRef::decode(stored).ok()?;
-    let stripped = strip_garbage(&object).ok()?.filter(|_| !is_bug).unwrap_or_default();
     if let Some(records) = records {
         records.record_object(&mut batch, candidate, &object);
     }

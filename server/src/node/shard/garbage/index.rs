@@ -5,13 +5,14 @@
 //! | partition u16, cycle u64, keyspace u32, user key | digest u64, newest timestamp u64 |
 //! | partition u16 | highest counter u64 of an own dot that this core has forgotten |
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
 use coronet_lsm::{
     Engine, Keyspace, KeyspaceOptions, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_ring::bytes::Reader;
+use coronet_ring::collection::retired::WornKeys;
 use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage};
 use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
 
@@ -90,6 +91,7 @@ pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
     /// Progress of the collector: the remaining candidates of cycles before `cycle` are all newer
     /// than `stable_point`.
     pub(super) collected: Cell<Horizon>,
+    pub worn_keys: RefCell<WornKeys>,
 }
 
 impl<E: NodeEnv> GarbageIndex<E> {
@@ -107,6 +109,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
             is_disturbed: Cell::new(false),
             forgotten_counter: Cell::new(0),
             collected: Cell::default(),
+            worn_keys: RefCell::default(),
         };
         match index.load_forgotten_counter().await {
             // Without the counter, an old context costs a needless new incarnation.
@@ -147,6 +150,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
 
     pub fn set_horizon(&self, horizon: Horizon) {
         self.horizon.set(horizon);
+        self.worn_keys.borrow_mut().enter_cycle(horizon.cycle);
     }
 
     pub fn record_disturbance(&self) {
@@ -166,7 +170,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
         counter <= self.forgotten_counter.get()
     }
 
-    pub(super) fn forget_dots(&self, counter: u64) {
+    pub fn forget_dots(&self, counter: u64) {
         self.forgotten_counter.set(self.forgotten_counter.get().max(counter));
     }
 

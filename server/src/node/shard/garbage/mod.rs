@@ -7,8 +7,10 @@
 //! While nodes are stale, the core records the dots that it collects ([`forgotten`]).
 //! With other regions it collects only what the relay has listed ([`export`]) and cleared.
 //!
-//! Invariant: an object is collected only if its bytes are still those of its candidate.
+//! Invariant: an object is collected only if its bytes are still those of its candidate. One that
+//! has changed loses only retired actors ([`busy`]).
 
+mod busy;
 mod catch_up;
 mod collector;
 mod export;

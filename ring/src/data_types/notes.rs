@@ -1,0 +1,102 @@
+//! Notes: the parts of a state that only cluster version 2 writes.
+//!
+//! Clients and tools of every release decode states, so a note is encoded as a removal that matches
+//! no entry. Its dot has counter 0, its timestamp is 0, and its only prefix is the byte 0, a kind u8
+//! and the fields. Its dots are the removal's vector, where a restore renames them.
+//!
+//! | kind | dots | fields |
+//! |---|---|---|
+//! | 1 lifetime | expired writes | born u64, written u64, ended by u64 |
+//! | 2 border | the border | |
+//! | 3 deduction | last removed increment | since u64, sum i128, timestamp u64, path |
+//! | 4 consolidation | sealed writes | round u64, phase u8 |
+//! | 5, 6, 7 | its anchor, its step, the last combined anchor | |
+
+use super::consolidation::{Consolidation, Phase};
+use super::lifetime::Lifetime;
+use super::shares::Deduction;
+use super::state::{EntryKey, Removal, TypedState};
+use crate::bytes::Reader;
+use crate::{Dot, Hlc, VersionVector};
+
+const KIND_LIFETIME: u8 = 1;
+const KIND_BORDER: u8 = 2;
+const KIND_DEDUCTION: u8 = 3;
+const KIND_CONSOLIDATION: u8 = 4;
+const KIND_ANCHOR: u8 = 5;
+const KIND_STEP: u8 = 6;
+const KIND_COMBINED_AT: u8 = 7;
+
+pub(super) struct Note {
+    pub dots: VersionVector,
+    pub prefix: Vec<u8>,
+}
+
+pub(super) fn list_notes(state: &TypedState<'_>) -> Vec<Note> {
+    let mut notes = Vec::new();
+    let mut push = |kind: u8, dots: &[Dot], fields: &[&[u8]]| {
+        let prefix = [&[0, kind][..], &fields.concat()].concat();
+        notes.push(Note { dots: dots.iter().copied().collect(), prefix });
+    };
+    let Lifetime { born, written, ref expired, ended_by } = state.lifetime;
+    if written > 0 {
+        let times = [born, written, ended_by.0].map(u64::to_le_bytes);
+        push(KIND_LIFETIME, expired.entries(), &[times.as_flattened()]);
+    }
+    state.shares.borders.iter().for_each(|border| push(KIND_BORDER, &[*border], &[]));
+    for (key, Deduction { since, sum, hlc }) in &state.shares.deductions {
+        let fields = [&since.to_le_bytes()[..], &sum.to_le_bytes(), &hlc.0.to_le_bytes(), key.path];
+        push(KIND_DEDUCTION, &[key.dot], &fields);
+    }
+    if let Some(it) = &state.consolidation {
+        push(
+            KIND_CONSOLIDATION,
+            it.sealed.entries(),
+            &[&it.round.to_le_bytes(), &[it.phase as u8]],
+        );
+        push(KIND_ANCHOR, &[it.anchor], &[]);
+        push(KIND_STEP, &[it.step], &[]);
+        push(KIND_COMBINED_AT, it.combined_at.as_slice(), &[]);
+    }
+    notes
+}
+
+/// Accepts the notes in any order, and skips unknown kinds. `None` if one is malformed.
+pub(super) fn read_notes<'a>(notes: Vec<Removal<'a>>, state: &mut TypedState<'a>) -> Option<()> {
+    let (mut round, mut anchor, mut step, mut combined_at) = (None, None, None, None);
+    for Removal { seen: dots, prefixes, .. } in notes {
+        let mut fields = Reader::new(prefixes.first()?.strip_prefix(&[0])?);
+        let dot = dots.entries().first().copied();
+        match fields.u8()? {
+            KIND_LIFETIME => {
+                let (born, written, ended_by) = (fields.u64()?, fields.u64()?, Hlc(fields.u64()?));
+                state.lifetime = Lifetime { born, written, expired: dots, ended_by };
+            }
+            KIND_BORDER => state.shares.borders.extend(dot),
+            KIND_DEDUCTION => {
+                let deduction = Deduction {
+                    since: fields.u64()?,
+                    sum: fields.u128()?.cast_signed(),
+                    hlc: Hlc(fields.u64()?),
+                };
+                let key = EntryKey { path: fields.rest(), dot: dot? };
+                state.shares.deductions.insert(key, deduction);
+            }
+            KIND_CONSOLIDATION => round = Some((fields.u64()?, to_phase(fields.u8()?)?, dots)),
+            KIND_ANCHOR => anchor = dot,
+            KIND_STEP => step = dot,
+            KIND_COMBINED_AT => combined_at = dot,
+            _ => {}
+        }
+    }
+    if let Some((round, phase, sealed)) = round {
+        state.consolidation =
+            Some(Consolidation { round, phase, anchor: anchor?, step: step?, sealed, combined_at });
+    }
+    Some(())
+}
+
+fn to_phase(number: u8) -> Option<Phase> {
+    let all = [Phase::Proposed, Phase::Combined, Phase::Finished];
+    all.into_iter().find(|phase| *phase as u8 == number)
+}

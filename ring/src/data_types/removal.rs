@@ -1,0 +1,37 @@
+//! What a removal with a context may take: exactly what its client has read.
+
+use super::path::Targets;
+use super::state::{Content, Entry, TypedState};
+use crate::causality::context::MAX_VECTOR_ENTRIES;
+use crate::{CausalContext, ObjectRef, VersionVector};
+
+/// The writes that the client has read; `None` if the state cannot separate them from later ones.
+pub(super) fn find_read_writes<'a>(
+    stored: &ObjectRef<'_>,
+    state: &TypedState<'a>,
+    context: &CausalContext,
+    targets: &'a Targets<'a>,
+) -> Option<VersionVector> {
+    let mut read = context.vector().clone();
+    let mut is_trimmed = read.len() == MAX_VECTOR_ENTRIES;
+    if is_trimmed {
+        let vector = stored.vector();
+        if !vector.covers(&read) {
+            return None;
+        }
+        if stored.siblings().all(|sibling| context.contains(sibling.dot)) {
+            read = vector;
+            is_trimmed = false;
+        }
+    }
+    let combined_at = state.consolidation.as_ref().and_then(|it| it.combined_at);
+    let is_ambiguous = |(key, content): Entry<'_>| {
+        let last_read = read.get(key.dot.actor);
+        last_read < key.dot.counter
+            && (matches!(content, Content::Share { since, .. } if since <= last_read)
+                || Some(key.dot) == combined_at
+                || (is_trimmed && last_read == 0))
+    };
+    let is_exact = !targets.keys().flat_map(|prefix| state.list_entries(prefix)).any(is_ambiguous);
+    is_exact.then_some(read)
+}
