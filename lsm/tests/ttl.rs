@@ -207,6 +207,28 @@ fn entry_stays_expired_when_the_clock_goes_back() {
 }
 
 #[test]
+fn kept_entry_survives_flush_and_compaction_under_a_clock_that_is_ahead() {
+    use coronet_lsm::env::Env;
+    for (keep_seconds, expected) in [(600, Some(b"v".to_vec())), (0, None)] {
+        let sim = Sim::new(14);
+        let env = sim.node_env("a");
+        sim.block_on(async {
+            let engine = open_engine(&env, build_options()).await;
+            engine.keep_expired_for(Duration::from_secs(keep_seconds));
+            engine.set_wall_micros(env.now(), env.wall_micros() + 3_600_000_000);
+            for _ in 0..2 {
+                put_expiring_entry(&env, &engine, b"k", b"v", compute_expiry(&env, 60_000)).await;
+                engine.flush().await.unwrap();
+            }
+            engine.compact().await.unwrap();
+            assert_eq!(read_key(&engine, b"k").await, None);
+            engine.set_wall_micros(env.now(), env.wall_micros());
+            assert_eq!(read_key(&engine, b"k").await, expected);
+        });
+    }
+}
+
+#[test]
 fn default_ttl_applies_at_the_time_of_the_write() {
     let sim = Sim::new(15);
     let env = sim.node_env("a");
