@@ -3,6 +3,7 @@
 
 use crate::engine_support;
 
+use coronet_lsm::env::Env;
 use coronet_lsm::{
     CachedRead, KeyspaceId, KeyspaceOptions, Millis, Options, ScanOptions, ScanRange, SyncMode,
     WriteBatch,
@@ -201,6 +202,8 @@ fn entry_stays_expired_when_the_clock_goes_back() {
         assert_eq!(engine.get(b"k").await.unwrap(), None);
         env.set_wall_offset(-3_600_000_000);
         assert_eq!(read_key(&engine, b"k").await, None);
+        engine.set_wall_micros(env.now(), engine.wall_micros() - 900_000);
+        assert_eq!(read_key(&engine, b"k").await, None);
         engine.flush().await.unwrap();
         assert_eq!(read_key(&engine, b"k").await, None);
     });
@@ -208,7 +211,6 @@ fn entry_stays_expired_when_the_clock_goes_back() {
 
 #[test]
 fn kept_entry_survives_flush_and_compaction_under_a_clock_that_is_ahead() {
-    use coronet_lsm::env::Env;
     for (keep_seconds, expected) in [(600, Some(b"v".to_vec())), (0, None)] {
         let sim = Sim::new(14);
         let env = sim.node_env("a");

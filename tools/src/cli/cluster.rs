@@ -9,7 +9,7 @@ use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
 
-use super::clocks::{format_clocks, has_wrong_clock};
+use super::clocks::{format_clocks, is_time_disputed};
 use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::key::parse_key;
@@ -91,7 +91,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     let regions = RegionStatus::fetch(client).await;
     let releases = Releases::fetch(client, &topology).await;
     let clocks = client.clocks().await.ok().flatten();
-    let is_sound = replica_status.is_complete() && !clocks.as_ref().is_some_and(has_wrong_clock);
+    let is_sound = replica_status.is_complete() && !clocks.as_ref().is_some_and(is_time_disputed);
     if args.json {
         let json = StatusJson {
             epoch: topology.epoch().0,
