@@ -20,7 +20,7 @@ use super::options::{RequestOptions, TokenChoice};
 use super::stamp::Stamper;
 use super::token::TokenGenerator;
 use super::types::PutResponse;
-use crate::codec::{ErrorReply, KeyspaceAction, Request};
+use crate::codec::{ClusterRequest, ErrorReply, KeyspaceAction, Request};
 use crate::error::{ErrorCode, Status};
 use crate::frame::{RequestFlags, RequestHeader, TOKEN_BYTES};
 
@@ -275,6 +275,8 @@ impl ClientInner {
         let settings = self.cluster.settings();
         let is_write = call.request.op().is_write();
         let is_repeatable = (!is_write || call.token.is_some()) && !defines_keyspace(call.request);
+        let has_effect =
+            is_write || matches!(call.request, Request::Cluster(ClusterRequest::Change(_)));
         let deadline = match has_alternative && is_repeatable {
             true => {
                 // A stuck node must leave time for another one.
@@ -320,10 +322,10 @@ impl ClientInner {
             Ok(Ok(mut replies)) => {
                 call.options.explain.iter().for_each(|sink| sink.take_explanations(&mut replies));
                 stamper.observe_reply(&replies);
-                check_status(replies, is_repeatable, is_write, deadline < call.deadline)
+                check_status(replies, is_repeatable, has_effect, deadline < call.deadline)
             }
             Ok(Err(LinkError { sent })) => {
-                let error = ClientError::ConnectionLost { possibly_applied: sent && is_write };
+                let error = ClientError::ConnectionLost { possibly_applied: sent && has_effect };
                 Err(AttemptError {
                     error,
                     retry: RetryDecision::from_node_failure(!sent || is_repeatable),
@@ -331,7 +333,7 @@ impl ClientInner {
             }
             Err(_) => {
                 link.close_if_stalled(settings.stall_timeout);
-                let error = ClientError::Timeout { possibly_applied: queued && is_write };
+                let error = ClientError::Timeout { possibly_applied: queued && has_effect };
                 Err(AttemptError {
                     error,
                     retry: RetryDecision::from_node_failure(deadline < call.deadline),
@@ -372,7 +374,8 @@ impl Call<'_> {
     fn build_header(&self, id: u64, deadline: Instant) -> RequestHeader {
         let time_left = deadline.saturating_duration_since(Instant::now());
         let time_left = time_left - (time_left / 8).min(MAX_REPLY_RESERVE);
-        let flags = if self.in_doubt { RequestFlags::RETRY } else { RequestFlags::NONE };
+        let is_retry = self.in_doubt && self.request.op().is_write();
+        let flags = if is_retry { RequestFlags::RETRY } else { RequestFlags::NONE };
         RequestHeader {
             flags: if self.options.explain.is_some() {
                 flags | RequestFlags::EXPLAIN
@@ -399,7 +402,7 @@ fn defines_keyspace(request: &Request<'_>) -> bool {
 fn check_status(
     replies: Replies,
     is_repeatable: bool,
-    is_write: bool,
+    has_effect: bool,
     has_time: bool,
 ) -> Result<Replies, AttemptError> {
     let Status::Error(code) = replies.status() else { return Ok(replies) };
@@ -416,7 +419,7 @@ fn check_status(
         ErrorCode::Busy => RetryDecision::Busy(delay),
         // The replicas that this coordinator chose are slow. A read also ends this way, long before
         // its deadline, if the link to a replica breaks.
-        ErrorCode::DeadlineExceeded if !is_write || (has_time && is_repeatable) => {
+        ErrorCode::DeadlineExceeded if !has_effect || (has_time && is_repeatable) => {
             RetryDecision::NodeRefused
         }
         // The client's own deadline is about to pass.
@@ -424,7 +427,7 @@ fn check_status(
         _ if code.is_retryable() => after,
         _ => RetryDecision::Never,
     };
-    let possibly_applied = is_write && code.possibly_applied();
+    let possibly_applied = has_effect && code.possibly_applied();
     let error = ClientError::Server { code, text: reply.text.to_owned(), possibly_applied };
     Err(AttemptError { error, retry })
 }

@@ -168,3 +168,19 @@ async fn error_after_an_attempt_in_doubt_is_possibly_applied() {
     assert_eq!(error.code(), Some(ErrorCode::DiskFull));
     assert!(error.possibly_applied(), "the first attempt may have been applied");
 }
+
+#[tokio::test]
+async fn change_of_the_cluster_that_is_refused_after_a_doubt_is_possibly_applied() {
+    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+        let mut code = ErrorCode::InDoubt;
+        while let Some(request) = conn.next().await {
+            conn.reply_error(&request, code, 0).await;
+            code = ErrorCode::InvalidArgument;
+        }
+    })
+    .await;
+    let client = Client::connect(&node.address).await.unwrap();
+    let cancel = coronet_ring::topology::Command::Cancel { epoch: coronet_ring::Epoch(2) };
+    assert!(client.change_topology(&cancel).await.unwrap_err().possibly_applied());
+    assert!(!client.change_topology(&cancel).await.unwrap_err().possibly_applied());
+}

@@ -13,6 +13,8 @@ use crate::transfer::Store;
 
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_ADVICE: &str = "try again; `coronet top` shows the node's load";
+const IN_DOUBT_ADVICE: &str =
+    "see `coronet status` and the node's log, and check the result before you repeat it";
 const CHECK_TLS_ADVICE: &str = "check that the node uses TLS, that --ca is its authority, and that its \
                          certificate names this address";
 const CHECK_PORT_ADVICE: &str = "check that --addr is the client port of a Coronet node (4720 by default), \
@@ -59,9 +61,7 @@ fn suggest_fix(error: &ClientError) -> Option<&'static str> {
     Some(match error {
         ClientError::InvalidAddress(_) | ClientError::InvalidSize { .. } => return None,
         ClientError::Protocol(_) => CHECK_PORT_ADVICE,
-        _ if error.possibly_applied() => {
-            "see `coronet status` and the node's log, and check the result before you repeat it"
-        }
+        _ if error.possibly_applied() => IN_DOUBT_ADVICE,
         ClientError::Connect { source, .. } => match source.kind() {
             std::io::ErrorKind::ConnectionRefused => {
                 "start a node with `coronetd dev`, or name one with --addr or CORONET_ADDR"
@@ -94,6 +94,7 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::UnknownKeyspace => "`coronet keyspace ls` shows the keyspaces",
         ErrorCode::DiskFull => "free space on the node; see `coronet checkpoint ls`",
         ErrorCode::Corruption => "docs/DAMAGE.md says how to restore the key",
+        ErrorCode::InDoubt => IN_DOUBT_ADVICE,
         ErrorCode::ShuttingDown => "name another node with --addr",
         ErrorCode::Busy | ErrorCode::TooManyInFlight => RETRY_ADVICE,
         ErrorCode::Unknown(_) if code.is_retryable() => RETRY_ADVICE,
@@ -103,7 +104,6 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
         | ErrorCode::HelloRequired
         | ErrorCode::FrameTooLarge
         | ErrorCode::Unsupported
-        | ErrorCode::InDoubt
         | ErrorCode::Internal
         | ErrorCode::TooOld
         | ErrorCode::Unknown(_) => {
@@ -139,6 +139,7 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::NotEnoughReplicas
         | ErrorCode::UnknownKeyspace
         | ErrorCode::DiskFull => Exit::Unavailable,
+        ErrorCode::InDoubt => Exit::InDoubt,
         ErrorCode::Unauthenticated | ErrorCode::Denied => Exit::Denied,
         ErrorCode::Corruption | ErrorCode::PositionTooOld => Exit::Data,
         ErrorCode::Unknown(_) if code.is_retryable() => Exit::Unavailable,
@@ -148,7 +149,6 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::HelloRequired
         | ErrorCode::FrameTooLarge
         | ErrorCode::Unsupported
-        | ErrorCode::InDoubt
         | ErrorCode::Internal
         | ErrorCode::TooOld
         | ErrorCode::Changed
@@ -255,6 +255,7 @@ mod tests {
         assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, false)), Exit::Unavailable);
         assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, true)), Exit::InDoubt);
         assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, true)), Exit::InDoubt);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, false)), Exit::InDoubt);
         assert_eq!(to_exit(&ClientError::ConnectionLost { possibly_applied: true }), Exit::InDoubt);
         assert_eq!(
             to_exit(&ClientError::ConnectionLost { possibly_applied: false }),
