@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{PutBody, Request};
+use coronet_net::codec::{KeyListBuf, MultiGetResults, PutBody, Request};
 use coronet_net::{ErrorCode, Status};
 use coronet_server::node::ShardConfig;
 
@@ -152,4 +152,35 @@ fn reads_are_busy_while_64_mib_of_copies_wait_for_the_coordinator() {
     let replies = clients.iter().flat_map(Conn::take_replies);
     let busy = replies.filter(|reply| reply.status() == Status::Error(ErrorCode::Busy));
     assert_eq!(copies + busy.count(), 8000);
+}
+
+#[test]
+fn multi_get_of_many_times_the_limit_waits_for_its_reader_and_returns_every_value() {
+    let node = start_node(2);
+    for owner in 0..2 {
+        let conn = node.connect_client(0);
+        let key = node.find_key(owner, 0);
+        conn.put(&key, VALUE);
+        let mut keys = KeyListBuf::new();
+        assert!((0..500).all(|_| keys.push(&key)));
+        conn.send(&conn.header(), &Request::MultiGet(keys.as_list()));
+        let mut indexes = Vec::new();
+        for _ in 0..500 {
+            node.settle();
+            let frames = conn.take_replies();
+            conn.core().on_output_sent(conn.id);
+            assert!(
+                frames.iter().map(|frame| frame.body.len()).sum::<usize>() <= MAX_BUFFERED_BYTES
+            );
+            for entry in
+                frames.iter().flat_map(|frame| MultiGetResults::decode(&frame.body).unwrap())
+            {
+                let entry = entry.unwrap();
+                assert!(entry.result.unwrap().iter().map(|sibling| sibling.value).eq([VALUE]));
+                indexes.push(entry.index);
+            }
+        }
+        indexes.sort_unstable();
+        assert_eq!(indexes, Vec::from_iter(0..500));
+    }
 }
