@@ -99,7 +99,7 @@ class AsyncClient:
         again, up to 8 times, and may receive its own result. So it must be idempotent: adding to a
         set qualifies, incrementing a counter does not.
         """
-        update = Update(merge, options)
+        update = Update(merge, options, self._fetch_default_w)
         while True:
             current = await update.read_key(self.get, key)
             value = update.merge_siblings(current)
@@ -212,6 +212,10 @@ class AsyncClient:
         request = requests.build_write(op, key, options.context, limits.encode_value(value))
         reply = await self._send_request(request, cluster.locate_key(key), options)
         return replies.decode_written(reply)
+
+    async def _fetch_default_w(self) -> str | None:
+        own = (known for known in await self.list_keyspaces() if known.id == self._keyspace.id)
+        return next((known.settings.get("w") for known in own), None)
 
     async def _request_keyspaces(
         self, action: KeyspaceAction, name: str, settings: Mapping[str, str | int]

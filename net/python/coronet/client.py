@@ -92,7 +92,7 @@ class Client:
         again, up to 8 times, and may receive its own result. So it must be idempotent: adding to a
         set qualifies, incrementing a counter does not.
         """
-        update = Update(merge, options)
+        update = Update(merge, options, self._client._fetch_default_w)
         while True:
             current = self._thread.run_coroutine(update.read_key(self._client.get, key))
             value = update.merge_siblings(current)

@@ -70,3 +70,22 @@ class UpdateTest(ScriptedTest):
         self.log.clear()
         await client.update("k", lambda _: None, w="available")
         self.assertEqual([request.header.r for request in self.log], [253])
+
+    async def test_last_node_is_updated_if_the_keyspace_writes_at_the_level_available(self) -> None:
+        register = Register()
+        w = b"2"
+
+        def serve_as_last_node(request: Received) -> None:
+            if request.op == Op.KEYSPACE:
+                keyspace = b"\1\0" + bytes(12) + b"\7\0default\1\0\1\0w"
+                request.reply(keyspace + len(w).to_bytes(2, "little") + w)
+            elif request.op == Op.PUT or request.header.r == 253:
+                register.serve_request(request)
+            else:
+                refuse_with(ErrorCode.NOT_ENOUGH_REPLICAS)(request)
+
+        client = await self.connect(await self.start_node(serve_as_last_node))
+        await self.expect_error(ServerError, client.update("k", lambda _: "v"))
+        w = b"available"
+        await self.expect_error(ServerError, client.update("k", lambda _: "v", r="quorum"))
+        self.assertEqual((await client.update("k", lambda _: "v")).value, b"v")

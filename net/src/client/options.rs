@@ -172,6 +172,10 @@ impl RequestOptions {
         Self { r, context: Vec::new(), token: TokenChoice::Automatic, ..self.clone() }
     }
 
+    pub(super) fn has_default_quorums(&self) -> bool {
+        self.r == Quorum::DEFAULT && self.w == Quorum::DEFAULT
+    }
+
     pub(super) fn context_bytes(&self) -> &[u8] {
         &self.context
     }

@@ -60,7 +60,8 @@ impl Client {
     }
 
     /// Like [`update`](Client::update), with options for each read and write. Ignores their context
-    /// and token; a timeout applies to each request. [`Quorum::AVAILABLE`] as W is the default of R.
+    /// and token; a timeout applies to each request. If W of the options or of the keyspace is
+    /// [`Quorum::AVAILABLE`] and the options have no R, the reads need no more nodes than the writes.
     ///
     /// ```no_run
     /// use coronet_net::Quorum;
@@ -106,9 +107,33 @@ impl Client {
                 backoff *= 2;
             }
             round += 1;
-            let reread = self.get_with(key, &options).await;
+            let reread = self.read_like_write(key, &options).await;
             current = reread.map_err(|error| error.with_earlier_doubt(has_written))?;
         }
+    }
+
+    /// Repeats a refused read at the level `available` if the keyspace writes at that level.
+    async fn read_like_write(
+        &self,
+        key: &[u8],
+        options: &RequestOptions,
+    ) -> Result<GetResponse, ClientError> {
+        let read = self.get_with(key, options).await;
+        let is_refused =
+            matches!(&read, Err(error) if error.code() == Some(ErrorCode::NotEnoughReplicas));
+        if is_refused && options.has_default_quorums() && self.is_always_writable().await {
+            let found = self.get_with(key, &options.clone().r(Quorum::AVAILABLE)).await?;
+            if found.info.acks > 0 {
+                return Ok(found);
+            }
+        }
+        read
+    }
+
+    async fn is_always_writable(&self) -> bool {
+        let keyspaces = self.keyspaces().await.unwrap_or_default();
+        let own = keyspaces.iter().filter(|keyspace| keyspace.id == self.keyspace_id());
+        own.flat_map(|own| &own.settings).any(|(name, value)| name == "w" && value == "available")
     }
 
     /// If no replica has confirmed that the key has no value, also returns the error of the read.
@@ -117,7 +142,7 @@ impl Client {
         key: &[u8],
         options: &RequestOptions,
     ) -> Result<(GetResponse, Option<ClientError>), ClientError> {
-        let refusal = match self.get_with(key, options).await {
+        let refusal = match self.read_like_write(key, options).await {
             Err(error) if error.code() == Some(ErrorCode::NotEnoughReplicas) => error,
             read => return Ok((read?, None)),
         };

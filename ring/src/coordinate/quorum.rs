@@ -165,6 +165,14 @@ pub(super) fn saturate_to_u8(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
 }
 
+/// No level requires less than one replica, as `available` does.
+fn suggest_quorum(required: u8) -> &'static str {
+    match required {
+        ..=1 => "retry when a replica is back",
+        _ => "retry, or use a smaller quorum or the level `available`",
+    }
+}
+
 /// The request failed, or its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CoordinationError {
@@ -186,8 +194,7 @@ pub enum CoordinationError {
     TooFewRacks { racks: u8, required: u8 },
     /// Too few replicas are reachable. Nothing was applied.
     #[error(
-        "{alive} replicas are reachable, {required} are required: retry, or use a smaller quorum \
-         or the level `available`"
+        "{alive} replicas are reachable, {required} are required: {}", suggest_quorum(*.required)
     )]
     Unavailable { alive: u8, required: u8 },
     /// The write may or may not have been applied, and may still be.

@@ -182,3 +182,21 @@ fn clock_that_was_ahead_erases_no_value_that_expires_later() {
     conn.put_with(b"k", b"concurrent", &unwritten);
     assert_eq!(decode_values(&conn.get(b"k")).len(), 2);
 }
+
+#[test]
+fn quorum_names_may_be_in_capitals() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, RESP);
+    let replies = conn.exchange_text("CORONET.PUT k value W AVAILABLE\r\nCORONET.GET k R All\r\n");
+    assert!(replies.contains("$5\r\nvalue\r\n"), "{replies}");
+}
+
+#[test]
+fn mget_of_more_than_64_mib_is_refused_and_the_connection_serves_on() {
+    let node = TestNode::new(1);
+    node.connect_client(0).put(b"k", &[b'v'; 16 << 10]);
+    let conn = node.connect_as(0, RESP);
+    let mget = |keys| conn.exchange_text(encode_command(&format!("MGET{}", " k".repeat(keys))));
+    assert_eq!(mget(4097), "-ERR the values exceed 67108864 bytes: request fewer keys\r\n");
+    assert!(mget(2).starts_with("*2\r\n$16384\r\n"));
+}

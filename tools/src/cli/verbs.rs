@@ -98,6 +98,8 @@ struct GetJson {
     key: JsonBytes,
     siblings: Vec<SiblingJson>,
     context: String,
+    /// No replica of the key was reached, so it may have a value.
+    unconfirmed: bool,
 }
 
 #[derive(Serialize)]
@@ -134,6 +136,7 @@ pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError
             key: JsonBytes::of(&args.key.to_bytes()?),
             siblings: siblings.collect(),
             context: encode_token(&found.context),
+            unconfirmed: found.info.acks == 0,
         };
         print_json(&legacy::json::extend(legacy::json::GET, json))?;
     } else if exit == Exit::Ok

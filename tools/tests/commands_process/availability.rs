@@ -7,7 +7,7 @@ use coronet_net::client::{RequestOptions, Sibling};
 use coronet_net::{ErrorCode, Quorum};
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::find_free_addresses;
+use crate::support::{find_free_addresses, run_coronet};
 use crate::{expect_failure, run_line};
 
 fn wait_for_alive(cluster: &Cluster, at: usize, count: usize) {
@@ -37,7 +37,13 @@ fn last_node_serves_at_the_level_available_of_a_request_or_keyspace() {
     assert_eq!(run_line(addr, "ls --keyspace carts"), "anna\n");
     let options = RequestOptions::new().w(Quorum::AVAILABLE);
     assert_eq!(client.update_with(b"k", &options, |_| Some(vec![1])).unwrap().info.acks, 1);
+    run_line(addr, "keyspace set carts --r quorum");
+    let carts = client.keyspace("carts");
+    let add_tea = |old: &[Sibling]| Some([&old[0].value[..], b", tea"].concat());
+    assert!(carts.update_with(b"anna", &RequestOptions::new().r(Quorum(2)), add_tea).is_err());
+    assert_eq!(carts.update(b"anna", add_tea).unwrap().value(), Some(&b"milk, tea"[..]));
     run_line(addr, "keyspace set carts --w quorum");
+    assert!(carts.update(b"anna", |_| None).is_err());
     expect_failure(addr, "put anna tea --keyspace carts", 5, "`available`");
 }
 
@@ -46,7 +52,7 @@ fn key_without_a_reachable_replica_is_unavailable_but_can_be_updated() {
     let mut cluster = Cluster::start_with::<2>(1, &[("CORONET_PARTITIONS", "16")]);
     let client = cluster.connect_client(0);
     let (topology, other) = (client.topology().unwrap().unwrap(), cluster.node_id(1));
-    let key = (0..=255).map(|n| [n]).find(|key| topology.replicas_of(key) == [other]).unwrap();
+    let key = (b'A'..=b'z').map(|n| [n]).find(|key| topology.replicas_of(key) == [other]).unwrap();
     wait_for_alive(&cluster, 0, 2);
     client.put(&key, b"before").unwrap();
     cluster.kill_node(1);
@@ -54,6 +60,10 @@ fn key_without_a_reachable_replica_is_unavailable_but_can_be_updated() {
     assert_eq!(client.get(&key).unwrap_err().code(), Some(ErrorCode::NotEnoughReplicas));
     let guess = client.get_with(&key, &RequestOptions::new().r(Quorum::AVAILABLE)).unwrap();
     assert_eq!((guess.exists(), guess.info.acks), (false, 0));
+    let (addr, name) = (&cluster.addresses()[0], str::from_utf8(&key).unwrap());
+    let json = run_coronet(addr, &["get", name, "--r", "available", "--json"]).stdout;
+    assert!(String::from_utf8(json).unwrap().contains(r#""unconfirmed":true"#));
+    expect_failure(addr, &format!("put {name} v --w available --strict"), 5, "a replica is back");
     assert!(client.update(&key, |_| None).is_err());
     client.update(&key, |_: &[Sibling]| Some(b"during".to_vec())).unwrap();
     cluster.restart_node(1);

@@ -20,10 +20,13 @@ _CONFLICTS = (ErrorCode.BAD_CONTEXT, ErrorCode.INVALID_ARGUMENT)
 class Update:
     """Decides after each read whether to write. Errors after a write are `possibly_applied`."""
 
-    def __init__(self, merge: Merge, options: RequestOptions) -> None:
+    def __init__(
+        self, merge: Merge, options: RequestOptions, fetch_w: Callable[[], Awaitable[str | None]]
+    ) -> None:
         if "token" in options or "context" in options:
             raise TypeError("update sets token and context for each write: omit them")
         self._merge = merge
+        self._fetch_w = fetch_w
         self._read_options = options.copy()
         if options.get("w") == "available":
             self._read_options.setdefault("r", "available")
@@ -47,7 +50,7 @@ class Update:
         """If only fallback replicas without a copy can be reached, the key counts as empty."""
         self._refusal = None
         try:
-            return await get(key, **self._read_options)
+            return await self._read_like_write(get, key)
         except CoronetError as error:
             error.possibly_applied |= self._has_written
             if self._has_written or error.code != ErrorCode.NOT_ENOUGH_REPLICAS:
@@ -62,6 +65,23 @@ class Update:
             if ReplyFlags.SLOPPY in found.info.flags:
                 return await get(key, **self._read_options)
         raise refusal
+
+    async def _read_like_write(
+        self, get: Callable[..., Awaitable[GetResponse]], key: bytes | str
+    ) -> GetResponse:
+        """Repeats a refused read at the level `available` if the keyspace writes at that level."""
+        options = self._read_options
+        try:
+            return await get(key, **options)
+        except CoronetError as error:
+            if error.code != ErrorCode.NOT_ENOUGH_REPLICAS or options.get("r") or options.get("w"):
+                raise
+            with suppress(CoronetError):
+                if await self._fetch_w() == "available":
+                    found = await get(key, **{**options, "r": "available"})
+                    if found.info.acks > 0:
+                        return found
+            raise
 
     @contextmanager
     def track_write(self) -> Iterator[None]:

@@ -55,8 +55,8 @@ impl<'a> Arguments<'a> {
     }
 
     fn decode_quorum(&self, index: usize) -> Result<Quorum, String> {
-        let text = std::str::from_utf8(self.get(index)).ok();
-        let quorum = text.and_then(parse_quorum);
+        let text = self.get(index).to_ascii_lowercase();
+        let quorum = std::str::from_utf8(&text).ok().and_then(parse_quorum);
         quorum.ok_or_else(|| {
             format!(
                 "ERR invalid quorum '{}': use one, quorum, all, available or a number",
