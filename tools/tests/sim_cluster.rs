@@ -174,7 +174,8 @@ fn failing_random_seed_is_printed_and_repeatable() {
 
 #[test]
 fn same_seed_replays_same_cluster() {
-    for seed in [3, 4] {
+    // The last two have applications.
+    for seed in [3, 4, 7, 8] {
         let first = run(seed, &Options::default());
         assert_eq!(first, run(seed, &Options::default()), "seed={seed}");
     }

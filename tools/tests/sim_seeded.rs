@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coronet_probe::Bug;
 use coronet_tools::sim::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
-use coronet_tools::sim::cluster::{Options, run};
+use coronet_tools::sim::cluster::{Options, run, upgrade};
 
 /// A bug that 300 seeds do not expose counts as missed.
 const MAX_SEEDS_PER_BUG: u64 = 300;
@@ -34,6 +34,16 @@ fn search_remaining_bugs(next_bug: &AtomicUsize) {
         }
     }
     assert!(missed.is_empty(), "not found within {MAX_SEEDS_PER_BUG} seeds: {missed:?}");
+}
+
+#[test]
+fn upgrade_finds_a_raise_without_all_pledges() {
+    let seed = (0..MAX_SEEDS_PER_BUG).find(|seed| {
+        let report = upgrade::run_with_bug(*seed, Some(Bug::PledgesNotAwaited));
+        report.violations.iter().any(|line| line.contains("upgrade: "))
+    });
+    let seed = seed.expect("a seed that finds the bug");
+    assert_eq!(upgrade::run(seed).violations, Vec::<String>::new(), "seed {seed}");
 }
 
 #[test]

@@ -1,18 +1,19 @@
 //! Executes a request: chooses nodes, enforces the timeout, retries.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId};
-use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::ClientError;
 use super::address::Addresses;
 use super::builder::ClientBuilder;
 use super::clock::ClockReading;
 use super::cluster::{Cluster, ClusterView};
+use super::host::{Instant, sleep_until, timeout_at};
 use super::layout::Layout;
 use super::link::{LinkError, Replies};
 use super::node::Node;
@@ -316,7 +317,7 @@ impl ClientInner {
             stamper.refresh_reading(settings).await?;
             link.call(&mut queued, encode).await
         };
-        let result = timeout_at(deadline, reply).await;
+        let result = timeout_at(deadline, pin!(reply)).await;
         call.first_attempt = first_attempt;
         match result {
             Ok(Ok(mut replies)) => {

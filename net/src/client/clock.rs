@@ -6,8 +6,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use tokio::time::Instant;
-
+use super::host::{Instant, wall_time};
 use super::lock;
 
 /// The clocks of healthy nodes differ by less.
@@ -57,7 +56,7 @@ pub(super) struct NodeClock {
 impl NodeClock {
     pub fn new(time: u64) -> Self {
         let reading = ClockReading { time, at: Instant::now() };
-        Self { reading, own_wall_time: SystemTime::now(), trust: Trust::Trusted }
+        Self { reading, own_wall_time: wall_time(), trust: Trust::Trusted }
     }
 
     pub fn reading(&self) -> ClockReading {

@@ -1,18 +1,18 @@
 //! The client's view of the cluster: chooses the node for each request and refreshes the topology.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use coronet_ring::{Epoch, NodeId, PartitionId, PlacementTable, Subpartition};
-use tokio::time::Instant;
 
 use super::address::Address;
 use super::builder::ClientBuilder;
 use super::call::Target;
 use super::clock::ServerClock;
 use super::discovery::AddressBook;
+use super::host::{Instant, spawn};
 use super::layout::Layout;
 use super::node::Node;
 use super::topology::Topology;
@@ -39,14 +39,14 @@ pub(super) struct ClusterView {
     pub topology: Option<Topology>,
     /// The node this client connected to first. Preferred for requests that concern no key.
     pub contact: Arc<Node>,
-    members: HashMap<NodeId, Member>,
+    members: BTreeMap<NodeId, Member>,
     /// Number of members that are reported as alive.
     alive: usize,
 }
 
 impl ClusterView {
     fn standalone(contact: Arc<Node>) -> Self {
-        Self { topology: None, contact, members: HashMap::new(), alive: 0 }
+        Self { topology: None, contact, members: BTreeMap::new(), alive: 0 }
     }
 
     pub(super) fn is_clustered(&self) -> bool {
@@ -60,7 +60,7 @@ impl ClusterView {
         previous: &ClusterView,
     ) -> Result<Self, ClientError> {
         contact.is_member.store(true, Ordering::Relaxed);
-        let mut members = HashMap::new();
+        let mut members = BTreeMap::new();
         for described in &topology.nodes {
             let address = Address::parse(&described.address)?;
             let known = match previous.members.get(&described.id) {
@@ -320,7 +320,7 @@ impl Cluster {
         }
         let cluster = Arc::clone(self);
         let first = first.cloned();
-        tokio::spawn(async move {
+        spawn(async move {
             // If no node responds, requests fail as well, and the next one triggers another
             // refresh.
             let _ = cluster.fetch_topology(first).await;

@@ -1,15 +1,16 @@
 //! Fetches the topology from known members, then from the seeds and up to 64 learned addresses.
 //! Also asks the members that are reported as down.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::mpsc;
 
 use super::address::Address;
 use super::builder::ClientBuilder;
 use super::cluster::{Cluster, ClusterView};
+use super::host::{Instant, OwnedTask, sleep, spawn, timeout_at};
 use super::node::Node;
 use super::topology::Topology;
 use super::{ClientError, lock};
@@ -57,7 +58,9 @@ impl Cluster {
         first: Option<Arc<Node>>,
     ) -> Result<Arc<ClusterView>, ClientError> {
         let view = self.view();
-        match timeout(MEMBERS_TIMEOUT, self.query_members(&view, first)).await {
+        let deadline = Instant::now() + MEMBERS_TIMEOUT;
+        let queried = timeout_at(deadline, pin!(self.query_members(&view, first))).await;
+        match queried {
             Ok(Some(view)) => Ok(view),
             _ => self.query_all_addresses(&view).await,
         }
@@ -74,7 +77,7 @@ impl Cluster {
         let now = Instant::now();
         let until = now + deadline.saturating_duration_since(now) / 2;
         for node in self.view().suspects().filter(|node| lock(&node.probe).start_if_due()) {
-            tokio::spawn(Arc::clone(self).run_probe(Arc::clone(node)));
+            spawn(Arc::clone(self).run_probe(Arc::clone(node)));
         }
         loop {
             let is_awaited =
@@ -120,19 +123,23 @@ impl Cluster {
         &self,
         view: &ClusterView,
     ) -> Result<Arc<ClusterView>, ClientError> {
-        let mut queries = JoinSet::new();
+        let (sender, mut responses) = mpsc::unbounded_channel();
+        let mut queries = Vec::new();
         for address in self.addresses.list_addresses() {
-            queries.spawn(query_address(self.settings().clone(), address));
+            let query = query_address(self.settings().clone(), address);
+            let sender = sender.clone();
+            queries.push(OwnedTask::spawn(async move { drop(sender.send(query.await)) }));
         }
+        drop(sender);
         let mut last_error = ClientError::ConnectionLost { possibly_applied: false };
-        while let Some(response) = queries.join_next().await {
+        while let Some(response) = responses.recv().await {
             match response {
-                Ok(Ok((node, Some(topology)))) if view.has_common_node(&topology) => {
+                Ok((node, Some(topology))) if view.has_common_node(&topology) => {
                     return self.install_topology(&node, topology);
                 }
                 // A node of another cluster may have taken over the address.
-                Ok(Ok(_)) | Err(_) => {}
-                Ok(Err(error)) => last_error = error,
+                Ok(_) => {}
+                Err(error) => last_error = error,
             }
         }
         Err(last_error)

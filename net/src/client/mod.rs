@@ -64,6 +64,8 @@ mod clock;
 mod cluster;
 mod discovery;
 mod error;
+#[doc(hidden)]
+pub mod host;
 mod keyspace;
 mod layout;
 mod link;
@@ -92,7 +94,6 @@ use std::time::Duration;
 
 use coronet_ring::CoreId;
 use coronet_ring::topology::Command;
-use tokio::time::Instant;
 
 use crate::codec::{
     AdminRequest, ClusterRequest, DeleteBody, GetReply, PutBody, Request, RouteReply, StatsReply,
@@ -112,6 +113,7 @@ pub use types::{GetResponse, ListedKey, PutResponse, ReplyInfo, Sibling};
 pub use watch::{Change, ChangeBatch, FeedStart, Watch};
 
 use call::{ClientInner, Target};
+use host::Instant;
 
 pub use crate::legacy::paths::client::*;
 
@@ -186,7 +188,7 @@ impl Client {
     /// The clock of the node that this client has used last, in microseconds since the Unix
     /// epoch. Sends no request; meaningful after the first one.
     pub fn estimate_server_micros(&self) -> u64 {
-        self.inner.cluster().clock.estimate_time(tokio::time::Instant::now())
+        self.inner.cluster().clock.estimate_time(Instant::now())
     }
 
     /// The topology used for routing, without a request. `None` for a standalone node and for a

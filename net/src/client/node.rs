@@ -1,17 +1,18 @@
 //! One node: its address, its layout, and one connection per data core.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coronet_ring::{CoreId, NodeId, PartitionId, PartitionMap, key_hash};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 
 use super::address::Address;
 use super::builder::ClientBuilder;
 use super::call::Target;
+use super::host::{Instant, timeout_at, with_simulated};
 use super::layout::Layout;
 use super::link::Link;
 use super::probe::Probe;
@@ -50,7 +51,7 @@ pub(super) struct Node {
     /// a new id.
     pub is_member: AtomicBool,
     layout: Mutex<Option<Arc<Layout>>>,
-    links: Mutex<HashMap<CoreId, Arc<LinkSlot>>>,
+    links: Mutex<BTreeMap<CoreId, Arc<LinkSlot>>>,
     backoff_until: Mutex<Option<Instant>>,
     pub probe: Mutex<Probe>,
 }
@@ -86,7 +87,7 @@ impl Node {
             announced_cores: layout.cores(),
             is_member: AtomicBool::new(false),
             layout: Mutex::new(Some(Arc::clone(&layout))),
-            links: Mutex::new(HashMap::from([(core, Arc::new(slot))])),
+            links: Mutex::new(BTreeMap::from([(core, Arc::new(slot))])),
             backoff_until: Mutex::default(),
             probe: Mutex::default(),
         };
@@ -146,7 +147,7 @@ impl Node {
             return Ok(link);
         }
         let timed_out = |_| ClientError::Timeout { possibly_applied: false };
-        let _opening = timeout_at(deadline, slot.opening.lock()).await.map_err(timed_out)?;
+        let _opening = timeout_at(deadline, pin!(slot.opening.lock())).await.map_err(timed_out)?;
         if let Some(link) = slot.current_link() {
             return Ok(link);
         }
@@ -188,7 +189,7 @@ impl Node {
             header.deadline_us = timeout_us.max(1);
             request.encode(&header, None, out);
         });
-        let reply = match timeout_at(deadline, call).await {
+        let reply = match timeout_at(deadline, pin!(call)).await {
             Ok(Ok(replies)) => replies.last,
             Ok(Err(_)) => return Err(ClientError::ConnectionLost { possibly_applied: false }),
             Err(_) => {
@@ -236,9 +237,14 @@ async fn open_link(
 ) -> Result<(Link, Layout, CoreId), ClientError> {
     let failed = |source: std::io::Error| to_connect_error(address, port, source);
     let opening = async {
+        let hello = build_hello(settings, core);
+        if let Some(stream) = with_simulated(|host| host.connect(&address.host)) {
+            let stream = stream.map_err(failed)?;
+            let (link, reply) = Link::open(stream, &hello, settings.max_in_flight).await?;
+            return Ok((link, Layout::new(&reply)?, reply.core));
+        }
         let stream = TcpStream::connect((address.host.as_str(), port)).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let hello = build_hello(settings, core);
         let (link, reply) = match &settings.tls {
             Some(config) => {
                 let stream = encrypt_stream(config, &address.host, stream).await.map_err(failed)?;
@@ -254,7 +260,7 @@ async fn open_link(
         };
         Ok((link, Layout::new(&reply)?, reply.core))
     };
-    match timeout_at(deadline, opening).await {
+    match timeout_at(deadline, pin!(opening)).await {
         Ok(opened) => opened,
         Err(_) => Err(failed(std::io::ErrorKind::TimedOut.into())),
     }

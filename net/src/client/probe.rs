@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use super::host::Instant;
 
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a response counts.

@@ -1,12 +1,12 @@
 //! Puts the first attempt and the lifetime into a write, and reads the node's clock when needed.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use coronet_ring::{CoreId, Expiry};
-use tokio::time::Instant;
 
 use super::builder::ClientBuilder;
 use super::clock::{ClockReading, NodeClock, ServerClock};
+use super::host::{Instant, wall_time};
 use super::link::{Link, LinkError, Replies};
 use super::lock;
 use super::node::build_hello;
@@ -39,7 +39,7 @@ impl Stamper<'_> {
         let is_usable = |now| {
             let clock = lock(&self.link.clock);
             began.saturating_duration_since(clock.reading().at) <= max_age
-                && !clock.is_outdated(now, SystemTime::now())
+                && !clock.is_outdated(now, wall_time())
         };
         if is_usable(began) {
             return Ok(());

@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::host::with_simulated;
 use crate::frame::TOKEN_BYTES;
 
 /// Generates tokens that are unique among all clients: two keyed hashes of a counter, with random
@@ -22,15 +23,19 @@ impl TokenGenerator {
         let count = self.counter.fetch_add(1, Ordering::Relaxed);
         let mut token = [0; TOKEN_BYTES];
         for (half, key) in token.chunks_exact_mut(8).zip(&self.keys) {
-            half.copy_from_slice(&key.hash_one(count).to_le_bytes());
+            half.copy_from_slice(&draw_number(key, count).to_le_bytes());
         }
         token
     }
 
     /// Random number that spreads the retries of many clients over time.
     pub fn draw_jitter(&self) -> u64 {
-        self.keys[0].hash_one(self.counter.fetch_add(1, Ordering::Relaxed))
+        draw_number(&self.keys[0], self.counter.fetch_add(1, Ordering::Relaxed))
     }
+}
+
+fn draw_number(key: &RandomState, count: u64) -> u64 {
+    with_simulated(|host| host.random()).unwrap_or_else(|| key.hash_one(count))
 }
 
 #[cfg(test)]

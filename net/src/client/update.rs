@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
-
+use super::host::sleep;
 use super::options::RequestOptions;
 use super::types::{GetResponse, Sibling};
 use super::{Client, ClientError};

@@ -1,5 +1,6 @@
 //! Quorum sizes, replica sets, and the errors of a request.
 
+use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use thiserror::Error;
 
@@ -49,7 +50,9 @@ impl QuorumSize {
     /// [`Self::count_required`] only for [`Self::AVAILABLE`].
     pub fn count_awaited(self, n: usize, usable: usize) -> Option<usize> {
         match self {
-            QuorumSize::AVAILABLE => (n > 0).then(|| usable.clamp(1, n / 2 + 1)),
+            QuorumSize::AVAILABLE if !seeded(Bug::AvailableAwaitsOne) => {
+                (n > 0).then(|| usable.clamp(1, n / 2 + 1))
+            }
             _ => self.count_required(n),
         }
     }

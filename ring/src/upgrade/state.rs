@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use coronet_probe::{Bug, seeded};
 use thiserror::Error;
 
 use super::announcement::{Announcement, Release};
@@ -117,7 +118,10 @@ impl Upgrade {
         if self.own.pledged <= current {
             return None;
         }
-        let to = self.find_lowest(topology, |node| Some(node.pledged))?;
+        let to = match seeded(Bug::PledgesNotAwaited) {
+            true => self.own.pledged,
+            false => self.find_lowest(topology, |node| Some(node.pledged))?,
+        };
         (to > current).then_some(VersionRaise { to, placed_since: topology.placed_since() })
     }
 

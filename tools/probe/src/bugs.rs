@@ -19,6 +19,16 @@ crate::named_enum! {
         DigestAlwaysMatches = "digest-always-matches",
         /// A read waits for a stuck replica until its deadline, although others are healthy.
         StuckReplicaAwaited = "stuck-replica-awaited",
+        /// A read reports "no value" although only fallback replicas said so.
+        FallbackDeniesValue = "fallback-denies-value",
+        /// A write at the level `available` waits for one node, although more are reachable.
+        AvailableAwaitsOne = "available-awaits-one",
+        /// A write at the level `available` is refused without a majority.
+        AvailableNeedsMajority = "available-needs-majority",
+        /// A node that is cut off makes its clients forget the other nodes.
+        SuspectsHidden = "suspects-hidden",
+        /// The cluster version is raised before all nodes have pledged.
+        PledgesNotAwaited = "pledges-not-awaited",
         /// A read does not repair stale replicas.
         RepairSkipped = "repair-skipped",
         /// A monotonic read does not write the merged object back.

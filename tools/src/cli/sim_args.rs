@@ -44,7 +44,8 @@ pub struct SimArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     #[arg(alias = "strikes")]
     pub fault_ids: Option<Vec<u64>>,
-    /// Simulate this many clients. Defaults to a random number per seed.
+    /// Simulate this many clients. Defaults to a random number per seed. With 0, only applications
+    /// run: they use RESP, HTTP and the client library.
     #[arg(long, value_name = "K")]
     pub clients: Option<u64>,
     /// Use at most this many keys.

@@ -8,10 +8,10 @@ use coronet_net::codec::{Hello, HelloReply, Request};
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{Limits, Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
 use coronet_ring::{CoreId, NodeId};
-use coronet_server::node::ConnId;
+use coronet_server::node::{ConnId, ConnKind};
 use tokio::sync::mpsc;
 
-use super::node_transport::NodeTransport;
+use super::node_transport::{ClientEnd, NodeTransport};
 
 #[derive(Debug, Clone)]
 pub struct Reply {
@@ -48,7 +48,7 @@ impl Client {
             next_request_id: Cell::new(1),
             max_reply: Cell::new(Limits::default().max_reply),
         });
-        client.conn.set(network.connect(&client.this));
+        client.conn.set(network.connect(client.this.clone(), ConnKind::Client));
         client
     }
 
@@ -143,14 +143,32 @@ impl Client {
         self.on_disconnect();
     }
 
+    fn dispatch_reply(&self, reply: Reply) {
+        let id = reply.header.request_id;
+        let has_more = reply.header.has_more();
+        let Some(mut handler) = self.pending.borrow_mut().remove(&id) else {
+            // An error about the connection itself carries no request id.
+            return assert!(
+                matches!(reply.header.status, Status::Error(_)),
+                "reply to request {id}, which was never sent or is already complete"
+            );
+        };
+        handler(Some(reply));
+        if has_more {
+            self.pending.borrow_mut().insert(id, handler);
+        }
+    }
+}
+
+impl ClientEnd for Client {
     /// Fails all pending requests: the connection is gone.
-    pub(super) fn on_disconnect(&self) {
+    fn on_disconnect(&self) {
         self.conn.set(None);
         let pending = std::mem::take(&mut *self.pending.borrow_mut());
         pending.into_values().for_each(|mut handler| handler(None));
     }
 
-    pub(super) fn on_bytes(&self, bytes: &[u8]) {
+    fn on_bytes(&self, bytes: &[u8]) {
         if self.conn.get().is_none() && self.pending.borrow().is_empty() {
             return;
         }
@@ -169,22 +187,6 @@ impl Client {
             self.dispatch_reply(reply);
         }
         input.drain(..used);
-    }
-
-    fn dispatch_reply(&self, reply: Reply) {
-        let id = reply.header.request_id;
-        let has_more = reply.header.has_more();
-        let Some(mut handler) = self.pending.borrow_mut().remove(&id) else {
-            // An error about the connection itself carries no request id.
-            return assert!(
-                matches!(reply.header.status, Status::Error(_)),
-                "reply to request {id}, which was never sent or is already complete"
-            );
-        };
-        handler(Some(reply));
-        if has_more {
-            self.pending.borrow_mut().insert(id, handler);
-        }
     }
 }
 

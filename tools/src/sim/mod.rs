@@ -44,6 +44,7 @@ pub mod peer_network;
 mod peers;
 pub mod record;
 pub mod service_times;
+mod socket;
 pub mod timeline;
 pub mod workload;
 

@@ -111,8 +111,10 @@ pub(super) async fn run_connection(
     let (read, write) = tokio::io::split(stream);
     // Pending requests fail with `LinkError` whatever the error, so the results are dropped.
     tokio::select! {
-        _ = read_replies(read, surplus, &guard.0) => {}
+        // The writer yields before each batch, so it cannot starve the reader.
+        biased;
         _ = write_requests(write, &guard.0) => {}
+        _ = read_replies(read, surplus, &guard.0) => {}
     }
 }
 

@@ -6,21 +6,20 @@
 
 mod io;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coronet_ring::{Epoch, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
 use crate::codec::{Hello, HelloReply};
 use crate::error::Status;
 use crate::frame::ReplyHeader;
 
 use super::clock::NodeClock;
+use super::host::{Instant, OwnedTask};
 use super::{ClientError, lock};
 
 /// Further requests wait while the output buffer exceeds this size.
@@ -114,7 +113,7 @@ struct LinkInner {
 #[derive(Debug)]
 pub(super) struct Link {
     shared: Arc<LinkInner>,
-    task: AbortHandle,
+    task: OwnedTask,
     pub clock: Mutex<NodeClock>,
     /// Held while the node's clock is being read again.
     pub reading_clock: tokio::sync::Mutex<()>,
@@ -139,8 +138,7 @@ impl Link {
             in_flight: Arc::new(Semaphore::new(permits as usize)),
             max_reply: reply.limits.max_reply,
         });
-        let task =
-            tokio::spawn(io::run_connection(stream, surplus, Arc::clone(&shared))).abort_handle();
+        let task = OwnedTask::spawn(io::run_connection(stream, surplus, Arc::clone(&shared)));
         let link = Self {
             shared,
             task,
@@ -282,7 +280,8 @@ impl LinkInner {
         self.in_flight.close();
         self.output_ready.notify_one();
         self.output_taken.notify_waiters();
-        for request in pending.into_values() {
+        // In the order of the requests, so that a simulation replays.
+        for request in BTreeMap::from_iter(pending).into_values() {
             let sent = request.stream_offset < taken_bytes;
             let _ = request.result.send(Err(LinkError { sent }));
         }

@@ -150,7 +150,9 @@ impl ReadSlots {
     /// Whether a replica has responded, or a fallback has a copy.
     pub(super) fn has_evidence(&self) -> bool {
         self.slots.iter().any(|slot| match &slot.state {
-            SlotState::Copy(copy) => copy.is_some() || !slot.is_fallback,
+            SlotState::Copy(copy) => {
+                copy.is_some() || !slot.is_fallback || seeded(Bug::FallbackDeniesValue)
+            }
             _ => false,
         })
     }

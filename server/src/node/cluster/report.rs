@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{MemberStatus, RingStatus};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
@@ -59,7 +60,7 @@ impl<E: NodeEnv> Cluster<E> {
         let body = TopologyReply {
             replicas: state.effective_replicas(),
             is_standalone: state.config.is_standalone(),
-            nodes: nodes.collect(),
+            nodes: nodes.filter(|node| node.alive || !seeded(Bug::SuspectsHidden)).collect(),
             table,
             missing: state.members.gossip.missing_nodes().to_vec(),
         };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::{ErrorCode, Quorum, RequestHeader};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::Subpartition;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
@@ -54,6 +55,7 @@ fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
         Quorum::DEFAULT => {
             default.map_or(QuorumSize::Quorum, |count| QuorumSize::from_setting(count, n))
         }
+        Quorum::AVAILABLE if seeded(Bug::AvailableNeedsMajority) => QuorumSize::Quorum,
         Quorum::AVAILABLE => QuorumSize::AVAILABLE,
         Quorum::MAJORITY => QuorumSize::Quorum,
         Quorum::ALL => QuorumSize::All,

@@ -28,6 +28,8 @@ struct Disturbance {
     scope: FaultScope,
     from: Nanos,
     until: Nanos,
+    /// A host without which the cluster is free of this fault.
+    culprit: Option<usize>,
 }
 
 impl Disturbance {
@@ -53,7 +55,31 @@ impl Disturbances {
     /// Records a fault; `end` is `None` while its end is not known.
     pub fn begin(&mut self, scope: FaultScope, from: Nanos, end: Option<Nanos>) {
         let until = end.map_or(Nanos(u64::MAX), |end| end.after(RECOVERY_TIME));
-        self.faults.push(Disturbance { scope, from, until });
+        let culprit = match scope {
+            FaultScope::Host(host) => Some(host),
+            FaultScope::Network => None,
+        };
+        self.faults.push(Disturbance { scope, from, until, culprit });
+    }
+
+    /// The fault that was recorded last disturbs only these links.
+    pub(super) fn narrow_last(&mut self, links: &[(usize, usize)]) {
+        let mut ends = links.iter().take(1).flat_map(|(from, to)| [*from, *to]);
+        if let Some(last) = self.faults.last_mut() {
+            last.culprit = ends.find(|end| links.iter().all(|(from, to)| from == end || to == end));
+        }
+    }
+
+    /// The hosts without which the cluster is healthy in the given span; `None` if unknown.
+    pub(super) fn find_culprits(&self, from: Nanos, until: Nanos) -> Option<BTreeSet<usize>> {
+        let meanwhile = self.faults.iter().filter(|fault| fault.is_active_during(from, until));
+        meanwhile.map(|fault| fault.culprit).collect()
+    }
+
+    /// Whether the process and the disk of a host work in the given span.
+    pub(super) fn is_host_healthy(&self, host: usize, from: Nanos, until: Nanos) -> bool {
+        let mut meanwhile = self.faults.iter().filter(|fault| fault.is_active_during(from, until));
+        meanwhile.all(|fault| fault.scope != FaultScope::Host(host))
     }
 
     /// Ends the faults of a scope that have no end yet.

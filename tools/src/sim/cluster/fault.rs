@@ -33,7 +33,8 @@ pub enum Fault {
     StuckCore,
     /// A process is killed and restarted with another number of data cores.
     Cores,
-    /// A wall clock jumps to an offset of up to 10 minutes.
+    /// A wall clock jumps to an offset of up to 10 minutes; with applications also by hours and
+    /// back.
     Skew,
     /// A wall clock runs up to 5 % fast or slow.
     Drift,

@@ -18,6 +18,7 @@
 //! * [`world`], `workloads`: hosts, processes, phases.
 //! * [`fault`], [`nemesis`], `network_faults`: kinds of faults, their plan and effects.
 //! * [`clients`], [`operations`], [`requests`], `delivery`: what clients do, and how.
+//! * `applications`: clients that use RESP, HTTP and the client library, and their checks.
 //! * `keyspaces`: a keyspace with a time to live, FIFO compaction or last write wins.
 //! * [`history`]: what clients wrote and read, and the checks of each response.
 //! * [`check`], `copy_count`, `equality`, `reply_checks`: the checks of the healed cluster and of
@@ -36,6 +37,7 @@
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
 pub mod activity;
+mod applications;
 pub mod availability;
 mod backups;
 mod bulk;

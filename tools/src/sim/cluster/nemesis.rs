@@ -22,7 +22,7 @@ pub(super) const MIN_REPLACEMENT_TIME: Duration = Duration::from_millis(50);
 const SSTABLE_SUFFIXES: &str = ".sst|.blob";
 /// Upper bound of the space that a full disk has left, bytes.
 const MAX_FREE_BYTES: u64 = 64 << 10;
-const CLOCK_SPIKE_MICROS: i64 = 3_600_000_000;
+const HOUR_MICROS: i64 = 3_600_000_000;
 const MAX_CLOCK_SPIKE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
@@ -182,6 +182,7 @@ impl Nemesis {
         let recovery = match fault {
             Fault::Partition | Fault::Bridge | Fault::Slow | Fault::Clog => {
                 let links = network_faults::disturb_links(world, planned, &mut rng);
+                world.history.borrow_mut().disturbances.narrow_last(&links);
                 Some(Recovery::HealLinks(links))
             }
             Fault::Reset => {
@@ -197,6 +198,11 @@ impl Nemesis {
                 world.peer_network.set_conditions(conditions);
                 Some(Recovery::NormalConditions)
             }
+            Fault::Skew if world.has_applications && rng.below(4) > 0 => {
+                let hours = [-3, -1, 1, 3][rng.index(4)];
+                world.hosts[host].env.set_wall_offset(hours * HOUR_MICROS);
+                Some(Recovery::CorrectClock(host))
+            }
             Fault::Skew => {
                 let max_offset = [100, 5_000, 600_000][rng.index(3)] * 1_000;
                 let by = i64::try_from(rng.below(2 * max_offset)).unwrap_or(0);
@@ -205,7 +211,7 @@ impl Nemesis {
                 None
             }
             Fault::ClockSpike => {
-                world.hosts[host].env.set_wall_offset(CLOCK_SPIKE_MICROS);
+                world.hosts[host].env.set_wall_offset(HOUR_MICROS);
                 let end = world.sim.elapsed() + planned.duration.min(MAX_CLOCK_SPIKE_TIME);
                 return self.schedule(end, Recovery::CorrectClock(host));
             }

@@ -39,6 +39,7 @@ pub(super) fn heal_links(world: &World, links: &[(usize, usize)]) {
     let now = world.hosts[0].env.now();
     let until = world.peer_network.find_last_arrival().max(now);
     world.history.borrow_mut().disturbances.begin(FaultScope::Network, now, Some(until));
+    world.history.borrow_mut().disturbances.narrow_last(links);
 }
 
 /// Separates one host or a random set of hosts from the others, in both directions or in one.

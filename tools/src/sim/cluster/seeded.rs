@@ -13,12 +13,25 @@ use super::{Options, Report, run};
 
 /// The bugs that the checkers must find. `docs/SEEDED_BUGS.md` names the tests that find the others.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
-    let others = [Bug::FlushLosesSums, Bug::IngestionLosesSums, Bug::IngestedKeysNotLocked];
+    let others = [
+        Bug::FlushLosesSums,
+        Bug::IngestionLosesSums,
+        Bug::IngestedKeysNotLocked,
+        Bug::PledgesNotAwaited,
+    ];
     Bug::ALL.iter().copied().filter(move |bug| !others.contains(bug))
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
-const CHECKERS: [(&str, &str); 32] = [
+const CHECKERS: [(&str, &str); 40] = [
+    ("blind write", "blind write: "),
+    ("lifetime", "lifetime: "),
+    ("no value", "no value: "),
+    ("always writable", "always writable: "),
+    ("repetition", "repetition: "),
+    ("counter", "counter: "),
+    ("routing", "routing: "),
+    ("worn key", "worn: "),
     ("bulk", "bulk: "),
     ("feed", "feed: "),
     ("data type", "data type: "),
@@ -63,7 +76,17 @@ pub fn find_checker(violation: &str) -> &'static str {
 fn choose_options(bug: Bug) -> Options {
     let all = Options { bug: Some(bug), ..Options::default() };
     let with_faults = |faults: &[Fault]| Options { faults: Some(faults.to_vec()), ..all.clone() };
+    let with_applications = |nodes, faults: &[Fault]| Options {
+        nodes: Some(nodes),
+        clients: Some(0),
+        millis: Some(12_000),
+        ..with_faults(faults)
+    };
     match bug {
+        Bug::FallbackDeniesValue => with_applications(5, &[Fault::Partition]),
+        Bug::AvailableAwaitsOne | Bug::AvailableNeedsMajority | Bug::SuspectsHidden => {
+            with_applications(3, &[Fault::Partition])
+        }
         Bug::IssuerCountsEarly | Bug::AckBeforeSync => {
             with_faults(&[Fault::Power, Fault::SlowDisk])
         }

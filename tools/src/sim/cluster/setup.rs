@@ -24,7 +24,7 @@ use super::keyspaces::SpecialKeyspace;
 use super::membership::SPARE_HOSTS;
 use super::nemesis::Nemesis;
 use super::world::{MAX_NODES, PARTITIONS, World};
-use super::{Options, soak};
+use super::{Options, applications, soak};
 use crate::sim::Membership;
 use crate::sim::checkers::staleness::LATE_FACTOR;
 use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
@@ -36,7 +36,7 @@ const LOW_MAX_VALUE_BYTES: usize = 64 << 10;
 /// Size of about three hints, so that 1 of 4 queues overflows into directed repair.
 const LOW_MAX_HINT_BYTES: u64 = 128;
 
-fn build_address(host: usize) -> SocketAddr {
+pub(super) fn build_address(host: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, u8::try_from(host + 1).unwrap_or(u8::MAX)], 4721))
 }
 
@@ -76,8 +76,9 @@ impl World {
         let mode = if rng.below(2) == 0 { QuorumMode::Sloppy } else { QuorumMode::Strict };
         let engine = draw_engine_options(&mut rng, seed);
         let cores = u16::try_from(rng.range(1, 2)).unwrap_or(1);
+        let has_applications = applications::is_chosen(seed, options);
         let blind_writes = match rng.below(4) {
-            0 => BlindWrites::Siblings,
+            0 if !has_applications => BlindWrites::Siblings,
             _ => BlindWrites::Replace,
         };
         // Siblings that together exceed the limit do not cross between regions.
@@ -143,7 +144,7 @@ impl World {
         let hosts: Vec<Host> = (0..nodes).map(host).collect();
         let drawn = Duration::from_secs(rng.range(5, 40));
         let chaos_time = options.millis.map_or(drawn, Duration::from_millis);
-        let clients = rng.range(2, 6);
+        let clients = rng.range(2, 6).div_ceil(1 + u64::from(has_applications));
         let nemesis = Nemesis::draw(&mut rng.fork(), nodes, chaos_time, options, seed);
         let mut history = new_history(&nemesis, normal_conditions);
         history.recorder = Some(Rc::clone(&recorder));
@@ -169,6 +170,8 @@ impl World {
             clients: None,
             has_data_types: options.has_data_types,
             typed_clients: None,
+            has_applications,
+            applications: None,
             partner: None,
             operator: has_operator.then(Rc::default),
             has_backups: options.has_backups,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::ClusterRequest;
+use coronet_probe::Bug;
 use coronet_ring::upgrade::{ClusterVersion, Release};
 use coronet_sim::{Rng, SimEnv};
 
@@ -32,11 +33,15 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Runs a seed.
 pub fn run(seed: u64) -> Report {
+    run_with_bug(seed, None)
+}
+
+pub fn run_with_bug(seed: u64, bug: Option<Bug>) -> Report {
     let rng = &mut Rng::new(seed);
     // The nemesis replaces a disk on the assumption that the other nodes stay up.
     let faults = ALL.into_iter().filter(|fault| !DISK_LOSSES.contains(fault) && rng.below(5) == 0);
     let faults = Some(faults.collect());
-    let options = Options { faults, nodes: Some(3 + rng.index(3)), ..Options::default() };
+    let options = Options { faults, bug, nodes: Some(3 + rng.index(3)), ..Options::default() };
     let world = &mut World::new(seed, &options);
     world.hosts.iter_mut().for_each(|host| host.release = Release::first());
     world.bootstrap();

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::applications::Applications;
 use super::backups::BackupOperator;
 use super::clients::Clients;
 use super::data_types::TypedClients;
@@ -23,6 +24,7 @@ impl World {
     pub(super) fn start_workloads(&mut self) -> Workloads {
         let client_env = self.sim.node_env("clients");
         self.create_keyspace();
+        self.applications = self.has_applications.then(|| Applications::start(self));
         let feed = FeedRun::start(self, false);
         membership::start_operator(self);
         let rng = self.rng.fork();
@@ -40,6 +42,7 @@ impl Workloads {
     /// Runs the healed cluster until the last requests have ended.
     pub(super) fn stop(&self, world: &mut World) {
         self.clients.stop();
+        world.applications.iter().for_each(|applications| applications.stop());
         self.feed.iter().for_each(|feed| feed.stop_writers());
         world.typed_clients.iter().for_each(|clients| clients.stop());
         self.backups.iter().for_each(|operator| operator.wait_for_end(world));
@@ -57,5 +60,8 @@ impl Workloads {
         check::check_cluster(world);
         self.feed.iter().for_each(|feed| feed.check_consumers(world));
         leftovers::check_cleanup(world);
+        if let Some(applications) = world.applications.clone() {
+            applications.check_results(world);
+        }
     }
 }

@@ -12,6 +12,7 @@ use coronet_sim::{Rng, Sim};
 
 use super::Report;
 use super::activity::Activity;
+use super::applications::Applications;
 use super::clients::{Clients, Directory};
 use super::data_types::TypedClients;
 use super::fault::Fault;
@@ -65,6 +66,8 @@ pub struct World {
     pub(super) clients: Option<Clients>,
     pub(super) has_data_types: bool,
     pub(super) typed_clients: Option<Rc<TypedClients>>,
+    pub(super) has_applications: bool,
+    pub(super) applications: Option<Rc<Applications>>,
     /// The other region, in the same simulation.
     pub(super) partner: Option<Box<World>>,
 }
@@ -151,12 +154,18 @@ impl World {
         membership::retire_hosts(self);
         let due = self.nemesis.take_due_recoveries(self.sim.elapsed());
         due.into_iter().for_each(|recovery| recovery.apply(self));
+        self.observe_clocks();
+    }
+
+    fn observe_clocks(&self) {
+        self.applications.iter().for_each(|applications| applications.observe_clocks(&self.hosts));
     }
 
     pub(super) fn inject_fault(&mut self, planned: &PlannedFault) {
         let mut nemesis = self.nemesis.clone();
         nemesis.inject(self, planned);
         self.nemesis = nemesis;
+        self.observe_clocks();
     }
 
     /// Ends the faults of all regions.
@@ -167,7 +176,7 @@ impl World {
         for at in 0..self.hosts.len() {
             self.resume_process(at);
             self.hosts[at].env.hang_disk(Duration::ZERO);
-            if self.nemesis.has_any(&[Fault::ClockSpike]) {
+            if self.has_applications || self.nemesis.has_any(&[Fault::ClockSpike]) {
                 self.hosts[at].env.set_wall_offset(0);
             }
             self.repair_disk(at);
@@ -189,11 +198,12 @@ impl World {
         Report {
             seed: self.sim.seed(),
             setting: format!(
-                "{} nodes, N={}, {:?}, {} clients, {} keys{}, {:?} of {}{}{}",
+                "{} nodes, N={}, {:?}, {} clients{}, {} keys{}, {:?} of {}{}{}",
                 self.hosts.len(),
                 settings.effective_replicas(),
                 settings.quorum_mode,
                 self.client_count,
+                if self.has_applications { " and applications" } else { "" },
                 history.keys().len(),
                 self.special_keyspace.map(|s| format!(" ({s:?})")).unwrap_or_default(),
                 self.chaos_time,

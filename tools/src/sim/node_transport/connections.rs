@@ -8,12 +8,17 @@ use coronet_server::node::{ConnId, ConnKind, CoreId};
 use coronet_sim::Rng;
 
 use super::NodeTransport;
-use crate::sim::client::Client;
 use crate::sim::peer_network::PipeEnd;
+
+/// Receives what a node sends to a client.
+pub(in crate::sim) trait ClientEnd {
+    fn on_bytes(&self, bytes: &[u8]);
+    fn on_disconnect(&self);
+}
 
 /// The remote side of a connection.
 pub(in crate::sim) enum RemoteEnd {
-    Client(Weak<Client>),
+    Client(Weak<dyn ClientEnd>),
     /// This node's end of a connection to another node.
     Peer(PipeEnd),
 }
@@ -108,15 +113,19 @@ impl NodeTransport {
     }
 
     /// Accepts a client on a random core. `None`: the node is not up.
-    pub(in crate::sim) fn connect(self: &Rc<Self>, client: &Weak<Client>) -> Option<ConnId> {
+    pub(in crate::sim) fn connect(
+        self: &Rc<Self>,
+        client: Weak<dyn ClientEnd>,
+        kind: ConnKind,
+    ) -> Option<ConnId> {
         let core =
             CoreId(u16::try_from(self.draw_below(u64::from(self.data_cores()))).unwrap_or(0));
         let node = self.node_core(core)?;
         let conn = self.issue_conn_id();
         let now = self.env.now();
-        let connection = Connection::new(core, RemoteEnd::Client(client.clone()), now);
+        let connection = Connection::new(core, RemoteEnd::Client(client), now);
         self.connections.borrow_mut().insert(conn, connection);
-        node.connect(conn, ConnKind::Client);
+        node.connect(conn, kind);
         self.schedule_pump(core);
         Some(conn)
     }

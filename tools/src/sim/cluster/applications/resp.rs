@@ -1,0 +1,41 @@
+//! The client's side of RESP2.
+
+use super::command::{Action, Command, Failure, Response, Success};
+
+pub(super) fn encode_request(command: &Command) -> String {
+    let key = &command.key;
+    let millis = command.action.lifetime().unwrap_or_default().as_millis();
+    let line = match command.action {
+        Action::Get => format!("GET {key}"),
+        Action::Set(value, None) => format!("SET {key} {value}"),
+        Action::Set(value, Some(_)) => format!("SET {key} {value} PX {millis}"),
+        Action::SetKeepTtl(value) => format!("SET {key} {value} KEEPTTL"),
+        Action::Delete => format!("DEL {key}"),
+        Action::Increment => format!("INCR {key}"),
+        Action::Expire(_) if millis.is_multiple_of(1000) => {
+            format!("EXPIRE {key} {}", millis / 1000)
+        }
+        Action::Expire(_) => format!("PEXPIRE {key} {millis}"),
+        Action::GetEx(_) => format!("GETEX {key} PX {millis}"),
+        Action::Persist => format!("PERSIST {key}"),
+    };
+    let words: Vec<_> =
+        line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    format!("*{}\r\n{}", words.len(), words.concat())
+}
+
+/// Returns `None` until the reply is complete.
+pub(super) fn decode_response(input: &str) -> Option<Response> {
+    let (line, rest) = input.split_once("\r\n")?;
+    Some(match line.split_at(1) {
+        ("-", text) => Err(Failure::from_text(text)),
+        ("$", "-1") | (":", "0") => Ok(Success { is_void: true, ..Success::default() }),
+        ("+", "OK") | (":", _) => Ok(Success::default()),
+        ("$", len) => {
+            let value = rest.strip_suffix("\r\n")?;
+            assert_eq!(len.parse(), Ok(value.len()), "invalid RESP reply {input:?}");
+            Ok(Success { values: vec![value.parse().unwrap_or(0)], ..Success::default() })
+        }
+        _ => panic!("invalid RESP reply {input:?}"),
+    })
+}
