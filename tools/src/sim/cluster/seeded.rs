@@ -84,9 +84,13 @@ fn choose_options(bug: Bug) -> Options {
     };
     match bug {
         Bug::FallbackDeniesValue => with_applications(5, &[Fault::Partition]),
-        Bug::AvailableAwaitsOne | Bug::AvailableNeedsMajority | Bug::SuspectsHidden => {
-            with_applications(3, &[Fault::Partition])
+        Bug::ExpiryRewritesValue | Bug::PinnedTokenForgotten => {
+            with_applications(3, &[Fault::Reset])
         }
+        Bug::SecondStepSkipped
+        | Bug::AvailableAwaitsOne
+        | Bug::AvailableNeedsMajority
+        | Bug::SuspectsHidden => with_applications(3, &[Fault::Partition]),
         Bug::IssuerCountsEarly | Bug::AckBeforeSync => {
             with_faults(&[Fault::Power, Fault::SlowDisk])
         }

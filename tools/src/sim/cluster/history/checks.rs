@@ -261,9 +261,7 @@ impl History {
                 continue;
             };
             for old in ids.iter().filter(|old| write.seen.contains(old)) {
-                if self.has_one_dot(*old) {
-                    found.push(format!("false sibling: {old} is covered by its sibling {id}"));
-                }
+                found.push(format!("false sibling: {old} is covered by its sibling {id}"));
             }
         }
         found
@@ -286,7 +284,7 @@ impl History {
                 ));
             }
         }
-        for old in ids.iter().filter(|id| self.has_one_dot(**id)) {
+        for old in ids {
             for (id, write) in
                 self.find_covering_writes(*old).filter(|(_, write)| must_be_visible(write))
             {

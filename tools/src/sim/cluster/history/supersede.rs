@@ -61,12 +61,32 @@ impl History {
     /// their first attempt, so nodes refuse them if they arrive late.
     fn can_follow(&self, later: &Write, earlier: &Write) -> bool {
         let is_refused_late = later.has_token && self.has_exact_clocks;
-        later.last_applied() >= earlier.start_time
+        !self.is_known_to(later, earlier)
+            && later.last_applied() >= earlier.start_time
             && (!is_refused_late || later.start_time.after(RETRY_TOLERANCE) >= earlier.start_time)
     }
 
+    /// Whether `first` was acknowledged before `second` began, and their quorums overlap.
+    fn is_known_to(&self, first: &Write, second: &Write) -> bool {
+        let (Outcome::Acknowledged(one), Outcome::Acknowledged(other)) =
+            (first.outcome, second.outcome)
+        else {
+            return false;
+        };
+        one.at < second.start_time
+            && second.replaces
+            && [one, other].iter().all(|ack| ack.is_durable && !ack.is_sloppy)
+            && self.count_copies_left(first, &one) + other.acks > self.replicas
+            && !self.rules(&first.key).is_fifo
+    }
+
+    /// Between writes that may not know of each other, the clocks decide.
     fn can_hide(&self, shown: &Write, missing: &Write) -> bool {
-        shown.is_possibly_applied() && self.can_follow(shown, missing)
+        shown.is_possibly_applied()
+            && match self.has_exact_clocks {
+                true => self.can_follow(shown, missing),
+                false => !self.is_known_to(shown, missing),
+            }
     }
 
     fn is_possibly_deleted(&self, write: &Write) -> bool {
@@ -99,7 +119,7 @@ impl History {
         ids: &BTreeSet<WriteId>,
         must_be_visible: impl Fn(&Write) -> bool,
     ) -> Vec<String> {
-        if !self.has_exact_clocks || self.style(key) != KeyStyle::LastWriteWins {
+        if self.style(key) != KeyStyle::LastWriteWins {
             return Vec::new();
         }
         let mut found = Vec::new();
