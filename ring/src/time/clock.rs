@@ -87,7 +87,7 @@ impl ClusterClock {
     }
 
     pub fn time(&self) -> TimeBase {
-        self.own.time
+        if seeded(Bug::OwnClockTrusted) { self.own.clock } else { self.own.time }
     }
 
     /// Whether the time goes back to the clocks of a majority.

@@ -75,6 +75,10 @@ crate::named_enum! {
         PinnedTokenForgotten = "pinned-token-forgotten",
         /// The clock by which values expire follows a brief jump of the wall clock.
         ClockSpikeTrusted = "clock-spike-trusted",
+        /// A node uses its own clock, although the majority disagrees.
+        OwnClockTrusted = "own-clock-trusted",
+        /// A key refuses writes once it has 256 actors.
+        KeyWearsOut = "key-wears-out",
         /// Values do not expire.
         ExpirySkipped = "expiry-skipped",
         /// A node issues dots a second time after values have expired.

@@ -29,6 +29,7 @@ mod read_context;
 
 pub use owned::{Object, Sibling};
 
+use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use thiserror::Error;
 
@@ -423,6 +424,7 @@ pub fn encode(
     let dots = context.dots();
     if siblings.len() > MAX_SIBLINGS
         || vector.len() > MAX_STORED_ACTORS
+        || (seeded(Bug::KeyWearsOut) && vector.len() > MAX_VECTOR_ENTRIES)
         || dots.len() > MAX_SINGLE_DOTS
         || u32::try_from(value).is_err()
     {

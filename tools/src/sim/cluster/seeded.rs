@@ -83,6 +83,8 @@ fn choose_options(bug: Bug) -> Options {
         ..with_faults(faults)
     };
     match bug {
+        Bug::OwnClockTrusted => with_applications(3, &[Fault::Skew]),
+        Bug::KeyWearsOut => Options { millis: Some(1_000), ..with_applications(1, &[Fault::Kill]) },
         Bug::FallbackDeniesValue => with_applications(5, &[Fault::Partition]),
         Bug::ExpiryRewritesValue | Bug::PinnedTokenForgotten => {
             with_applications(3, &[Fault::Reset])

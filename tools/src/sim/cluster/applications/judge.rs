@@ -3,11 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos};
 use coronet_sim::SimEnv;
 
-use super::clocks::ClockErrors;
 use super::command::{Action, Command, Exchange, Protocol};
 use super::connections::Connections;
 use super::ledger::{Conditions, Entry, ReadCheck};
@@ -25,7 +25,8 @@ struct KeyLedger {
 
 pub(super) struct Judge {
     pub env: SimEnv,
-    pub clocks: RefCell<ClockErrors>,
+    /// Upper bound of the difference between two cluster times so far.
+    pub skew: Cell<Duration>,
     pub is_repaired: Cell<bool>,
     history: Rc<RefCell<History>>,
     ledgers: RefCell<BTreeMap<String, KeyLedger>>,
@@ -36,7 +37,7 @@ impl Judge {
     pub fn new(env: SimEnv, history: Rc<RefCell<History>>) -> Self {
         Judge {
             env,
-            clocks: RefCell::default(),
+            skew: Cell::default(),
             is_repaired: Cell::new(false),
             history,
             ledgers: RefCell::default(),
@@ -149,7 +150,7 @@ impl Judge {
         let conditions = Conditions {
             replicas: self.replicas(),
             lost_disks: self.count_lost_disks(ledger.created),
-            clocks: &self.clocks.borrow(),
+            skew: self.skew.get(),
             is_repaired: self.is_repaired.get(),
         };
         ReadCheck::new(&ledger.entries, read, conditions)?.find_violation()

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 
-use super::clocks::ClockErrors;
 use super::command::{Action, Exchange, Protocol, Success};
 
 const NEVER: Nanos = Nanos(u64::MAX);
@@ -68,18 +67,18 @@ impl Entry {
 }
 
 /// The state of the run, as far as it weakens guarantees.
-pub(super) struct Conditions<'a> {
+pub(super) struct Conditions {
     pub replicas: u8,
     /// Disks that were lost or corrupt since the first write of the key.
     pub lost_disks: u8,
-    pub clocks: &'a ClockErrors,
+    pub skew: Duration,
     /// Hints and repair have brought every write to all replicas.
     pub is_repaired: bool,
 }
 
 /// Judges one read.
 pub(super) struct ReadCheck<'a> {
-    conditions: Conditions<'a>,
+    conditions: Conditions,
     read: &'a Exchange,
     found: &'a Success,
     /// Values and deletions that may have been applied.
@@ -89,11 +88,7 @@ pub(super) struct ReadCheck<'a> {
 }
 
 impl<'a> ReadCheck<'a> {
-    pub fn new(
-        entries: &'a [Entry],
-        read: &'a Exchange,
-        conditions: Conditions<'a>,
-    ) -> Option<Self> {
+    pub fn new(entries: &'a [Entry], read: &'a Exchange, conditions: Conditions) -> Option<Self> {
         let applied = entries.iter().filter(|entry| entry.attempts > entry.refusals);
         let (changes, writes) = applied.partition(|entry| entry.action.is_lifetime_change());
         Some(ReadCheck { conditions, read, found: read.response.as_ref().ok()?, writes, changes })
@@ -119,10 +114,6 @@ impl<'a> ReadCheck<'a> {
         let Some(ack) = &entry.ack else { return false };
         let copies = if self.conditions.is_repaired { ack.acks } else { ack.count_replicas() };
         entry.end < self.read.start && self.has_overlap(copies, self.found.count_replicas())
-    }
-
-    fn find_skew(&self, entry: &Entry) -> Duration {
-        self.conditions.clocks.find_skew(entry.start, self.read.end)
     }
 
     fn check_value(&self, value: u64) -> Option<String> {
@@ -179,7 +170,7 @@ impl<'a> ReadCheck<'a> {
     fn can_supersede(&self, write: &Entry, other: &Entry) -> bool {
         other.start <= write.end
             || (!self.is_before(write, other)
-                && other.start <= write.end.after(LATE_TIME + self.find_skew(write)))
+                && other.start <= write.end.after(LATE_TIME + self.conditions.skew))
     }
 
     /// Whether `change` has certainly applied to the value of `write`.
@@ -215,7 +206,7 @@ impl<'a> ReadCheck<'a> {
 
     fn bound_lifetime(&self, entry: &Entry) -> (Nanos, Nanos) {
         let Some(lifetime) = entry.action.lifetime() else { return (NEVER, NEVER) };
-        let tolerance = EXPIRY_TOLERANCE + self.find_skew(entry);
+        let tolerance = EXPIRY_TOLERANCE + self.conditions.skew;
         let applied = if entry.ack.is_some() { entry.end } else { NEVER };
         (entry.start.after(lifetime.saturating_sub(tolerance)), applied.after(lifetime + tolerance))
     }
