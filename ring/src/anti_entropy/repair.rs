@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::forgotten::ForgottenListing;
+use super::forgotten::{ForgottenListing, omit_possible_ghosts};
 use super::leaves::LeafSet;
-use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope};
+use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
@@ -119,6 +119,8 @@ pub(super) struct Repair {
     has_open_ingestion: bool,
     /// `None` repairs both replicas.
     pub(super) pull: Option<Pull>,
+    pub(super) trust: SourceTrust,
+    is_source_incomplete: bool,
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
     pub(super) report: SessionReport,
@@ -140,6 +142,8 @@ impl Repair {
             ingesting: None,
             has_open_ingestion: false,
             pull: None,
+            trust: SourceTrust::Full,
+            is_source_incomplete: false,
             forgotten: ForgottenListing::new(),
             report,
         }
@@ -150,7 +154,9 @@ impl Repair {
     fn build_copy_requests(&self) -> [ReplicaRequest; 2] {
         const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
         match self.pull {
-            Some(Pull::Rebuild) => [ReplicaRequest::Fetch, ReplicaRequest::Fetch],
+            Some(Pull::Rebuild) if self.trust == SourceTrust::Full || self.is_source_incomplete => {
+                [ReplicaRequest::Fetch, ReplicaRequest::Fetch]
+            }
             Some(_) => [ReplicaRequest::Fetch, READ],
             None => [READ, READ],
         }
@@ -313,7 +319,9 @@ impl Repair {
     ) -> bool {
         let SessionResponse { from, key, body } = response;
         let at = usize::from(from != self.me());
+        self.is_source_incomplete |= body == ReplicaResponse::Refused(ReplicaError::Incomplete);
         match body {
+            _ if self.is_source_incomplete && self.trust == SourceTrust::None => return false,
             ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
                 self.forgotten.on_page(page);
             }
@@ -378,7 +386,14 @@ impl Repair {
             let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
             return effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
-        let Ok(merged) = merge_all([ours, theirs].into_iter().flatten().map(Vec::as_slice)) else {
+        let trusted = match self.trust {
+            SourceTrust::After(stable_point) if self.is_source_incomplete => {
+                omit_possible_ghosts(theirs.as_deref(), ours.as_deref(), stable_point)
+            }
+            _ => None,
+        };
+        let trusted = trusted.as_ref().unwrap_or(theirs);
+        let Ok(merged) = merge_all([ours, trusted].into_iter().flatten().map(Vec::as_slice)) else {
             return self.fail_key(key);
         };
         if is_return
@@ -393,7 +408,7 @@ impl Repair {
             let is_own = listing.node == me;
             let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
             // The local copy of a pull may hold a ghost that a rebuild drops meanwhile.
-            let sent = if self.pull.is_some() { theirs } else { &merged };
+            let sent = if self.pull.is_some() { trusted } else { &merged };
             if let Some(object) = sent.as_ref().filter(|_| *copy != merged && !is_skipped) {
                 repair.pending_merges += 1;
                 let request = build_merge(object.clone());

@@ -6,8 +6,9 @@ use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
 pub use super::repair::Pull;
 use super::repair::Repair;
 use super::throttle::Throttle;
+use crate::causality::hlc::Hlc;
 use crate::coordinate::Micros;
-use crate::coordinate::message::{KeyObject, ReplicaRequest, ReplicaResponse};
+use crate::coordinate::message::{KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse};
 use crate::ids::NodeId;
 
 /// Pause before leaves that differ are compared again: writes in flight arrive meanwhile.
@@ -59,7 +60,21 @@ impl SessionReport {
     }
 }
 
+/// What a rebuild or a return takes from a source that is incomplete, and so may have ghosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SourceTrust {
+    /// Nothing: the session aborts, because another source may be complete.
+    None,
+    /// The values after this stable point: a complete source has supplied the others.
+    After(Hlc),
+    /// Everything: no source is complete.
+    Full,
+}
+
 enum Phase {
+    /// Waits for the sums of the source, which an incomplete one refuses.
+    Probe(Box<Repair>),
     /// Waits for the local sums, then for the peer's.
     Compare {
         own: Option<Box<LeafSums>>,
@@ -111,6 +126,7 @@ pub struct Session {
     scope: SessionScope,
     phase: Phase,
     lists_written_leaves: bool,
+    has_incomplete_source: bool,
 }
 
 impl Session {
@@ -125,7 +141,7 @@ impl Session {
         effects: &mut Vec<SessionEffect>,
     ) -> Self {
         let phase = Phase::Compare { own: None, comparison: Comparison::First };
-        let session = Session { scope, phase, lists_written_leaves };
+        let session = Session { scope, phase, lists_written_leaves, has_incomplete_source: false };
         session.request_sums(scope.me, None, effects);
         session
     }
@@ -134,16 +150,41 @@ impl Session {
     pub fn start_full(scope: SessionScope) -> Self {
         let repair = Box::new(Repair::new(scope));
         let phase = Phase::Repair { repair, differences: None };
-        Session { scope, phase, lists_written_leaves: true }
+        Session { scope, phase, lists_written_leaves: true, has_incomplete_source: false }
     }
 
     /// Like [`start_full`](Self::start_full), but repairs only this replica.
     pub fn start_pull(scope: SessionScope, pull: Pull) -> Self {
-        let mut session = Session::start_full(scope);
-        if let Phase::Repair { repair, .. } = &mut session.phase {
-            repair.pull = Some(pull);
+        Session::start_pull_with(scope, pull, SourceTrust::Full, &mut Vec::new())
+    }
+
+    /// Like [`start_pull`](Self::start_pull), with limited trust in an incomplete source.
+    pub fn start_pull_with(
+        scope: SessionScope,
+        pull: Pull,
+        trust: SourceTrust,
+        effects: &mut Vec<SessionEffect>,
+    ) -> Self {
+        let mut repair = Box::new(Repair::new(scope));
+        repair.pull = Some(pull);
+        repair.trust = trust;
+        let phase = match trust {
+            SourceTrust::None => Phase::Probe(repair),
+            SourceTrust::After(_) | SourceTrust::Full => {
+                Phase::Repair { repair, differences: None }
+            }
+        };
+        let session =
+            Session { scope, phase, lists_written_leaves: true, has_incomplete_source: false };
+        if trust == SourceTrust::None {
+            session.request_sums(scope.peer, Some(0), effects);
         }
         session
+    }
+
+    /// Whether the peer has refused a request because it is incomplete.
+    pub fn has_incomplete_source(&self) -> bool {
+        self.has_incomplete_source
     }
 
     pub fn peer(&self) -> NodeId {
@@ -170,7 +211,14 @@ impl Session {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) {
+        self.has_incomplete_source |= response.from == self.scope.peer
+            && response.body == ReplicaResponse::Refused(ReplicaError::Incomplete);
         match &mut self.phase {
+            Phase::Probe(_) if matches!(response.body, ReplicaResponse::LeafSums(_)) => {
+                if let Phase::Probe(repair) = std::mem::replace(&mut self.phase, Phase::Done) {
+                    self.phase = Phase::Repair { repair, differences: None };
+                }
+            }
             Phase::Compare { own, .. } => {
                 let ReplicaResponse::LeafSums(sums) = response.body else {
                     return self.abort(effects);
@@ -194,7 +242,7 @@ impl Session {
                 }
             }
             Phase::Done => return,
-            Phase::Pause { .. } => return self.abort(effects),
+            Phase::Probe(_) | Phase::Pause { .. } => return self.abort(effects),
         }
         self.tick(now, throttle, effects);
     }
@@ -295,7 +343,9 @@ impl Session {
                 repair.report
             }
             Phase::Compare { comparison: Comparison::Last(_, report), .. } => report,
-            Phase::Compare { .. } | Phase::Pause { .. } => SessionReport::default(),
+            Phase::Probe(_) | Phase::Compare { .. } | Phase::Pause { .. } => {
+                SessionReport::default()
+            }
         };
         effects.push(SessionEffect::Done(SessionReport { is_aborted: true, ..report }));
     }

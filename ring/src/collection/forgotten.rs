@@ -1,11 +1,10 @@
 //! The dots that a replica has collected in one partition and keyspace while nodes were stale.
 //!
-//! The 64 highest dots of an actor are recorded with their keys. A *floor* replaces the lower ones
-//! and covers all keys. A floor alone would be too coarse: a client that reaches both sides of a
-//! network partition passes dots of the stale node on in its contexts.
+//! Each dot is recorded with its key. A counter per actor would be too coarse: a client that reaches
+//! both sides of a network partition passes later dots of the stale node on in its contexts, while
+//! its earlier writes have no other copy.
 //!
-//! Each subpartition has its own records: an actor's later dots may reach this replica through one
-//! while its earlier ones in another are only on stale nodes.
+//! Release 4d45d51d also writes *floors*, which cover the lower dots of all keys in a subpartition.
 //!
 //! | record | key (big endian) | value |
 //! |---|---|---|
@@ -17,8 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::anti_entropy::leaves::leaf_of;
 use crate::placement::subpartition::MAX_SPLITS;
 use crate::{Actor, Dot, key_hash};
-
-const MAX_DOTS_PER_ACTOR: usize = 64;
 
 /// Which writes of its actor to a key an entry of a context covers.
 #[derive(Debug, Clone, Copy)]
@@ -39,16 +36,16 @@ impl Coverage {
 #[derive(Debug, Default)]
 struct ActorDots {
     floor: u64,
-    /// Counters with the hashes of their keys.
-    highest: BTreeSet<(u64, u64)>,
+    /// Hashes of keys, each with a counter.
+    by_key: BTreeSet<(u64, u64)>,
 }
 
 impl ActorDots {
     fn contains(&self, key: &[u8], counter: u64) -> bool {
         let hash = Coverage::UpToDot.hash_key(key);
         counter <= self.floor
-            || self.highest.contains(&(counter, Coverage::SingleDot.hash_key(key)))
-            || self.highest.range((counter, 0)..).any(|(_, other)| *other == hash)
+            || self.by_key.contains(&(Coverage::SingleDot.hash_key(key), counter))
+            || self.by_key.range((hash, counter)..=(hash, u64::MAX)).next().is_some()
     }
 }
 
@@ -78,14 +75,14 @@ impl ForgottenDots {
         let id = (u16::from_be_bytes(*subpartition), Actor(u64::from_be_bytes(*actor)));
         let dots = self.by_actor.entry(id).or_default();
         if let Some(hash) = rest.last_chunk() {
-            dots.highest.insert((counter, u64::from_be_bytes(*hash)));
+            dots.by_key.insert((u64::from_be_bytes(*hash), counter));
         } else {
             dots.floor = counter;
         }
     }
 
-    /// Adds an entry of a collected object's context. `write_record` gets the records to change
-    /// atomically with the collection; `None` deletes one.
+    /// Adds an entry of a collected object's context. `write_record` gets the record to store
+    /// atomically with the collection.
     pub fn insert(
         &mut self,
         key: &[u8],
@@ -94,21 +91,17 @@ impl ForgottenDots {
         mut write_record: impl FnMut(Vec<u8>, Option<u64>),
     ) {
         let subpartition = number_subpartition(key, self.splits);
-        let floor_key = [&subpartition.to_be_bytes()[..], &dot.actor.0.to_be_bytes()].concat();
-        let encode_key = |counter: u64, hash: u64| {
-            [&floor_key[..], &counter.to_be_bytes(), &hash.to_be_bytes()].concat()
-        };
-        let dots = self.by_actor.entry((subpartition, dot.actor)).or_default();
         let hash = coverage.hash_key(key);
-        dots.highest.insert((dot.counter, hash));
-        write_record(encode_key(dot.counter, hash), Some(dot.counter));
-        while dots.highest.len() > MAX_DOTS_PER_ACTOR
-            && let Some((counter, hash)) = dots.highest.pop_first()
-        {
-            dots.floor = dots.floor.max(counter);
-            write_record(encode_key(counter, hash), None);
-            write_record(floor_key.clone(), Some(dots.floor));
-        }
+        self.by_actor
+            .entry((subpartition, dot.actor))
+            .or_default()
+            .by_key
+            .insert((hash, dot.counter));
+        let numbers = [dot.actor.0, dot.counter, hash].map(u64::to_be_bytes);
+        write_record(
+            [&subpartition.to_be_bytes(), numbers.as_flattened()].concat(),
+            Some(dot.counter),
+        );
     }
 
     /// Leaves only the dots that were certainly collected.
@@ -141,19 +134,14 @@ mod tests {
     fn floor_of_one_half_covers_no_key_of_the_other() {
         let keys = (0..1000_u64).map(u64::to_be_bytes);
         let (first, second): (Vec<_>, Vec<_>) = keys.partition(|key| leaf_of(key_hash(key)) < 128);
-        let mut dots = ForgottenDots::new(1);
         let mut loaded = ForgottenDots::default();
-        for (counter, key) in (2..100).zip(&first) {
-            dots.insert(key, Dot::new(Actor(7), counter), Coverage::UpToDot, |key, value| {
-                value.into_iter().for_each(|value| loaded.load_record(&key, value));
-            });
-        }
+        loaded.load_record(&[0, 2, 0, 0, 0, 0, 0, 0, 0, 7], 35);
         assert!(loaded.contains(&first[200], Dot::new(Actor(7), 1)));
         assert!(!loaded.contains(&second[0], Dot::new(Actor(7), 1)));
     }
 
     #[test]
-    fn bounded_records_cover_all_collected_dots_and_no_other_key_above_the_floor() {
+    fn records_cover_all_collected_dots_and_no_other_key() {
         let dot = |counter| Dot::new(Actor(7), counter);
         let mut dots = ForgottenDots::default();
         let mut records = BTreeMap::new();
@@ -162,14 +150,12 @@ mod tests {
                 records.insert(key, value);
             });
         }
-        records.retain(|_, value| value.is_some());
-        assert_eq!(records.len(), MAX_DOTS_PER_ACTOR + 1);
         let mut loaded = ForgottenDots::default();
         records.iter().for_each(|(key, value)| loaded.load_record(key, value.unwrap()));
         for counter in 1..=100_u64 {
             assert!(loaded.contains(&counter.to_be_bytes(), dot(counter)));
             assert!(loaded.contains(&100_u64.to_be_bytes(), dot(counter)), "an earlier write");
-            assert_eq!(loaded.contains(b"other", dot(counter)), counter <= 36);
+            assert!(!loaded.contains(b"other", dot(counter)));
         }
     }
 }

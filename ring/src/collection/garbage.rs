@@ -76,6 +76,42 @@ pub fn has_only_extra_ghosts(
         && unseen.all(|sibling| sibling.hlc <= stable_point)
 }
 
+/// The values of `object` up to the stable point of which `other` has no trace.
+pub fn find_possible_ghosts(
+    object: &ObjectRef<'_>,
+    other: &ObjectRef<'_>,
+    stable_point: Hlc,
+) -> Vec<Dot> {
+    let seen = other.context();
+    let old = object.siblings().filter(|sibling| !sibling.tombstone && sibling.hlc <= stable_point);
+    old.map(|sibling| sibling.dot).filter(|dot| !seen.contains(*dot)).collect()
+}
+
+/// Like [`drop_ghosts`], but the context no longer covers the dots either. So a merge deletes no
+/// such sibling on a replica that has it, and brings it back from there.
+pub fn forget_siblings(
+    object: &ObjectRef<'_>,
+    dots: &[Dot],
+) -> Result<Option<Vec<u8>>, ObjectError> {
+    let siblings: Vec<_> =
+        object.siblings().filter(|sibling| !dots.contains(&sibling.dot)).collect();
+    if siblings.is_empty() {
+        return Ok(None);
+    }
+    let lower_entry = |entry: Dot| {
+        let of_actor = dots.iter().filter(|dot| dot.actor == entry.actor);
+        let below = of_actor.map(|dot| dot.counter.saturating_sub(1));
+        Dot::new(entry.actor, below.fold(entry.counter, u64::min))
+    };
+    let vector = object.vector_entries().map(lower_entry).filter(|entry| entry.counter > 0);
+    let mut context = CausalContext::new(vector.collect());
+    let singles = object.dot_entries().chain(siblings.iter().map(|sibling| sibling.dot));
+    singles.filter(|dot| !dots.contains(dot)).for_each(|dot| context.observe(dot));
+    let mut left = Vec::new();
+    object::encode(&context, &siblings, &object.superseded(), &mut left)?;
+    Ok(Some(left))
+}
+
 /// Encodes the object without the siblings with these dots; `None` if none is left.
 pub fn drop_ghosts(object: &ObjectRef<'_>, ghosts: &[Dot]) -> Result<Option<Vec<u8>>, ObjectError> {
     let siblings: Vec<_> =
@@ -149,6 +185,21 @@ mod tests {
         let left = drop_ghosts(&decode_object(&own), &dots[..1]).unwrap().unwrap();
         assert!(decode_object(&left).siblings().map(|sibling| sibling.dot).eq([dots[1]]));
         assert_eq!(drop_ghosts(&decode_object(&own), &dots), Ok(None));
+    }
+
+    #[test]
+    fn forgotten_sibling_survives_on_another_replica() {
+        let first = apply_all(&[PUT]);
+        for actor in [1, 2].map(Actor) {
+            let mut both = Vec::new();
+            let change = Change { replace: false, ..PUT };
+            apply(Some(&first), &change, Dot::new(actor, 5), Hlc(2), &mut both).unwrap();
+            let old = find_possible_ghosts(&decode_object(&both), &ObjectRef::default(), Hlc(1));
+            let left = forget_siblings(&decode_object(&both), &old).unwrap().unwrap();
+            assert!(decode_object(&left).siblings().map(|sibling| sibling.hlc).eq([Hlc(2)]));
+            let merged = merge_all([&left[..], &first]).unwrap().unwrap();
+            assert_eq!(decode_object(&merged).siblings().count(), 2);
+        }
     }
 
     #[test]

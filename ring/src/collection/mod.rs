@@ -23,7 +23,7 @@
 //!
 //! The *stable point* is a time at which anti-entropy found all replicas equal. Only garbage older
 //! than it is collected. A replica whose disk went back in time recognizes its ghosts by the stable
-//! point.
+//! point, among the values that its loss may have uncovered.
 //!
 //! The cycles continue without a *stale* node. Meanwhile each replica records the dots that it
 //! collects. When the node returns, the cycles pause until it has dropped the values whose

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interleave::interleave_chunks;
-use super::log::{ChunkEnd, LogChunk, LogId, LogRead, LogStart};
+use super::log::{ChunkEnd, LogChunk, LogId, LogOffset, LogRead, LogStart};
 use super::position::{FeedPosition, TopologySummary};
 use crate::collection::cycles::Horizon;
 use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
@@ -192,7 +192,11 @@ impl FeedCoordinator {
             return;
         }
         self.logs.insert(log, LogState::Pending);
-        let start = position.find_start(log);
+        let start = match position.find_start(log) {
+            // The entries that the log has dropped may be newer than the watch.
+            LogStart::Oldest if !self.is_first_page => LogStart::At(LogOffset::default()),
+            start => start,
+        };
         let read = LogRead { log: log.partition, start, prefix: prefix.clone(), max_bytes };
         effects.push(Effect::Send { to: log.node, request: ReplicaRequest::ReadFeed(read) });
     }
@@ -283,9 +287,12 @@ impl FeedCoordinator {
                 chunk.next = first.offset;
                 chunk.entries.clear();
             }
-            // A log that starts late skips entries, as if it had lost them.
+            // A log that starts late must skip nothing: it may have the only entry of a write.
             if !self.is_first_page && self.request.position.find_start(log) == LogStart::Head {
-                lost.insert(log.node);
+                if chunk.next.index > 0 {
+                    return Err(CoordinationError::PositionTooOld);
+                }
+                lost.insert(log.node); // its disk may have been replaced
             }
             chunks.push((log, chunk));
         }

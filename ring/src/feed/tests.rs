@@ -116,13 +116,13 @@ fn jump_of_a_clock_loses_nothing_and_preserves_the_order_of_each_log() {
 }
 
 #[test]
-fn node_that_missed_the_start_begins_at_its_head_and_later_retains_its_offset() {
+fn empty_log_that_missed_the_start_joins_and_later_retains_its_offset() {
     let mut scenario = Scenario::new();
     scenario.logs[..2].fill(None);
     assert_eq!(scenario.catch_up(), Err(CoordinationError::FeedUnavailable { missing_nodes: 2 }));
     scenario.logs[0] = Some(vec![1]);
     assert_eq!(scenario.read_page().unwrap().missing_nodes, 1);
-    for (log, expected) in [(Some(vec![1]), vec![]), (None, vec![]), (Some(vec![1, 2]), vec![2])] {
+    for (log, expected) in [(Some(vec![]), vec![]), (None, vec![]), (Some(vec![2]), vec![2])] {
         scenario.logs[1] = log;
         assert_eq!(scenario.catch_up(), Ok(expected));
     }
@@ -169,11 +169,26 @@ fn consumer_is_not_caught_up_while_the_last_old_log_is_missing() {
 }
 
 #[test]
+fn write_that_only_a_late_log_has_is_reported_or_ends_the_watch() {
+    for (origin, expected) in [
+        (FeedOrigin::Now, Err(CoordinationError::PositionTooOld)),
+        (FeedOrigin::Oldest, Ok(vec![1])),
+    ] {
+        let mut scenario = Scenario::new();
+        scenario.request.position = FeedPosition::new(origin);
+        scenario.logs[0] = None;
+        scenario.catch_up().unwrap();
+        scenario.logs[0] = Some(vec![1]);
+        assert_eq!(scenario.catch_up(), expected);
+    }
+}
+
+#[test]
 fn log_that_starts_late_counts_as_lost() {
     let mut scenario = Scenario::new();
     scenario.logs[0] = None;
     scenario.catch_up().unwrap();
-    scenario.logs[0] = Some(vec![1]);
+    scenario.logs[0] = Some(Vec::new());
     scenario.request.cluster.horizon.cycle = Cycle(100);
     scenario.request.cluster.topology.departures = 2;
     assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));

@@ -1,15 +1,18 @@
-//! Writes while a partition moves to other replicas.
+//! Writes and monotonic reads while a partition moves to other replicas.
 
+use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::budget::{Budget, Budgets};
+use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{
     CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
-use coronet_ring::{Hlc, NodeId, Object};
+use coronet_ring::{Actor, Dot, Hlc, NodeId, Object};
 
-use crate::world::build_put_request;
+use crate::world::{build_get_request, build_put_request};
 
 struct MovingWrite {
     coordinator: PutCoordinator,
@@ -231,4 +234,36 @@ fn incomplete_replica_counts_toward_the_quorum_but_applies_last() {
     put.deliver_response(1, incomplete());
     put.deliver_response(2, incomplete());
     assert_eq!(put.sent, [(1, true), (2, true), (1, true)], "no complete replica is left");
+}
+
+#[test]
+fn monotonic_read_replies_once_the_next_set_has_its_result() {
+    let peer = |id| Peer { node: NodeId(id), rack: 0, alive: true };
+    let replicas = ReplicaSet {
+        replicas: [1, 2, 3].map(peer).into(),
+        moving: [2, 3, 4].map(|id| MovingReplica { peer: peer(id), is_filled: true }).into(),
+        ..ReplicaSet::default()
+    };
+    let mut object = Vec::new();
+    let change = Change { value: Some(b"v"), ..Change::default() };
+    apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+    let refusal = ReplicaResponse::Refused(ReplicaError::DiskFull);
+    for (last, is_read) in [(ReplicaResponse::Stored, true), (refusal.clone(), false)] {
+        let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
+        let request = GetRequest { monotonic: true, ..request };
+        let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
+        let mut get = GetCoordinator::start(request, &replicas, &mut Vec::new());
+        let mut respond = |node, response| {
+            let mut effects = Vec::new();
+            get.on_response(NodeId(node), response, 0, &mut budgets, &mut effects);
+            effects.into_iter().find_map(|effect| match effect {
+                Effect::Reply(outcome) => Some(matches!(outcome, RequestOutcome::Read { .. })),
+                _ => None,
+            })
+        };
+        assert_eq!(respond(1, ReplicaResponse::Copy(Some(object.clone()))), None);
+        assert_eq!(respond(2, ReplicaResponse::Copy(Some(object.clone()))), None);
+        assert_eq!(respond(3, refusal.clone()), None);
+        assert_eq!(respond(4, last), Some(is_read));
+    }
 }

@@ -3,8 +3,8 @@
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::{Conflicts, Cycle, KeyspaceId, PartitionId};
-use coronet_server::node::{CoreMessage, ShardConfig, ShardRequest};
+use coronet_ring::{Conflicts, Cycle, Horizon, KeyspaceId, PartitionId};
+use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 
 use crate::support::{TestNode, build_config};
 
@@ -37,7 +37,7 @@ fn read_log(node: &TestNode, offset: LogOffset) -> LogChunk {
         key: Vec::new(),
         deadline: None,
         topology: u64::MAX,
-        cycle: Cycle(0),
+        cycle: Cycle(9),
         request: ReplicaRequest::ReadFeed(read),
     };
     match node.send_shard_request(0, request).pop() {
@@ -56,4 +56,16 @@ fn consumer_that_has_read_nothing_notices_a_replaced_disk_once() {
     replaced.connect_client(0).put(b"k", b"v");
     let second = read_log(&replaced, first.next);
     assert_eq!((second.end, second.entries.len()), (ChunkEnd::Head, 1));
+}
+
+#[test]
+fn restored_disk_leaves_a_gap_but_a_replaced_one_does_not() {
+    for (is_restored, end) in [(true, ChunkEnd::Gap), (false, ChunkEnd::Head)] {
+        let node = start_with_feed(is_restored);
+        let offset = read_log(&node, LogOffset::default()).next;
+        let task = CollectionTask::CatchUp(Horizon { cycle: Cycle(9), ..Horizon::default() });
+        node.cores[0].on_core_message(CoreMessage::CollectGarbage(task));
+        node.advance_time(std::time::Duration::from_secs(1));
+        assert_eq!(read_log(&node, offset).end, end);
+    }
 }

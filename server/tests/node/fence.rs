@@ -232,3 +232,23 @@ fn listing_sends_the_objects_that_the_new_replica_lacks() {
     let before = list(b"j", &[]);
     assert_eq!((count(&before), before.next), ((0, 0), Some(b"j".to_vec())));
 }
+
+/// A hint would reach the successor only after it may have begun to serve reads.
+#[test]
+fn outdated_write_is_refused_once_the_successor_has_listed_the_partition() {
+    let node = TestNode::new(1);
+    let epoch = Epoch(2);
+    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let target = place_all_partitions(SUCCESSOR, epoch);
+    let filling =
+        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
+    publish_topology(&node, &filling);
+    list_partition(&node, &filling);
+    let partitions = filling.list_unfilled(SUCCESSOR);
+    let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
+    for stage in [&filling, &settling] {
+        publish_topology(&node, stage);
+        assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+        assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
+    }
+}

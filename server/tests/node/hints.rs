@@ -1,13 +1,15 @@
-//! Hints at `cluster.max_hint_bytes`.
+//! Hints at `cluster.max_hint_bytes`, and on a node that stops.
 
 use std::time::Duration;
 
 use crate::support::{TestNode, build_config};
+use coronet_net::codec::{PutBody, Request};
+use coronet_net::{Quorum, RequestHeader};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::{Cycle, KeyspaceId, NodeId};
+use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
 fn send_request(node: &TestNode, n: u32, request: ReplicaRequest) -> Vec<ReplicaResponse> {
@@ -79,4 +81,26 @@ fn hints_of_a_relay_become_partition_hints_at_the_limit() {
     }
     let overflows = node.cores[0].shard().unwrap().stats().node.hint_overflows;
     assert!((20..30).contains(&overflows), "{overflows} of 30 hints were replaced");
+}
+
+#[test]
+fn stopping_node_waits_until_a_refused_hint_is_stored() {
+    let mut config = build_config(1);
+    config.replicas = 2;
+    let nodes =
+        [config.node_id, NodeId(101)].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    let table = PlacementTable::create(Epoch(2), config.partitions, 2, nodes.into()).unwrap();
+    let node = TestNode::with(config).restart_with_topology(Topology::first(table));
+    node.settle_and_tick();
+    let conn = node.connect_client(0);
+    let header = RequestHeader { w: Quorum(1), ..conn.header() };
+    conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));
+    node.deliver_messages();
+    assert_eq!(node.refuse_hints(), 1);
+    node.settle();
+    node.cores[0].drain();
+    assert_eq!(node.cores[0].in_flight(), 1);
+    node.settle_and_tick();
+    assert_eq!(node.cores[0].in_flight(), 0);
+    assert!(node.has_hint_for(NodeId(101)));
 }

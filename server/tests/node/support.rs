@@ -14,7 +14,7 @@ use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Hello, PutBody, Request};
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::placement::table::PlacedNode;
@@ -229,6 +229,19 @@ impl TestNode {
         sent.any(|(_, message)| {
             matches!(message, CoreMessage::Control(ControlMessage::DeliverHint(_)))
         })
+    }
+
+    /// Refuses the queued hints as a busy data core does; returns their number.
+    pub fn refuse_hints(&self) -> usize {
+        let mut refused = 0;
+        for (_, message) in self.messages.borrow_mut().iter_mut() {
+            if let CoreMessage::StoreHint(ShardRequest { rpc_id, .. }) = *message {
+                let response = ReplicaResponse::Refused(ReplicaError::Busy);
+                *message = CoreMessage::Control(ControlMessage::Response { rpc_id, response });
+                refused += 1;
+            }
+        }
+        refused
     }
 
     /// Takes the requests that wait for the control core.

@@ -32,7 +32,8 @@ pub async fn run(addr: &str, command: DevCommand) -> Result<Exit, CliError> {
     let client = connect_pinned(&node).await?;
     // With a node down the change still begins, and the plan says what it waits for.
     let wait = wait_for_links(&client).await?;
-    let commit = ClusterCommand::Commit(CommitArgs { change: ChangeArgs::default(), wait });
+    let commit =
+        ClusterCommand::Commit(CommitArgs { change: ChangeArgs::default(), wait, yes: false });
     cluster_change::run(&client, &commit).await
 }
 

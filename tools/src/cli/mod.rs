@@ -13,6 +13,7 @@ mod clocks;
 pub mod cluster;
 mod cluster_change;
 mod config;
+mod confirm;
 mod debug;
 mod dev;
 pub mod doctor;

@@ -13,6 +13,7 @@
 //! of at least one replica. A fallback is read only in place of a replica that has failed, never as
 //! a hedge: serving its copy postpones garbage collection.
 
+mod second_set;
 mod slots;
 mod write_back;
 
@@ -29,6 +30,7 @@ use super::quorum::{
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
+use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
@@ -66,6 +68,8 @@ pub struct GetCoordinator {
     refusal: Option<ReplicaError>,
     repaired: bool,
     write_back: Option<WriteBack>,
+    /// Only for a monotonic read of a partition that moves.
+    second_set: Option<Box<SecondSet>>,
     phase: Phase,
 }
 
@@ -120,6 +124,7 @@ impl GetCoordinator {
             refusal: None,
             repaired: false,
             write_back: None,
+            second_set: if request.monotonic { SecondSet::new(replicas) } else { None },
             phase: Phase::AwaitingQuorum,
             request,
         };
@@ -151,6 +156,12 @@ impl GetCoordinator {
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) {
+        if let Some(set) = &mut self.second_set
+            && matches!(response, ReplicaResponse::Stored | ReplicaResponse::Refused(_))
+            && set.finish_write_back(from, response == ReplicaResponse::Stored)
+        {
+            return self.advance_request(now, budgets, effects);
+        }
         let Some(at) = self.slots.find(from) else {
             return;
         };
@@ -195,6 +206,9 @@ impl GetCoordinator {
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) {
+        if self.second_set.as_mut().is_some_and(|set| set.finish_write_back(node, false)) {
+            self.advance_request(now, budgets, effects);
+        }
         if let Some(at) = self.slots.find(node)
             && !self.phase.is_done()
         {

@@ -8,7 +8,7 @@ use super::GetCoordinator;
 use super::slots::{SlotState, WriteBackState};
 use crate::coordinate::Effect;
 use crate::coordinate::message::{Durability, ReplicaRequest};
-use crate::coordinate::quorum::{AckSummary, CoordinationError, saturate_to_u8};
+use crate::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, saturate_to_u8};
 
 /// A monotonic read that waits for its write-back.
 #[derive(Debug, Clone)]
@@ -26,6 +26,14 @@ impl GetCoordinator {
             Err(error) => return self.fail_request(CoordinationError::Unmergeable(error), effects),
         };
         if let Some(object) = &merged {
+            let mut send = |to| {
+                let request = ReplicaRequest::Merge {
+                    object: object.clone(),
+                    durability: Durability::Durable,
+                    hint_for: None,
+                };
+                effects.push(Effect::Send { to, request });
+            };
             for at in 0..self.slots.replica_count() {
                 let slot = &self.slots[at];
                 if self.slots.has_object(slot, object) {
@@ -33,29 +41,35 @@ impl GetCoordinator {
                 } else if slot.state != SlotState::Failed {
                     self.repaired |= matches!(slot.state, SlotState::Copy(_));
                     self.slots[at].write_back = WriteBackState::Sent;
-                    let request = ReplicaRequest::Merge {
-                        object: object.clone(),
-                        durability: Durability::Durable,
-                        hint_for: None,
-                    };
-                    effects.push(Effect::Send { to: self.slots[at].peer.node, request });
+                    send(self.slots[at].peer.node);
                 }
+            }
+            if let Some(set) = &mut self.second_set {
+                set.start_write_back(send);
             }
         }
         self.write_back = Some(WriteBack { merged, acks: self.count_acks() });
     }
 
-    /// Replies to a monotonic read once N + 1 - R replicas have the merged object.
+    /// Replies to a monotonic read once N + 1 - R replicas of each set have the merged object.
     pub(super) fn check_write_back(&mut self, effects: &mut Vec<Effect>) {
         let Some(write_back) = &self.write_back else { return };
         if self.phase.has_replied() {
             return;
         }
-        let stored = self.slots.count_write_backs(WriteBackState::Stored);
-        let sent = self.slots.count_write_backs(WriteBackState::Sent);
-        let n = self.slots.replica_count();
+        let mut stored = self.slots.count_write_backs(WriteBackState::Stored);
+        let mut sent = self.slots.count_write_backs(WriteBackState::Sent);
         // At the level `available`, a later read may get a single response.
-        let required = n + 1 - self.request.quorum.count_required(n).unwrap_or(1);
+        let count_required = |n| n + 1 - self.request.quorum.count_required(n).unwrap_or(1);
+        let mut required = count_required(self.slots.replica_count());
+        if let Some(set) = self.second_set.as_ref().filter(|_| stored >= required) {
+            stored = set.count_write_backs(&self.slots, WriteBackState::Stored);
+            sent = set.count_write_backs(&self.slots, WriteBackState::Sent);
+            required = count_required(set.replica_count());
+            if self.request.mode == QuorumMode::Sloppy {
+                required = required.min(stored + sent); // awaits no unreachable replica
+            }
+        }
         if write_back.merged.is_none() || stored >= required {
             let merged = write_back.merged.clone();
             self.send_reply(merged, effects);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::leaves::LeafSet;
-use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::anti_entropy::session::{Pull, SourceTrust};
+use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 16;
 /// Pause after a failed copy.
@@ -58,12 +58,21 @@ impl CopyBatch {
     }
 }
 
+/// What the sessions of a partition have shown about its sources.
+#[derive(Default)]
+struct Sources {
+    incomplete: BTreeSet<NodeId>,
+    /// The leaves that were copied from a complete source.
+    supplied: BTreeMap<KeyspaceId, LeafSet>,
+}
+
 /// Runs one batch of a partition at a time, so that later ones fetch only what the first source
 /// lacks.
 #[derive(Default)]
 pub(super) struct Copies {
     /// The copies that have not succeeded yet.
     remaining: BTreeMap<PartitionId, Vec<PartitionCopy>>,
+    sources: BTreeMap<PartitionId, Sources>,
     running: BTreeSet<PartitionId>,
     /// Partitions whose copy still runs, but whose result no longer counts.
     canceled: BTreeSet<PartitionId>,
@@ -89,10 +98,12 @@ impl Copies {
 
     pub(super) fn insert(&mut self, partition: PartitionId, copies: Vec<PartitionCopy>) {
         self.remaining.insert(partition, copies);
+        self.sources.insert(partition, Sources::default());
     }
 
     pub(super) fn cancel_all(&mut self) {
         self.remaining.clear();
+        self.sources.clear();
         self.canceled.clone_from(&self.running);
     }
 
@@ -118,10 +129,54 @@ impl Copies {
         due
     }
 
+    /// A complete source goes first, so that no ghost passes between incomplete replicas.
+    pub(super) fn choose_trust(&self, batch: CopyBatch, stable_point: Hlc) -> SourceTrust {
+        let sources = self.sources.get(&batch.partition);
+        let supplied = sources.and_then(|sources| sources.supplied.get(&batch.keyspace));
+        if supplied.is_some_and(|leaves| leaves.contains_all(batch.leaves)) {
+            SourceTrust::After(stable_point)
+        } else if self.can_have_complete_source(batch) {
+            SourceTrust::None
+        } else {
+            SourceTrust::Full
+        }
+    }
+
+    /// False for the kinds of pull that drop no ghosts.
+    fn can_have_complete_source(&self, batch: CopyBatch) -> bool {
+        let Some(sources) = self.sources.get(&batch.partition) else { return false };
+        let mut copies = self.remaining.get(&batch.partition).into_iter().flatten();
+        matches!(batch.pull, Pull::TakeOver | Pull::Return { .. })
+            && copies.any(|copy| {
+                !sources.incomplete.contains(&copy.source)
+                    && batch.contains(&PartitionCopy { source: batch.source, ..*copy })
+            })
+    }
+
+    /// Ends a batch that has failed because its source is incomplete; the other sources go first.
+    pub(super) fn defer_batch(&mut self, batch: CopyBatch, now: Nanos) {
+        let retry_at = self.retry_at;
+        self.finish_batch(batch, false, now);
+        let Some(sources) = self.sources.get_mut(&batch.partition) else { return };
+        if sources.incomplete.insert(batch.source) {
+            self.retry_at = retry_at;
+        }
+        if let Some(copies) = self.remaining.get_mut(&batch.partition) {
+            copies.sort_by_key(|copy| sources.incomplete.contains(&copy.source));
+        }
+    }
+
     pub(super) fn finish_batch(&mut self, batch: CopyBatch, is_success: bool, now: Nanos) {
         self.running.remove(&batch.partition);
         if self.canceled.remove(&batch.partition) {
             return;
+        }
+        if is_success
+            && self.can_have_complete_source(batch)
+            && let Some(sources) = self.sources.get_mut(&batch.partition)
+        {
+            let supplied = sources.supplied.entry(batch.keyspace).or_default();
+            *supplied = *supplied | batch.leaves;
         }
         if !is_success {
             self.retry_at = now.after(RETRY_DELAY);
@@ -133,7 +188,11 @@ impl Copies {
     /// Removes the partitions whose copies have all succeeded.
     pub(super) fn take_copied(&mut self) -> Vec<PartitionId> {
         let copied = self.remaining.extract_if(.., |_, copies| copies.is_empty());
-        copied.map(|(partition, _)| partition).collect()
+        let copied: Vec<_> = copied.map(|(partition, _)| partition).collect();
+        for partition in &copied {
+            self.sources.remove(partition);
+        }
+        copied
     }
 }
 
@@ -211,6 +270,27 @@ mod tests {
         assert_eq!(copies.start_due_copies(later, |_| true, transfer), [batch_from(1)]);
         copies.finish_batch(batch_from(1), true, later);
         assert_eq!(copies.take_copied(), [PARTITION]);
+    }
+
+    #[test]
+    fn incomplete_source_is_trusted_only_if_all_are_incomplete() {
+        for (is_second_complete, trust) in
+            [(true, SourceTrust::After(Hlc(7))), (false, SourceTrust::Full)]
+        {
+            let mut copies = Copies::default();
+            copies.insert(PARTITION, vec![copy_from(1), copy_from(2)]);
+            for source in [1, 2] {
+                let batch = copies.start_due_copies(Nanos(0), |_| true, |_, _| Pull::TakeOver)[0];
+                assert_eq!(batch.source, NodeId(source));
+                assert_eq!(copies.choose_trust(batch, Hlc(7)), SourceTrust::None);
+                match source == 2 && is_second_complete {
+                    true => copies.finish_batch(batch, true, Nanos(0)),
+                    false => copies.defer_batch(batch, Nanos(0)),
+                }
+            }
+            let last = CopyBatch { pull: Pull::TakeOver, ..batch_from(1) };
+            assert_eq!(copies.choose_trust(last, Hlc(7)), trust);
+        }
     }
 
     #[test]

@@ -103,8 +103,8 @@ impl<E: NodeEnv> CoordinationHandle<E> {
     /// Running requests, including those that have their reply and finish in the background, and
     /// their hints that are not stored yet.
     pub fn in_flight(&self) -> usize {
-        let requests = &self.borrow().requests;
-        requests.len() + requests.count_unstored_hints()
+        let Coordination { requests, refused_hints, .. } = &*self.borrow();
+        requests.len() + requests.count_unstored_hints() + refused_hints.count_hints()
     }
 
     /// Starts a task that ticks each request when its timer expires, and ends when no timer is

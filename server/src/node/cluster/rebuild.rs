@@ -80,7 +80,10 @@ impl<E: NodeEnv> ClusterState<E> {
             self.rebuild.placed_since = topology.placed_since();
             self.rebuild.copies.cancel_all();
         }
-        self.report_rebuilt_partitions();
+        // The ghosts that are no suspects stay hidden until the return has dropped them.
+        if !topology.is_stale(self.members.me()) {
+            self.report_rebuilt_partitions();
+        }
         let Some(topology) = self.members.topology() else { return };
         let Rebuild { losses, copies, .. } = &self.rebuild;
         let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));

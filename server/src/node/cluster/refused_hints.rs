@@ -27,6 +27,11 @@ impl RefusedHints {
         self.hints.is_empty()
     }
 
+    /// Includes partition hints.
+    pub(super) fn count_hints(&self) -> usize {
+        self.hints.len() + self.partitions.len()
+    }
+
     pub(super) fn push(&mut self, hint: OutgoingRequest, me: NodeId) {
         let has_key = !hint.key.is_empty();
         if has_key && self.bytes + hint.size() <= MAX_BUFFERED_BYTES {

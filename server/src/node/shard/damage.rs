@@ -1,8 +1,8 @@
 //! Replaces quarantined keys by the copies of the other replicas.
 //!
 //! The order makes every step safe against a crash: the partitions become incomplete, the core
-//! takes a new incarnation, the engine drops the damaged blocks, and the control core rebuilds the
-//! partitions.
+//! takes a new incarnation and records the suspects, the engine drops the damaged blocks, and the
+//! control core rebuilds the partitions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,14 +10,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{Keyspace, Result, ScanRange};
+use coronet_lsm::{Error, Keyspace, Result, ScanRange};
 use coronet_probe::{Mark, mark};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{PartitionId, Subpartition};
 
 use super::actors::ACTORS;
 use super::garbage::{CANDIDATES, reindex_partition};
 use super::hints::HINTS;
 use super::keyspaces::OpenKeyspace;
+use super::suspects::{Readable, SuspectScope, record_suspects};
 use super::{ShardInner, to_partition};
 use crate::node::NodeEnv;
 
@@ -108,11 +110,25 @@ impl<E: NodeEnv> ShardInner<E> {
         let partitions: BTreeSet<_> =
             ranges.iter().flat_map(|range| self.list_own_partitions(range)).collect();
         self.garbage.record_disturbance();
-        self.incomplete.insert(partitions.iter().copied()).await?;
+        let version = self.cluster_version();
+        // Without other copies, no rebuild looks for ghosts.
+        let has_records = version > ClusterVersion::FIRST
+            && partitions.iter().any(|partition| {
+                self.replica_sets.borrow().has_other_copies(*partition, keyspace.replication())
+            });
+        let scope = if version > ClusterVersion::FIRST {
+            SuspectScope::Recorded
+        } else {
+            SuspectScope::All
+        };
+        self.incomplete.insert(partitions.iter().copied(), scope, version).await?;
         // Other nodes and clients may know dots of the lost writes.
         self.renew_incarnation();
         for range in ranges {
-            keyspace.tree.accept_loss(range).await?;
+            match has_records {
+                true => self.uncover_suspects(keyspace, range).await?,
+                false => keyspace.tree.accept_loss(range).await?,
+            }
         }
         mark(Mark::DamageDropped);
         self.env.log(&format!(
@@ -121,6 +137,32 @@ impl<E: NodeEnv> ShardInner<E> {
             partitions.len(),
             keyspace.id
         ));
+        Ok(())
+    }
+
+    /// Records the suspects of a range and lifts its quarantine.
+    async fn uncover_suspects(&self, keyspace: &OpenKeyspace<E>, range: ScanRange) -> Result<()> {
+        let tree = &keyspace.tree;
+        let record =
+            |readable| record_suspects(&self.env, &self.engine, keyspace, range.clone(), readable);
+        let generation = loop {
+            let generation = tree.quarantine_generation();
+            let recorded = record(Readable::Trusted).await;
+            if let Err(error @ Error::Corruption { .. }) = &recorded {
+                self.engine.quarantine_damage(error.clone()).await?;
+            }
+            if tree.quarantine_generation() == generation {
+                break recorded.map(|()| generation)?;
+            }
+        };
+        tree.accept_loss(range.clone()).await?;
+        // Damage that was found just now may have been dropped, too.
+        if tree.quarantine_generation() > generation + 1
+            && record(Readable::Suspected).await.is_err()
+        {
+            let partitions = self.list_own_partitions(&range);
+            self.incomplete.insert(partitions, SuspectScope::All, self.cluster_version()).await?;
+        }
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use crate::node::replica_sets::ReplicaSets;
 ///
 /// # Errors
 /// When the coordinator mistakes this node for a replica, or uses an outdated N: it would miss what
-/// the current replicas have.
+/// the current replicas have. Also when such a write comes too late for the transfer.
 pub(super) fn fence_request(
     sets: &ReplicaSets,
     request: &mut ShardRequest,
@@ -52,12 +52,14 @@ pub(super) fn fence_request(
     if let Some(hint_for) = hint_for
         && Some(request.topology) < topology.changing_since()
     {
-        // An added replica is not the successor of any node, so no hint would deliver a write that
-        // follows its transfer.
-        if topology.is_resizing() && sets.listed_in.get() == topology.placed_since() {
+        let successor = topology.find_successor(sets.me(), subpartition, replication);
+        let is_listed = topology.is_settling() || sets.listed_in.get() == topology.placed_since();
+        // After the transfer, a hint may reach the successor later than the first read. An added
+        // replica is not the successor of any node, and would get no hint at all.
+        if is_listed && (successor.is_some() || topology.is_resizing()) {
             return Err(ReplicaError::NotReplica);
         }
-        *hint_for = topology.find_successor(sets.me(), subpartition, replication);
+        *hint_for = successor;
     }
     Ok(())
 }

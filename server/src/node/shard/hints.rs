@@ -23,6 +23,7 @@ use super::ShardInner;
 use super::expiring::ExpiringKeyspaces;
 use super::hint_format::{HintLocation, HintValue, decode_hint, encode_hint_key};
 use super::hint_replay::{HintReplay, NextRead};
+use super::suspects::SuspectScope;
 use super::write_engine_key;
 use crate::node::{ControlMessage, HintDelivery, NodeEnv, PartitionHint};
 
@@ -204,8 +205,11 @@ fn increment_bytes(bytes: &mut [u8]) -> bool {
     false
 }
 
-fn is_stable(object: &[u8], stable_point: Hlc) -> bool {
-    ObjectRef::decode(object).is_ok_and(|object| object.latest_hlc() <= stable_point)
+fn can_be_ghost(object: &[u8], stable_point: Hlc, suspects: SuspectScope) -> bool {
+    ObjectRef::decode(object).is_ok_and(|object| {
+        object.latest_hlc() <= stable_point
+            && object.siblings().any(|sibling| suspects.contains(sibling.dot))
+    })
 }
 
 impl<E: NodeEnv> ShardInner<E> {
@@ -373,16 +377,20 @@ impl<E: NodeEnv> ShardInner<E> {
         self.send_hints(target);
     }
 
-    /// Deletes the hints of objects that are older than the stable point. On a restored disk they
+    /// Deletes the hints of suspects that are older than the stable point. On a restored disk they
     /// were delivered long ago, and may be ghosts.
-    pub(super) async fn delete_hints_before(&self, stable_point: Hlc) -> Result<()> {
+    pub(super) async fn delete_hints_before(
+        &self,
+        stable_point: Hlc,
+        suspects: SuspectScope,
+    ) -> Result<()> {
         let mut scan = self.engine.keyspace(HINTS)?.scan(ScanRange::default()).await?;
         while let Some((hint_key, value)) = scan.next().await? {
             let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
             let Some(keyspace) = self.keyspaces.get(id) else { continue };
             let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
                 Err(coronet_lsm::Error::Corruption { .. }) => true,
-                stored => stored?.is_some_and(|bytes| is_stable(&bytes, stable_point)),
+                stored => stored?.is_some_and(|bytes| can_be_ghost(&bytes, stable_point, suspects)),
             };
             if is_obsolete {
                 drop(self.engine.keyspace(HINTS)?.delete(&hint_key)?);

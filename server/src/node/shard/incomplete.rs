@@ -5,7 +5,8 @@
 //! objects and refuses its reads.
 //!
 //! Each incomplete partition has a marker in an engine keyspace that is created at the first loss.
-//! The key is the partition, so the marker follows it when the number of cores changes.
+//! The key is the partition, so the marker follows it when the number of cores changes. The value
+//! says which values may be ghosts (`suspects`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,20 +14,24 @@ use std::ops::Range;
 
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::PartitionId;
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{Actor, Dot, PartitionId};
 
 use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
+use super::suspects::SuspectScope;
 use crate::node::message::Loss;
 use crate::node::{ControlMessage, NodeEnv};
 
-const MARKER_KEYSPACE: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(2);
+pub(super) const MARKER_KEYSPACE: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(2);
 
 pub(super) struct IncompletePartitions<E: NodeEnv> {
     engine: Engine<E>,
-    /// The number of the latest loss of each incomplete partition.
-    losses: RefCell<BTreeMap<PartitionId, u64>>,
+    /// The number of the latest loss of each incomplete partition, and its suspects.
+    losses: RefCell<BTreeMap<PartitionId, (u64, SuspectScope)>>,
     last_loss: Cell<u64>,
+    /// The dots of this process follow this one.
+    started_after: Dot,
 }
 
 impl<E: NodeEnv> IncompletePartitions<E> {
@@ -36,13 +41,17 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         engine: Engine<E>,
         own: Range<u16>,
         is_engine_lost: bool,
+        incarnation: Actor,
     ) -> Result<Self> {
-        let incomplete = Self { engine, losses: RefCell::default(), last_loss: Cell::new(0) };
+        let started_after = Dot::new(incarnation, engine.last_seq().0);
+        let incomplete =
+            Self { engine, losses: RefCell::default(), last_loss: Cell::new(0), started_after };
         match incomplete.load_markers().await {
             Ok(()) if !is_engine_lost => {}
             // Any marker may have been in a damaged block.
             Ok(()) | Err(coronet_lsm::Error::Corruption { .. }) => {
-                incomplete.insert(own.map(PartitionId)).await?;
+                let scope = if is_engine_lost { SuspectScope::Recorded } else { SuspectScope::All };
+                incomplete.insert(own.map(PartitionId), scope, ClusterVersion::FIRST).await?;
                 incomplete
                     .engine
                     .keyspace(MARKER_KEYSPACE)?
@@ -57,9 +66,9 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     async fn load_markers(&self) -> Result<()> {
         let Ok(markers) = self.engine.keyspace(MARKER_KEYSPACE) else { return Ok(()) };
         let mut scan = markers.scan(ScanRange::default()).await?;
-        while let Some((key, _)) = scan.next().await? {
+        while let Some((key, value)) = scan.next().await? {
             if let Some(partition) = decode_marker(&key) {
-                self.losses.borrow_mut().insert(partition, 0);
+                self.losses.borrow_mut().insert(partition, (0, SuspectScope::decode(&value)));
             }
         }
         Ok(())
@@ -69,11 +78,20 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         self.losses.borrow().contains_key(&partition)
     }
 
+    pub(super) fn find_suspects(&self, partition: PartitionId) -> SuspectScope {
+        self.losses.borrow().get(&partition).map_or(SuspectScope::Recorded, |(_, scope)| *scope)
+    }
+
+    /// The suspects if this process has started on an older copy of its disk.
+    pub(super) fn restored_scope(&self) -> SuspectScope {
+        SuspectScope::Restored(self.started_after)
+    }
+
     fn list_losses(&self) -> Vec<Loss> {
         self.losses
             .borrow()
             .iter()
-            .map(|(&partition, &number)| Loss { partition, number })
+            .map(|(&partition, &(number, _))| Loss { partition, number })
             .collect()
     }
 
@@ -82,7 +100,12 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     }
 
     /// Marks partitions durably. A rebuild that has already begun no longer completes them.
-    pub(super) async fn insert(&self, partitions: impl Iterator<Item = PartitionId>) -> Result<()> {
+    pub(super) async fn insert(
+        &self,
+        partitions: impl Iterator<Item = PartitionId>,
+        scope: SuspectScope,
+        version: ClusterVersion,
+    ) -> Result<()> {
         if self.engine.keyspace(MARKER_KEYSPACE).is_err() {
             self.engine.create_keyspace(MARKER_KEYSPACE, KeyspaceOptions::default()).await?;
         }
@@ -91,8 +114,10 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         batch.in_keyspace(MARKER_KEYSPACE);
         batch.accept_when_full();
         for partition in partitions {
-            self.losses.borrow_mut().insert(partition, self.last_loss.get());
-            batch.put(&encode_marker(partition), &[]);
+            let scope = self.find_suspects(partition).extend(scope);
+            self.losses.borrow_mut().insert(partition, (self.last_loss.get(), scope));
+            let stored = if version > ClusterVersion::FIRST { scope } else { SuspectScope::All };
+            batch.put(&encode_marker(partition), &stored.encode());
         }
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
     }
@@ -100,7 +125,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     /// Completes a rebuilt partition, unless it has lost data again.
     pub(super) fn remove(&self, loss: Loss) {
         let mut losses = self.losses.borrow_mut();
-        if losses.get(&loss.partition) != Some(&loss.number) {
+        if losses.get(&loss.partition).is_none_or(|(number, _)| *number != loss.number) {
             return;
         }
         mark(Mark::PartitionRebuilt);
@@ -134,7 +159,7 @@ fn encode_marker(partition: PartitionId) -> [u8; 2] {
 }
 
 fn decode_marker(key: &[u8]) -> Option<PartitionId> {
-    Some(PartitionId(u16::from_be_bytes(*key.first_chunk()?)))
+    Some(PartitionId(u16::from_be_bytes(key.try_into().ok()?)))
 }
 
 #[cfg(test)]

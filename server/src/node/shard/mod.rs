@@ -78,6 +78,7 @@ mod relay;
 mod replica;
 mod reply;
 mod startup;
+mod suspects;
 mod trace;
 mod wear;
 mod write;

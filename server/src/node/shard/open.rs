@@ -57,7 +57,13 @@ impl<E: NodeEnv> Shard<E> {
         let own = partition_map.range_of(env.core());
         let actors = Actors::open(env.clone(), engine.clone(), config.incarnation, own.clone());
         let actors = actors.await?;
-        let incomplete = IncompletePartitions::open(engine.clone(), own, is_engine_lost).await?;
+        let incomplete = IncompletePartitions::open(
+            engine.clone(),
+            own,
+            is_engine_lost,
+            config.incarnation.into(),
+        )
+        .await?;
         let garbage = GarbageIndex::open(&engine).await?;
         let expiring = ExpiringKeyspaces::default();
         let hints = HintStore::open(engine.clone(), &expiring).await?;

@@ -10,7 +10,6 @@ use coronet_lsm::{CachedRead, ScanRange};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
-use coronet_ring::collection::garbage::has_only_extra_ghosts;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
 use coronet_ring::coordinate::message::{
@@ -21,7 +20,7 @@ use coronet_ring::{Cycle, MergeOutcome, NodeId, PartitionId, merge};
 
 use super::anti_entropy::ObjectWrite;
 use super::feed::{Logging, choose_logging, send_chunk, stage_change};
-use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates};
+use super::garbage::{FORGOTTEN_CYCLE, remove_ghosts, send_candidates, start_take_over};
 use super::hint_format::{HintLocation, encode_hint_key};
 use super::issuer::KeyIssuer;
 use super::keyspaces::OpenKeyspace;
@@ -32,7 +31,6 @@ use super::wear::{WornKey, is_worn};
 use super::write::{CommitWaiter, to_sync_mode};
 use super::{ShardInner, StoredEntry, relay, to_leaf, to_partition, to_user_key, write_engine_key};
 use crate::node::counters::{Counters, count};
-use crate::node::object_view::decode_object;
 use crate::node::{ControlId, ControlMessage, NodeEnv, ShardRequest, transit};
 
 /// A write that waits for its commit.
@@ -163,9 +161,7 @@ impl<E: NodeEnv> ShardInner<E> {
             }
             ReplicaRequest::TakeOver { copy } if self.is_incomplete(partition, &keyspace) => {
                 let options = build_options(keyspace, Durability::Durable, None);
-                self.update_replica(engine_key, options, move |shard, options, key, stored| {
-                    shard.take_over_copy(options, key, stored, copy)
-                });
+                start_take_over(self, options, engine_key, copy);
             }
             ReplicaRequest::TakeOver { .. } => self.refuse_rpc(rpc_id, ReplicaError::Invalid),
             ReplicaRequest::DropGhosts { dots } => {
@@ -326,33 +322,7 @@ impl<E: NodeEnv> ShardInner<E> {
         Ok(object)
     }
 
-    /// Merges the copy of a complete replica, or replaces this node's copy if it adds only ghosts.
-    fn take_over_copy(
-        &self,
-        options: &WriteOptions<E>,
-        key: &[u8],
-        stored: Option<&[u8]>,
-        copy: Option<Vec<u8>>,
-    ) -> Result<Vec<u8>, ReplicaError> {
-        let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
-        let complete = decode_object(copy.as_deref()).map_err(|_| ReplicaError::Invalid)?;
-        let has_ghosts = has_only_extra_ghosts(&own, &complete, self.stable_point());
-        if has_ghosts && !seeded(Bug::GhostsKept) {
-            count(&self.counters.ghosts_dropped);
-        } else if let Some(incoming) = copy.as_deref().or(stored) {
-            return self.merge_object(options, key, stored, incoming);
-        }
-        let latest = complete.latest_hlc();
-        let object = copy.unwrap_or_default();
-        let logging = match object.is_empty() {
-            true => Logging::Skipped,
-            false => choose_logging(self, &options.keyspace, key, latest),
-        };
-        self.put_object(options, ObjectWrite::new(key, &object, stored), logging)?;
-        Ok(object)
-    }
-
-    fn put_object(
+    pub(super) fn put_object(
         &self,
         options: &WriteOptions<E>,
         write: ObjectWrite<'_>,

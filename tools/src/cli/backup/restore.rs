@@ -19,6 +19,7 @@ use crate::backup::reader::BackupReader;
 use crate::backup::restore::{RestoreOptions, RestoreProgress, restore_objects};
 use crate::backup::{BackupError, Destination, Transport};
 use crate::cli::admin::parse_rate;
+use crate::cli::confirm::confirm_loss;
 use crate::cli::exit::{CliError, Exit};
 use crate::cli::{print, print_json};
 
@@ -41,6 +42,9 @@ pub struct RestoreArgs {
     /// Replace other values and deletions that the cluster has for a key of the backup.
     #[arg(long)]
     overwrite: bool,
+    /// Accept without a question that deleted keys return. Scripts are not asked.
+    #[arg(long)]
+    yes: bool,
     /// Read and write a majority of the replicas instead of all, so that a node may be down.
     #[arg(long)]
     majority: bool,
@@ -99,6 +103,11 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     }
     let reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
+    let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
+    eprintln!("warning: keys that were deleted after the backup can return{replaced}");
+    if !args.yes {
+        confirm_loss("restore the backup?")?;
+    }
     restore_definitions(&transport, &reader, args).await?;
     let options = RestoreOptions {
         run_id: draw_random()?,

@@ -21,6 +21,7 @@ use coronet_net::client::Client;
 use coronet_ring::PlacementTable;
 use coronet_ring::topology::Command;
 
+use super::confirm::confirm_loss;
 use super::exit::{CliError, Exit};
 use super::upgrade::{UpgradeArgs, raise_version};
 use super::{print, print_json};
@@ -91,6 +92,9 @@ pub struct CommitArgs {
     /// Wait until the data has moved.
     #[arg(long)]
     pub wait: bool,
+    /// Accept the losses of --remove without a question. Scripts are not asked.
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -108,6 +112,9 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {
             if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
+                if !args.change.remove.is_empty() && !args.yes {
+                    confirm_loss("give up the writes that only the removed nodes have?")?;
+                }
                 client.change_topology(&plan.to_command()).await?;
                 if args.wait {
                     wait_for_change(client, &plan.target).await?;
@@ -135,6 +142,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 let text = "no change is ready to finish: see `coronet cluster status`";
                 return Err(CliError::new(Exit::Usage, text));
             }
+            eprintln!("warning: --force gives up the writes that only the leaving nodes have");
             client
                 .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
                 .await?;

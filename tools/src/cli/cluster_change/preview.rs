@@ -166,7 +166,10 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
                 "is down, and the change waits for its data: start it, or add --remove"
             }
             (true, true) => "is up, but its data is not copied: --leave would lose nothing",
-            _ => continue,
+            (false, true) => {
+                "is given up: writes and deletions that only removed nodes have are lost"
+            }
+            (true, false) => continue,
         };
         warnings.push(format!("{} {advice}", view.name(node.id)));
     }

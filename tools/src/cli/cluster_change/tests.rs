@@ -123,3 +123,12 @@ fn status_shows_what_each_node_has_fetched() {
     assert!(text.contains("about 9 s left"), "{text}");
     assert!(text.contains("joining: 0 of 64 partitions are ready, 1.0 MiB fetched"), "{text}");
 }
+
+#[test]
+fn removal_of_a_dead_node_warns_of_its_writes() {
+    let mut view = build_view();
+    let plan = plan_change(&view, &ChangeArgs { remove: name_node(2), ..ChangeArgs::default() });
+    view.reachable.retain(|node| !plan.lost.contains(node));
+    let text = Preview::new(&view, &plan, &StatsByNode::new()).format_text("moves");
+    assert!(text.contains("only removed nodes have are lost"), "{text}");
+}

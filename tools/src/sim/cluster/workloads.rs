@@ -7,7 +7,7 @@ use super::applications::Applications;
 use super::backups::BackupOperator;
 use super::clients::Clients;
 use super::data_types::TypedClients;
-use super::feed::FeedRun;
+use super::feed::{FeedRun, RunKind};
 use super::world::World;
 use super::{check, leftovers, membership};
 
@@ -25,7 +25,7 @@ impl World {
         let client_env = self.sim.node_env("clients");
         self.create_keyspace();
         self.applications = self.has_applications.then(|| Applications::start(self));
-        let feed = FeedRun::start(self, false);
+        let feed = FeedRun::start(self, RunKind::Ordinary);
         membership::start_operator(self);
         let rng = self.rng.fork();
         let step_selection = self.step_selection.take();

@@ -22,7 +22,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Replication};
 
 use super::ClusterState;
-use super::copies::CopyBatch;
+use super::copies::{Copies, CopyBatch};
 use crate::node::keyspaces::EngineSettings;
 use crate::node::message::{RepairCommand, ReplyAddress};
 use crate::node::{NodeEnv, PartitionHint, to_micros};
@@ -348,14 +348,27 @@ impl<E: NodeEnv> ClusterState<E> {
 
     fn start_pull(&mut self, to: NodeId, batch: CopyBatch, purpose: SessionPurpose) {
         let scope = SessionScope { me: to, peer: batch.source, leaves: batch.leaves };
+        let cycles = &self.collection.cycles;
+        // A returning node has not entered the horizon of the cluster yet.
+        let horizon = cycles.horizon_ahead().unwrap_or(cycles.progress().horizon);
+        let trust = self.find_copies(batch.pull).choose_trust(batch, horizon.stable_point);
+        let mut effects = Vec::new();
         let running = RunningSession {
-            session: Session::start_pull(scope, batch.pull),
+            session: Session::start_pull_with(scope, batch.pull, trust, &mut effects),
             keyspace: batch.keyspace,
             partition: batch.partition,
             purpose,
             read_in: Cycle(0),
         };
-        self.run_session(running, Vec::new());
+        self.run_session(running, effects);
+    }
+
+    fn find_copies(&mut self, pull: Pull) -> &mut Copies {
+        match pull {
+            Pull::Garbage(_) | Pull::Return { .. } => &mut self.collection.copies,
+            Pull::Transfer => &mut self.transfer.copies,
+            Pull::Rebuild | Pull::TakeOver => &mut self.rebuild.copies,
+        }
     }
 
     fn end_session(&mut self, id: u64, report: &SessionReport) {
@@ -365,12 +378,11 @@ impl<E: NodeEnv> ClusterState<E> {
         match ended.purpose {
             SessionPurpose::Round(_) => {}
             SessionPurpose::Pull(batch) => {
-                let copies = match batch.pull {
-                    Pull::Garbage(_) | Pull::Return { .. } => &mut self.collection.copies,
-                    Pull::Transfer => &mut self.transfer.copies,
-                    Pull::Rebuild | Pull::TakeOver => &mut self.rebuild.copies,
-                };
-                copies.finish_batch(batch, report.is_equal(), now);
+                let copies = self.find_copies(batch.pull);
+                match report.is_aborted && ended.session.has_incomplete_source() {
+                    true => copies.defer_batch(batch, now),
+                    false => copies.finish_batch(batch, report.is_equal(), now),
+                }
             }
             SessionPurpose::Directed(hint, batch) => {
                 self.directed_repairs.finish_session(hint, batch, report.is_equal(), now);

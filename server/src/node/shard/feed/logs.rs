@@ -19,7 +19,7 @@ use crate::node::shard::ShardInner;
 
 const SLOT_INDEX: u8 = 0;
 const SLOT_STAMP: u8 = 1;
-/// Holds the first index since the feed was last switched off.
+/// Holds the first index since the feed was last switched off, or the disk restored.
 const SLOT_FLOOR: u8 = 2;
 /// Holds the stamp of index 0.
 const SLOT_FIRST_STAMP: u8 = 3;
@@ -93,9 +93,19 @@ impl<E: NodeEnv> FeedLogs<E> {
     }
 }
 
-/// Deletes the entries of a keyspace that has had a feed. Each log skips an index, so that all
-/// positions are too old if the feed is switched on again.
+/// Deletes the entries of a keyspace that has had a feed. All positions are too old if the feed
+/// is switched on again.
 pub(in crate::node::shard) async fn switch_off_feed<E: NodeEnv>(
+    shard: &ShardInner<E>,
+    id: KeyspaceId,
+) -> Result<()> {
+    let Ok(tree) = shard.engine.keyspace(to_tree_id(id)) else { return Ok(()) };
+    interrupt_feed(shard, id)?;
+    limit_size(&tree, 1).await
+}
+
+/// Lets each log of a keyspace skip an index, so that all positions are too old.
+pub(in crate::node::shard) fn interrupt_feed<E: NodeEnv>(
     shard: &ShardInner<E>,
     id: KeyspaceId,
 ) -> Result<()> {
@@ -108,8 +118,7 @@ pub(in crate::node::shard) async fn switch_off_feed<E: NodeEnv>(
         batch.add(log, SLOT_FLOOR, floor.wrapping_sub(tree.sum(log, SLOT_FLOOR)));
     }
     // The WAL makes the batch durable before any write that has no entry.
-    drop(tree.write(&batch, SyncMode::Durable)?);
-    limit_size(&tree, 1).await
+    tree.write(&batch, SyncMode::Durable).map(drop)
 }
 
 fn to_tree_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {

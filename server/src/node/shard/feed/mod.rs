@@ -15,7 +15,7 @@ mod logs;
 mod read;
 mod watch;
 
-pub(super) use logs::{FeedLogs, switch_off_feed};
+pub(super) use logs::{FeedLogs, interrupt_feed, switch_off_feed};
 pub(super) use read::send_chunk;
 pub(super) use watch::{execute_watch, write_watch_page};
 

@@ -12,6 +12,7 @@ use super::index::build_cycle_range;
 use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::ShardInner;
+use crate::node::shard::feed::interrupt_feed;
 
 /// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
 pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
@@ -24,8 +25,14 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
         return Ok(());
     }
     let partitions = shard.own_partitions();
-    shard.incomplete.insert(partitions.map(PartitionId)).await?;
-    shard.delete_hints_before(horizon.stable_point).await?;
+    // The feed logs of an empty disk show their loss by their stamps.
+    let is_replaced = shard.garbage.horizon().cycle == Cycle(0) && shard.incomplete.len() > 0;
+    if !is_replaced {
+        shard.keyspaces.all().iter().try_for_each(|keyspace| interrupt_feed(shard, keyspace.id))?;
+    }
+    let suspects = shard.incomplete.restored_scope();
+    shard.incomplete.insert(partitions.map(PartitionId), suspects, shard.cluster_version()).await?;
+    shard.delete_hints_before(horizon.stable_point, suspects).await?;
     resume_cycles(shard, horizon).await?;
     if has_objects {
         shard.env.log(

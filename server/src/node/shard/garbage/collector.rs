@@ -18,7 +18,7 @@ use crate::node::counters::count;
 use crate::node::shard::anti_entropy::{ObjectWrite, compute_stored_sum};
 use crate::node::shard::keyspaces::OpenKeyspace;
 use crate::node::shard::write_engine_key;
-use crate::node::shard::{ShardInner, StoredEntry, leftovers};
+use crate::node::shard::{ShardInner, StoredEntry, leftovers, suspects};
 
 /// Pause between two checks whether the objects of a page have been read from disk.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -37,6 +37,8 @@ pub(super) async fn finish_cycle<E: NodeEnv>(
         index.record_disturbance();
         return Ok(false);
     }
+    // After an error the records stay until the next cycle.
+    let _ = suspects::delete_suspects(&shard.env, &shard.engine, &shard.incomplete).await;
     if !seeded(Bug::FallbackCopiesKept) && !leftovers::delete_fallback_copies(shard).await {
         return Ok(false);
     }
@@ -107,7 +109,7 @@ pub(in crate::node::shard) async fn reindex_partition<E: NodeEnv>(
     shard.garbage.commit(partition, SyncMode::Durable).await
 }
 
-/// Loads the forgotten dots of a partition, or deletes them if no node needs them any more.
+/// Counts the forgotten dots of a partition, or deletes them if no node needs them any more.
 async fn prepare_records<E: NodeEnv>(
     shard: &ShardInner<E>,
     partition: PartitionId,
@@ -132,7 +134,9 @@ async fn collect_range<E: NodeEnv>(
 ) -> Result<()> {
     let stable_point = shard.garbage.horizon().stable_point;
     let records = Rc::new(RefCell::new(prepare_records(shard, partition).await?));
+    let is_full = || records.borrow().as_ref().is_some_and(ForgottenRecords::is_full);
     while !shard.is_draining.get()
+        && !is_full()
         && let Some(mut page) = shard.garbage.read_page(&mut range).await?
     {
         shard.env.coop().await;

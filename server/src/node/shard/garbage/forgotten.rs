@@ -2,11 +2,12 @@
 //!
 //! A record has the format of a candidate of [`FORGOTTEN_CYCLE`]: its value is the digest.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::rc::Rc;
 
 use coronet_lsm::{Result, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::collection::forgotten::{Coverage, ForgottenDots};
-use coronet_ring::{Cycle, Hlc, KeyspaceId, ObjectRef, PartitionId};
+use coronet_ring::{Cycle, Hlc, ObjectRef, PartitionId};
 
 use super::index::{CANDIDATES, Candidate, GarbageIndex, encode_cycle_prefix};
 use crate::node::NodeEnv;
@@ -14,6 +15,9 @@ use crate::node::shard::ShardInner;
 
 /// No cluster reaches this cycle, and no range of candidates includes it.
 pub(in crate::node::shard) const FORGOTTEN_CYCLE: Cycle = Cycle(u64::MAX);
+/// With this many records a partition retains its tombstones. Bounds the memory of a returning
+/// node, which loads the records of 16 partitions at a time, to about 32 MiB.
+const MAX_RECORDS: usize = 1 << 16;
 
 fn build_record_range(partition: PartitionId) -> ScanRange {
     ScanRange::prefix(&encode_cycle_prefix(partition, FORGOTTEN_CYCLE))
@@ -21,7 +25,7 @@ fn build_record_range(partition: PartitionId) -> ScanRange {
 
 /// The records of one partition.
 pub(super) struct ForgottenRecords {
-    dots: BTreeMap<KeyspaceId, ForgottenDots>,
+    count: Rc<Cell<usize>>,
     splits: u8,
 }
 
@@ -31,18 +35,20 @@ impl ForgottenRecords {
         partition: PartitionId,
         splits: u8,
     ) -> Result<Self> {
-        let mut records = ForgottenRecords { dots: BTreeMap::new(), splits };
+        if let Some(count) = index.forgotten_counts.borrow().get(&partition) {
+            return Ok(ForgottenRecords { count: Rc::clone(count), splits });
+        }
+        let count = Rc::new(Cell::new(0));
         let mut range = build_record_range(partition);
         while let Some(page) = index.read_page(&mut range).await? {
-            for record in page {
-                records.open_dots(record.keyspace).load_record(&record.key, record.digest);
-            }
+            count.update(|count| count + page.len());
         }
-        Ok(records)
+        index.forgotten_counts.borrow_mut().insert(partition, Rc::clone(&count));
+        Ok(ForgottenRecords { count, splits })
     }
 
-    fn open_dots(&mut self, keyspace: KeyspaceId) -> &mut ForgottenDots {
-        self.dots.entry(keyspace).or_insert_with(|| ForgottenDots::new(self.splits))
+    pub(super) fn is_full(&self) -> bool {
+        self.count.get() >= MAX_RECORDS
     }
 
     /// Adds the dots of an object to the batch that collects it.
@@ -53,17 +59,15 @@ impl ForgottenRecords {
         object: &ObjectRef<'_>,
     ) {
         batch.in_keyspace(CANDIDATES);
-        let dots = self.open_dots(candidate.keyspace);
+        let mut dots = ForgottenDots::new(self.splits);
         let vector = object.vector_entries().map(|dot| (dot, Coverage::UpToDot));
         let singles = object.dot_entries().map(|dot| (dot, Coverage::SingleDot));
         for (dot, coverage) in vector.chain(singles) {
-            dots.insert(&candidate.key, dot, coverage, |key, counter| {
-                let record =
-                    Candidate { cycle: FORGOTTEN_CYCLE, key, written: Hlc(0), ..*candidate };
-                match counter {
-                    Some(digest) => Candidate { digest, ..record }.write(batch),
-                    None => batch.delete(&record.encode_index_key()),
-                }
+            dots.insert(&candidate.key, dot, coverage, |key, _| {
+                let digest = dot.counter;
+                Candidate { cycle: FORGOTTEN_CYCLE, key, digest, written: Hlc(0), ..*candidate }
+                    .write(batch);
+                self.count.update(|count| count + 1);
             });
         }
     }
@@ -73,6 +77,7 @@ pub(super) async fn delete_records<E: NodeEnv>(
     shard: &ShardInner<E>,
     partition: PartitionId,
 ) -> Result<()> {
+    shard.garbage.forgotten_counts.borrow_mut().remove(&partition);
     let mut range = build_record_range(partition);
     while let Some(page) = shard.garbage.read_page(&mut range).await? {
         let mut batch = WriteBatch::new();

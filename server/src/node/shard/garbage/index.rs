@@ -6,7 +6,9 @@
 //! | partition u16 | highest counter u64 of an own dot that this core has forgotten |
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 
 use coronet_lsm::{
     Engine, Keyspace, KeyspaceOptions, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
@@ -88,6 +90,8 @@ pub(in crate::node::shard) struct GarbageIndex<E: NodeEnv> {
     last_garbage: Cell<Cycle>,
     is_disturbed: Cell<bool>,
     forgotten_counter: Cell<u64>,
+    /// The numbers of forgotten dots, for the partitions in which they have been counted.
+    pub(super) forgotten_counts: RefCell<BTreeMap<PartitionId, Rc<Cell<usize>>>>,
     /// Progress of the collector: the remaining candidates of cycles before `cycle` are all newer
     /// than `stable_point`.
     pub(super) collected: Cell<Horizon>,
@@ -108,6 +112,7 @@ impl<E: NodeEnv> GarbageIndex<E> {
             last_garbage: Cell::default(),
             is_disturbed: Cell::new(false),
             forgotten_counter: Cell::new(0),
+            forgotten_counts: RefCell::default(),
             collected: Cell::default(),
             worn_keys: RefCell::default(),
         };

@@ -16,6 +16,7 @@ mod collector;
 mod export;
 mod forgotten;
 mod index;
+mod take_over;
 
 use std::rc::Rc;
 
@@ -32,6 +33,7 @@ pub(super) use collector::reindex_partition;
 pub(super) use export::list_core_candidates;
 pub(super) use forgotten::FORGOTTEN_CYCLE;
 pub(super) use index::{CANDIDATES, GarbageIndex, ObjectStamp};
+pub(super) use take_over::start_take_over;
 
 /// Runs a task and reports its end. The control core sends one at a time and repeats a failed one.
 pub(super) fn start_task<E: NodeEnv>(shard: &Rc<ShardInner<E>>, task: CollectionTask) {

@@ -53,6 +53,15 @@ enum Phase {
     Checking,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunKind {
+    Ordinary,
+    /// A queue damages and restores disks itself.
+    Queue {
+        can_lose_writes: bool,
+    },
+}
+
 pub(super) struct FeedRun {
     env: SimEnv,
     rng: RefCell<Rng>,
@@ -74,13 +83,16 @@ fn format_key(item: usize) -> Vec<u8> {
 }
 
 impl FeedRun {
-    /// Starts writers and consumers; `None` if the run has no feed. A queue run may lose writes
-    /// even without disk faults, because it damages and restores disks itself.
-    pub(super) fn start(world: &mut World, is_queue: bool) -> Option<Rc<Self>> {
+    /// Starts writers and consumers; `None` if the run has no feed.
+    pub(super) fn start(world: &mut World, kind: RunKind) -> Option<Rc<Self>> {
         if !world.has_feed {
             return None;
         }
-        let can_lose_writes = is_queue || !world.history.borrow().has_stable_disks;
+        let is_queue = kind != RunKind::Ordinary;
+        let can_lose_writes = match kind {
+            RunKind::Ordinary => !world.history.borrow().has_stable_disks,
+            RunKind::Queue { can_lose_writes } => can_lose_writes,
+        };
         let can_overflow = world.sim.seed() % 5 == 3 && !is_queue;
         let run = Rc::new(FeedRun {
             env: world.sim.node_env("clients"),

@@ -96,8 +96,6 @@ impl History {
 
     fn select_linearizable_ops(&self, ops: Vec<Op>) -> Vec<Op> {
         match self.replicas {
-            // The write-back of a monotonic read reaches only the replicas that serve reads.
-            _ if self.is_resizing => Vec::new(),
             1 if !self.has_any_process_ended() => ops,
             0 | 1 => Vec::new(),
             _ if self.has_monotonic_reads => self.remove_unsafe_reads(retain_newest_values(ops)),

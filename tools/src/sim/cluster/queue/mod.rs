@@ -15,7 +15,7 @@ use std::time::Duration;
 use coronet_sim::DiskImage;
 
 use super::fault::{DISK_LOSSES, Fault};
-use super::feed::FeedRun;
+use super::feed::{FeedRun, RunKind};
 use super::nemesis::MIN_REPLACEMENT_TIME;
 use super::world::World;
 use super::{membership, rebalance};
@@ -40,10 +40,10 @@ struct QueueRun<'a> {
 
 pub(super) fn run(world: &mut World, has_stale_nodes: bool) {
     world.bootstrap();
-    let feed = FeedRun::start(world, true);
     membership::start_operator(world);
     let interval = world.settings().repair_interval;
     let victim = draw_victim(world, has_stale_nodes);
+    let feed = FeedRun::start(world, RunKind::Queue { can_lose_writes: victim.is_some() });
     let items = Items::start(world, interval, victim.is_some());
     let mut run = QueueRun { world, interval, victim, backup: None };
     run.world.run_for(interval);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::items::Items;
 use super::{COLLECTION_INTERVALS, QueueRun, check_items, draw_victim};
-use crate::sim::cluster::feed::FeedRun;
+use crate::sim::cluster::feed::{FeedRun, RunKind};
 use crate::sim::cluster::relays::Relays;
 use crate::sim::cluster::world::World;
 use crate::sim::cluster::{Options, membership};
@@ -23,7 +23,8 @@ pub(in crate::sim::cluster) fn run(world: &mut World, options: &Options) {
         draw_victim(world, has_stale_nodes)
     });
     let items = Items::start(world, interval, victims.iter().any(Option::is_some));
-    let feed = FeedRun::start(world, true);
+    let can_lose_writes = victims.iter().any(Option::is_some);
+    let feed = FeedRun::start(world, RunKind::Queue { can_lose_writes });
     // The regions have data before they are paired.
     world.run_for(interval);
     let Some(mut relays) = Relays::pair_regions(world) else {

@@ -1,0 +1,41 @@
+//! Asks an operator before a command gives up writes. A script has confirmed by its options.
+
+use std::io::{BufRead, IsTerminal, stderr, stdin};
+
+use anstream::eprintln;
+
+use super::exit::CliError;
+
+/// Fails if an operator has typed the command and does not answer with yes.
+pub(super) fn confirm_loss(question: &str) -> Result<(), CliError> {
+    if !(stdin().is_terminal() && stderr().is_terminal() && is_job_of_shell()) {
+        return Ok(());
+    }
+    eprintln!("{question} [y/N]");
+    read_consent(stdin().lock())
+}
+
+/// An interactive shell gives each command a process group; a script on a terminal does not.
+fn is_job_of_shell() -> bool {
+    rustix::process::getpgrp() == rustix::process::getpid()
+}
+
+fn read_consent(input: impl BufRead) -> Result<(), CliError> {
+    let answer = input.lines().next().and_then(Result::ok).unwrap_or_default();
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::usage("nothing was changed: answer y, or add --yes")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms() {
+        let answers = ["y\n", "Yes\n", "n\n", "\n", ""];
+        let confirmed = answers.map(|answer| read_consent(answer.as_bytes()).is_ok());
+        assert_eq!(confirmed, [true, true, false, false, false]);
+    }
+}

@@ -1,0 +1,316 @@
+//! Histories in which a rebuild or the return of a stale node must tell ghosts from only copies.
+#![allow(clippy::unwrap_used)] // a failure here is the test's failure
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{DeleteBody, GetReply, PutBody, PutReply, Request, StatsReply};
+use coronet_net::{Op, Quorum, RequestHeader, Status};
+use coronet_ring::{Expiry, PartitionId, PartitionMap};
+use coronet_sim::{DiskImage, Rng};
+use coronet_tools::sim::Reply;
+use coronet_tools::sim::cluster::Options;
+use coronet_tools::sim::cluster::requests::connect;
+use coronet_tools::sim::cluster::world::{PARTITIONS, World};
+
+/// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
+const SETTLE_TIME: Duration = Duration::from_secs(30);
+const START_TIME: Duration = Duration::from_secs(3);
+
+type Keys = Vec<Vec<u8>>;
+
+/// All keys are in one partition.
+fn build_keys(prefix: &str, count: usize) -> Keys {
+    let map = PartitionMap::new(PARTITIONS, 1).unwrap();
+    let keys = (0..u32::MAX).map(|n| format!("{prefix}/{n}").into_bytes());
+    keys.filter(|key| map.partition_of(key) == PartitionId(0)).take(count).collect()
+}
+
+/// Three nodes with N = 3. Clients write with W = 1.
+struct Script {
+    world: World,
+    rng: Rng,
+}
+
+impl Script {
+    fn start() -> Script {
+        let options = Options {
+            nodes: Some(3),
+            faults: Some(Vec::new()),
+            repair_interval: Some(3),
+            stale_after: Some(10),
+            ..Options::default()
+        };
+        let mut worlds = (0..100).step_by(4).map(|seed| World::new(seed, &options));
+        let mut world = worlds.find(|world| world.build_report().setting.contains("N=3")).unwrap();
+        for host in 0..3 {
+            let env = world.hosts[host].env.clone();
+            world.sim.block_on(env.create_dir_all(Path::new("/var"))).unwrap();
+            world.sim.block_on(env.sync_dir(Path::new("/"))).unwrap();
+            world.start_process(host);
+        }
+        world.run_for(START_TIME * 3);
+        Script { rng: world.rng.fork(), world }
+    }
+
+    fn settle(&mut self) {
+        self.world.run_for(SETTLE_TIME);
+    }
+
+    fn call(&self, host: usize, request: &Request<'_>, header: &RequestHeader) -> Reply {
+        let env = self.world.sim.node_env("clients");
+        let node = self.world.directory.borrow()[host].clone().unwrap();
+        self.world.sim.block_on(async {
+            let client = connect(&env, &node).await.unwrap();
+            let reply = client.call(request, header, None).await.unwrap();
+            client.disconnect();
+            reply
+        })
+    }
+
+    /// Returns the context.
+    fn write(&self, host: usize, request: &Request<'_>, expiry: Option<Expiry>) -> Vec<u8> {
+        let header = RequestHeader { w: Quorum(1), expiry, ..RequestHeader::new(request.op(), 0) };
+        let reply = self.call(host, request, &header);
+        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+        PutReply::decode(&reply.body).unwrap().context.to_vec()
+    }
+
+    fn put(&self, host: usize, key: &[u8], expiry: Option<Expiry>) -> Vec<u8> {
+        self.write(host, &Request::Put(PutBody { key, context: &[], value: b"v" }), expiry)
+    }
+
+    fn delete(&self, host: usize, key: &[u8], context: &[u8]) {
+        self.write(host, &Request::Delete(DeleteBody { key, context }), None);
+    }
+
+    fn read(&self, host: usize, key: &[u8], r: Quorum) -> Status {
+        let request = Request::Get { key };
+        let header = RequestHeader { r, ..RequestHeader::new(request.op(), 0) };
+        self.call(host, &request, &header).header.status
+    }
+
+    fn read_counter(&self, host: usize, name: &str) -> u64 {
+        let reply = self.call(host, &Request::Stats, &RequestHeader::new(Request::Stats.op(), 0));
+        StatsReply::decode(&reply.body).unwrap().get(name).unwrap()
+    }
+
+    fn has_value(&self, key: &[u8]) -> bool {
+        let status = self.read(0, key, Quorum::ALL);
+        assert!(!matches!(status, Status::Error(_)), "{status:?}");
+        status == Status::Ok
+    }
+
+    fn cut_off(&self, host: usize) {
+        for other in (0..3).filter(|other| *other != host) {
+            self.world.peer_network.cut(host, other);
+            self.world.peer_network.cut(other, host);
+        }
+    }
+
+    fn heal(&mut self) {
+        self.world.peer_network.heal(self.world.normal_conditions);
+        self.settle();
+    }
+
+    fn while_stopped<T>(&mut self, hosts: &[usize], act: impl FnOnce(&World) -> T) -> T {
+        hosts.iter().for_each(|host| self.world.stop_process(*host, true));
+        self.world.sim.run_for(START_TIME);
+        let result = act(&self.world);
+        hosts.iter().for_each(|host| self.world.start_process(*host));
+        self.world.run_for(START_TIME);
+        result
+    }
+
+    fn copy_disk(&mut self, host: usize) -> DiskImage {
+        self.world.run_for(START_TIME);
+        self.while_stopped(&[host], |world| world.hosts[host].env.disk().image())
+    }
+
+    fn restore_disk(&mut self, host: usize, copy: &DiskImage) {
+        self.while_stopped(&[host], |world| world.hosts[host].env.disk().restore(copy));
+    }
+
+    /// The SSTables of host 0 with values; those of its indexes are smaller.
+    fn list_tables(&self) -> Vec<PathBuf> {
+        let disk = self.world.hosts[0].env.disk();
+        let mut files = disk.files();
+        files.retain(|path| disk.read_raw(path).unwrap().len() > 12 << 10);
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        files
+    }
+
+    /// Writes until host 0 flushes. Returns the keys and the new SSTables.
+    fn fill_table(&mut self, prefix: &str) -> (Keys, Vec<PathBuf>) {
+        let before = self.list_tables();
+        let mut keys = Vec::new();
+        for key in build_keys(prefix, 300) {
+            let value: Vec<_> = (0..2000).map(|_| self.rng.below(256) as u8).collect();
+            self.write(0, &Request::Put(PutBody { key: &key, context: &[], value: &value }), None);
+            self.world.run_for(Duration::from_millis(20));
+            keys.push(key);
+            if self.list_tables() != before {
+                break;
+            }
+        }
+        self.world.run_for(START_TIME);
+        (keys, self.list_tables().into_iter().filter(|table| !before.contains(table)).collect())
+    }
+
+    /// Damages the first block of SSTables of host 0, and lets reads find that.
+    fn damage(&mut self, (keys, tables): &(Keys, Vec<PathBuf>)) {
+        self.while_stopped(&[0], |world| {
+            tables.iter().for_each(|table| world.hosts[0].env.disk().flip(table, 20, 1).unwrap());
+        });
+        for key in keys {
+            self.read(0, key, Quorum(1));
+        }
+        self.world.run_for(START_TIME);
+        assert!(self.read_counter(0, "engine.damaged_blocks") > 0);
+    }
+}
+
+#[test]
+fn only_copy_on_a_stale_node_outlasts_the_collection_of_its_later_writes() {
+    let mut script = Script::start();
+    script.cut_off(0);
+    script.settle();
+    let keys = build_keys("key", 80);
+    script.put(0, &keys[0], None);
+    keys[1..].iter().for_each(|key| script.delete(1, key, &script.put(0, key, None)));
+    script.settle();
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 79);
+    script.heal();
+    assert!(script.has_value(&keys[0]));
+    assert!(!keys[1..].iter().any(|key| script.has_value(key)));
+}
+
+#[test]
+fn only_copy_on_a_stale_node_outlasts_damage_of_other_keys() {
+    let mut script = Script::start();
+    let table = script.fill_table("filler");
+    script.cut_off(0);
+    script.settle();
+    let key = &build_keys("key", 1)[0];
+    script.put(0, key, None);
+    script.settle();
+    script.damage(&table);
+    script.heal();
+    assert!(script.has_value(key));
+    assert!(table.0.iter().all(|key| script.has_value(key)));
+}
+
+#[test]
+fn only_copy_of_an_expiring_value_outlasts_damage_of_other_keys() {
+    let mut script = Script::start();
+    let table = script.fill_table("filler");
+    let key = &build_keys("key", 1)[0];
+    script.cut_off(0);
+    script.put(0, key, Some(Expiry(u64::MAX / 2)));
+    // The power fails before the coordinator stores hints.
+    script.while_stopped(&[0], |_| {});
+    script.heal();
+    assert_ne!(script.read(1, key, Quorum(1)), Status::Ok);
+    script.damage(&table);
+    script.settle();
+    assert!(script.has_value(key));
+}
+
+#[test]
+fn value_that_a_damaged_block_uncovers_stays_deleted() {
+    let mut script = Script::start();
+    let key = &build_keys("a", 1)[0];
+    let context = script.put(0, key, None);
+    // Enough data to move the value below level 0.
+    for round in 0..4 {
+        script.fill_table(&format!("filler{round}"));
+    }
+    script.delete(0, key, &context);
+    script.settle();
+    let (_, tables) = script.fill_table("last");
+    script.damage(&(vec![key.clone()], tables));
+    script.settle();
+    assert!(!script.has_value(key));
+    assert_eq!(script.read_counter(0, "node.ghosts_dropped"), 1);
+}
+
+#[test]
+fn restored_node_retains_what_it_accepts_until_it_is_stale() {
+    let mut script = Script::start();
+    let context = script.put(0, b"deleted", None);
+    let copy = script.copy_disk(0);
+    script.delete(0, b"deleted", &context);
+    script.settle();
+    script.cut_off(0);
+    script.restore_disk(0, &copy);
+    script.put(0, b"key", None);
+    script.delete(1, b"deleted elsewhere", &script.put(0, b"deleted elsewhere", None));
+    script.settle();
+    script.settle();
+    script.heal();
+    assert!(script.has_value(b"key"));
+    assert!(!script.has_value(b"deleted") && !script.has_value(b"deleted elsewhere"));
+}
+
+/// Keys of all partitions, with their contexts.
+fn put_scattered_keys(script: &Script) -> Vec<([u8; 1], Vec<u8>)> {
+    (0..40).map(|key| ([key], script.put(0, &[key], None))).collect()
+}
+
+#[test]
+fn deleted_values_stay_away_if_two_replicas_are_restored_at_once() {
+    for hosts in [[0, 1], [1, 2]] {
+        let mut script = Script::start();
+        let keys = put_scattered_keys(&script);
+        let copies = hosts.map(|host| (host, script.copy_disk(host)));
+        keys[10..].iter().for_each(|(key, context)| script.delete(0, key, context));
+        script.settle();
+        script.while_stopped(&hosts, |world| {
+            copies.iter().for_each(|(host, copy)| world.hosts[*host].env.disk().restore(copy));
+        });
+        script.settle();
+        keys.iter().for_each(|(key, _)| assert_eq!(script.has_value(key), key[0] < 10, "{key:?}"));
+    }
+}
+
+#[test]
+fn returning_node_takes_no_ghost_from_a_restored_replica() {
+    let mut script = Script::start();
+    let keys = put_scattered_keys(&script);
+    script.world.run_for(START_TIME);
+    script.cut_off(0);
+    script.settle();
+    let copy = script.copy_disk(1);
+    keys[10..].iter().for_each(|(key, context)| script.delete(2, key, context));
+    script.settle();
+    // Host 1 cannot drop its ghosts before host 0 has returned.
+    script.while_stopped(&[1], |world| {
+        world.hosts[1].env.disk().restore(&copy);
+        world.peer_network.heal(world.normal_conditions);
+        world.peer_network.cut(1, 2);
+        world.peer_network.cut(2, 1);
+    });
+    script.world.run_for(START_TIME);
+    script.heal();
+    keys.iter().for_each(|(key, _)| assert_eq!(script.has_value(key), key[0] < 10, "{key:?}"));
+}
+
+#[test]
+fn ghost_beside_a_write_that_the_source_has_missed_is_dropped() {
+    let mut script = Script::start();
+    let key = b"key";
+    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
+    let absent = script.call(0, &Request::Get { key }, &header);
+    let context = script.put(1, key, None);
+    let copy = script.copy_disk(0);
+    script.delete(1, key, &context);
+    script.settle();
+    script.cut_off(0);
+    script.restore_disk(0, &copy);
+    let context = GetReply::decode(&absent.body).unwrap().context();
+    script.write(0, &Request::Put(PutBody { key, context, value: b"new" }), None);
+    script.heal();
+    let reply = script.call(0, &Request::Get { key }, &header);
+    assert!(GetReply::decode(&reply.body).unwrap().iter().map(|it| it.value).eq([b"new"]));
+}
