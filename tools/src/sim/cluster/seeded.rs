@@ -84,7 +84,8 @@ fn choose_options(bug: Bug) -> Options {
     };
     match bug {
         Bug::OwnClockTrusted => with_applications(3, &[Fault::Skew]),
-        Bug::KeyWearsOut => Options { millis: Some(1_000), ..with_applications(1, &[Fault::Kill]) },
+        // The only node of a cluster sheds its actors at once.
+        Bug::KeyWearsOut => Options { millis: Some(1_000), ..with_applications(2, &[Fault::Kill]) },
         Bug::FallbackDeniesValue => with_applications(5, &[Fault::Partition]),
         Bug::ExpiryRewritesValue | Bug::PinnedTokenForgotten => {
             with_applications(3, &[Fault::Reset])

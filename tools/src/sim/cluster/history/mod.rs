@@ -105,8 +105,7 @@ pub struct Acknowledgment {
 pub struct Write {
     pub key: Vec<u8>,
     pub is_delete: bool,
-    /// Only writes with a token are retried. A retried write may have two dots, of which a later
-    /// write may have covered only one.
+    /// Only writes with a token are retried.
     pub has_token: bool,
     /// The write supersedes every sibling on its issuing replica.
     pub replaces: bool,
