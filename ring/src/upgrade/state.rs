@@ -104,7 +104,7 @@ impl Upgrade {
         for node in nodes {
             let known = self.announcement(node).filter(|_| is_reachable(node));
             let release = &known.ok_or((node, RaiseError::Unreachable))?.release;
-            if release.supported < to {
+            if release.supported < to && !seeded(Bug::PledgesNotAwaited) {
                 return Err((node, RaiseError::Unsupported(release.clone())));
             }
         }

@@ -27,7 +27,7 @@ crate::named_enum! {
         AvailableNeedsMajority = "available-needs-majority",
         /// A node that is cut off makes its clients forget the other nodes.
         SuspectsHidden = "suspects-hidden",
-        /// The cluster version is raised before all nodes have pledged.
+        /// A raise of the cluster version ignores the releases and pledges of the other nodes.
         PledgesNotAwaited = "pledges-not-awaited",
         /// A read does not repair stale replicas.
         RepairSkipped = "repair-skipped",
