@@ -287,7 +287,7 @@ fn conflicting_expire_is_retried_up_to_a_limit() {
     assert_eq!(node.conflicts, 0);
     node.conflicts = 100;
     let reply = node.run_command("EXPIRE a 50");
-    assert!(reply.contains("changed since it was read"), "{reply}");
+    assert!(reply.starts_with("-NOREPLICAS"), "{reply}");
     assert_eq!(node.run_command("TTL a"), ":100\r\n");
 }
 

@@ -402,3 +402,12 @@ fn soak_run_finds_seeded_bug() {
     let report = run(4, &Options { bug: Some(Bug::RestoreKeepsDots), ..build_soak_options() });
     assert!(report.violations.iter().any(|line| line.contains("restore: ")), "{report:?}");
 }
+
+/// Regression: with short cycles, garbage collection dropped the token of an `Idempotency-Key`.
+#[test]
+fn repetition_is_recognized_after_cycles_of_garbage_collection() {
+    let options = Options { clients: Some(0), repair_interval: Some(3), ..Options::default() };
+    for seed in [2019, 2099, 2159] {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}

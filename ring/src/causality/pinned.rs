@@ -49,6 +49,10 @@ impl PinnedTokens {
         self.locate(hash).ok().map(|at| self.tokens[at])
     }
 
+    pub(super) fn find_newest(&self) -> Option<Hlc> {
+        self.tokens.iter().map(|token| token.written).max()
+    }
+
     pub(super) fn forgotten(&self) -> Hlc {
         self.forgotten
     }

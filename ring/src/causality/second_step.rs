@@ -56,6 +56,11 @@ impl<'a> FirstStep<'a> {
     }
 }
 
+/// Names a write whose client has sent no token.
+fn derive_token(dot: Dot) -> Token {
+    (u128::from(dot.actor.0) << 64 | u128::from(dot.counter)).to_le_bytes()
+}
+
 #[derive(Debug)]
 pub struct SecondStep<'a> {
     first: FirstStep<'a>,
@@ -115,6 +120,7 @@ impl<'a> SecondStep<'a> {
     ) -> Result<AppliedChange, ChangeError> {
         let stored = ObjectRef::decode(merged)?;
         let targets = self.list_targets();
+        let derived_token = derive_token(self.first.dot);
         let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
             stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
         let newest = replaced.iter().map(|old| old.hlc).max();
@@ -128,11 +134,13 @@ impl<'a> SecondStep<'a> {
         for old in &replaced {
             superseded.add(old, current.is_some() && old.hlc.micros() <= self.first.first_attempt);
         }
-        // Readers recognize twins by their token.
-        siblings.retain(|sibling| own.token.is_some() || sibling.dot != own.dot);
+        // Readers, and writers who have read only the first dot, recognize twins by their token.
+        let token = own.token.or(Some(&derived_token));
+        siblings.iter_mut().filter(|it| it.dot == own.dot).for_each(|it| it.token = token);
         let (context, dot) = issue_dot(stored.context(), &Change::default(), last_dot)?;
         let hlc = own.hlc.max(Hlc(newest.0.saturating_add(1)));
-        let twin = SiblingRef { dot, hlc, repeated: current.is_none(), ..current.unwrap_or(own) };
+        let twin =
+            SiblingRef { dot, hlc, token, repeated: current.is_none(), ..current.unwrap_or(own) };
         siblings.push(twin);
         siblings.sort_unstable_by_key(|sibling| sibling.dot);
         superseded.mark_repeated(&mut siblings);

@@ -142,6 +142,13 @@ impl SupersededWrites {
         self.outlast(Expiry(now.saturating_add(PINNED_AGE_MICROS) / 1000));
     }
 
+    /// Whether a write with a pinned token may still be repeated. `now`: the wall clock in
+    /// microseconds.
+    pub fn can_be_repeated(&self, now: u64) -> bool {
+        let newest = self.pinned.as_ref().and_then(|pinned| pinned.find_newest());
+        newest.is_some_and(|written| now < written.micros().saturating_add(PINNED_AGE_MICROS))
+    }
+
     /// Timestamp up to which pinned tokens may have been dropped early.
     pub(super) fn forgotten_pinned(&self) -> Hlc {
         self.pinned.as_ref().map_or(Hlc(0), |pinned| pinned.forgotten())

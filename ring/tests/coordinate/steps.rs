@@ -272,3 +272,18 @@ fn preface_and_pinned_token_have_fixed_bytes() {
     assert_eq!(Preface::decode(&bytes), Some((preface, &[][..])));
     assert!((1..bytes.len()).all(|len| Preface::decode(&bytes[..len]).is_none()));
 }
+
+#[test]
+fn context_from_between_the_steps_of_a_write_without_token_supersedes_its_twin() {
+    let [mut issuer, mut other, _] = start_replicas();
+    other.put(1);
+    let change = Change { token: None, ..build_blind(&[2; 16]) };
+    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
+    let between = issuer.clone();
+    other.merge(&between);
+    issuer.take_second_step(first, [&between, &other]);
+    assert_eq!(issuer.read(Conflicts::Siblings), [2]);
+    let context = Some(&between.object().context());
+    issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
+    assert_eq!(issuer.read(Conflicts::Siblings), [3]);
+}

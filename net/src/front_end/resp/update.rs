@@ -74,6 +74,12 @@ impl UpdateTask {
             (Step::Touch, Status::Error(ErrorCode::Changed)) if can_retry => {
                 self.repair_key(id, requests);
             }
+            // Only nodes without the value could take the change, for example fallback replicas.
+            (Step::Touch, Status::Error(ErrorCode::Changed)) => {
+                let cause = "no replica with the value can store the change: check the nodes";
+                let code = ErrorCode::NotEnoughReplicas;
+                self.result = Some(Err(format!("NOREPLICAS {code}: {cause}")));
+            }
             (Step::Touch, Status::Error(ErrorCode::InvalidArgument)) => {
                 self.can_touch = false;
                 self.read_key(id, requests);

@@ -199,7 +199,9 @@ impl<'a> HealedCluster<'a> {
                 KeyStyle::LastWriteWins => Conflicts::LastWriteWins,
                 KeyStyle::Siblings | KeyStyle::Cart | KeyStyle::Register => Conflicts::Siblings,
             };
-            let values = decode_visible_values(first, conflicts);
+            // Pinned tokens keep an object beyond the expiry of its values.
+            let now = self.env.wall_micros() / 1000;
+            let values = decode_values_at(first, conflicts, now);
             let ids = history.identify_writes(key, &values);
             history.check_final(key, &ids);
             match rules.style {
@@ -213,7 +215,7 @@ impl<'a> HealedCluster<'a> {
             let in_keyspace = live.entry(rules.keyspace).or_default();
             // Listings follow the keyspace, not the requests of a key.
             let is_listed = match history.is_last_write_requested(key) {
-                true => !decode_visible_values(first, Conflicts::Siblings).is_empty(),
+                true => !decode_values_at(first, Conflicts::Siblings, now).is_empty(),
                 false => !ids.is_empty(),
             };
             if is_listed {
@@ -349,6 +351,11 @@ async fn list_all_keys(
 }
 
 pub(super) fn decode_visible_values(copy: Option<&[u8]>, conflicts: Conflicts) -> Vec<Vec<u8>> {
+    decode_values_at(copy, conflicts, 0)
+}
+
+/// `now`: milliseconds since the Unix epoch.
+fn decode_values_at(copy: Option<&[u8]>, conflicts: Conflicts, now: u64) -> Vec<Vec<u8>> {
     let Some(Ok(object)) = copy.map(ObjectRef::decode) else { return Vec::new() };
-    select_visible(&object, conflicts, 0).map(|sibling| sibling.value.to_vec()).collect()
+    select_visible(&object, conflicts, now).map(|sibling| sibling.value.to_vec()).collect()
 }

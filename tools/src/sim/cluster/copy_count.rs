@@ -37,6 +37,7 @@ pub(super) fn find_missing_copies(
 fn has_write(history: &History, id: WriteId, copy: &BTreeSet<WriteId>) -> bool {
     let Some(write) = history.write(id) else { return true };
     let present = write.is_delete || copy.contains(&id) || history.is_possibly_superseded(id);
-    let outdated = write.seen.iter().any(|old| copy.contains(old));
+    let outdated =
+        write.seen.iter().any(|old| copy.contains(old) && history.must_supersede(write, *old));
     present && !outdated
 }

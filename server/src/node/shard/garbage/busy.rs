@@ -31,6 +31,7 @@ impl DueObject<'_> {
         index: &GarbageIndex<E>,
         batch: &mut WriteBatch,
         has_stale_nodes: bool,
+        wall_micros: u64,
     ) -> Option<Vec<u8>> {
         if seeded(Bug::RewrittenKeyCollected) {
             return Some(Vec::new());
@@ -44,6 +45,11 @@ impl DueObject<'_> {
             return None;
         }
         match is_unchanged {
+            // Short cycles end before an application's last repetition.
+            true if self.object.superseded().can_be_repeated(wall_micros) => {
+                self.renew_candidate(index, batch);
+                None
+            }
             true => strip_garbage(&self.object).ok().map(Option::unwrap_or_default),
             false => self.strip_retired_actors(index, batch),
         }

@@ -206,8 +206,9 @@ fn collect_object<E: NodeEnv>(
             object: ObjectRef::decode(bytes).ok()?,
         })
     });
-    let stripped =
-        due.as_ref().and_then(|due| due.strip(&shard.garbage, &mut batch, records.is_some()));
+    let stripped = due.as_ref().and_then(|due| {
+        due.strip(&shard.garbage, &mut batch, records.is_some(), shard.engine.wall_micros())
+    });
     let Some((DueObject { bytes: stored, object, .. }, stripped)) = due.zip(stripped) else {
         shard.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
         return None;

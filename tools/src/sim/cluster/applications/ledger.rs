@@ -207,7 +207,10 @@ impl<'a> ReadCheck<'a> {
     fn bound_lifetime(&self, entry: &Entry) -> (Nanos, Nanos) {
         let Some(lifetime) = entry.action.lifetime() else { return (NEVER, NEVER) };
         let tolerance = EXPIRY_TOLERANCE + self.conditions.skew;
-        let applied = if entry.ack.is_some() { entry.end } else { NEVER };
+        // A repetition is a new write if the disks with its token are lost.
+        let copies = entry.count_replicas();
+        let is_applied_once = entry.attempts == 1 || self.has_overlap(copies, copies);
+        let applied = if entry.ack.is_some() && is_applied_once { entry.end } else { NEVER };
         (entry.start.after(lifetime.saturating_sub(tolerance)), applied.after(lifetime + tolerance))
     }
 

@@ -259,7 +259,9 @@ impl History {
                 continue;
             };
             for old in ids.iter().filter(|old| write.seen.contains(old)) {
-                found.push(format!("false sibling: {old} is covered by its sibling {id}"));
+                if self.must_supersede(write, *old) {
+                    found.push(format!("false sibling: {old} is covered by its sibling {id}"));
+                }
             }
         }
         found
@@ -283,8 +285,8 @@ impl History {
             }
         }
         for old in ids {
-            for (id, write) in
-                self.find_covering_writes(*old).filter(|(_, write)| must_be_visible(write))
+            let is_owed = |write| must_be_visible(write) && self.must_supersede(write, *old);
+            for (id, write) in self.find_covering_writes(*old).filter(|(_, write)| is_owed(*write))
             {
                 let verb = if write.is_delete { "deleted" } else { "replaced" };
                 found.push(format!("resurrected: {old} was {verb} by acknowledged {id}"));

@@ -61,7 +61,7 @@ impl History {
     /// their first attempt, so nodes refuse them if they arrive late.
     fn can_follow(&self, later: &Write, earlier: &Write) -> bool {
         let is_refused_late = later.has_token && self.has_exact_clocks;
-        !self.is_known_to(later, earlier)
+        !(earlier.replaces && self.is_known_to(later, earlier))
             && later.last_applied() >= earlier.start_time
             && (!is_refused_late || later.start_time.after(RETRY_TOLERANCE) >= earlier.start_time)
     }
@@ -74,10 +74,16 @@ impl History {
             return false;
         };
         one.at < second.start_time
-            && second.replaces
             && [one, other].iter().all(|ack| ack.is_durable && !ack.is_sloppy)
             && self.count_copies_left(first, &one) + other.acks > self.replicas
             && !self.rules(&first.key).is_fifo
+    }
+
+    /// Whether `covering`, which covers write `id`, must supersede all its dots. A context has no
+    /// tokens: it misses the twin of a retry that neither its read nor its quorum has met.
+    pub(in crate::sim::cluster) fn must_supersede(&self, covering: &Write, id: WriteId) -> bool {
+        self.has_one_dot(id)
+            || self.writes.get(&id).is_some_and(|old| self.is_known_to(old, covering))
     }
 
     /// Between writes that may not know of each other, the clocks decide.
