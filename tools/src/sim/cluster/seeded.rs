@@ -29,7 +29,7 @@ const CHECKERS: [(&str, &str); 40] = [
     ("no value", "no value: "),
     ("always writable", "always writable: "),
     ("repetition", "repetition: "),
-    ("counter", "counter: "),
+    ("counter", "counter: two increments"),
     ("routing", "routing: "),
     ("worn key", "worn: "),
     ("bulk", "bulk: "),
