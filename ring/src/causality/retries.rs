@@ -201,10 +201,11 @@ fn late_write_is_refused_if_it_would_undo_later_ones() {
     replica.clone().apply_write(20, &beside);
     replica.apply_write(14, &Change::default());
     assert_eq!(replica.try_write(20, &beside), Err(ChangeError::TooOld), "the key was deleted");
-    // A timestamp in the future comes from a wrong clock.
+    // A timestamp in the future may be that of a later write; a write in time still replaces it.
     let mut replica = Replica::new(1);
     replica.apply_write(1000, &new);
-    replica.apply_write(20, &build_old_write(20));
+    assert_eq!(replica.try_write(20, &build_old_write(20)), Err(ChangeError::TooOld));
+    replica.apply_write(11, &build_old_write(11));
     assert_eq!(replica.values(), [b"old"]);
 }
 

@@ -256,9 +256,9 @@ impl HttpConnection {
         if let Some((hash, key_use)) = key_use {
             self.keys.add(hash, key_use);
             if key_use == KeyUse::Write {
-                // Without an idempotency key, each attempt is a new write, first sent now.
+                // A repetition is recognized by its pinned token; any other write begins now.
                 token = Some(call.token.unwrap_or_else(|| self.tokens.next()));
-                header.first_attempt = call.token.is_none().then_some(context.now);
+                header.first_attempt = Some(context.now);
                 header.flags.set(crate::RequestFlags::GIVEN_TOKEN, call.token.is_some());
             }
         }
