@@ -24,7 +24,7 @@ pub enum Error {
     },
     /// Stored bytes do not match their checksum or their structure.
     #[error(
-        "corruption in {path} at offset {offset}: {what} (see docs/DAMAGE.md)",
+        "corruption in {path} at offset {offset}: {what} (see docs/operating/DAMAGE.md)",
         path = path.display()
     )]
     Corruption {

@@ -1,4 +1,5 @@
-//! Options of a keyspace, and their encoding in the manifest (`docs/FORMATS.md`, "Manifest").
+//! Options of a keyspace, and their encoding in the manifest (`docs/internals/FORMATS.md`,
+//! "Manifest").
 
 use crate::stats::LEVELS;
 use crate::{Codec, Options, SyncMode};

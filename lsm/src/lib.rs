@@ -4,8 +4,8 @@
 //! environment ([`env::Env`]): the same code runs on direct I/O with `io_uring` and on the
 //! simulated, faulty disk of the tests.
 //!
-//! See `docs/ARCHITECTURE.md` for the path of a write and a read, and `docs/FORMATS.md` for the
-//! files.
+//! See `docs/ARCHITECTURE.md` for the path of a write and a read, and `docs/internals/FORMATS.md`
+//! for the files.
 
 #![deny(missing_docs)]
 

@@ -192,7 +192,7 @@ impl<E: Env> KeyspaceTree<E> {
             let path = path.display();
             format!(
                 "{reason}; reads of the keys in {path} at offset {offset} fail until the damage is \
-                 resolved; follow docs/DAMAGE.md"
+                 resolved; follow docs/operating/DAMAGE.md"
             )
         };
         let added = self.quarantine_blocks(id, &blocks, describe).await?;

@@ -1,4 +1,4 @@
-//! Write batches, encoded as the WAL stores them (`docs/FORMATS.md`, "WAL segment").
+//! Write batches, encoded as the WAL stores them (`docs/internals/FORMATS.md`, "WAL segment").
 
 use crate::sums::Addition;
 use crate::{EXPIRY_BYTES, EntryKind, Error, KeyspaceId, Millis, Options, Result};

@@ -2,8 +2,8 @@
 //!
 //! [`client`] is the library for applications. The other modules are pure code over byte slices,
 //! without sockets or clocks; nodes, the simulator and the benchmark use them too. Decoders check
-//! every length against a limit before they read or allocate. `docs/PROTOCOL.md` specifies the
-//! format.
+//! every length against a limit before they read or allocate. `docs/internals/PROTOCOL.md`
+//! specifies the format.
 //!
 //! * [`client`]: async client on tokio, and its [blocking](client::blocking) counterpart.
 //! * [`frame`]: headers, checksums and framing of the client protocol.

@@ -26,7 +26,7 @@ PARTITIONS = 1024
 PAGE = 4096
 LAST_LEVEL = 6
 NEVER = 2**64 - 1
-# Items of a version edit: see "Manifest" in docs/FORMATS.md.
+# Items of a version edit: see "Manifest" in docs/internals/FORMATS.md.
 TAG_REMOVE, TAG_COUNTERS, TAG_ADD = 2, 12, 14
 
 

@@ -1,4 +1,5 @@
-//! Prints the copysets of docs/PLACEMENT.md: those of new clusters, and after series of changes.
+//! Prints the copysets of docs/internals/MEMBERSHIP.md: those of new clusters, and after series of
+//! changes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Prints the figures of docs/PLACEMENT.md: balance and movement for 3 to 300 nodes.
+//! Prints the figures of docs/internals/MEMBERSHIP.md: balance and movement for 3 to 300 nodes.
 
 use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::placement::table::{PlacedNode, PlacementTable};

@@ -94,8 +94,8 @@ fn join_moves_only_the_new_nodes_share() {
     }
 }
 
-/// The comparison in docs/PLACEMENT.md: a join moves at most the new node's share of the copies,
-/// while `hash % nodes` would move nearly every key.
+/// The comparison in docs/internals/MEMBERSHIP.md: a join moves at most the new node's share of the
+/// copies, while `hash % nodes` would move nearly every key.
 #[test]
 fn join_moves_fewer_keys_than_hash_modulo_nodes() {
     const SAMPLED_KEYS: usize = 20_000;

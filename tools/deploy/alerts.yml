@@ -31,7 +31,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has damaged data in {{ $labels.keyspace }}; see docs/DAMAGE.md"
+          summary: "{{ $labels.instance }} has damaged data in {{ $labels.keyspace }}; see docs/operating/DAMAGE.md"
       - alert: CoronetRebuilding
         expr: sum by (instance) (coronet_node_incomplete_partitions) > 0
         for: 10m

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the commands of docs/OPERATIONS.md as written, and prints the transcript. Comments of the
+# Runs the commands of docs/operating/OPERATIONS.md as written, and prints the transcript. Comments of the
 # form <!-- rehearsal: COMMAND --> on that page call the faults and checks in rehearsal.sh.
 #
 #   mmdebstrap --variant=minbase --include=systemd-sysv bookworm ROOT
@@ -35,7 +35,7 @@ dpkg --extract "$2" "$WORK/package"
     awk '/^```$/ { is_code = 0 }
         is_code || /^## / { print }
         /^```sh$/ { is_code = 1 }
-        sub(/^<!-- rehearsal: /, "") { sub(/ -->$/, ""); print }' "$deploy/../../docs/OPERATIONS.md"
+        sub(/^<!-- rehearsal: /, "") { sub(/ -->$/, ""); print }' "$deploy/../../docs/operating/OPERATIONS.md"
 } >"$WORK/page.sh"
 
 cd "$WORK/operator"

@@ -2,7 +2,7 @@
 """Records the Rust programs and the public API of a release: record_rust.py SOURCE_DIR OUT_DIR
 
 Writes OUT_DIR/programs, unless it exists; OUT_DIR is server/tests/releases/RELEASE. Builds
-SOURCE_DIR as `cargo test` does. docs/RUST_API.md describes the files.
+SOURCE_DIR as `cargo test` does. docs/using/RUST_API.md describes the files.
 """
 
 from __future__ import annotations

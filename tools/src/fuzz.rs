@@ -125,7 +125,7 @@ fn fuzz_cluster_view(bytes: &[u8]) {
         FileKind::ClusterView.read(&build_checksummed_file(b"CORONETC", &[bytes, &check].concat()));
 }
 
-/// The format is described under "View of the cluster" in `docs/FORMATS.md`.
+/// The format is described under "View of the cluster" in `docs/internals/FORMATS.md`.
 fn build_checksummed_file(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
     let len = u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes();
     let sum = crc32c::crc32c(content).to_le_bytes();

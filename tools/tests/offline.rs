@@ -77,10 +77,11 @@ fn damage_is_reported_with_file_and_offset() {
     let path = write_modified_copy(dir.path(), "000001.sst", |bytes| bytes[40] ^= 1);
     let found = parse_lines(&run_coronet(&["sst", "verify", "--json"], &path));
     assert_eq!(found[0]["offset"], 0);
-    assert_eq!(found[0]["damage"], "block checksum mismatch (see docs/DAMAGE.md)");
+    assert_eq!(found[0]["damage"], "block checksum mismatch (see docs/operating/DAMAGE.md)");
 }
 
-/// Encodes a manifest record; the format is described under "Manifest" in `docs/FORMATS.md`.
+/// Encodes a manifest record; the format is described under "Manifest" in
+/// `docs/internals/FORMATS.md`.
 fn encode_manifest_record(uid: &[u8], index: u64, edit: &[u8]) -> Vec<u8> {
     let rest =
         [b"CRME", &(edit.len() as u64).to_le_bytes()[..], uid, &index.to_le_bytes(), edit].concat();

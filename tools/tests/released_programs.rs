@@ -1,5 +1,5 @@
-//! Compiles and runs the frozen Rust programs of each release (`docs/RUST_API.md`). If this file
-//! does not compile, a released item was removed or changed: restore it.
+//! Compiles and runs the frozen Rust programs of each release (`docs/using/RUST_API.md`). If this
+//! file does not compile, a released item was removed or changed: restore it.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -37,7 +37,7 @@ const RARE_MARKS: [Mark; 7] = [
 /// The seeded bug that `CORONET_SIM_BUG` names; used by the test of failure messages.
 fn read_seeded_bug() -> Option<Bug> {
     let name = std::env::var("CORONET_SIM_BUG").ok()?;
-    Some(Bug::from_name(&name).expect("a bug of docs/SEEDED_BUGS.md"))
+    Some(Bug::from_name(&name).expect("a bug of tools/probe/src/bugs.rs"))
 }
 
 fn check_seed(seed: u64) -> Report {

@@ -8,7 +8,8 @@
 //! The payload of a data block is a sequence of entries, ascending by key and newest version first,
 //! followed by the offsets of its *restart points*. An entry stores only the bytes of its key that
 //! differ from the key before. At a restart point it stores the whole key, so a search can start
-//! there; the writer sets one every 16 entries or 1 KiB. `docs/FORMATS.md` gives every byte.
+//! there; the writer sets one every 16 entries or 1 KiB. `docs/internals/FORMATS.md` gives every
+//! byte.
 //!
 //! [`Block::open`] verifies and decompresses a frame once. Clones share that memory, and searches
 //! and cursors decode entries in place. A valid checksum does not make content trusted: malformed

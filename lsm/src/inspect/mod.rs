@@ -35,6 +35,6 @@ impl Finding {
 
     /// A finding that refers the operator to the repair instructions.
     fn damage(offset: u64, what: &str) -> Self {
-        Finding::new(offset, format!("{what} (see docs/DAMAGE.md)"))
+        Finding::new(offset, format!("{what} (see docs/operating/DAMAGE.md)"))
     }
 }

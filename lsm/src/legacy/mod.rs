@@ -12,7 +12,7 @@
 //! Invariants: damage that the old manifest does not list fails the conversion. The new manifest is
 //! written last, and all files are durable before it.
 //!
-//! `paths`, `methods` and `fields` have the Rust API of that release (`docs/RUST_API.md`).
+//! `paths`, `methods` and `fields` have the Rust API of that release (`docs/using/RUST_API.md`).
 
 mod fields;
 mod in_place;

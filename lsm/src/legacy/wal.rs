@@ -95,7 +95,7 @@ impl OldWalReader<'_> {
         let gap = || check_segment_order(&self.reports, self.state.counters.wal_floor).pop();
         if let Some((at, finding)) = damage.or_else(gap) {
             // The error has its own reference to the manual.
-            let what = finding.what.trim_end_matches(" (see docs/DAMAGE.md)");
+            let what = finding.what.trim_end_matches(" (see docs/operating/DAMAGE.md)");
             return Err(Error::corruption(&self.segments[at].path, finding.offset, what));
         }
         Ok(Some(segment.bytes))

@@ -1,10 +1,10 @@
 //! SSTables: immutable files of sorted entries.
 //!
 //! A file holds data blocks, an index with one separator key per block, a Bloom filter and a footer
-//! (`docs/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; index and filter are cut
-//! into blocks. An open [`Table`] holds only the *top-level index*, with one separator per index
-//! block, and reads all blocks through the cache. Index blocks are stored twice, because the loss
-//! of one would cost hundreds of data blocks.
+//! (`docs/internals/FORMATS.md`, "SSTable"). [`TableWriter`] writes it as a stream; index and
+//! filter are cut into blocks. An open [`Table`] holds only the *top-level index*, with one
+//! separator per index block, and reads all blocks through the cache. Index blocks are stored
+//! twice, because the loss of one would cost hundreds of data blocks.
 //!
 //! A point read checks key range and filter, finds its block in the two levels of the index and
 //! searches that block. Only the versions of one key can extend over several blocks.

@@ -1,4 +1,4 @@
-//! Encoding of WAL segment headers and batches (`docs/FORMATS.md`); no I/O.
+//! Encoding of WAL segment headers and batches (`docs/internals/FORMATS.md`); no I/O.
 
 use crate::env::{AlignedBuf, PAGE_BYTES};
 use crate::{Error, Result, Seq};

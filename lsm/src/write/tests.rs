@@ -94,7 +94,7 @@ proptest! {
     }
 }
 
-/// The record bytes that `docs/FORMATS.md` documents.
+/// The record bytes that `docs/internals/FORMATS.md` documents.
 #[test]
 fn every_record_kind_encodes_to_its_golden_bytes() {
     let mut batch = WriteBatch::new();

@@ -22,7 +22,7 @@ pub struct MutateResponse {
 
 impl Client {
     /// Changes a counter, set, register or map, and creates it if necessary. Concurrent mutations
-    /// all take effect; `docs/DATA_TYPES.md` has the rules.
+    /// all take effect; `docs/using/DATA_TYPES.md` has the rules.
     ///
     /// ```no_run
     /// use coronet_net::{Mutation, TypedValue};

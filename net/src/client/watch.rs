@@ -1,4 +1,4 @@
-//! Follows the change feed of a keyspace (`docs/CHANGE_FEED.md`).
+//! Follows the change feed of a keyspace (`docs/using/CHANGE_FEED.md`).
 
 use coronet_ring::data_types::read_siblings;
 use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};

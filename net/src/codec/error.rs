@@ -10,9 +10,11 @@ use crate::limits::MAX_ERROR_TEXT_BYTES;
 /// Why a body could not be decoded. The string in a variant names the offending field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    #[error("body ends inside {0}: check the sender against docs/PROTOCOL.md")]
+    #[error("body ends inside {0}: check the sender against docs/internals/PROTOCOL.md")]
     Truncated(&'static str),
-    #[error("{0} bytes after the end of the body: check the sender against docs/PROTOCOL.md")]
+    #[error(
+        "{0} bytes after the end of the body: check the sender against docs/internals/PROTOCOL.md"
+    )]
     Trailing(usize),
     #[error("key is empty: use at least 1 byte")]
     EmptyKey,
@@ -22,7 +24,7 @@ pub enum DecodeError {
     ValueTooLarge { len: usize, limit: u32 },
     #[error("context has {0} bytes, more than any valid context: read the key again")]
     ContextTooLarge(usize),
-    #[error("{0} is out of range: see docs/PROTOCOL.md for the valid values")]
+    #[error("{0} is out of range: see docs/internals/PROTOCOL.md for the valid values")]
     OutOfBounds(&'static str),
     #[error("{0} is not valid UTF-8: convert it before sending")]
     Text(&'static str),

@@ -50,7 +50,9 @@ pub enum FrameError {
     #[error("frame checksum mismatch: reconnect, and check the network if it recurs")]
     Checksum,
     /// The frame is intact but not acceptable; parsing can continue after it.
-    #[error("{code}: {detail} (operation {op}); check the sender against docs/PROTOCOL.md")]
+    #[error(
+        "{code}: {detail} (operation {op}); check the sender against docs/internals/PROTOCOL.md"
+    )]
     Refused {
         /// Status for the error reply.
         code: ErrorCode,

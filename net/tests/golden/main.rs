@@ -1,4 +1,4 @@
-//! Checks `docs/protocol-vectors.json` and `docs/PROTOCOL.md` against this crate.
+//! Checks `docs/protocol-vectors.json` and `docs/internals/PROTOCOL.md` against this crate.
 #![allow(clippy::unwrap_used)]
 
 mod bodies;
@@ -14,7 +14,7 @@ use coronet_ring::{KeyspaceId, PartitionMap, key_hash};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-const SPECIFICATION: &str = include_str!("../../../docs/PROTOCOL.md");
+const SPECIFICATION: &str = include_str!("../../../docs/internals/PROTOCOL.md");
 const VECTORS: &str = include_str!("../../../docs/protocol-vectors.json");
 /// Only operator tools send these operations, so a client library needs no vectors for them.
 const OPERATOR_OPS: [Op; 6] =
@@ -174,7 +174,9 @@ fn every_error_code_is_in_the_specification() {
         let row = SPECIFICATION
             .lines()
             .find(|line| line.starts_with(&format!("| {:#06x} |", code.to_u16())))
-            .unwrap_or_else(|| panic!("{code:?} is undocumented: add it to docs/PROTOCOL.md"));
+            .unwrap_or_else(|| {
+                panic!("{code:?} is undocumented: add it to docs/internals/PROTOCOL.md")
+            });
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         assert_eq!(cells[3] == "yes", code.is_retryable(), "{row}");
         assert_eq!(cells[4] == "yes", code.possibly_applied(), "{row}");

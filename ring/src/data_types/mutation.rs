@@ -34,7 +34,7 @@ pub enum MutationError {
     TooManyActors,
     #[error(
         "the mutation is malformed, or its path has more than {MAX_PATH_FIELDS} fields: see \
-         docs/DATA_TYPES.md"
+         docs/using/DATA_TYPES.md"
     )]
     Malformed,
 }

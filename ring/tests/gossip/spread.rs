@@ -1,4 +1,4 @@
-//! Rounds until news has reached all nodes; the figures of docs/GOSSIP.md.
+//! Rounds until news has reached all nodes; the figures of docs/internals/MEMBERSHIP.md.
 
 use super::*;
 

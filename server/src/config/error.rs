@@ -32,8 +32,8 @@ pub enum ConfigError {
     },
     #[error(
         "listen.{name} is {address}, which other machines can reach, but the node lacks TLS or \
-         users; set tls.cert, tls.key, tls.ca and auth.users (docs/SECURITY.md), listen on \
-         127.0.0.1, or set `insecure = true` (flag --insecure)"
+         users; set tls.cert, tls.key, tls.ca and auth.users (docs/operating/SECURITY.md), \
+         listen on 127.0.0.1, or set `insecure = true` (flag --insecure)"
     )]
     Exposed { name: &'static str, address: SocketAddr },
     #[error("{change} needs a restart: edit the settings file and restart the node")]

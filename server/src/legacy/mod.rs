@@ -1,4 +1,4 @@
-//! The Rust API of release 57a38a05, as deprecated aliases (`docs/RUST_API.md`).
+//! The Rust API of release 57a38a05, as deprecated aliases (`docs/using/RUST_API.md`).
 
 mod fields;
 mod methods;

@@ -1,4 +1,5 @@
-//! The names under which clients and operators see the counters (`docs/PROTOCOL.md`, "STATS").
+//! The names under which clients and operators see the counters (`docs/internals/PROTOCOL.md`,
+//! "STATS").
 
 use coronet_lsm::EngineStats;
 use coronet_lsm::histogram::Histogram;

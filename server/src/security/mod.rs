@@ -1,4 +1,5 @@
-//! The files that secure a node: certificates and users. `docs/SECURITY.md` guides operators.
+//! The files that secure a node: certificates and users. `docs/operating/SECURITY.md` guides
+//! operators.
 //!
 //! [`certificate`] finds whom a certificate names, [`NodeTls`] turns PEM files into settings of
 //! rustls, [`users_file`] reads and writes the users, and [`password`] hashes their passwords.

@@ -15,6 +15,6 @@ pub fn pin_bytes(name: &str, written: &[u8]) -> Vec<u8> {
     let line = format!("{name} {} {}", written.len(), digits.concat());
     let fixed = FORMATS.lines().find(|fixed| fixed.split(' ').next() == Some(name));
     assert!(fixed.is_some(), "add this line to server/tests/fixed_bytes/formats.txt:\n{line}");
-    assert_eq!(Some(line.trim_end()), fixed, "a format has changed: see docs/FORMATS.md");
+    assert_eq!(Some(line.trim_end()), fixed, "a format has changed: see docs/internals/FORMATS.md");
     written.to_vec()
 }

@@ -1,7 +1,8 @@
 //! Seeded bugs: the simulator's checkers must find each of them within a bounded number of seeds.
 
 crate::named_enum! {
-    /// A bug that a simulated run can inject; `docs/SEEDED_BUGS.md` lists how fast each is found.
+    /// A bug that a simulated run can inject; `coronet sim --all-bugs` shows how fast each is
+    /// found.
     Bug {
         /// The coordinator acknowledges a write after W - 1 replicas have stored it.
         AckOneShort = "ack-one-short",

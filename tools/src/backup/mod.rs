@@ -1,4 +1,4 @@
-//! Backups of a whole cluster, and restores into any other (`docs/BACKUP.md`).
+//! Backups of a whole cluster, and restores into any other (`docs/operating/BACKUP.md`).
 //!
 //! A backup is physical. All nodes take a checkpoint ([`checkpoints`]), and their files are copied
 //! in *chunks* of 1 MiB ([`create`]) to a [`repository`]. Chunks are named by their content and

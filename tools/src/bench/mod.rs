@@ -1,4 +1,4 @@
-//! `coronet bench`, the load generator; `docs/BENCH.md` is its manual.
+//! `coronet bench`, the load generator; `docs/operating/BENCH.md` is its manual.
 //!
 //! A `session` runs phases (fill, warm-up, measurement) on one or more generator processes
 //! (`workers` in the parent, `worker` in the child). In each of them one thread drives all its

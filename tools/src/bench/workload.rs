@@ -92,7 +92,7 @@ impl Default for Workload {
 pub enum WorkloadError {
     #[error("cannot read the workload {path}: {source}; use a to f for YCSB, or a TOML file")]
     Unreadable { path: String, source: std::io::Error },
-    #[error("{0}see docs/BENCH.md for the fields of a workload file")]
+    #[error("{0}see docs/operating/BENCH.md for the fields of a workload file")]
     Syntax(#[from] toml::de::Error),
     #[error("the mix adds up to {0} %: make it 100")]
     MixTotal(u64),

@@ -104,7 +104,7 @@ pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, Cl
     }
     print(
         b"this node cannot serve these keys until other replicas restore them; see \
-          docs/DAMAGE.md\n",
+          docs/operating/DAMAGE.md\n",
     )?;
     Ok(Exit::Data)
 }

@@ -85,7 +85,9 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
         | ErrorCode::Denied
         | ErrorCode::NoFeed
         | ErrorCode::PositionTooOld => return None,
-        ErrorCode::Unauthenticated => "check --ca, and --cert or --user (docs/SECURITY.md)",
+        ErrorCode::Unauthenticated => {
+            "check --ca, and --cert or --user (docs/operating/SECURITY.md)"
+        }
         ErrorCode::BadCursor => {
             "copy all of what `ls --limit` or `watch` wrote, and use the same prefix"
         }
@@ -93,7 +95,7 @@ fn suggest_fix_for_code(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::NotEnoughReplicas => "see `coronet status` for nodes that are down",
         ErrorCode::UnknownKeyspace => "`coronet keyspace ls` shows the keyspaces",
         ErrorCode::DiskFull => "free space on the node; see `coronet checkpoint ls`",
-        ErrorCode::Corruption => "docs/DAMAGE.md says how to restore the key",
+        ErrorCode::Corruption => "docs/operating/DAMAGE.md says how to restore the key",
         ErrorCode::InDoubt => IN_DOUBT_ADVICE,
         ErrorCode::ShuttingDown => "name another node with --addr",
         ErrorCode::Busy | ErrorCode::TooManyInFlight => RETRY_ADVICE,

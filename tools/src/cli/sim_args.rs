@@ -105,11 +105,11 @@ pub struct SimArgs {
     /// and as an HTML page.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Inject a seeded bug that the checks must find (docs/SEEDED_BUGS.md).
+    /// Inject a seeded bug that the checks must find; --all-bugs lists them.
     #[cfg(debug_assertions)]
     #[arg(long, value_name = "NAME", value_parser = parse_bug)]
     pub bug: Option<Bug>,
-    /// Find every seeded bug from seed 0 on, and print the table of docs/SEEDED_BUGS.md.
+    /// Find every seeded bug from seed 0 on, and print the seeds and checkers that find it.
     #[cfg(debug_assertions)]
     #[arg(long)]
     pub all_bugs: bool,

@@ -1,4 +1,4 @@
-//! `coronet lab`: compares compaction settings under one workload (`docs/LAB.md`).
+//! `coronet lab`: compares compaction settings under one workload (`docs/operating/LAB.md`).
 //!
 //! An `experiment` fixes the data, the requests and their rate; the requests come from a workload
 //! of the benchmark or from a [`trace`] (`source`). For each configuration of the `grid` the lab

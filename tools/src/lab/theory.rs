@@ -1,4 +1,5 @@
-//! What theory expects under uniform overwrites (`docs/LAB.md`, "Theory"), and whether it holds.
+//! What theory expects under uniform overwrites (`docs/operating/LAB.md`, "Theory"), and whether it
+//! holds.
 
 use super::experiment::{Experiment, Origin};
 use super::grid::{LEVEL0_RUNS, Strategy};

@@ -261,7 +261,7 @@ fn sums_are_added_and_end_with_their_keyspace() {
     assert_eq!(state.keyspaces[&id].sums, Rc::default());
 }
 
-/// The bytes of an edit with every item, see `docs/FORMATS.md`, "Manifest".
+/// The bytes of an edit with every item, see `docs/internals/FORMATS.md`, "Manifest".
 #[test]
 fn encoding_matches_the_documented_bytes() {
     let id = KeyspaceId(258);

@@ -11,7 +11,7 @@ pub(super) fn check_host(head: &Head<'_>) -> Result<(), Refusal> {
     {
         let text = format!(
             "host name {host:?} could belong to a web page that attacks the node: use an IP \
-             address or a private name (docs/HTTP.md)"
+             address or a private name (docs/using/HTTP.md)"
         );
         return Err(Refusal::new(400, text));
     }

@@ -1,4 +1,4 @@
-//! HTTP/1.1: `docs/HTTP.md` describes the resources for clients.
+//! HTTP/1.1: `docs/using/HTTP.md` describes the resources for clients.
 //!
 //! [`framing`] splits the stream into requests, [`request`] decodes them into typed requests of
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.

@@ -1,4 +1,4 @@
-//! RESP2 and RESP3, the protocols of Redis: `docs/REDIS.md` lists the commands.
+//! RESP2 and RESP3, the protocols of Redis: `docs/using/REDIS.md` lists the commands.
 //!
 //! [`parse`] splits the stream into commands, [`command`] decodes them, [`session`] handles those
 //! that concern only the connection. The others become a [`task`] of one or more requests of the

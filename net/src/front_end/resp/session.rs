@@ -89,8 +89,9 @@ impl Session {
                 write_commands(&mut encoder, found);
             }
             ("CLIENT", _) => self.execute_client_command(args, out),
-            _ => encoder
-                .write_error("ERR this form of the command is not supported: see docs/REDIS.md"),
+            _ => encoder.write_error(
+                "ERR this form of the command is not supported: see docs/using/REDIS.md",
+            ),
         }
     }
 
@@ -149,8 +150,9 @@ impl Session {
             ("ID", _) => encoder.write_integer(self.client_id),
             ("GETNAME", _) if self.name.is_empty() => encoder.write_null(),
             ("GETNAME", _) => encoder.write_bulk(&self.name),
-            (other, _) => encoder
-                .write_error(&format!("ERR CLIENT {other} is not supported: see docs/REDIS.md")),
+            (other, _) => encoder.write_error(&format!(
+                "ERR CLIENT {other} is not supported: see docs/using/REDIS.md"
+            )),
         }
     }
 }

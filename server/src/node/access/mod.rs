@@ -1,4 +1,4 @@
-//! Users and their rights; `docs/SECURITY.md` describes them for operators.
+//! Users and their rights; `docs/operating/SECURITY.md` describes them for operators.
 //!
 //! A connection gets its [`User`] from a client certificate or from the password in a HELLO; front
 //! ends translate their logins to HELLO, too. The core of the connection checks each request

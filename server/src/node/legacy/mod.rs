@@ -1,4 +1,5 @@
-//! Serves the clients of release 57a38a05 (`docs/PROTOCOL.md`, "Clients of release 57a38a05").
+//! Serves the clients of release 57a38a05 (`docs/internals/PROTOCOL.md`, "Clients of release
+//! 57a38a05").
 //!
 //! Such an *old client* sends today's requests, but cannot read today's reply to TOPOLOGY or the
 //! expiry of a sibling. Its HELLO can equal that of a client of 4d45d51d byte for byte, so

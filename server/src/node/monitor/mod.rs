@@ -1,4 +1,4 @@
-//! Monitoring: what a node reports to operators (`docs/MONITORING.md`).
+//! Monitoring: what a node reports to operators (`docs/operating/MONITORING.md`).
 //!
 //! A request is observed by the data core that holds its connection. It gets a [`RequestTag`] when
 //! it arrives, which travels in its reply address. Replies that leave together are recorded

@@ -1,4 +1,4 @@
-//! Key and value of a stored hint; see `docs/FORMATS.md`.
+//! Key and value of a stored hint; see `docs/internals/FORMATS.md`.
 
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 

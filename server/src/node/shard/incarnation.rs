@@ -46,7 +46,7 @@ impl<E: NodeEnv> ShardInner<E> {
             Err(lost) => {
                 self.env.log(&format!(
                     "this node has lost writes ({lost}); it continues under a new incarnation; if \
-                     its data directory was restored from a backup, follow docs/BACKUP.md"
+                     its data directory was restored from a backup, follow docs/operating/BACKUP.md"
                 ));
                 self.renew_incarnation_on_all_cores();
             }

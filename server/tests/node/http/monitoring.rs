@@ -71,7 +71,7 @@ fn dashboard_alerts_and_manual_name_only_metrics_that_exist() {
     for text in [
         include_str!("../../../../tools/deploy/dashboard.json"),
         include_str!("../../../../tools/deploy/alerts.yml"),
-        include_str!("../../../../docs/MONITORING.md"),
+        include_str!("../../../../docs/operating/MONITORING.md"),
     ] {
         assert!(names(text).len() > 10);
         assert_eq!(&names(text) - &exported, BTreeSet::new());

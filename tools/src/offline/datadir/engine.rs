@@ -109,7 +109,7 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
             let ranges = report.quarantined_ranges;
             let what = format!(
                 "{ranges} key ranges are quarantined (`coronet manifest dump` lists them); reads of \
-                 them fail on this node; see docs/DAMAGE.md"
+                 them fail on this node; see docs/operating/DAMAGE.md"
             );
             report.findings.push(Finding::new(report.end, what));
         }
@@ -120,7 +120,7 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
         out.add_missing(
             dir,
             "has no manifest: the engine's files are lost or were never created; see \
-             docs/DAMAGE.md",
+             docs/operating/DAMAGE.md",
         );
     }
     let (.., report) = reports.into_iter().nth(valid?)?;
@@ -185,7 +185,10 @@ fn verify_tables(
         manifest.map(|manifest| manifest.live.iter().copied().collect());
     for (id, _) in live.iter().flatten().filter(|(id, _)| !tables.contains_key(*id)) {
         let path = dir.join(format!("{:06}.sst", id.0));
-        out.add_missing(&path, "is missing, but listed in the manifest: see docs/DAMAGE.md");
+        out.add_missing(
+            &path,
+            "is missing, but listed in the manifest: see docs/operating/DAMAGE.md",
+        );
     }
     for (id, path) in &tables {
         let uid = live.as_ref().and_then(|live| live.get(id).copied());
@@ -209,7 +212,7 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
         let expected = expected.0;
         let what = format!(
             "is SSTable {found:016x}, the manifest lists {expected:016x} under this name: \
-             see docs/DAMAGE.md"
+             see docs/operating/DAMAGE.md"
         );
         report.findings.push(Finding::new(0, what));
     }
@@ -229,7 +232,7 @@ fn verify_blob_files(
     for (uid, _) in live.into_iter().flatten().filter(|(uid, _)| !files.contains_key(*uid)) {
         out.add_missing(
             &build_blob_path(dir, *uid),
-            "is missing, but listed in the manifest: see docs/DAMAGE.md",
+            "is missing, but listed in the manifest: see docs/operating/DAMAGE.md",
         );
     }
     for (uid, path) in files {
@@ -248,7 +251,7 @@ fn verify_blob_file(path: &Path, uid: TableUid, piece_bytes: Option<u64>, out: &
     if report.findings.is_empty() && (report.uid != Some(uid) || !is_complete) {
         report.findings.push(Finding::new(
             0,
-            "is truncated, or has the name of another blob file: see docs/DAMAGE.md",
+            "is truncated, or has the name of another blob file: see docs/operating/DAMAGE.md",
         ));
     }
     let what = format!("blob file of {} pieces", report.pieces);

@@ -170,7 +170,7 @@ fn verify_generations(
     } else {
         out.add_missing(
             &current,
-            "is missing: the engines of the current generation; see docs/DAMAGE.md",
+            "is missing: the engines of the current generation; see docs/operating/DAMAGE.md",
         );
     }
 }
@@ -191,7 +191,10 @@ fn verify_cores(generation: &Path, expected: &[PathBuf], out: &mut Report) {
         }
     }
     for core in expected.iter().filter(|core| !found.contains(core)) {
-        out.add_missing(core, "is missing: the engine of a data core; see docs/DAMAGE.md");
+        out.add_missing(
+            core,
+            "is missing: the engine of a data core; see docs/operating/DAMAGE.md",
+        );
     }
 }
 

@@ -1,5 +1,5 @@
 //! Tests the checkers: each seeded bug must be found within a bounded number of seeds.
-//! `coronet sim --all-bugs` prints the table in `docs/SEEDED_BUGS.md`.
+//! `coronet sim --all-bugs` prints them as a table.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -11,7 +11,7 @@ use coronet_probe::Bug;
 use super::fault::Fault;
 use super::{Options, Report, run};
 
-/// The bugs that the checkers must find. `docs/SEEDED_BUGS.md` names the tests that find the others.
+/// The bugs that the checkers must find. `docs/internals/TESTING.md` names the tests of the others.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     let others = [
         Bug::FlushLosesSums,
@@ -239,7 +239,7 @@ pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
     })
 }
 
-/// A row of `docs/SEEDED_BUGS.md`: the bug, its first seed from 0 on, the checkers that find it
+/// A row of `--all-bugs`: the bug, its first seed from 0 on, the checkers that find it
 /// there. `Err` if no seed below `max_seeds` finds it.
 pub fn build_report_row(bug: Bug, max_seeds: u64) -> Result<String, String> {
     let text = bug.text();
