@@ -23,6 +23,8 @@ pub(super) struct ObjectView {
     pub now: u64,
     /// Replies say when a sibling expires. Clients of release 57a38a05 cannot read that field.
     pub has_expiry: bool,
+    /// Another node may get the context, and lack the value that would tell it the type.
+    pub has_peers: bool,
 }
 
 /// The result of merging the typed siblings of an object.
@@ -99,7 +101,7 @@ impl ObjectView {
         if object.is_empty() && seeded(Bug::AbsentWithoutContext) {
             return;
         }
-        match is_typed {
+        match is_typed && self.has_peers {
             true => object.encode_typed_context(self.hash, self.context_secret, into),
             false => object.encode_context(self.hash, self.context_secret, into),
         }

@@ -15,6 +15,7 @@ use super::dispatch::{HashedKey, ReplyState, RoutedRequest};
 use super::keyspaces::OpenKeyspace;
 use super::quorums::{READ_FAILOVER_DELAY, ReadPath};
 use super::reply::RequestError;
+use super::wear::has_peers;
 use super::write_engine_key;
 use crate::node::PendingReply;
 use crate::node::counters::count;
@@ -47,6 +48,7 @@ impl<E: NodeEnv> ShardInner<E> {
             conflicts,
             now,
             has_expiry: !reply.to.tag.is_old_client,
+            has_peers: has_peers(self),
         }
     }
 

@@ -88,7 +88,7 @@ fn check_actors(bytes: &[u8], limit: usize) -> Result<(), ObjectError> {
     Err(ObjectError::TooLarge { siblings: object.len(), vector, dots, value })
 }
 
-fn has_peers<E: NodeEnv>(shard: &ShardInner<E>) -> bool {
+pub(super) fn has_peers<E: NodeEnv>(shard: &ShardInner<E>) -> bool {
     let sets = shard.replica_sets.borrow();
     sets.member_count() != 1
         || sets.topology().is_none_or(|known| known.table().nodes().len() > 1)
