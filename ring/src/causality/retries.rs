@@ -11,6 +11,7 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::merge::merge_all;
 use super::object::{ObjectRef, Token};
+use super::repetition::Repetition;
 use super::resolve::{Conflicts, select_visible};
 use super::superseded::{MAX_TOKENS, TOKEN_AGE_MICROS};
 use super::update::{AppliedChange, Attempt, Change, ChangeError, apply};
@@ -162,6 +163,28 @@ fn write_of_a_replica_that_wakes_is_hidden_when_copies_merge() {
         assert_eq!(replica.object().len(), 2);
         replica.apply_write(17, &Change { value: Some(b"beside"), ..Change::default() });
         assert!(replica.object().siblings().all(|sibling| sibling.value != b"old"));
+    }
+}
+
+/// The replica that issues the later write has neither attempt, so it cannot record their token.
+#[test]
+fn context_of_one_attempt_hides_the_other_in_any_order_of_merges() {
+    let mut first = Replica::new(1);
+    first.apply_write(10, &build_old_write(10));
+    let mut second = Replica::new(2);
+    let retry = build_old_write(11);
+    let applied = second.apply_write(11, &retry);
+    let object = second.stored.as_mut().unwrap();
+    Repetition::Retry.guard_write(None, (&retry, &applied), 11 * SECOND, object).unwrap();
+    for seen in [first.context(), second.context()] {
+        let mut later = Replica::new(3);
+        later.apply_write(12, &build_later_writes(&seen, 12)[2]);
+        let copies = [&first, &second, &later];
+        for last in 0..3 {
+            let mut merged = Replica::new(4);
+            (1..=3).for_each(|step| merged.receive_copy(copies[(last + step) % 3]));
+            assert_eq!(merged.values(), [b"new"], "{seen:?}, copy {last} is the last");
+        }
     }
 }
 

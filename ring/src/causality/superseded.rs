@@ -27,6 +27,7 @@
 //! | 2 | hybrid timestamp u64 of the newest token that exceeded the limit of 4 |
 //! | 3 | expiry u64 of the last superseded sibling, unless a present sibling expires later |
 //! | 4 | pinned tokens: timestamp u64 of the newest one that exceeded their limit; then up to 4096 times, ascending: XXH3-64 u64, timestamp u64, fate u8 (1: superseded, 2: by a later write) |
+//! | 5 | u8: bit n is set if only a merge has recorded token n of extension 1 |
 
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
@@ -53,6 +54,7 @@ const EXTENSION_TOKENS: u8 = 1;
 const EXTENSION_FORGOTTEN: u8 = 2;
 const EXTENSION_KEEP_UNTIL: u8 = 3;
 const EXTENSION_PINNED: u8 = 4;
+const EXTENSION_DROPPED: u8 = 5;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
@@ -65,15 +67,31 @@ struct SupersededToken {
     written: Hlc,
     /// XXH3-64 of the token.
     hash: u64,
-    /// The write that superseded it was first sent after this one had been applied. Of two
-    /// concurrent writes, two replicas may each have replaced the other one; merging their copies
-    /// must not hide one of them.
-    by_later: bool,
+    end: End,
+}
+
+/// What is known of how a sibling was superseded. It only advances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    /// A merge has dropped it. An issuing replica records each sibling that it supersedes, so
+    /// without such a record a client's context has covered it.
+    Dropped,
+    /// Of two concurrent writes, two replicas may each have replaced the other one; merging their
+    /// copies must not hide one of them.
+    Replaced,
+    /// By a write that was first sent after this one had been applied.
+    ByLater,
 }
 
 impl SupersededToken {
-    fn fate(&self) -> Fate {
-        if self.by_later { Fate::SupersededByLater } else { Fate::Superseded }
+    /// `pinned`: the fate so far, if the token is pinned. The record of an issuing replica may still
+    /// arrive, so what follows from its absence depends on the order of merges until they meet.
+    /// Only pinned tokens use that: no others have a twin.
+    fn find_fate(&self, pinned: Option<Fate>) -> Fate {
+        match (self.end, pinned) {
+            (End::ByLater, _) | (End::Dropped, Some(Fate::Applied)) => Fate::SupersededByLater,
+            (End::Dropped | End::Replaced, _) => Fate::Superseded,
+        }
     }
 }
 
@@ -120,18 +138,15 @@ impl SupersededWrites {
         self.pinned.as_ref().is_some_and(|pinned| pinned.find(xxh3_64(token)).is_some())
     }
 
-    /// Remembers a sibling that a merge drops. Only the replica that superseded it knows whether a
-    /// later write did; if that has left no record, a context has covered the sibling. The result
-    /// depends on the order of merges until they meet, so only pinned tokens use that.
+    /// Remembers a sibling that a merge drops.
     pub(super) fn add_dropped(&mut self, sibling: &SiblingRef<'_>) {
-        let was_read = sibling.token.is_some_and(|it| self.is_pinned(it) && !self.contains(it));
-        self.add(sibling, was_read);
+        self.record_end(sibling, End::Dropped);
     }
 
     fn find_fate(&self, hash: u64) -> Option<Fate> {
-        let pinned = self.pinned.as_ref().and_then(|pinned| pinned.find(hash));
+        let pinned = self.pinned.as_ref().and_then(|pinned| Some(pinned.find(hash)?.fate));
         let known = self.tokens.iter().find(|known| known.hash == hash);
-        known.map(SupersededToken::fate).max(pinned.map(|pinned| pinned.fate))
+        known.map(|known| known.find_fate(pinned)).max(pinned)
     }
 
     /// Remembers a token beyond [`MAX_TOKENS`] and beyond the expiry of the values. `now`: the wall
@@ -171,12 +186,16 @@ impl SupersededWrites {
     /// Remembers a sibling. `by_later`: the write that supersedes it was first sent after this one
     /// had been applied.
     pub(crate) fn add(&mut self, sibling: &SiblingRef<'_>, by_later: bool) {
-        let by_later = by_later || sibling.repeated;
+        self.record_end(sibling, if by_later { End::ByLater } else { End::Replaced });
+    }
+
+    fn record_end(&mut self, sibling: &SiblingRef<'_>, end: End) {
+        let end = if sibling.repeated { End::ByLater } else { end };
         self.outlast(sibling.expiry);
         if let Some(token) = sibling.token
             && !seeded(Bug::RetryUndoesLaterWrite)
         {
-            self.insert(SupersededToken { written: sibling.hlc, hash: xxh3_64(token), by_later });
+            self.insert(SupersededToken { written: sibling.hlc, hash: xxh3_64(token), end });
         }
     }
 
@@ -184,7 +203,7 @@ impl SupersededWrites {
         match self.tokens.iter_mut().find(|known| known.hash == token.hash) {
             Some(known) => {
                 known.written = known.written.max(token.written);
-                known.by_later |= token.by_later;
+                known.end = known.end.max(token.end);
             }
             None => self.tokens.push(token),
         }
@@ -203,7 +222,7 @@ impl SupersededWrites {
     /// Marks siblings whose write a later one has superseded under another dot. The mark stays when
     /// the token is forgotten.
     pub(super) fn mark_repeated(&self, siblings: &mut [SiblingRef<'_>]) {
-        if !self.tokens.iter().any(|token| token.by_later) && self.pinned.is_none() {
+        if !self.tokens.iter().any(|token| token.end == End::ByLater) && self.pinned.is_none() {
             return;
         }
         for sibling in siblings {
@@ -219,7 +238,10 @@ impl SupersededWrites {
             self.keep_until = Expiry(0);
         }
         if let Some(pinned) = &mut self.pinned {
-            self.tokens.iter().for_each(|token| pinned.record_fate(token.hash, token.fate()));
+            for token in &self.tokens {
+                let so_far = pinned.find(token.hash).map(|known| known.fate);
+                pinned.record_fate(token.hash, token.find_fate(so_far));
+            }
             pinned.prune();
         }
         if self.tokens.is_empty() && self.forgotten == Hlc(0) {
@@ -253,6 +275,7 @@ impl SupersededWrites {
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
+            EXTENSION_DROPPED => matches!(body, [mask] if (1..1 << MAX_TOKENS).contains(mask)),
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -266,6 +289,12 @@ impl SupersededWrites {
             EXTENSION_FORGOTTEN => self.forgotten = Hlc(number()),
             EXTENSION_KEEP_UNTIL => self.keep_until = Expiry(number()),
             EXTENSION_PINNED => self.pinned = Some(Box::new(PinnedTokens::read(body))),
+            EXTENSION_DROPPED => {
+                let mask = body.first().copied().unwrap_or(0);
+                let tokens = self.tokens.iter_mut().enumerate();
+                let dropped = tokens.filter(|(at, _)| mask & (1 << at) != 0);
+                dropped.for_each(|(_, token)| token.end = End::Dropped);
+            }
             _ => {}
         }
     }
@@ -276,7 +305,7 @@ impl SupersededWrites {
                 for token in &self.tokens {
                     into.extend_from_slice(&token.written.0.to_le_bytes());
                     into.extend_from_slice(&token.hash.to_le_bytes());
-                    into.push(if token.by_later { FLAG_LATER } else { 0 });
+                    into.push(if token.end == End::ByLater { FLAG_LATER } else { 0 });
                 }
             });
         }
@@ -284,6 +313,10 @@ impl SupersededWrites {
         write_nonzero(&mut extensions, EXTENSION_KEEP_UNTIL, self.keep_until.0);
         if let Some(pinned) = &self.pinned {
             extensions.push(EXTENSION_PINNED, |into| pinned.write(into));
+        }
+        let dropped = self.tokens.iter().rev().map(|token| u8::from(token.end == End::Dropped));
+        if let mask @ 1.. = dropped.fold(0, |mask, bit| mask << 1 | bit) {
+            extensions.push(EXTENSION_DROPPED, |into| into.push(mask));
         }
     }
 }
@@ -299,6 +332,7 @@ fn read_tokens(body: &[u8]) -> impl Iterator<Item = SupersededToken> {
     std::iter::from_fn(move || {
         let written = Hlc(reader.u64()?);
         let hash = reader.u64()?;
-        Some(SupersededToken { written, hash, by_later: reader.u8()? == FLAG_LATER })
+        let end = if reader.u8()? == FLAG_LATER { End::ByLater } else { End::Replaced };
+        Some(SupersededToken { written, hash, end })
     })
 }
