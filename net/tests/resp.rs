@@ -11,7 +11,7 @@ use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
     RequestFrame, Status, fuzz,
 };
-use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap};
+use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap, Token};
 use proptest::prelude::*;
 
 const LIMITS: Limits = Limits::new(64, 4096);
@@ -26,6 +26,10 @@ struct Node {
     stored: BTreeMap<Vec<u8>, (Vec<u8>, Expiry)>,
     /// Number of upcoming conditional writes that fail with `Changed`.
     conflicts: u32,
+    /// Errors of the upcoming writes, the last one first.
+    failures: Vec<ErrorCode>,
+    /// Token and flags of each PUT.
+    puts: Vec<(Token, RequestFlags)>,
     writes_are_ordered: bool,
 }
 
@@ -35,7 +39,8 @@ impl Node {
         let front_end = FrontEnd::new(FrontEndProtocol::Resp, config, [1, 2]);
         let input = Vec::new();
         let stored = BTreeMap::new();
-        Node { front_end, input, stored, conflicts: 0, writes_are_ordered: false }
+        let (failures, puts) = (Vec::new(), Vec::new());
+        Node { front_end, input, stored, conflicts: 0, failures, puts, writes_are_ordered: false }
     }
 
     /// Returns the frames of new requests.
@@ -78,7 +83,11 @@ impl Node {
         let header = &frame.header;
         let request = Request::decode(frame, &LIMITS).unwrap();
         let is_conditional = header.flags.contains(RequestFlags::IF_UNCHANGED);
+        if header.op == Op::Put {
+            self.puts.push((*frame.token.unwrap(), header.flags));
+        }
         let status = match &request {
+            Request::Put(_) if !self.failures.is_empty() => self.failures.pop().unwrap().into(),
             Request::Get { key } if !self.stored.contains_key(*key) => Status::NotFound,
             Request::Put(_) if is_conditional && self.conflicts > 0 => {
                 self.conflicts -= 1;
@@ -383,6 +392,32 @@ fn later_write_waits_for_an_update_of_its_key() {
             _ => "$1\r\n4\r\n",
         };
         assert_eq!(node.run_command("GET a"), expected, "{update}");
+    }
+}
+
+/// The first replica is silent, and the next one finds that the key has changed.
+#[test]
+fn set_in_doubt_is_repeated_under_its_token_without_the_condition() {
+    for (command, reply) in [("SET a 2 KEEPTTL", "+OK\r\n"), ("SET a 2 GET", "$1\r\n1\r\n")] {
+        let mut node = Node::new();
+        node.run_command("SET a 1");
+        node.failures = vec![ErrorCode::InDoubt];
+        assert_eq!(node.run_command(command), reply);
+        assert_eq!(node.run_command("GET a"), "$1\r\n2\r\n");
+        let [_, (token, _), repeated] = node.puts[..] else { panic!("{:?}", node.puts) };
+        assert_eq!(repeated.0, token);
+        assert!(repeated.1.contains(RequestFlags::GIVEN_TOKEN));
+        assert!(!repeated.1.contains(RequestFlags::IF_UNCHANGED));
+    }
+}
+
+#[test]
+fn set_stays_in_doubt_if_its_repetition_fails() {
+    for second in [ErrorCode::InDoubt, ErrorCode::NotEnoughReplicas, ErrorCode::Busy] {
+        let mut node = Node::new();
+        node.failures = vec![second, ErrorCode::InDoubt];
+        assert!(node.run_command("SET a 2 KEEPTTL").starts_with("-ERR in doubt"));
+        assert_eq!(node.puts.len(), 2);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Encodes the binary-protocol requests of Redis commands.
 
-use coronet_ring::Expiry;
+use coronet_ring::{Expiry, Token};
 
 use crate::codec::{DeleteBody, PutBody, Request};
 use crate::front_end::TokenSource;
@@ -46,26 +46,45 @@ impl Requests<'_> {
         self.send_write(id, &Request::Delete(body), options);
     }
 
-    pub(super) fn send_put(&mut self, id: u64, put: PutBody<'_>, options: WriteOptions) {
-        self.send_write(id, &Request::Put(put), options);
+    pub(super) fn send_put(
+        &mut self,
+        id: u64,
+        put: PutBody<'_>,
+        options: WriteOptions,
+    ) -> SentWrite {
+        self.send_write(id, &Request::Put(put), options)
     }
 
     pub(super) fn send_mutation(&mut self, id: u64, body: PutBody<'_>, options: WriteOptions) {
         self.send_write(id, &Request::Mutate(body), options);
     }
 
-    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) {
+    fn send_write(&mut self, id: u64, request: &Request<'_>, options: WriteOptions) -> SentWrite {
+        let sent = options
+            .repeats
+            .unwrap_or_else(|| SentWrite { token: self.tokens.next(), at: self.now });
         let mut header = self.build_header(request.op(), id);
         header.w = options.w;
         header.consistency.lww = options.replace;
         header.expiry = options.expiry;
-        header.first_attempt = Some(self.now);
+        header.first_attempt = Some(sent.at);
+        // As after a failover, a busy key does not refuse the repetition as too old.
+        header.flags.set(RequestFlags::GIVEN_TOKEN, options.repeats.is_some());
         header.flags.set(RequestFlags::TOUCH, options.is_touch);
         if options.if_unchanged {
             header.flags = header.flags | RequestFlags::IF_UNCHANGED;
         }
-        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+        request.encode_without_checksum(&header, Some(&sent.token), self.frames);
+        sent
     }
+}
+
+/// What makes a repetition the same write.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SentWrite {
+    token: Token,
+    /// Microseconds since the Unix epoch.
+    pub(super) at: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -79,4 +98,5 @@ pub(super) struct WriteOptions {
     pub(super) is_touch: bool,
     /// Also supersede the siblings outside the context.
     pub(super) replace: bool,
+    pub(super) repeats: Option<SentWrite>,
 }

@@ -8,13 +8,15 @@ use coronet_ring::Expiry;
 use super::command::{NewExpiry, Update, UpdateReply};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
-use super::requests::{Requests, WriteOptions};
+use super::requests::{Requests, SentWrite, WriteOptions};
 use super::task::{find_newest_sibling, format_error};
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
 /// Most writes of one command. The last one of a SET has no condition.
 const MAX_ATTEMPTS: u32 = 32;
+/// A write that is in doubt for longer has waited for a quorum, and so would its repetition.
+const MAX_REPEAT_AGE_MICROS: u64 = 5_000_000;
 
 /// The request whose reply is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +28,19 @@ enum Step {
     TypedTouch,
     /// Writes a value if the key has not changed since the read.
     Write,
+    /// Repeats a SET that is in doubt, without its condition. A replica that takes over from a
+    /// silent one cannot report a failed condition, because the other may have applied the write.
+    Repeat,
     /// Waits until reads see the write that came in between.
     Wait,
+}
+
+/// The last write of a SET.
+#[derive(Debug)]
+struct SentSet {
+    write: SentWrite,
+    context: Vec<u8>,
+    expiry: Option<Expiry>,
 }
 
 #[derive(Debug)]
@@ -38,6 +51,7 @@ pub(super) struct UpdateTask {
     /// The value before the update.
     old: Option<Vec<u8>>,
     attempts: u32,
+    sent_set: Option<SentSet>,
     /// False once a replica of release 4d45d51d has refused a touch.
     can_touch: bool,
     result: Option<Result<bool, String>>,
@@ -52,6 +66,7 @@ impl UpdateTask {
             step: Step::Read,
             old: None,
             attempts: 0,
+            sent_set: None,
             can_touch: true,
             result: None,
         }
@@ -70,6 +85,12 @@ impl UpdateTask {
                 self.step = Step::Wait;
                 let put = PutBody { key: &self.key, context: &[], value: &[] };
                 requests.send_put(id, put, WriteOptions { is_touch: true, ..Default::default() });
+            }
+            (Step::Write, Status::Error(ErrorCode::InDoubt)) if self.can_repeat(requests.now) => {
+                self.repeat_set(id, requests);
+            }
+            (Step::Repeat, Status::Error(_)) => {
+                self.result = Some(Err(format_error(ErrorCode::InDoubt, reply.body)));
             }
             (Step::Touch, Status::Error(ErrorCode::Changed)) if can_retry => {
                 self.repair_key(id, requests);
@@ -100,9 +121,24 @@ impl UpdateTask {
                 let text = "ERR the replica does not have the value yet: retry";
                 self.result = Some(Err(text.to_owned()));
             }
-            (Step::Touch | Step::TypedTouch | Step::Write, _) => self.result = Some(Ok(true)),
+            (Step::Touch | Step::TypedTouch | Step::Write | Step::Repeat, _) => {
+                self.result = Some(Ok(true));
+            }
         }
         self.result.is_some()
+    }
+
+    fn can_repeat(&self, now: u64) -> bool {
+        let age = self.sent_set.as_ref().map(|sent| now.saturating_sub(sent.write.at));
+        age.is_some_and(|age| age < MAX_REPEAT_AGE_MICROS)
+    }
+
+    fn repeat_set(&mut self, id: u64, requests: &mut Requests<'_>) {
+        let (Some(sent), Some(value)) = (&self.sent_set, &self.update.value) else { return };
+        self.step = Step::Repeat;
+        let options =
+            WriteOptions { expiry: sent.expiry, repeats: Some(sent.write), ..Default::default() };
+        requests.send_put(id, PutBody { key: &self.key, context: &sent.context, value }, options);
     }
 
     fn read_key(&mut self, id: u64, requests: &mut Requests<'_>) {
@@ -142,7 +178,7 @@ impl UpdateTask {
     }
 
     fn send_change(
-        &self,
+        &mut self,
         id: u64,
         context: &[u8],
         expiry: Option<Expiry>,
@@ -163,7 +199,10 @@ impl UpdateTask {
             replace,
             ..WriteOptions::default()
         };
-        requests.send_put(id, PutBody { key, context, value }, options);
+        let write = requests.send_put(id, PutBody { key, context, value }, options);
+        if self.update.value.is_some() {
+            self.sent_set = Some(SentSet { write, context: context.to_vec(), expiry });
+        }
     }
 
     pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
