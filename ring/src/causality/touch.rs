@@ -8,7 +8,8 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
-use super::update::{AppliedChange, Change, ChangeError, issue_dot};
+use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
+use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
 const MAX_FRESH_AGE_MICROS: u64 = 400_000;
@@ -17,6 +18,26 @@ const MAX_FRESH_AGE_MICROS: u64 = 400_000;
 #[inline]
 pub fn is_touch(change: &Change<'_>) -> bool {
     change.kind.is_mutation() && change.value.is_some_and(<[u8]>::is_empty)
+}
+
+/// Whether the write could supersede a value that its client has not read, because the value has
+/// expired on this replica, which may have missed an extension. The write's dot covers all earlier
+/// ones of `actor`, also those of an object that the engine has dropped. `now`: the wall clock in
+/// microseconds.
+pub fn can_cover_extension(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    actor: Actor,
+    now: u64,
+) -> bool {
+    if change.kind != WriteKind::Plain || change.can_replace_unseen() {
+        return false;
+    }
+    let Ok(stored) = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode) else {
+        return false;
+    };
+    stored.vector_entries().all(|entry| entry.actor != actor)
+        || stored.values().any(|old| old.expiry.has_passed(now / 1000) && !change.has_seen(old.dot))
 }
 
 /// Gives the plain values that the client has read a new expiry, and appends the object to `into`.

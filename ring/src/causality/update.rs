@@ -121,7 +121,7 @@ pub struct Change<'a> {
 }
 
 impl Change<'_> {
-    fn has_seen(&self, dot: Dot) -> bool {
+    pub(super) fn has_seen(&self, dot: Dot) -> bool {
         self.context.is_some_and(|context| context.contains(dot))
     }
 

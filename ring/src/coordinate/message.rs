@@ -331,6 +331,7 @@ pub enum ReplicaError {
     /// that one of the two may hold a value whose tombstone is gone.
     #[error("request or replica is outdated: retry")]
     Outdated,
+    /// To a client's write: the replica needs the copies of the others first.
     #[error("replica's copy is not the base of the delta: send the whole object")]
     MissingBase,
     #[error(transparent)]

@@ -4,7 +4,7 @@
 //!
 //! | part | precedes | content |
 //! |---|---|---|
-//! | [`Preface`] | the context of a write | 255, repetition u8, note as a string, count u8 and that many objects as strings |
+//! | [`Preface`] | the context of a write | 255, repetition u8 (plus 128 after a lookup), note as a string, count u8 and that many objects as strings |
 //! | note | the context of an applied write | 255, flags u8 (1 retry, 2 deletion, 4 token, 8 second step), dot, timestamp u64, first attempt u64, removal as a string |
 //!
 //! A *report* is an applied write without context and siblings: a replica has merged an object, and
@@ -20,6 +20,7 @@ use crate::causality::second_step::FirstStep;
 use crate::causality::update::AppliedChange;
 
 const TAG: u8 = 255;
+const FLAG_INFORMED: u8 = 128;
 const FLAG_RETRY: u8 = 1;
 const FLAG_DELETION: u8 = 2;
 const FLAG_TOKEN: u8 = 4;
@@ -38,6 +39,8 @@ pub struct Preface<'a> {
     pub first_step: Option<FirstStep<'a>>,
     /// Objects that the replica merges first.
     pub copies: Vec<&'a [u8]>,
+    /// The coordinator has read W replicas, and `copies` has what they had.
+    pub is_informed: bool,
 }
 
 impl<'a> Preface<'a> {
@@ -49,7 +52,9 @@ impl<'a> Preface<'a> {
     pub fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let Some(rest) = bytes.strip_prefix(&[TAG]) else { return Some((Self::default(), bytes)) };
         let mut reader = Reader::new(rest);
-        let repetition = match reader.u8()? {
+        let flags = reader.u8()?;
+        let is_informed = flags & FLAG_INFORMED != 0;
+        let repetition = match flags & !FLAG_INFORMED {
             0 => None,
             1 => Some(Repetition::Failover),
             2 => Some(Repetition::Retry),
@@ -61,7 +66,7 @@ impl<'a> Preface<'a> {
             note => Some(Note::decode(note)?.first_step),
         };
         let copies = (0..reader.u8()?).map(|_| read_string(&mut reader)).collect::<Option<_>>()?;
-        Some((Preface { repetition, first_step, copies }, reader.rest()))
+        Some((Preface { repetition, first_step, copies, is_informed }, reader.rest()))
     }
 
     /// An empty preface takes no bytes.
@@ -69,7 +74,8 @@ impl<'a> Preface<'a> {
         if *self == Self::default() {
             return context.to_vec();
         }
-        let mut bytes = vec![TAG, self.repetition.map_or(0, |repetition| repetition as u8)];
+        let repetition = self.repetition.map_or(0, |repetition| repetition as u8);
+        let mut bytes = vec![TAG, repetition | if self.is_informed { FLAG_INFORMED } else { 0 }];
         let mut note = Vec::new();
         if let Some(first_step) = self.first_step {
             Note::after_first_step(first_step).write(&mut note);

@@ -149,11 +149,11 @@ impl PutCoordinator {
                     self.send_apply(now, effects);
                 }
             }
-            ReplicaResponse::Refused(ReplicaError::MissingBase) => {
-                if self.slots[at].state == SlotState::Pending {
-                    self.send_merge(at, effects);
-                }
-            }
+            ReplicaResponse::Refused(ReplicaError::MissingBase) => match self.applied {
+                _ if self.slots[at].state != SlotState::Pending => {}
+                Some(_) => self.send_merge(at, effects),
+                None => self.inform_issuer(at, now, effects),
+            },
             ReplicaResponse::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 self.was_full |= error == ReplicaError::DiskFull;

@@ -1,5 +1,5 @@
-//! The rounds that a healthy write does without: the lookup before a repeated write, and the second
-//! step of a blind one.
+//! The rounds that a healthy write does without: the lookup before a write for which its issuing
+//! replica may know too little, and the second step of a blind one.
 
 use coronet_probe::{Bug, seeded};
 
@@ -17,7 +17,7 @@ const MAX_STEP_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Round {
-    /// Reads W replicas, one of which knows an earlier attempt if that was acknowledged.
+    /// Reads W replicas, one of which knows any acknowledged attempt or extension.
     Lookup {
         missing: usize,
     },
@@ -76,10 +76,29 @@ impl PutCoordinator {
 
     pub(super) fn start_first_round(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
+        match preface.and_then(|(preface, _)| preface.repetition) {
+            Some(_) => self.start_lookup(now, effects),
+            None => self.send_apply(now, effects),
+        }
+    }
+
+    /// The node in slot `at` applies the write only after a lookup.
+    pub(super) fn inform_issuer(&mut self, at: usize, now: Micros, effects: &mut Vec<Effect>) {
+        self.slots[at].state = SlotState::Unsent;
+        let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
+        let is_informed = preface.is_some_and(|(preface, _)| preface.is_informed);
+        match self.round {
+            Round::FirstStep if !is_informed => self.start_lookup(now, effects),
+            Round::FirstStep if !self.is_apply_pending() => self.send_apply(now, effects),
+            Round::FirstStep | Round::Lookup { .. } | Round::SecondStep { .. } => {}
+        }
+    }
+
+    fn start_lookup(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         let usable = self.slots.count_serving(SlotState::is_usable).acknowledgments.into();
         let missing = self.options.quorum.count_awaited(self.slots.count_replicas(), usable);
-        if preface.is_none_or(|(preface, _)| preface.repetition.is_none()) || missing <= Some(1) {
-            return self.send_apply(now, effects);
+        if missing <= Some(1) {
+            return self.finish_lookup(now, effects);
         }
         self.round = Round::Lookup { missing: missing.unwrap_or(0) };
         for at in 0..self.slots.len() {
@@ -93,16 +112,24 @@ impl PutCoordinator {
     /// Sends the write with the copies once W replicas have responded, or all that can.
     pub(super) fn advance_lookup(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         let Round::Lookup { missing } = self.round else { return };
-        if missing > 0 && self.slots.is_reading() {
-            return;
+        // A slow replica may have applied the write meanwhile.
+        if self.applied.is_some() {
+            self.round = Round::FirstStep;
+            self.copies.clear();
+        } else if missing == 0 || !self.slots.is_reading() {
+            self.finish_lookup(now, effects);
         }
+    }
+
+    fn finish_lookup(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         self.round = Round::FirstStep;
         let copies = std::mem::take(&mut self.copies);
-        if let Ok(Some(merged)) = merge_all(copies.iter().map(Vec::as_slice))
-            && let Some(write) = &mut self.write
+        let merged = merge_all(copies.iter().map(Vec::as_slice)).ok().flatten();
+        if let Some(write) = &mut self.write
             && let Some((preface, context)) = Preface::decode(&write.context)
         {
-            write.context = Preface { copies: vec![&merged], ..preface }.encode(context);
+            let copies = merged.as_deref().into_iter().collect();
+            write.context = Preface { copies, is_informed: true, ..preface }.encode(context);
         }
         if self.is_quorum(SlotState::is_usable) {
             self.send_apply(now, effects);
@@ -162,7 +189,7 @@ impl PutCoordinator {
             return true;
         }
         let copies = [&applied.object].into_iter().chain(&reports).map(Vec::as_slice).collect();
-        let preface = Preface { repetition: None, first_step: Some(note.first_step), copies };
+        let preface = Preface { first_step: Some(note.first_step), copies, ..Preface::default() };
         self.write = Some(ClientWrite { context: preface.encode(&[]), ..ClientWrite::default() });
         let removed = read_result(strip_note(&applied.context));
         self.round = Round::SecondStep { has_token: note.first_step.has_token, removed };

@@ -8,6 +8,7 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError};
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
 use super::keyspaces::OpenKeyspace;
@@ -43,6 +44,9 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             (applied, Some(Note::after_second_step(first)))
         } else {
             let change = self.to_change(write, context.as_ref());
+            if !preface.is_informed && self.needs_lookup(&change) {
+                return Err(ReplicaError::MissingBase);
+            }
             let applied = match informed.apply(&change, preface.repetition, object) {
                 // Another replica may have the value.
                 Err(ChangeError::Changed) if touch::is_touch(&change) && !write.is_last_resort => {
@@ -78,6 +82,20 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let now = self.shard.engine.wall_micros();
         repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
         Ok(applied)
+    }
+
+    /// Whether the write needs the copies of other replicas, which may have extended a value that
+    /// has expired here. Coordinators of release 4d45d51d cannot fetch them.
+    pub(super) fn needs_lookup(&self, change: &Change<'_>) -> bool {
+        let KeyIssuer { shard, keyspace, entry } = *self;
+        (keyspace.settings.ttl.is_some() || shard.expiring.contains(keyspace.id))
+            && shard.cluster_version() > ClusterVersion::FIRST
+            && touch::can_cover_extension(
+                entry.stored,
+                change,
+                shard.actors.get(to_partition(entry.key)),
+                shard.engine.wall_micros(),
+            )
     }
 
     fn to_change<'a>(

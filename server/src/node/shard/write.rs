@@ -308,12 +308,12 @@ impl<E: NodeEnv> ShardInner<E> {
     }
 
     /// Applies a write to the copy in memory, if there is one and the key is not locked.
-    /// `compare` receives the old and the new object.
+    /// `compare` receives the issuer, which has the old object, and the new one.
     fn apply_to_cached_copy(
         &self,
         Scratch { key, object, stored_sum, .. }: &mut Scratch,
         local: &LocalWrite<'_, E>,
-        compare: impl FnOnce(Option<&[u8]>, &[u8]),
+        compare: impl FnOnce(&KeyIssuer<'_, E>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
         let LocalWrite { keyspace, write, value } = *local;
         if self.is_key_locked(keyspace.id, key) {
@@ -324,7 +324,7 @@ impl<E: NodeEnv> ShardInner<E> {
             *stored_sum = anti_entropy::compute_stored_sum(key, stored);
             let issuer = KeyIssuer { shard: self, keyspace, entry: StoredEntry { key, stored } };
             let applied = issuer.apply(&write.to_change(value), write.repetition, object);
-            applied.inspect(|_| compare(stored, object))
+            applied.inspect(|_| compare(&issuer, object))
         })?;
         Ok(match read {
             CachedRead::Done(applied) => Some(applied),
@@ -332,8 +332,8 @@ impl<E: NodeEnv> ShardInner<E> {
         })
     }
 
-    /// Applies a write to the first of several copies. `None` if that takes disk reads, or if the
-    /// engine refuses it: another replica may be faster.
+    /// Applies a write to the first of several copies. `None` if that takes disk reads or the
+    /// copies of other replicas, or if the engine refuses it: another replica may be faster.
     fn apply_as_issuer(
         &self,
         scratch: &mut Scratch,
@@ -341,11 +341,14 @@ impl<E: NodeEnv> ShardInner<E> {
         partition: PartitionId,
     ) -> Result<Option<Operation>, RequestError> {
         let mut delta = None;
-        let applied = self.apply_to_cached_copy(scratch, local, |old, new| {
-            delta = build_delta(local.write.kind, old, new);
-        });
+        let mut needs_lookup = false;
         let change = local.write.to_change(local.value);
+        let applied = self.apply_to_cached_copy(scratch, local, |issuer, new| {
+            needs_lookup = issuer.needs_lookup(&change);
+            delta = build_delta(local.write.kind, issuer.entry.stored, new);
+        });
         let applied = match applied {
+            _ if needs_lookup => return Ok(None),
             Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => return Ok(None),
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
             Ok(Some(applied)) => applied?,
