@@ -3,7 +3,7 @@
 # runs of one binary, its own cost, and what it reports when a node is killed. Takes about 90 seconds
 # on an otherwise idle machine with two CPUs. Exits with 1 if a check is missed.
 #
-#   perf/bench/run.sh            writes perf/results/<date>-bench.md, and a page as .html beside it
+#   perf/bench/run.sh            writes perf/results/bench.md, and a page as .html beside it
 #
 # Environment variables: PAIRS (15 turns of the two tools), SCRATCH (a directory on the disk to
 # measure), PORT (15820, up to PORT + 52 are used), PROFILE (dist; use debug to try the script), OUT
@@ -14,7 +14,7 @@ cd "$(dirname "$0")/../.."
 PAIRS=${PAIRS:-15}
 PORT=${PORT:-15820}
 PROFILE=${PROFILE:-dist}
-OUT=${OUT:-perf/results/$(date +%F)-bench.md}
+OUT=${OUT:-perf/results/bench.md}
 RESP_PORT=$((PORT + 5))
 
 for tool in python3 redis-benchmark taskset; do

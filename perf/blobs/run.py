@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures by value size what blob files save on writes and cost on cold reads, and prints a table.
+"""Measures by value size what blob files save on writes and cost on cold reads, and records a table.
 
     perf/blobs/run.py [DIR]            DIR (target/dist) has coronetd and coronet; takes about 5 minutes
 
@@ -14,6 +14,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import start_empty_nodes
+from record import record_output
 
 DATA_BYTES = 256 << 20
 VALUE_KIB = (2, 4, 8, 16, 64)
@@ -58,4 +59,5 @@ def main(build):
 
 
 if __name__ == "__main__":
-    main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/dist").resolve())
+    with record_output("blobs", "From which size blob files pay"):
+        main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/dist").resolve())

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares builds under the loads of perf/peers and perf/cluster, and prints a table.
+"""Compares builds under the loads of perf/peers and perf/cluster, and records a table.
 
     perf/builds/run.py DIR DIR...      each DIR has a coronetd and a coronet that speaks its protocol
 
@@ -19,6 +19,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import LOADS, PORT, start_nodes
+from record import record_output
 
 ROUNDS = max(int(os.environ.get("ROUNDS", 12)), 3)
 WARMUP_SECONDS = 0.3
@@ -94,4 +95,5 @@ def main(builds):
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit(__doc__)
-    main([pathlib.Path(argument).resolve() for argument in sys.argv[1:]])
+    with record_output("builds", "Builds side by side"):
+        main([pathlib.Path(argument).resolve() for argument in sys.argv[1:]])

@@ -3,7 +3,7 @@
 # (2, 2), (3, 1) and (1, 3). Reports throughput, latency, and CPU seconds of all nodes per million
 # requests. Takes about four minutes on an otherwise idle machine.
 #
-#   perf/cluster/run.sh            writes perf/results/<date>-cluster.md
+#   perf/cluster/run.sh            writes perf/results/cluster.md
 #
 # Environment variables: ROUNDS (3), SECONDS_EACH (5), CONNECTIONS (24), DEPTH (8), KEYS (50000),
 # SIZE (1024), DURABILITY (durable), SCRATCH (a directory on the disk to measure), PORT (15720;
@@ -21,7 +21,7 @@ SIZE=${SIZE:-1024}
 DURABILITY=${DURABILITY:-durable}
 PORT=${PORT:-15720}
 PROFILE=${PROFILE:-dist}
-OUT=${OUT:-perf/results/$(date +%F)-cluster.md}
+OUT=${OUT:-perf/results/cluster.md}
 SETTINGS="1,1 2,2 3,1 1,3"
 
 command -v python3 >/dev/null || { echo "python3 is needed for the table"; exit 1; }

@@ -26,7 +26,7 @@ for argument in "$@"; do
     *) args+=("$argument") ;;
   esac
 done
-OUT=${OUT:-../results/$(date +%F)-engines-$quick}
+OUT=${OUT:-../results/engines-$quick}
 
 # need COMMAND PACKAGE...: marks the packages for installation if the command or file is missing.
 need() {

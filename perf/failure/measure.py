@@ -2,7 +2,6 @@
 
 import argparse
 import contextlib
-import datetime
 import fcntl
 import json
 import os
@@ -49,7 +48,7 @@ def parse_args():
     parser.add_argument("--transfer-rate", default="256MiB", help="cluster.transfer_rate of the nodes")
     parser.add_argument("--port", type=int, default=15920, help="first of 53 ports")
     parser.add_argument("--scratch", default="/var/tmp", help="directory on the disk to measure")
-    parser.add_argument("--out", default=f"perf/results/{datetime.date.today()}-failure.md")
+    parser.add_argument("--out", default="perf/results/failure.md")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     return parser.parse_args()
 

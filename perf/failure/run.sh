@@ -2,7 +2,7 @@
 # Grows a cluster of local processes from 1 to 6 nodes, lets it fail in one way after another under load,
 # and shrinks it to 4. Takes about 10 minutes; `--down 5 --calm 2 --keys 5000` about 3.
 #
-#   perf/failure/run.sh [--help]      writes perf/results/<date>-failure.md
+#   perf/failure/run.sh [--help]      writes perf/results/failure.md
 #
 # BIN is the directory of the binaries (target/dist). The network cut and the disk faults need root, nft and
 # mkfs.ext4; they happen in a network and mount namespace of their own, and are skipped without one.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times the build behind the README's first command in clean clones, and prints a table.
+"""Times the build behind the README's first command in clean clones, and records a table.
 
     perf/first_start/run.py COMMIT COMMIT...
 
@@ -13,6 +13,9 @@ import subprocess
 import sys
 import tempfile
 import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+from record import record_output
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 
@@ -46,4 +49,5 @@ def main(commits):
 if __name__ == "__main__":
     if len(sys.argv) < 2:
         sys.exit(__doc__)
-    main(sys.argv[1:])
+    with record_output("first_start", "Compile time of the first start"):
+        main(sys.argv[1:])

@@ -3,7 +3,7 @@
 # Redis: 50 connections x 16 requests, servers on one core. Takes about 75 s on an otherwise idle
 # machine. Needs redis-server, redis-cli, wrk and python3.
 #
-#   perf/front_ends/run.sh            writes perf/results/<date>-front_ends.md
+#   perf/front_ends/run.sh            writes perf/results/front_ends.md
 #
 # Environment variables: ROUNDS (3), SECONDS_EACH (3), KEYS (100000), SERVER_CPU (0), LOAD_CPU (1),
 # SCRATCH (a directory for the data), PORT (24720, and the 20 above it), PROFILE (dist; use debug
@@ -18,7 +18,7 @@ SERVER_CPU=${SERVER_CPU:-0}
 LOAD_CPU=${LOAD_CPU:-1}
 PORT=${PORT:-24720}
 PROFILE=${PROFILE:-dist}
-OUT=${OUT:-perf/results/$(date +%F)-front_ends.md}
+OUT=${OUT:-perf/results/front_ends.md}
 
 for tool in redis-server redis-cli wrk python3; do
   command -v "$tool" >/dev/null || { echo "$tool is needed: install it"; exit 1; }

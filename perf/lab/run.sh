@@ -3,7 +3,7 @@
 # the command that the lab printed while that node runs, and sends it the same workload. Takes about
 # six minutes on two idle cores. Fails if a figure is more than 20 % off.
 #
-#   perf/lab/run.sh [FLAGS OF THE LAB]     writes perf/results/<date>-lab.{md,html,json}
+#   perf/lab/run.sh [FLAGS OF THE LAB]     writes perf/results/lab.{md,html,json}
 #
 # Environment variables: OBJECTIVE (--minimize writes --p99 10ms --space 1.3), ROUNDS (3, on the live
 # node), SCRATCH (a directory on the disk to measure), PORT (22720, and the next two), PROFILE
@@ -16,7 +16,7 @@ OBJECTIVE=${OBJECTIVE:---minimize writes --p99 10ms --space 1.3}
 ROUNDS=${ROUNDS:-3}
 PORT=${PORT:-22720}
 PROFILE=${PROFILE:-release}
-OUT=${OUT:-perf/results/$(date +%F)-lab}
+OUT=${OUT:-perf/results/lab}
 
 command -v python3 >/dev/null || { echo "python3 is needed to read the results"; exit 1; }
 target=${CARGO_TARGET_DIR:-target}/$PROFILE

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures start time and memory of a node with 16,000 SSTables of 54 MB: nearly 1 TB on one core.
 
-    BIN=target/dist perf/large_tree/linked.py [TABLES...]      prints a table; takes about 30 s
+    BIN=target/dist perf/large_tree/linked.py [TABLES...]      writes perf/results/linked_tables.md; takes about 30 s
 
 All SSTables are hard links to one real file with values of 100 bytes, each with a key range of its
 own. The node reads and holds the metadata of every link; only the disk's own cache has it easier.
@@ -17,6 +17,9 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from record import record_output
 
 BIN = Path(os.environ.get("BIN", "target/dist"))
 PORT = int(os.environ.get("PORT", 14720))
@@ -119,4 +122,5 @@ def main():
             print(f"| {count:,} | {measure_start(data)} |", flush=True)
 
 
-main()
+with record_output("linked_tables", "Start time and memory with many SSTables"):
+    main()

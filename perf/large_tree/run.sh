@@ -2,7 +2,7 @@
 # Fills a node with one core with values of 100 bytes, then measures its start time, its memory, and
 # latency with and without compactions. Needs twice the size in free disk space.
 #
-#   perf/large_tree/run.sh [GB]        size of the SSTables, default 40; prints a table
+#   perf/large_tree/run.sh [GB]        size of the SSTables, default 40; writes perf/results/large_tree.md
 #
 # Environment variables: CACHE (1GiB), RATE (requests per second, 5000), SECONDS_EACH (30), SCRATCH (a
 # directory on the disk to measure), PORT (14720), BIN (a directory with coronet and coronetd;
@@ -27,7 +27,7 @@ server=
 
 coronet() { "$BIN/coronet" --addr "127.0.0.1:$PORT" "$@"; }
 counter() { coronet stats --json | grep -o "\"engine\.$1\":[0-9]*" | cut -d: -f2; }
-row() { echo "| $1 | $2 |"; }
+row() { echo "| $1 | $2 |" | tee -a "$scratch/table"; }
 
 stop() {
   [ -n "$server" ] || return 0
@@ -90,3 +90,5 @@ bench --read-percent 0 --durability buffered --seconds "$SECONDS_EACH" >/dev/nul
 coronet keyspace set default --compaction 'leveled(level0=1,level1=128MiB)' >/dev/null
 latency "during compactions"
 memory "at the end"
+python3 -B perf/record.py large_tree "One core with a large tree" \
+  "${CORONET_PARTITIONS:+CORONET_PARTITIONS=$CORONET_PARTITIONS }perf/large_tree/run.sh $*" <"$scratch/table"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fits the cost model to some runs of real nodes, checks it on others, and prints a report in Markdown.
+"""Fits the cost model to some runs of real nodes, checks it on others, and writes perf/results/model.md.
 
     perf/model/run.py COSTS.json [DIR]
 
@@ -19,6 +19,7 @@ import machine
 from fit import fit, predict
 from local_nodes import start_empty_nodes
 from measure import KEYS, Cluster, Load, measure_load, store_keys
+from record import record_output
 
 # The terms of each target; those of the CPU are the fields of `tools/src/sim/service_times.rs`.
 TERMS = {
@@ -149,4 +150,5 @@ def main(costs, build):
 if __name__ == "__main__":
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
-    main(pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2] if sys.argv[2:] else "target/release").resolve())
+    with record_output("model"):
+        main(pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2] if sys.argv[2:] else "target/release").resolve())

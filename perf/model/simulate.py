@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Simulates a million requests per second with a cost model, and prints a report in Markdown.
+"""Simulates a million requests per second with a cost model, and writes perf/results/simulated.md.
 
     perf/model/simulate.py COSTS.json [DIR]
 
@@ -12,6 +12,9 @@ import pathlib
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+from record import record_output
 
 RATE = 1_000_000
 # Percentage of reads, nodes, data cores, control cores (0: shared).
@@ -85,9 +88,10 @@ if __name__ == "__main__":
         sys.exit(__doc__)
     COSTS = sys.argv[1]
     CORONET = pathlib.Path(sys.argv[2] if sys.argv[2:] else "target/release", "coronet").resolve()
-    print(f"# A million requests per second, simulated\n\n- `perf/model/simulate.py {COSTS}`")
-    print("- Values of 1 KiB in memory, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes, seed 1")
-    reports = [report_failures, report_share_of_peak, report_clusters, report_scaling]
-    with ThreadPoolExecutor(2) as pool:
-        for text in pool.map(lambda report: report(), reports):
-            print(f"\n{text}", flush=True)
+    with record_output("simulated"):
+        print(f"# A million requests per second, simulated\n\n- `perf/model/simulate.py {COSTS}`")
+        print("- Values of 1 KiB in memory, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes, seed 1")
+        reports = [report_failures, report_share_of_peak, report_clusters, report_scaling]
+        with ThreadPoolExecutor(2) as pool:
+            for text in pool.map(lambda report: report(), reports):
+                print(f"\n{text}", flush=True)

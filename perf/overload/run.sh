@@ -2,7 +2,7 @@
 # Offers one node and three nodes ten times their peak rate, then half of it. A CPU quota holds the
 # nodes down, so that one generator suffices. Takes about 2 min. Needs root, for the cgroups.
 #
-#   perf/overload/run.sh            writes perf/results/<date>-overload.md
+#   perf/overload/run.sh            writes perf/results/overload.md
 #
 # Environment variables: BIN (the directory of coronet and coronetd, target/dist), NODES ("1 3"),
 # QUOTA (10, percent of a CPU per node), DEADLINE (2s), READ_PERCENT (90), SECONDS_EACH (15),
@@ -15,7 +15,7 @@ QUOTA=${QUOTA:-10}
 DEADLINE=${DEADLINE:-2s}
 SECONDS_EACH=${SECONDS_EACH:-15}
 PORT=${PORT:-16920}
-OUT=${OUT:-perf/results/$(date +%F)-overload.md}
+OUT=${OUT:-perf/results/overload.md}
 PERIOD_US=20000
 
 scratch=$(mktemp -d -p "${SCRATCH:-/var/tmp}" coronet-overload.XXXXXX)

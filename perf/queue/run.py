@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fills and empties a queue on three local nodes; prints their size and the time of a listing.
+"""Fills and empties a queue on three local nodes; records their size and the time of a listing.
 
   perf/queue/run.py [MINUTES] [ITEMS_PER_SECOND]        60 minutes, 1000 items of 1000 bytes
 
@@ -14,6 +14,9 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from record import record_output
 
 BIN = Path(os.environ.get('BIN', 'target/dist'))
 PORT = int(os.environ.get('PORT', 16100))
@@ -109,4 +112,5 @@ def main():
 
 
 if __name__ == '__main__':
-    main()
+    with record_output("queue", "A queue on three local nodes"):
+        main()

@@ -2,7 +2,7 @@
 # Measures anti-entropy on three local nodes: the repair of 0, 100, 10000 and 1 % of the keys and of an
 # empty disk, then the write throughput with and without it. Needs about 6 times the data on disk.
 #
-#   perf/repair/run.sh [MB]        MB of data per node (10000); writes perf/results/<date>-repair.md
+#   perf/repair/run.sh [MB]        MB of data per node (10000); writes perf/results/repair.md
 #
 # Environment variables: BIN (target/dist; has coronet and coronetd), DIFFERENCES (numbers of keys),
 # LOAD_RATE (1000 requests/s beside a repair), REPAIR_RATE (256MiB), ROUNDS (3) of WRITE_SECONDS (60)
@@ -19,7 +19,7 @@ REPAIR_RATE=${REPAIR_RATE:-256MiB}
 ROUNDS=${ROUNDS:-3}
 WRITE_SECONDS=${WRITE_SECONDS:-60}
 PORT=${PORT:-15950}
-OUT=${OUT:-perf/results/$(date +%F)-repair.md}
+OUT=${OUT:-perf/results/repair.md}
 if [ ! -x "$BIN/coronetd" ] || [ ! -x "$BIN/coronet" ]; then
   echo "no binaries in $BIN: set BIN, or run cargo build --profile dist --workspace --bins" >&2
   exit 1

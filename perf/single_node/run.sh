@@ -3,7 +3,7 @@
 # idle. Takes about three minutes on an otherwise idle machine. For throughput and CPU per request,
 # see perf/peers.
 #
-#   perf/single_node/run.sh            writes perf/results/<date>-single_node.md
+#   perf/single_node/run.sh            writes perf/results/single_node.md
 #
 # Environment variables: ROUNDS (3), SECONDS_EACH (6), SCRATCH (a directory on the disk to measure),
 # SERVER_CPU (0), LOAD_CPU (1), PORT (14720).
@@ -112,4 +112,4 @@ done
 stop
 
 mkdir -p perf/results
-python3 perf/single_node/table.py write "$out" "perf/results/$(date +%F)-single_node.md"
+python3 perf/single_node/table.py write "$out" "perf/results/single_node.md"

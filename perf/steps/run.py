@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Divides the CPU time of a request among its steps, from a profile, and prints a table.
+"""Divides the CPU time of a request among its steps, from a profile, and records a table.
 
     perf/steps/run.py [DIR]      DIR has a coronetd and a coronet; target/release by default
 
@@ -16,6 +16,7 @@ import tempfile
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import LOADS, start_nodes
+from record import record_output
 
 # A function belongs to the first step that matches its name. [k] marks the kernel.
 STEPS = {
@@ -75,4 +76,5 @@ def main(build):
 
 
 if __name__ == "__main__":
-    main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/release").resolve())
+    with record_output("steps", "The cost of a request by step"):
+        main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/release").resolve())

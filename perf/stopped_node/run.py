@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Stops one of three nodes with SIGSTOP under load at strict R = W = 2, and prints latencies by second.
+"""Stops one of three nodes with SIGSTOP under load at strict R = W = 2, and records latencies by second.
 
     perf/stopped_node/run.py [DIR]     DIR (target/dist) has coronetd and coronet; takes 20 s
 
@@ -20,6 +20,7 @@ REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(REPOSITORY / "perf"), str(REPOSITORY / "net/python")]
 from coronet import AsyncClient, CoronetError
 from local_nodes import PORT, start_empty_nodes
+from record import record_output
 
 RATE = int(os.environ.get("RATE", 500))
 KEYS = 1000
@@ -74,4 +75,6 @@ def main(build):
 
 
 if __name__ == "__main__":
-    sys.exit(main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/dist").resolve()))
+    with record_output("stopped_node", "One node of three is stopped"):
+        has_failed = main(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/dist").resolve())
+    sys.exit(has_failed)

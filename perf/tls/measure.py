@@ -16,6 +16,9 @@ from pathlib import Path
 
 from storm import Storm
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from record import record_output
+
 BIN = Path(os.environ.get("BIN", "target/dist")).resolve()
 ROUNDS = int(os.environ.get("ROUNDS", 3))
 SECONDS = os.environ.get("SECONDS_EACH", "1")
@@ -188,4 +191,5 @@ def main():
         print(f"| {name} |", *(f"{median:.2f} |" for median in medians))
 
 
-main()
+with record_output("tls", "TLS and users: cost, and a storm of connections", "perf/tls/run.sh"):
+    main()

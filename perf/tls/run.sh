@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Measures what TLS and users cost per request and per connection, and how a storm of new
-# connections delays the connected clients. Takes about 4 min. Needs python3. Prints its table.
+# connections delays the connected clients. Takes about 4 min. Needs python3.
+# Writes perf/results/tls.md.
 #
 # Environment variables: BIN (target/dist), ROUNDS (3), SECONDS_EACH (1), CLIENTS (10000),
 # RATE (1000 requests per second of the connected clients),

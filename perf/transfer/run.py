@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how fast a second node copies all data of the first, without a rate limit, and prints a table.
+"""Measures how fast a second node copies all data of the first, without a rate limit, and records a table.
 
     perf/transfer/run.py DIR...        each DIR has a coronetd and a coronet that speaks its protocol
 
@@ -15,6 +15,9 @@ import subprocess
 import sys
 import tempfile
 import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+from record import record_output
 
 MB = int(os.environ.get("MB", 1000))
 VALUE_BYTES = int(os.environ.get("VALUE_BYTES", 1024))
@@ -121,4 +124,5 @@ def main(builds):
 if __name__ == "__main__":
     if len(sys.argv) < 2:
         sys.exit(__doc__)
-    main([pathlib.Path(argument).resolve() for argument in sys.argv[1:]])
+    with record_output("transfer", "A node copies all data of another"):
+        main([pathlib.Path(argument).resolve() for argument in sys.argv[1:]])

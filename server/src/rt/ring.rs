@@ -22,7 +22,7 @@ const SQ_ENTRIES: u32 = 512;
 const CQ_ENTRIES: u32 = SQ_ENTRIES * 8;
 /// File operations that are submitted at once instead of at the end of the turn, so that the device
 /// has work while the core processes completions. With fewer, system calls cost more than the
-/// device gains (`perf/results/2026-11-22-engines-reads.md`).
+/// device gains (`docs/decisions/0001-own-ring-beside-glommio.md`).
 const EARLY_SUBMIT_THRESHOLD: u32 = 8;
 /// `IORING_ENTER_GETEVENTS`: runs deferred task work, which posts completions.
 const ENTER_GETEVENTS: u32 = 1;
