@@ -2,7 +2,7 @@
 //!
 //! A pull that may have to copy everything tells its source which keys it has. The source sends the
 //! other objects with its pages, which saves two reads per key, and the replica ingests them
-//! (decision 0068).
+//! (`docs/internals/REPAIR.md`).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};

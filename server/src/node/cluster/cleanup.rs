@@ -1,4 +1,4 @@
-//! Decides when the data cores delete their leftovers (decision 0040).
+//! Decides when the data cores delete their leftovers (`docs/internals/REPAIR.md`).
 //!
 //! | stage of the topology | the cleanup | what waits for it |
 //! |---|---|---|

@@ -1,5 +1,5 @@
 //! Stores the pages of a transfer or rebuild through an [`Ingestion`] of the engine, which writes
-//! those of a large partition straight to SSTables (decision 0068).
+//! those of a large partition straight to SSTables (`docs/internals/REPAIR.md`).
 //!
 //! It takes the objects of keys that this replica has no entry of, and returns the others for a
 //! merge. A key that it has taken is locked until the commit, so that the object counts as merged
