@@ -20,7 +20,7 @@ from fit import fit, predict
 from local_nodes import start_empty_nodes
 from measure import KEYS, Cluster, Load, measure_load, store_keys
 
-# The terms of each target; those of the CPU are the fields of `tools/src/sim/service_times.rs`.
+# The terms of each target; those of the CPU are the fields of `tools/sim/cluster/src/service_times.rs`.
 TERMS = {
     "cpu": ["read", "write", "written_kib", "rpc", "client_segment", "peer_segment", "wire_kib", "wakeup", "sync"],
     "wire_kib": ["request", "rpc", "write", "value_kib"],

@@ -20,8 +20,9 @@ from pathlib import Path
 from rust_api import list_api
 from rust_types import Json
 
-# Each after those that it depends on. The hooks of the simulator in coronet-probe are not offered.
-CRATES = ("ring", "lsm", "net", "server", "sim", "tools")
+# Each after those that it depends on. The hooks of the simulator in coronet-probe and the
+# relay are not offered.
+CRATES = ("ring", "lsm", "net", "server", "sim", "backup", "sim-cluster", "tools")
 PROGRAM_DIRS = ("ring", "lsm", "net", "server")
 # `main` is private, so the test compiles a copy of each program that ends with this line.
 ENTRY_POINT = b"pub fn run_main() -> std::process::ExitCode { std::process::Termination::report(main()) }\n"
@@ -49,7 +50,8 @@ def document_crates(source: Path) -> dict[str, Json]:
     for name in CRATES:
         package = packages[f"coronet-{name}"]
         root = Path(package["manifest_path"]).parent
-        command = ["rustdoc", str(root / "src/lib.rs"), f"--crate-name=coronet_{name}", "--cap-lints=allow"]
+        crate = f"coronet_{name}".replace("-", "_")
+        command = ["rustdoc", str(root / "src/lib.rs"), f"--crate-name={crate}", "--cap-lints=allow"]
         command += [f"--edition={package['edition']}", "-Zunstable-options", "--output-format=json"]
         command.append(f"-Ldependency={Path(libraries[package['id']]).parent}")
         for used in dependencies[package["id"]]:
@@ -59,7 +61,7 @@ def document_crates(source: Path) -> dict[str, Json]:
         variables |= {f"CARGO_PKG_{key.upper()}": package[key] or "" for key in ("name", "version", "description")}
         with tempfile.TemporaryDirectory() as out:
             subprocess.run([*command, "-o", out], env=os.environ | variables, check=True)
-            crates[name] = json.loads(Path(out, f"coronet_{name}.json").read_text())
+            crates[name] = json.loads(Path(out, f"{crate}.json").read_text())
     return crates
 
 

@@ -22,7 +22,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::bench::driver::{Driver, ParsedReply};
 use crate::bench::resp::RespDriver;
-use crate::transfer::journal;
+use crate::files::journal;
 
 pub type Target = fn(&[u8]);
 

@@ -43,3 +43,7 @@ pub mod verify;
 pub use error::{BackupError, Result};
 pub use repository::{Location, Repository};
 pub use transport::{Destination, Transport};
+
+#[cfg(test)]
+#[path = "../../../server/tests/fixed_bytes/mod.rs"]
+mod fixed_bytes;

@@ -42,6 +42,7 @@ pub use view::RegionView;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+#[allow(async_fn_in_trait)] // the futures stay on one thread
 pub trait RelayEnv {
     type Connection;
 

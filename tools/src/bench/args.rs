@@ -14,9 +14,9 @@ use super::memcached;
 use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
 use super::workload::{Mix, Workload};
-use crate::cli::exit::CliError;
-use crate::cli::options::{DurabilityArg, parse_quorum, parse_size};
-use crate::login::Login;
+use crate::common::args::{DurabilityArg, parse_quorum, parse_size};
+use crate::common::exit::CliError;
+use crate::common::login::Login;
 
 /// A measurement that would exceed 3600 intervals gets longer ones.
 const MAX_INTERVALS: f64 = 3600.0;

@@ -6,7 +6,7 @@ use super::driver::Op;
 use super::report::Report;
 use super::series::Sample;
 use super::statistics::Ratio;
-use crate::html::{Table, format_number};
+use crate::common::html::{Table, format_number};
 
 /// A side with fewer than 3 runs is sampled by slices of its runs.
 const MIN_RUNS: usize = 3;

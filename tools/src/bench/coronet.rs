@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, Quorums, WireRequest, dial};
 use super::server_side::Counters;
 use super::stream::Stream;
-use crate::cli::options::DurabilityArg;
-use crate::login::Login;
+use crate::common::args::DurabilityArg;
+use crate::common::login::Login;
 
 const CLIENT_NAME: &str = "coronet bench";
 /// Limit for the reply to HELLO, which announces the server's own limit.

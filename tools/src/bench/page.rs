@@ -8,7 +8,7 @@ use super::histogram::format_micros;
 use super::report::Report;
 use super::sampler::NodeSample;
 use super::series::Sample;
-use crate::html::{Axis, Chart, Page, Series, Table, format_number};
+use crate::common::html::{Axis, Chart, Page, Series, Table, format_number};
 
 /// A point that interrupts the line of a chart.
 const GAP: (f64, f64) = (f64::NAN, f64::NAN);

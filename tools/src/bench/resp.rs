@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::driver::{BenchError, Driver, Outcome, Output, ParsedReply, WireRequest, dial};
 use super::stream::Stream;
 use super::text::{exchange_line, read_line, write_decimal};
-use crate::login::Login;
+use crate::common::login::Login;
 
 #[derive(Clone)]
 pub struct RespDriver {

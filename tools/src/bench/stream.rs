@@ -7,7 +7,7 @@ use std::sync::Arc;
 use coronet_net::client::tls::parse_server_name;
 use rustls::ClientConnection;
 
-use crate::login::Login;
+use crate::common::login::Login;
 
 pub struct Stream<S = TcpStream> {
     pub socket: S,

@@ -10,8 +10,8 @@ use super::driver::BenchError;
 use super::phase::{PhaseResult, Plan};
 use super::record::Interval;
 use super::worker::{Job, Update, WorkerCommand, write_line};
-use crate::interrupt;
-use crate::login::Login;
+use crate::common::interrupt;
+use crate::common::login::Login;
 
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_QUEUED_UPDATES: usize = 256;

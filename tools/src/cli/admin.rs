@@ -9,9 +9,9 @@ use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 
-use super::exit::{CliError, Exit};
 use super::options::parse_size;
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 /// Allows for the slowest job, a checkpoint, which copies the WAL and links every SSTable.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(600);

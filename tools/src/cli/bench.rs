@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
 use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
@@ -10,7 +9,8 @@ use crate::bench::driver::BenchError;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
 use crate::bench::{page, worker};
-use crate::interrupt;
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
 use crate::legacy;
 
 pub fn run(

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use coronet_net::client::tls::TlsFileError;
 use coronet_server::config::ClusterSettings;
 use coronet_server::security::certificate::{
     CertificateInfo, NODE_UNIT, USER_UNIT, describe_expiry,
@@ -17,9 +16,9 @@ use rcgen::{
 };
 use rustls::pki_types::ServerName;
 
-use super::exit::{CliError, Exit};
 use super::print;
 use super::replace_file::{PUBLIC_MODE, SECRET_MODE, replace_file};
+use crate::common::exit::{CliError, Exit};
 
 const AUTHORITY_VALIDITY_DAYS: u64 = 3650;
 /// Every TLS library supports P-256, and it signs faster than the larger curves.
@@ -191,11 +190,5 @@ impl From<rcgen::Error> for CliError {
     fn from(error: rcgen::Error) -> CliError {
         let text = format!("cannot create a certificate: {error}; check ca.crt and ca.key");
         CliError::new(Exit::Data, text)
-    }
-}
-
-impl From<TlsFileError> for CliError {
-    fn from(error: TlsFileError) -> CliError {
-        CliError::new(Exit::Data, error.to_string())
     }
 }

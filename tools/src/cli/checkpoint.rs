@@ -6,9 +6,9 @@ use coronet_net::codec::AdminRequest;
 use indicatif::HumanBytes;
 
 use super::admin::{print_reply, send_admin_request};
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
-use crate::html::Table;
+use crate::common::exit::{CliError, Exit};
+use crate::common::html::Table;
 
 #[derive(Debug, Args)]
 #[command(arg_required_else_help = true)]

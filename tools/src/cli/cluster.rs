@@ -10,7 +10,6 @@ use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
 
 use super::clocks::{format_clocks, is_time_disputed};
-use super::exit::{CliError, Exit};
 use super::health::Health;
 use super::key::parse_key;
 use super::options::{RingArgs, StatusArgs};
@@ -20,6 +19,7 @@ use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
 use super::upgrade::Releases;
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
 const MAX_BAR_CHARS: usize = 40;

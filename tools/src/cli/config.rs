@@ -6,8 +6,8 @@ use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
 
 use super::admin::send_admin_request;
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 /// Far above any valid name or value, and within what the protocol can encode.
 const MAX_ARGUMENT_BYTES: usize = 1024;

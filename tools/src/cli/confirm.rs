@@ -4,7 +4,7 @@ use std::io::{BufRead, IsTerminal, stderr, stdin};
 
 use anstream::eprintln;
 
-use super::exit::CliError;
+use crate::common::exit::CliError;
 
 /// Fails if an operator has typed the command and does not answer with yes.
 pub(super) fn confirm_loss(question: &str) -> Result<(), CliError> {

@@ -7,8 +7,8 @@ use coronet_server::daemon::{DevCommand, DevCommandError};
 
 use super::client::connect_pinned;
 use super::cluster_change::{self, ChangeArgs, ClusterCommand, CommitArgs};
-use super::exit::{CliError, Exit};
 use super::print;
+use crate::common::exit::{CliError, Exit};
 
 /// How long a new node may take to reach all others.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);

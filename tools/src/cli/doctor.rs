@@ -14,8 +14,8 @@ use coronet_server::daemon::{derive_requirements, fit_config, read_environment};
 use coronet_server::rt::executor::available_cpus;
 use coronet_server::rt::preflight::{Finding, StartError, check_all};
 
-use super::exit::{CliError, Exit};
 use super::options::DoctorArgs;
+use crate::common::exit::{CliError, Exit};
 
 /// Longest wait for each step of a PING.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,8 +3,8 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-use super::exit::CliError;
-use crate::transfer::journal;
+use crate::common::exit::CliError;
+use crate::files::journal;
 
 #[derive(Debug, clap::Args)]
 pub struct KeyArg {

@@ -8,8 +8,8 @@ use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
 use serde::Serialize;
 
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {

@@ -5,11 +5,11 @@ use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
 use serde::Serialize;
 
-use super::exit::{CliError, Exit};
 use super::key::{escape_key, parse_key};
 use super::options::LsArgs;
 use super::print_json;
 use super::render::{JsonBytes, encode_token};
+use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
 #[derive(Serialize)]

@@ -5,9 +5,9 @@ use std::path::Path;
 use anstream::eprintln;
 use clap::CommandFactory;
 
-use super::exit::{CliError, Exit};
 use super::options::CliArgs;
 use super::print;
+use crate::common::exit::{CliError, Exit};
 
 pub fn print_completions(shell: clap_complete::Shell) -> Result<Exit, CliError> {
     let mut script = Vec::new();

@@ -17,7 +17,6 @@ mod confirm;
 mod debug;
 mod dev;
 pub mod doctor;
-pub mod exit;
 mod health;
 mod key;
 pub mod keyspace;
@@ -52,19 +51,20 @@ use clap::ArgMatches;
 use serde::Serialize;
 
 use crate::bench::args::AddedArgs;
-use crate::interrupt;
+pub use crate::common::exit;
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
+use crate::files::load::{ensure_dir_readable, load_tree};
+use crate::files::summary::Summary;
+use crate::files::verify::verify_tree;
 use crate::lab;
 use crate::offline;
-use crate::transfer::load::{ensure_dir_readable, load_tree};
-use crate::transfer::summary::Summary;
-use crate::transfer::verify::verify_tree;
 use client::RemoteStore;
-use exit::{CliError, Exit};
 use options::{CliArgs, Command};
 
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let (options, matches) = crate::legacy::switch::parse_args(&words);
+    let (options, matches) = crate::legacy::switch::parse_args::<CliArgs>(&words);
     for line in legacy::describe_old_names(&options.command, &words) {
         eprintln!("coronet: {line}");
     }

@@ -9,10 +9,10 @@ use coronet_net::client::Client;
 use coronet_net::{Mutation, MutationOp};
 
 use super::client::print_reply_info;
-use super::exit::{CliError, Exit};
 use super::key::KeyArg;
 use super::options::{WriteArgs, parse_ttl};
 use super::print;
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, Args)]
 pub struct MutateArgs {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use coronet_net::Quorum;
 
 use super::admin::{AcceptLossArgs, ScrubArgs};
@@ -16,7 +16,6 @@ use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
 use super::config::ConfigCommand;
 use super::debug::DebugCommand;
-use super::exit;
 use super::key::KeyArg;
 use super::keyspace::KeyspaceCommand;
 use super::mutate::MutateArgs;
@@ -29,13 +28,15 @@ use super::top::TopArgs;
 use super::user::UserArgs;
 use super::watch::WatchArgs;
 use crate::bench::args::BenchArgs;
+pub use crate::common::args::{DurabilityArg, RequestArgs, parse_quorum, parse_size};
+use crate::common::exit;
+use crate::common::login::LoginArgs;
+use crate::files::load::LoadArgs;
+use crate::files::verify::VerifyArgs;
 use crate::lab::LabArgs;
 use crate::lab::trace::TraceCommand;
-use crate::login::LoginArgs;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
-use crate::transfer::load::LoadArgs;
-use crate::transfer::verify::VerifyArgs;
 
 /// Client and operator tool of Coronet.
 #[derive(Debug, Parser)]
@@ -181,33 +182,6 @@ pub enum Command {
     Bench(Box<BenchArgs>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
-pub enum DurabilityArg {
-    /// Acknowledge once the write is synced to disk.
-    Durable,
-    /// Acknowledge once the write is in memory; it is synced within `write.sync_interval`.
-    Buffered,
-}
-
-#[derive(Debug, Default, Args)]
-pub struct RequestArgs {
-    /// Limit connecting and each request to this many milliseconds.
-    #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub deadline_ms: u32,
-    /// Count only replicas of the key toward the quorum; fail at once if too few are reachable.
-    #[arg(long, conflicts_with = "sloppy")]
-    pub strict: bool,
-    /// Let fallback replicas count toward the quorum.
-    #[arg(long)]
-    pub sloppy: bool,
-    /// Let the last write win: neither return nor store siblings.
-    #[arg(long)]
-    pub lww: bool,
-    /// Print replicas, times, clocks, repairs and hedges of each request to standard error.
-    #[arg(long)]
-    pub explain: bool,
-}
-
 #[derive(Debug, Args)]
 pub struct ReadArgs {
     /// Set how many replicas must respond: a number, quorum, all or available (0: default of the
@@ -220,29 +194,6 @@ pub struct ReadArgs {
     pub monotonic: bool,
     #[command(flatten)]
     pub request: RequestArgs,
-}
-
-pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let bytes = coronet_server::config::parse_size(text);
-    let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1GB")?;
-    T::try_from(bytes).map_err(|_| {
-        format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())
-    })
-}
-
-pub fn parse_quorum(text: &str) -> Result<Quorum, String> {
-    match text {
-        "quorum" | "majority" => Ok(Quorum::MAJORITY),
-        "one" => Ok(Quorum(1)),
-        "all" => Ok(Quorum::ALL),
-        "available" => Ok(Quorum::AVAILABLE),
-        number => match number.parse() {
-            Ok(number @ 0..=252) => Ok(Quorum(number)),
-            Ok(253..) | Err(_) => {
-                Err("use a number up to 252, quorum, all or available".to_owned())
-            }
-        },
-    }
 }
 
 #[derive(Debug, Args)]
@@ -402,10 +353,21 @@ pub struct DoctorArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::grid::build_grid;
     use clap::CommandFactory;
 
     #[test]
     fn argument_definitions_pass_the_checks_of_clap() {
         CliArgs::command().debug_assert();
+    }
+
+    #[test]
+    fn command_of_every_preset_is_valid_at_any_scale() {
+        for data_bytes in [1, 32 << 20, 1 << 40] {
+            for configuration in build_grid(&Default::default(), data_bytes, false).unwrap() {
+                let command = configuration.format_command("carts").replace('\'', "");
+                CliArgs::try_parse_from(command.split(' ')).unwrap();
+            }
+        }
     }
 }

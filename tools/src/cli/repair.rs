@@ -10,8 +10,8 @@ use coronet_net::codec::{AdminRequest, StatsReply};
 use serde::Serialize;
 
 use super::client::connect_pinned;
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -7,8 +7,8 @@ use coronet_ring::placement::report::{Balance, Moves};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, key_hash};
 use serde::Serialize;
 
-use super::exit::{CliError, Exit};
 use super::options::RingArgs;
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, Serialize)]
 pub(super) struct RingPlan {

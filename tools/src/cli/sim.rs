@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use anstream::eprintln;
 use coronet_probe::{AVAILABLE, Mark};
 
-use super::exit::{CliError, Exit};
 use super::sim_args::{SimArgs, SimCommand, format_command};
 use super::sim_load;
 use crate::bench::process::read_cpu_micros;
-use crate::sim::checkers::plot;
-use crate::sim::checkers::staleness::Staleness;
-use crate::sim::cluster::activity::Activity;
-use crate::sim::cluster::{self, Options, Report, minimize};
-use crate::sim::{gossip_only, record, timeline};
+use crate::common::exit::{CliError, Exit};
+use coronet_sim_cluster::checkers::plot;
+use coronet_sim_cluster::checkers::staleness::Staleness;
+use coronet_sim_cluster::cluster::activity::Activity;
+use coronet_sim_cluster::cluster::{self, Options, Report, minimize};
+use coronet_sim_cluster::{gossip_only, record, timeline};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Failed seeds after which the simulation stops.

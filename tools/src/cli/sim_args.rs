@@ -9,9 +9,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use coronet_probe::Bug;
 
 use super::sim_load::LoadArgs;
-use crate::sim::cluster::Options;
-use crate::sim::cluster::fault::Fault;
-use crate::sim::cluster::operations::StepSelection;
+use coronet_sim_cluster::cluster::Options;
+use coronet_sim_cluster::cluster::fault::Fault;
+use coronet_sim_cluster::cluster::operations::StepSelection;
 
 #[derive(Debug, Subcommand)]
 pub enum SimCommand {

@@ -7,11 +7,11 @@ use clap::value_parser;
 use coronet_net::Quorum;
 use coronet_server::config::{Config, Resources};
 
-use super::exit::{CliError, Exit};
 use super::options::parse_quorum;
 use super::sim::print_line;
-use crate::sim::load::{self, Options, Pace, Window};
-use crate::sim::service_times::ServiceTimes;
+use crate::common::exit::{CliError, Exit};
+use crate::sim_load::{self, Options, Pace, Window};
+use coronet_sim_cluster::service_times::ServiceTimes;
 
 #[derive(Debug, clap::Args)]
 pub struct LoadArgs {
@@ -151,7 +151,7 @@ pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
         print_line(Window::TABLE_HEAD)?;
     }
     let mut printed = Ok(());
-    let simulated = load::run_with_layout(&options, is_control_shared, |window| {
+    let simulated = sim_load::run_with_layout(&options, is_control_shared, |window| {
         if printed.is_ok() {
             printed = args.print_window(&window);
         }

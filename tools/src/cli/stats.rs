@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
 
-use super::exit::{CliError, Exit};
 use super::options::StatsArgs;
 use super::{print, print_json};
 use crate::bench::server_side::{Counters, Storage};
+use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
 pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {

@@ -8,8 +8,8 @@ use coronet_net::client::Client;
 use coronet_net::report::{HEALTHY, NodeStatus, shorten_id};
 use indicatif::HumanBytes;
 
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 /// Moves the cursor to the top left, erases the screen, and cuts long lines instead of wrapping
 /// them.

@@ -11,8 +11,8 @@ use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use futures_util::stream::{self, StreamExt};
 
 use super::client::connect_pinned;
-use super::exit::{CliError, Exit};
 use super::print;
+use crate::common::exit::{CliError, Exit};
 
 /// Longest wait for the status of one node, which itself waits 2 s for a stuck core.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

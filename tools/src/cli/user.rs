@@ -11,9 +11,9 @@ use coronet_server::node::access::{Grant, User, Users};
 use coronet_server::security::password::hash_password;
 use coronet_server::security::users_file::{format_users, parse_name, read_users};
 
-use super::exit::{CliError, Exit};
 use super::print;
 use super::replace_file::{SECRET_MODE, replace_file};
+use crate::common::exit::{CliError, Exit};
 
 /// An attacker can try one password per connection, thousands per second.
 const MIN_PASSWORD_BYTES: usize = 12;

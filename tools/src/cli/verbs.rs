@@ -11,11 +11,11 @@ use coronet_ring::CoreId;
 use serde::Serialize;
 
 use super::client::print_reply_info;
-use super::exit::{CliError, Exit};
 use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {

@@ -10,11 +10,11 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Change, ChangeBatch, Client, FeedStart, Watch};
 use serde::Serialize;
 
-use super::exit::{CliError, Exit};
 use super::key::{escape_key, parse_key};
 use super::render::{JsonBytes, Token, ValueJson, encode_token};
 use super::replace_file::{PUBLIC_MODE, replace_file};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 

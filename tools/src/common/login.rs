@@ -6,12 +6,12 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use clap::Args;
-use coronet_net::client::tls::{load_config, load_mutual_config};
+use coronet_net::client::tls::{TlsFileError, load_config, load_mutual_config};
 use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::CredentialsBuf;
 use rustls::ClientConfig;
 
-use crate::cli::exit::CliError;
+use super::exit::{CliError, Exit};
 
 /// The password has no flag, because other users of the machine can read a command line.
 const PASSWORD_VARIABLE: &str = "CORONET_PASSWORD";
@@ -119,5 +119,11 @@ impl Login {
             };
         }
         child
+    }
+}
+
+impl From<TlsFileError> for CliError {
+    fn from(error: TlsFileError) -> CliError {
+        CliError::new(Exit::Data, error.to_string())
     }
 }

@@ -9,9 +9,9 @@ use super::journal::Journal;
 use super::progress::{Progress, Total};
 use super::summary::Summary;
 use super::{Store, TreeArgs};
-use crate::cli::exit::CliError;
-use crate::cli::options::DurabilityArg;
-use crate::interrupt;
+use crate::common::args::DurabilityArg;
+use crate::common::exit::CliError;
+use crate::common::interrupt;
 
 /// Store every file of a tree under PREFIX and its relative path. Links and special files are
 /// not stored; files over the limit of a value are reported and skipped.

@@ -17,8 +17,8 @@ pub mod walk;
 
 use std::path::PathBuf;
 
-use crate::cli::exit::CliError;
-use crate::cli::options::{RequestArgs, parse_size};
+use crate::common::args::{RequestArgs, parse_size};
+use crate::common::exit::CliError;
 
 /// What `load` and `verify` have in common.
 #[derive(Debug, clap::Args)]

@@ -10,8 +10,8 @@ use super::load::ensure_dir_readable;
 use super::progress::{Progress, Total};
 use super::summary::{Summary, format_key};
 use super::{Store, TreeArgs};
-use crate::cli::exit::{CliError, Exit};
-use crate::interrupt;
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
 
 /// Read back what `load` stored and compare every byte. Exits with code 8 when a key is missing
 /// or different.
@@ -144,9 +144,9 @@ fn record_comparison(comparison: &Comparison, summary: &mut Summary, progress: &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::options::RequestArgs;
-    use crate::transfer::file_reader::block_on;
-    use crate::transfer::load::{LoadArgs, load_tree};
+    use crate::common::args::RequestArgs;
+    use crate::files::file_reader::block_on;
+    use crate::files::load::{LoadArgs, load_tree};
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
     use std::fs;
@@ -197,7 +197,7 @@ mod tests {
     }
 
     fn build_load_args(root: &Path, acked: Option<PathBuf>) -> LoadArgs {
-        let durability = crate::cli::options::DurabilityArg::Durable;
+        let durability = crate::common::args::DurabilityArg::Durable;
         LoadArgs { tree: build_tree_args(root), acked, durability }
     }
 

@@ -5,7 +5,7 @@ use super::metric::{Figures, Metric};
 use super::objective::is_on_frontier;
 use super::results::Row;
 use super::theory;
-use crate::html::{Axis, Chart, Series};
+use crate::common::html::{Axis, Chart, Series};
 
 const OTHER_STRATEGY_COLOR: usize = 4;
 const FRONTIER_COLOR: usize = 7;

@@ -7,7 +7,7 @@ use super::measure::{self, Target};
 use super::metric::{Figures, Metric};
 use super::results::Results;
 use super::{LabError, Verdict};
-use crate::html::Table;
+use crate::common::html::Table;
 
 pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
     let results = Results::read(&args.out)?.ok_or(LabError::NoRuns)?;

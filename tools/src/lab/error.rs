@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use coronet_net::client::ClientError;
 
 use crate::bench::workload::WorkloadError;
-use crate::cli::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {

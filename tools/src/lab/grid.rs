@@ -267,17 +267,12 @@ pub fn quote_word(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::cli::options::CliArgs;
 
     #[test]
-    fn command_of_every_preset_is_valid_at_any_scale() {
+    fn settings_of_every_preset_parse_to_its_policy() {
         for data_bytes in [1, 32 << 20, 1 << 40] {
             for configuration in build_grid(&GridArgs::default(), data_bytes, false).unwrap() {
-                let command = configuration.format_command("carts").replace('\'', "");
-                CliArgs::try_parse_from(command.split(' ')).unwrap();
                 assert_eq!(configuration.to_settings()[0].1.parse(), Ok(configuration.to_policy()));
             }
         }

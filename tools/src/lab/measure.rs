@@ -13,8 +13,8 @@ use super::grid::Configuration;
 use super::metric::{Figures, Metric};
 use super::sender::{KEY_PREFIX, Pace, Sender};
 use super::source::Source;
-use crate::interrupt;
-use crate::login::Login;
+use crate::common::interrupt;
+use crate::common::login::Login;
 
 /// A prime number, so that samples do not synchronize with flushes.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(97);

@@ -15,7 +15,7 @@ mod charts;
 mod check;
 mod error;
 mod experiment;
-mod grid;
+pub(crate) mod grid;
 mod machine;
 mod measure;
 mod metric;
@@ -45,8 +45,8 @@ use page::Report;
 use results::{Results, ResultsDir, Run};
 use source::Source;
 
-use crate::interrupt;
-use crate::login::Login;
+use crate::common::interrupt;
+use crate::common::login::Login;
 
 const CONFIRMING_ROUNDS: usize = 3;
 

@@ -9,7 +9,7 @@ use super::metric::Metric;
 use super::objective::{Choice, Objective, is_on_frontier};
 use super::results::{Results, Row};
 use super::theory::{self, MIN_TURNOVER};
-use crate::html::{Page, Table};
+use crate::common::html::{Page, Table};
 
 pub struct Report<'a> {
     pub results: &'a Results,

@@ -7,7 +7,7 @@ use serde::ser::Error;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
-use crate::cli::render::JsonBytes;
+use crate::common::json_bytes::JsonBytes;
 
 /// Each old member of an object and its successor.
 type Renamed = &'static [(&'static str, &'static str)];

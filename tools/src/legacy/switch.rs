@@ -3,16 +3,14 @@
 use std::ffi::OsString;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
-
-use crate::cli::options::CliArgs;
+use clap::{Arg, ArgMatches, Command, Parser};
 
 const FLAG: &str = "compat";
 const VARIABLE: &str = "CORONET_COMPAT";
 const OLD_RELEASE: &str = "57a38a05";
 const DEFAULT_RELEASE: &str = "4d45d51d";
 
-/// Not in [`CliArgs`], because a further field would break its literals.
+/// Not in `CliArgs`, because a further field would break its literals.
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
 /// Whether this process behaves as release 57a38a05 did.
@@ -28,17 +26,17 @@ pub fn pass_to(child: &mut std::process::Command) {
 }
 
 /// Parses the command line and sets the switch. Exits if the line is invalid or asks for help.
-pub fn parse_args(words: &[OsString]) -> (CliArgs, ArgMatches) {
-    let matches = parse_old_checkpoint(words);
-    let matches = matches.unwrap_or_else(|| build_parser().get_matches_from(words));
+pub fn parse_args<A: Parser>(words: &[OsString]) -> (A, ArgMatches) {
+    let matches = parse_old_checkpoint::<A>(words);
+    let matches = matches.unwrap_or_else(|| build_parser::<A>().get_matches_from(words));
     IS_ON.store(is_requested(&matches), Ordering::Relaxed);
-    (CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches)
+    (A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches)
 }
 
-fn build_parser() -> Command {
+fn build_parser<A: Parser>() -> Command {
     let flag = Arg::new(FLAG).long(FLAG).env(VARIABLE).value_name("RELEASE");
     let flag = flag.value_parser([OLD_RELEASE, DEFAULT_RELEASE]);
-    CliArgs::command().arg(flag.global(true).hide(true))
+    A::command().arg(flag.global(true).hide(true))
 }
 
 fn is_requested(matches: &ArgMatches) -> bool {
@@ -46,13 +44,13 @@ fn is_requested(matches: &ArgMatches) -> bool {
 }
 
 /// With the switch, a single word after `checkpoint` is a name, even that of a subcommand.
-fn parse_old_checkpoint(words: &[OsString]) -> Option<ArgMatches> {
+fn parse_old_checkpoint<A: Parser>(words: &[OsString]) -> Option<ArgMatches> {
     const NAME: &str = "checkpoint";
     if !words.iter().any(|word| word == NAME) {
         return None;
     }
     let without_subcommands = |today: Command| Command::new(NAME).args(today.get_arguments());
-    let parser = build_parser().mut_subcommand(NAME, without_subcommands);
+    let parser = build_parser::<A>().mut_subcommand(NAME, without_subcommands);
     parser.try_get_matches_from(words).ok().filter(is_requested)
 }
 

@@ -4,8 +4,8 @@ use coronet_lsm::inspect::check_blob_file;
 use serde::Serialize;
 
 use super::{DumpCommand, check_files};
-use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::JsonBytes;
+use crate::common::exit::{CliError, Exit};
+use crate::common::json_bytes::JsonBytes;
 
 /// The pieces of a value have the same sequence number, and the first has the key.
 #[derive(Serialize)]

@@ -7,8 +7,8 @@ use coronet_lsm::inspect::{ManifestItem, check_manifest};
 use serde::Serialize;
 
 use super::{DumpCommand, check_files};
-use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::JsonBytes;
+use crate::common::exit::{CliError, Exit};
+use crate::common::json_bytes::JsonBytes;
 use crate::legacy;
 
 #[derive(Serialize)]

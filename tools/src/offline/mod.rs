@@ -20,7 +20,7 @@ use clap::{Args, Subcommand};
 use coronet_lsm::inspect::Finding;
 use serde::Serialize;
 
-use crate::cli::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, Args)]
 pub struct FilesArgs {

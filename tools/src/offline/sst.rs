@@ -7,8 +7,8 @@ use coronet_lsm::{Codec, EntryKind};
 use serde::Serialize;
 
 use super::{SstCommand, check_files};
-use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::JsonBytes;
+use crate::common::exit::{CliError, Exit};
+use crate::common::json_bytes::JsonBytes;
 
 pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
     match command {

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::sst::describe_kind;
 use super::{DumpCommand, check_files};
-use crate::cli::exit::{CliError, Exit};
-use crate::cli::render::JsonBytes;
+use crate::common::exit::{CliError, Exit};
+use crate::common::json_bytes::JsonBytes;
 
 #[derive(Serialize)]
 #[serde(untagged)]

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use super::cluster::Cluster;
 use super::{Options, Pace};
 use crate::bench::histogram::Latencies;
-use crate::sim::{Client, Reply};
+use coronet_sim_cluster::{Client, Reply};
 
 /// Writes in flight per node while the keys are filled.
 const FILL_DEPTH: u64 = 64;

@@ -15,11 +15,11 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::Options;
-use crate::sim::cluster::requests::{connect, fetch_topology};
-use crate::sim::node_transport::{CpuModel, Usage};
-use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
-use crate::sim::record::Recorder;
-use crate::sim::{Membership, NodeTransport, SimNode};
+use coronet_sim_cluster::cluster::requests::{connect, fetch_topology};
+use coronet_sim_cluster::node_transport::{CpuModel, Usage};
+use coronet_sim_cluster::peer_network::{NetworkConditions, PeerNetwork};
+use coronet_sim_cluster::record::Recorder;
+use coronet_sim_cluster::{Membership, NodeTransport, SimNode};
 
 /// The default of the setting `partitions`.
 const PARTITIONS: u32 = 1024;

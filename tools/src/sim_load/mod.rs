@@ -1,7 +1,7 @@
 //! Simulation of load: how a cluster that does not fit on this machine performs.
 //!
 //! The nodes run the production code, but the work of their cores takes the virtual time that the
-//! [cost model](super::service_times) assigns to it. So quorums, hedges, batches, group commits,
+//! [cost model](coronet_sim_cluster::service_times) assigns to it. So quorums, hedges, batches, group commits,
 //! failure detection and repair emerge from the code, while only the price of each step is assumed.
 //! `cluster` has the hosts and the assumptions about disks and network, `clients` the load.
 //!
@@ -26,7 +26,7 @@ use cluster::Cluster;
 use coronet_net::Quorum;
 pub use window::Window;
 
-use super::service_times::ServiceTimes;
+use coronet_sim_cluster::service_times::ServiceTimes;
 
 /// Queues and the latency estimates of the coordinators settle within this time.
 const WARM_UP_TIME: Duration = Duration::from_millis(20);

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::clients::Results;
 use crate::bench::histogram::Percentiles;
-use crate::sim::node_transport::Usage;
+use coronet_sim_cluster::node_transport::Usage;
 
 /// A request counts for the window in which it ends.
 #[derive(Debug, Serialize)]

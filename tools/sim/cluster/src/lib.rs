@@ -1,18 +1,18 @@
 //! Simulation of whole nodes and clusters in one thread.
 //!
 //! The nodes run the production code of `coronet-server`; only their environment is simulated.
-//! Executor, virtual clock and disks are those of `coronet-sim`. This module does what
+//! Executor, virtual clock and disks are those of `coronet-sim`. This crate does what
 //! `server/src/rt` does in production: connections of clients and messages between cores
 //! ([`node_transport`], [`mod@env`]), connections between nodes ([`peer_network`]), start and stop
 //! of a process ([`node`]).
 //!
 //! * [`workload`] reads and writes one node that crashes at random points; [`model`] checks each
-//!   response (`tests/sim_node.rs`).
+//!   response (`tests/node.rs`).
 //! * [`cluster`] runs one to nine nodes under random faults, with clients whose every response is
-//!   checked (`tests/sim_cluster.rs`, `coronet sim`). Kinds of faults are in `cluster/fault.rs`,
+//!   checked (`tests/cluster.rs`, `coronet sim`). Kinds of faults are in `cluster/fault.rs`,
 //!   clients in `cluster/clients.rs`, checks in `cluster/history` and [`checkers`].
-//! * [`gossip_only`] runs up to 2000 nodes without data (`tests/sim_gossip_only.rs`).
-//! * [`load`] measures latency and traffic of up to 250 nodes whose work takes time
+//! * [`gossip_only`] runs up to 2000 nodes without data (`tests/gossip_only.rs`).
+//! * [`service_times`] makes the work of nodes take time, for `tools/src/sim_load`
 //!   (`coronet sim load`).
 //!
 //! One seed replays one history: each delay, fault, client operation and scheduling decision is
@@ -36,7 +36,6 @@ pub mod client;
 pub mod cluster;
 pub mod env;
 pub mod gossip_only;
-pub mod load;
 pub mod model;
 pub mod node;
 pub mod node_transport;

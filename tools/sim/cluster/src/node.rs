@@ -19,6 +19,7 @@ use coronet_server::node::{
     read_stored_cluster,
 };
 use coronet_sim::{Rng, SimEnv};
+use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 
 use super::env::SimNodeEnv;
@@ -65,15 +66,17 @@ pub struct Membership {
 }
 
 impl SimNode {
-    /// Starts a member of a cluster.
-    pub async fn start_member(
+    /// Starts a member of a cluster. The future is boxed, because each crate that awaits an
+    /// `async fn` compiles its body again, and this one contains the whole generic node.
+    #[inline(never)]
+    pub fn start_member<'a>(
         env: SimEnv,
         rng: Rng,
-        dir: &Path,
+        dir: &'a Path,
         options: DataDirOptions,
-        membership: &Membership,
-    ) -> Result<Self, StartError> {
-        Self::start_release(Release::this(), env, rng, dir, options, membership).await
+        membership: &'a Membership,
+    ) -> LocalBoxFuture<'a, Result<Self, StartError>> {
+        Box::pin(Self::start_release(Release::this(), env, rng, dir, options, membership))
     }
 
     pub(super) async fn start_release(

@@ -51,7 +51,7 @@ fn escape_script_json(value: &serde_json::Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::record::EventKind;
+    use crate::record::EventKind;
 
     #[test]
     fn page_is_self_contained_and_escaped() {

@@ -16,9 +16,9 @@ use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
 use coronet_server::node::BlindWrites;
 use coronet_sim::{Sim, SimEnv};
-use coronet_tools::sim::peer_network::{NetworkConditions, PeerNetwork};
-use coronet_tools::sim::record::Recorder;
-use coronet_tools::sim::{Client, Membership, Reply, SimNode};
+use coronet_sim_cluster::peer_network::{NetworkConditions, PeerNetwork};
+use coronet_sim_cluster::record::Recorder;
+use coronet_sim_cluster::{Client, Membership, Reply, SimNode};
 
 const HOUR: i64 = 3_600_000_000;
 const NETWORK: NetworkConditions = NetworkConditions {

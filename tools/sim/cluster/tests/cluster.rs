@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use coronet_probe::{AVAILABLE, Bug, Mark};
 use coronet_sim::for_each_seed;
-use coronet_tools::sim::checkers::staleness::Staleness;
-use coronet_tools::sim::cluster::fault::{ALL, Fault, MEMBERSHIP};
-use coronet_tools::sim::cluster::operations::{Operation, StepSelection};
-use coronet_tools::sim::cluster::{Options, Report, recovery_time, run, upgrade};
+use coronet_sim_cluster::checkers::staleness::Staleness;
+use coronet_sim_cluster::cluster::fault::{ALL, Fault, MEMBERSHIP};
+use coronet_sim_cluster::cluster::operations::{Operation, StepSelection};
+use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade};
 
 /// Coverage marks that the seeds of this file do not reach.
 const RARE_MARKS: [Mark; 7] = [

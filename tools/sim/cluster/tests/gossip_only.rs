@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use coronet_sim::for_each_seed;
-use coronet_tools::sim::cluster::idle::IdleCluster;
-use coronet_tools::sim::gossip_only::{Options, run};
+use coronet_sim_cluster::cluster::idle::IdleCluster;
+use coronet_sim_cluster::gossip_only::{Options, run};
 
 #[test]
 fn hundred_nodes_agree_after_faults() {

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use coronet_sim::Rng;
-use coronet_tools::sim::checkers::linear::{Verdict, check_register};
-use coronet_tools::sim::checkers::{Kind, Op};
+use coronet_sim_cluster::checkers::linear::{Verdict, check_register};
+use coronet_sim_cluster::checkers::{Kind, Op};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 

@@ -9,10 +9,10 @@ use coronet_net::codec::{DeleteBody, GetReply, PutBody, PutReply, Request, Stats
 use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_ring::{Expiry, PartitionId, PartitionMap};
 use coronet_sim::{DiskImage, Rng};
-use coronet_tools::sim::Reply;
-use coronet_tools::sim::cluster::Options;
-use coronet_tools::sim::cluster::requests::connect;
-use coronet_tools::sim::cluster::world::{PARTITIONS, World};
+use coronet_sim_cluster::Reply;
+use coronet_sim_cluster::cluster::Options;
+use coronet_sim_cluster::cluster::requests::connect;
+use coronet_sim_cluster::cluster::world::{PARTITIONS, World};
 
 /// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);

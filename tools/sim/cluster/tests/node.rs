@@ -14,9 +14,9 @@ use coronet_net::{Consistency, Durability, Op, RequestHeader, Status};
 use coronet_ring::CoreId;
 use coronet_server::data_dir::DataDirOptions;
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
-use coronet_tools::sim::model::{Model, StopKind};
-use coronet_tools::sim::workload::Workload;
-use coronet_tools::sim::{Client, SimNode};
+use coronet_sim_cluster::model::{Model, StopKind};
+use coronet_sim_cluster::workload::Workload;
+use coronet_sim_cluster::{Client, SimNode};
 
 const DATA_DIR: &str = "/var/node";
 

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coronet_probe::Bug;
-use coronet_tools::sim::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
-use coronet_tools::sim::cluster::{Options, run, upgrade};
+use coronet_sim_cluster::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
+use coronet_sim_cluster::cluster::{Options, run, upgrade};
 
 /// A bug that 300 seeds do not expose counts as missed.
 const MAX_SEEDS_PER_BUG: u64 = 300;

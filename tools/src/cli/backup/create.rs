@@ -8,15 +8,15 @@ use indicatif::HumanBytes;
 use super::location::{RepositoryArgs, draw_random};
 use super::run_with_progress;
 use super::transport::ClientTransport;
-use crate::backup::Transport;
-use crate::backup::catalog::{Catalog, format_time};
-use crate::backup::create::{BackupOptions, BackupProgress, clean_up_nodes, create_backup};
-use crate::backup::follow::fetch_feed_positions;
-use crate::backup::lock::run_locked;
 use crate::cli::admin::parse_rate;
 use crate::cli::checkpoint::parse_name;
-use crate::cli::exit::CliError;
 use crate::cli::{print, print_json};
+use crate::common::exit::CliError;
+use coronet_backup::Transport;
+use coronet_backup::catalog::{Catalog, format_time};
+use coronet_backup::create::{BackupOptions, BackupProgress, clean_up_nodes, create_backup};
+use coronet_backup::follow::fetch_feed_positions;
+use coronet_backup::lock::run_locked;
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {

@@ -6,9 +6,9 @@ use anstream::eprintln;
 use clap::Args;
 
 use super::location::RepositoryArgs;
-use crate::backup::follow::Follower;
 use crate::cli::client::connect;
-use crate::cli::exit::CliError;
+use crate::common::exit::CliError;
+use coronet_backup::follow::Follower;
 
 #[derive(Debug, Args)]
 pub struct FollowArgs {

@@ -9,8 +9,8 @@ use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 
-use crate::backup::{BackupError, Location, Repository};
-use crate::cli::exit::CliError;
+use crate::common::exit::CliError;
+use coronet_backup::{BackupError, Location, Repository};
 
 #[derive(Debug, Args)]
 pub struct RepositoryArgs {

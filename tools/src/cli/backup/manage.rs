@@ -11,18 +11,18 @@ use serde::Serialize;
 use super::create::warn_of_missing_nodes;
 use super::location::{RepositoryArgs, draw_random};
 use super::run_with_progress;
-use crate::backup::catalog::{Catalog, format_time};
-use crate::backup::change_log::ChangeLog;
-use crate::backup::lock::run_locked;
-use crate::backup::reader::BackupReader;
-use crate::backup::remove::{remove_backups, select_old_backups};
-use crate::backup::verify::verify_backup;
-use crate::backup::{BackupError, Repository};
 use crate::cli::checkpoint::parse_name;
-use crate::cli::exit::CliError;
 use crate::cli::options::parse_size;
 use crate::cli::{print, print_json};
-use crate::html::Table;
+use crate::common::exit::CliError;
+use crate::common::html::Table;
+use coronet_backup::catalog::{Catalog, format_time};
+use coronet_backup::change_log::ChangeLog;
+use coronet_backup::lock::run_locked;
+use coronet_backup::reader::BackupReader;
+use coronet_backup::remove::{remove_backups, select_old_backups};
+use coronet_backup::verify::verify_backup;
+use coronet_backup::{BackupError, Repository};
 
 #[derive(Debug, Args)]
 pub struct LsArgs {

@@ -1,6 +1,6 @@
 //! `coronet backup` and `coronet restore`: arguments, connections and output.
 //!
-//! The logic is in [`crate::backup`]. Long commands print their progress every 5 s, and release the
+//! The logic is in [`coronet_backup`]. Long commands print their progress every 5 s, and release the
 //! lock and the checkpoints after Ctrl-C.
 
 mod create;
@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 use anstream::eprintln;
 use clap::Subcommand;
 
-use super::exit::{CliError, Exit};
-use crate::backup::BackupError;
-use crate::interrupt;
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
+use coronet_backup::BackupError;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);

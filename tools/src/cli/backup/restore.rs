@@ -13,15 +13,15 @@ use super::location::draw_random;
 use super::manage::SourceArgs;
 use super::run_with_progress;
 use super::transport::ClientTransport;
-use crate::backup::catalog::format_time;
-use crate::backup::keyspaces::restore_definition;
-use crate::backup::reader::BackupReader;
-use crate::backup::restore::{RestoreOptions, RestoreProgress, restore_objects};
-use crate::backup::{BackupError, Destination, Transport};
 use crate::cli::admin::parse_rate;
 use crate::cli::confirm::confirm_loss;
-use crate::cli::exit::{CliError, Exit};
 use crate::cli::{print, print_json};
+use crate::common::exit::{CliError, Exit};
+use coronet_backup::catalog::format_time;
+use coronet_backup::keyspaces::restore_definition;
+use coronet_backup::reader::BackupReader;
+use coronet_backup::restore::{RestoreOptions, RestoreProgress, restore_objects};
+use coronet_backup::{BackupError, Destination, Transport};
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {

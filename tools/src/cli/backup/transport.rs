@@ -9,9 +9,9 @@ use coronet_net::codec::Request;
 use coronet_net::report::MemberStatus;
 use coronet_net::{Durability, Limits, Quorum, QuorumMode};
 
-use crate::backup::{Destination, Transport};
 use crate::cli::admin::ADMIN_TIMEOUT;
 use crate::cli::client::configure_client;
+use coronet_backup::{Destination, Transport};
 
 pub struct ClientTransport {
     pub cluster: Client,

@@ -22,9 +22,9 @@ use coronet_ring::PlacementTable;
 use coronet_ring::topology::Command;
 
 use super::confirm::confirm_loss;
-use super::exit::{CliError, Exit};
 use super::upgrade::{UpgradeArgs, raise_version};
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 use plan::ChangePlan;
 use preview::Preview;
 use progress::Progress;

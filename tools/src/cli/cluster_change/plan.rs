@@ -8,7 +8,7 @@ use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
 
 use super::ChangeArgs;
 use super::view::ClusterView;
-use crate::cli::exit::CliError;
+use crate::common::exit::CliError;
 
 type Nodes = BTreeMap<NodeId, PlacedNode>;
 

@@ -12,7 +12,7 @@ use coronet_ring::{KeyspaceId, NodeId, Topology};
 use futures_util::stream::{self, StreamExt};
 
 use crate::cli::client::connect_pinned;
-use crate::cli::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_STATS: usize = 32;

@@ -21,8 +21,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anstream::eprint;
 use clap::{Args, Subcommand};
 
-use super::exit::{CliError, Exit};
 use super::print;
+use crate::common::exit::{CliError, Exit};
 
 const OWNER_ONLY_MODE: u32 = 0o600;
 

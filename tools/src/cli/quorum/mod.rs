@@ -16,9 +16,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 
-use super::exit::{CliError, Exit};
 use super::options::DurabilityArg;
 use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
 use report::Comparison;
 
 #[derive(Debug, Subcommand)]

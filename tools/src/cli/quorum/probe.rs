@@ -10,7 +10,7 @@ use coronet_net::{Quorum, QuorumMode};
 
 use super::WhatIfArgs;
 use super::staleness::WriteTimeline;
-use crate::cli::exit::CliError;
+use crate::common::exit::CliError;
 
 /// Spreads the probes over nodes and cores.
 const PROBE_KEYS: u32 = 64;

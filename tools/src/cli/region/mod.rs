@@ -15,9 +15,9 @@ use coronet_ring::region::partners::RegionCommand;
 use coronet_ring::topology::Command;
 
 use super::client::connect_pinned;
-use super::exit::{CliError, Exit};
 use super::{print, print_json};
-use crate::relay::{RegionView, Relay, RelayError};
+use crate::common::exit::{CliError, Exit};
+use coronet_relay::{RegionView, Relay, RelayError};
 use relay_env::TokioRelayEnv;
 pub(super) use status::RegionStatus;
 

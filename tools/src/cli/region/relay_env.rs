@@ -6,8 +6,8 @@ use anstream::eprintln;
 use coronet_net::client::{Client, ClientError};
 use coronet_net::codec::ClusterRequest;
 
-use crate::login::Login;
-use crate::relay::{RelayEnv, RelayError};
+use crate::common::login::Login;
+use coronet_relay::{RelayEnv, RelayError};
 
 /// Allows for 8 MiB in flight at 3 Mbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);

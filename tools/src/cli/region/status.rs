@@ -6,7 +6,7 @@ use coronet_net::client::Client;
 use serde::Serialize;
 
 use super::fetch_view;
-use crate::relay::RegionView;
+use coronet_relay::RegionView;
 
 #[derive(Serialize)]
 pub struct RegionStatus {

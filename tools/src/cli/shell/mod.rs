@@ -17,9 +17,9 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
-use super::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
+use crate::common::login::Login;
 use crate::legacy;
-use crate::login::Login;
 
 const MAX_HISTORY_LINES: usize = 1000;
 const GREETING: &str = "`help` lists the commands, Tab completes, `use KEYSPACE` switches the \

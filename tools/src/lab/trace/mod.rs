@@ -20,7 +20,7 @@ use coronet_net::client::Client;
 use super::LabError;
 use super::objective::parse_positive;
 use super::sender::{Pace, Sender};
-use crate::login::Login;
+use crate::common::login::Login;
 
 #[derive(Debug, Subcommand)]
 pub enum TraceCommand {

@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use tempfile::NamedTempFile;
 
 use super::{RecordArgs, file};
-use crate::interrupt;
+use crate::common::interrupt;
 use crate::lab::LabError;
 
 /// The buffer of a core lasts for 65 ms at a million requests per second.

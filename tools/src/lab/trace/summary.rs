@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use coronet_net::codec::TracedOp;
 
 use super::Trace;
-use crate::html::Table;
+use crate::common::html::Table;
 
 /// Only the first line depends on time.
 pub fn describe_trace(trace: &Trace) -> String {

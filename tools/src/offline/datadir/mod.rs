@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand};
 
 use super::{FilesArgs, check_files};
-use crate::cli::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
 
 #[derive(Debug, Subcommand)]
 pub enum DatadirCommand {

@@ -6,7 +6,7 @@ use anstream::eprintln;
 use coronet_lsm::inspect::Finding;
 use serde::Serialize;
 
-use crate::cli::exit::Exit;
+use crate::common::exit::Exit;
 use crate::legacy;
 use crate::offline::Output;
 

@@ -13,7 +13,7 @@ use super::VerifyArgs;
 use super::dump::{check_conversion_record, read_content};
 use super::engine::verify_engine;
 use super::report::{Report, list_entries};
-use crate::cli::exit::{CliError, Exit};
+use crate::common::exit::{CliError, Exit};
 
 pub fn verify_directories(args: &VerifyArgs) -> Result<Exit, CliError> {
     let mut exit = Exit::Ok;

@@ -17,8 +17,8 @@ use futures_util::future::join_all;
 use super::Options;
 use super::requests::{build_strict_consistency, connect, fetch_topology, with_timeout};
 use super::world::{PARTITIONS, World};
-use crate::sim::peer_network::NetworkConditions;
-use crate::sim::{Client, Reply};
+use crate::peer_network::NetworkConditions;
+use crate::{Client, Reply};
 
 const REPLICAS: u8 = 3;
 const COORDINATOR: usize = 0;

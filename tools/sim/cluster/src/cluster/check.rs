@@ -17,7 +17,7 @@ use super::hosts::HostRole;
 use super::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::{PARTITIONS, World};
 use super::{copy_count, rebalance, reply_checks};
-use crate::sim::{Client, NodeTransport};
+use crate::{Client, NodeTransport};
 
 /// Virtual time within which the healed cluster must serve each request.
 pub(super) const SERVE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -23,9 +23,9 @@ use super::reply_checks;
 use super::requests::connect;
 use super::world::World;
 use super::{cart, describe};
-use crate::sim::checkers::session::Session;
-use crate::sim::record::{EventKind, Lane, Recorder};
-use crate::sim::{Client, NodeTransport};
+use crate::checkers::session::Session;
+use crate::record::{EventKind, Lane, Recorder};
+use crate::{Client, NodeTransport};
 
 pub const KEY_PREFIX: &[u8] = b"sim/";
 /// Bound on the writes of one key; the checks are quadratic in it.

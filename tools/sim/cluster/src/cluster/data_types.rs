@@ -22,7 +22,7 @@ use super::clients::Directory;
 use super::history::History;
 use super::requests::{self, GetRequest, build_strict_consistency, connect, with_timeout};
 use super::world::World;
-use crate::sim::Client;
+use crate::Client;
 
 const STEPS_PER_ROUND: usize = 8;
 const MAX_STEP_INTERVAL_MICROS: u64 = 300_000;

@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::history::{Acknowledgment, Outcome, WriteId};
 use super::reply_checks::resolve_quorum;
 use super::requests::{RESPONSE_TIMEOUT, is_sloppy, with_timeout};
-use crate::sim::{Client, Reply};
+use crate::{Client, Reply};
 
 const MAX_ATTEMPTS: usize = 4;
 /// Time until a coordinator tries a second issuing replica.

@@ -15,8 +15,8 @@ use coronet_sim::{Faults, Latency, Rng, SimEnv};
 use super::availability::FaultScope;
 use super::nemesis::{MIN_REPLACEMENT_TIME, Recovery};
 use super::world::World;
-use crate::sim::record::{EventKind, Lane};
-use crate::sim::{Membership, SimNode};
+use crate::record::{EventKind, Lane};
+use crate::{Membership, SimNode};
 
 const DATA_DIR: &str = "/var/node";
 /// Delay before the restart of a process whose start failed because of its disk.

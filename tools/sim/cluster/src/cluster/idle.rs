@@ -8,7 +8,7 @@ use coronet_server::node::Cluster;
 
 use super::Options;
 use super::world::World;
-use crate::sim::{NodeTransport, SimNodeEnv};
+use crate::{NodeTransport, SimNodeEnv};
 
 /// Selects the default `cluster.repair_interval`.
 const SEED: u64 = 1;

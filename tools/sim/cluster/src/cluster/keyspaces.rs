@@ -11,7 +11,7 @@ use coronet_sim::{Rng, SimEnv};
 
 use super::history::{KeyRules, KeyStyle};
 use super::requests::{RESPONSE_TIMEOUT, with_timeout};
-use crate::sim::Client;
+use crate::Client;
 
 pub(super) const KEYSPACE_NAME: &str = "special";
 

@@ -8,7 +8,7 @@ use coronet_ring::{Replication, Topology};
 use super::history::History;
 use super::world::{PARTITIONS, World};
 use super::{membership, rebalance};
-use crate::sim::NodeTransport;
+use crate::NodeTransport;
 
 /// Time for a change to begin in the healed cluster, and for the operator to see it.
 const CHANGE_START_DELAY: Duration = Duration::from_secs(3);

@@ -23,7 +23,7 @@ use super::nemesis::PlannedFault;
 use super::rebalance::{send_command, send_request};
 use super::requests::connect;
 use super::world::World;
-use crate::sim::Client;
+use crate::Client;
 
 /// Hosts that can join in a run.
 pub(super) const SPARE_HOSTS: usize = 2;

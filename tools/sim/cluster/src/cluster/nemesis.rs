@@ -13,7 +13,7 @@ use coronet_sim::{Faults, Latency, Rng};
 use super::fault::{self, DISK_LOSSES, Fault, MEMBERSHIP};
 use super::world::World;
 use super::{Options, membership, network_faults, rebalance};
-use crate::sim::record::Lane;
+use crate::record::Lane;
 
 /// Minimum time until a host with a replaced disk starts again.
 pub(super) const MIN_REPLACEMENT_TIME: Duration = Duration::from_millis(50);

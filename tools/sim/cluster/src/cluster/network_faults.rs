@@ -7,7 +7,7 @@ use super::availability::FaultScope;
 use super::fault::Fault;
 use super::nemesis::PlannedFault;
 use super::world::World;
-use crate::sim::peer_network::NetworkConditions;
+use crate::peer_network::NetworkConditions;
 
 /// Cuts or slows links between hosts; returns them.
 pub(super) fn disturb_links(

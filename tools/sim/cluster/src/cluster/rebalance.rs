@@ -19,7 +19,7 @@ use coronet_sim::{Rng, SimEnv};
 use super::keyspaces::KEYSPACE_NAME;
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
-use crate::sim::{Client, NodeTransport};
+use crate::{Client, NodeTransport};
 
 /// Chance that the operator cancels a change that is under way.
 const CANCEL_PERCENT: u64 = 20;

@@ -13,9 +13,9 @@ use super::clients::Directory;
 use super::rebalance::{send_command, send_request};
 use super::requests::connect;
 use super::world::World;
-use crate::relay::{RegionView, Relay, RelayEnv, RelayError};
-use crate::sim::Client;
-use crate::sim::record::{EventKind, Lane, Recorder};
+use crate::Client;
+use crate::record::{EventKind, Lane, Recorder};
+use coronet_relay::{RegionView, Relay, RelayEnv, RelayError};
 
 /// An active relay and a standby for each of the two regions.
 const RELAYS: usize = 4;

@@ -8,7 +8,7 @@ use coronet_sim::SimEnv;
 
 use super::history::History;
 use super::requests::{self, GetRequest, RESPONSE_TIMEOUT, with_timeout};
-use crate::sim::Client;
+use crate::Client;
 
 pub(super) fn resolve_quorum(quorum: Quorum, replicas: u8) -> u8 {
     match quorum {

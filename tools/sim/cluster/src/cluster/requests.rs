@@ -16,7 +16,7 @@ use coronet_sim::SimEnv;
 use futures_util::future::{Either, select};
 
 use super::availability::Ending;
-use crate::sim::{Client, NodeTransport, Reply};
+use crate::{Client, NodeTransport, Reply};
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 const GET_TIMEOUT_MICROS: u32 = 2_000_000;

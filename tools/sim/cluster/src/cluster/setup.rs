@@ -25,10 +25,10 @@ use super::membership::SPARE_HOSTS;
 use super::nemesis::Nemesis;
 use super::world::{MAX_NODES, PARTITIONS, World};
 use super::{Options, applications, soak};
-use crate::sim::Membership;
-use crate::sim::checkers::staleness::LATE_FACTOR;
-use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
-use crate::sim::record::Recorder;
+use crate::Membership;
+use crate::checkers::staleness::LATE_FACTOR;
+use crate::peer_network::{NetworkConditions, PeerNetwork};
+use crate::record::Recorder;
 
 /// Value limit in 1 of 8 seeds. The engine accepts objects 32 times as large, as it does with the
 /// default limits.

@@ -22,7 +22,7 @@ use super::rebalance::{fetch_topology, send_request};
 use super::requests::connect;
 use super::world::World;
 use super::{Options, Report};
-use crate::sim::NodeTransport;
+use crate::NodeTransport;
 
 const MAX_STEP_MILLIS: u64 = 1_500;
 /// A node that goes back this soon after a request may or may not have pledged.

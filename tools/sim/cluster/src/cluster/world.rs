@@ -24,8 +24,8 @@ use super::nemesis::{Nemesis, PlannedFault};
 use super::operations::StepSelection;
 use super::pace::Pace;
 use super::requests::connect;
-use crate::sim::peer_network::{NetworkConditions, PeerNetwork};
-use crate::sim::record::Recorder;
+use crate::peer_network::{NetworkConditions, PeerNetwork};
+use crate::record::Recorder;
 
 pub const PARTITIONS: u32 = 16;
 /// Addresses of hosts differ in one byte.

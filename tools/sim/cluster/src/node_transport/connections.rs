@@ -8,24 +8,24 @@ use coronet_server::node::{ConnId, ConnKind, CoreId};
 use coronet_sim::Rng;
 
 use super::NodeTransport;
-use crate::sim::peer_network::PipeEnd;
+use crate::peer_network::PipeEnd;
 
 /// Receives what a node sends to a client.
-pub(in crate::sim) trait ClientEnd {
+pub(crate) trait ClientEnd {
     fn on_bytes(&self, bytes: &[u8]);
     fn on_disconnect(&self);
 }
 
 /// The remote side of a connection.
-pub(in crate::sim) enum RemoteEnd {
+pub(crate) enum RemoteEnd {
     Client(Weak<dyn ClientEnd>),
     /// This node's end of a connection to another node.
     Peer(PipeEnd),
 }
 
-pub(in crate::sim) struct Connection {
+pub(crate) struct Connection {
     core: CoreId,
-    pub(in crate::sim) remote: RemoteEnd,
+    pub(crate) remote: RemoteEnd,
     /// The core applies backpressure: received bytes wait in `unread`.
     is_paused: bool,
     unread: VecDeque<Vec<u8>>,
@@ -35,14 +35,14 @@ pub(in crate::sim) struct Connection {
 }
 
 impl Connection {
-    pub(in crate::sim) fn new(core: CoreId, remote: RemoteEnd, now: Nanos) -> Self {
+    pub(crate) fn new(core: CoreId, remote: RemoteEnd, now: Nanos) -> Self {
         let unread = VecDeque::new();
         Connection { core, remote, is_paused: false, unread, last_inbound: now, last_outbound: now }
     }
 }
 
 impl NodeTransport {
-    pub(in crate::sim) fn set_paused(self: &Rc<Self>, conn: ConnId, paused: bool) {
+    pub(crate) fn set_paused(self: &Rc<Self>, conn: ConnId, paused: bool) {
         let is_resumed = {
             let mut connections = self.connections.borrow_mut();
             let Some(connection) = connections.get_mut(&conn) else { return };
@@ -87,7 +87,7 @@ impl NodeTransport {
         matches!(connections.get(&conn), Some(Connection { remote: RemoteEnd::Peer(_), .. }))
     }
 
-    pub(in crate::sim) fn move_connection(self: &Rc<Self>, conn: ConnId, from: CoreId, to: CoreId) {
+    pub(crate) fn move_connection(self: &Rc<Self>, conn: ConnId, from: CoreId, to: CoreId) {
         let Some(old) = self.node_core(from) else { return };
         let kind = match self.connections.borrow().get(&conn) {
             Some(Connection { core, remote: RemoteEnd::Peer(_), .. }) if *core == from => {
@@ -113,7 +113,7 @@ impl NodeTransport {
     }
 
     /// Accepts a client on a random core. `None`: the node is not up.
-    pub(in crate::sim) fn connect(
+    pub(crate) fn connect(
         self: &Rc<Self>,
         client: Weak<dyn ClientEnd>,
         kind: ConnKind,
@@ -130,7 +130,7 @@ impl NodeTransport {
         Some(conn)
     }
 
-    pub(in crate::sim) fn send_to_node(self: &Rc<Self>, conn: ConnId, bytes: Vec<u8>) {
+    pub(crate) fn send_to_node(self: &Rc<Self>, conn: ConnId, bytes: Vec<u8>) {
         for chunk in self.split_randomly(bytes) {
             let delay = self.draw_delay(30);
             let at = match self.connections.borrow_mut().get_mut(&conn) {
@@ -146,7 +146,7 @@ impl NodeTransport {
         }
     }
 
-    pub(in crate::sim) fn receive_chunk(self: &Rc<Self>, conn: ConnId, chunk: Vec<u8>) {
+    pub(crate) fn receive_chunk(self: &Rc<Self>, conn: ConnId, chunk: Vec<u8>) {
         let core = self.connections.borrow().get(&conn).map(|connection| connection.core);
         if let Some(left) = core.and_then(|core| self.remaining_stall(core)) {
             let this = Rc::clone(self);
@@ -163,7 +163,7 @@ impl NodeTransport {
         self.receive(conn, &chunk);
     }
 
-    pub(in crate::sim) fn send_output(self: &Rc<Self>, conn: ConnId, bytes: Vec<u8>) {
+    pub(crate) fn send_output(self: &Rc<Self>, conn: ConnId, bytes: Vec<u8>) {
         let pipe = match self.connections.borrow().get(&conn) {
             Some(Connection { remote: RemoteEnd::Peer(pipe), .. }) => Some(*pipe),
             _ => None,
@@ -196,7 +196,7 @@ impl NodeTransport {
     }
 
     /// Closes a connection from the node's side. Bytes sent before still arrive.
-    pub(in crate::sim) fn close_connection(self: &Rc<Self>, conn: ConnId) {
+    pub(crate) fn close_connection(self: &Rc<Self>, conn: ConnId) {
         let Some(connection) = self.connections.borrow_mut().remove(&conn) else { return };
         if let Some(node) = self.node_core(connection.core) {
             node.disconnect(conn);
@@ -216,7 +216,7 @@ impl NodeTransport {
 
     /// A client closes its connection. What it sent before waits in the node's socket, also while
     /// the node is paused.
-    pub(in crate::sim) fn hang_up(self: &Rc<Self>, conn: ConnId) {
+    pub(crate) fn hang_up(self: &Rc<Self>, conn: ConnId) {
         let connection = self.connections.borrow().get(&conn).map(|c| (c.core, c.last_inbound));
         let Some((core, last_inbound)) = connection else { return };
         let delay =
@@ -229,7 +229,7 @@ impl NodeTransport {
     }
 
     /// The remote side resets a connection. Bytes in flight are lost in both directions.
-    pub(in crate::sim) fn disconnect(self: &Rc<Self>, conn: ConnId) {
+    pub(crate) fn disconnect(self: &Rc<Self>, conn: ConnId) {
         let Some(connection) = self.connections.borrow_mut().remove(&conn) else { return };
         if let Some(node) = self.node_core(connection.core) {
             node.disconnect(conn);
@@ -246,7 +246,7 @@ impl NodeTransport {
 }
 
 /// Splits sent bytes as a stream may: one chunk in two of three cases, else several.
-pub(in crate::sim) fn split_randomly(rng: &mut Rng, bytes: Vec<u8>) -> Vec<Vec<u8>> {
+pub(crate) fn split_randomly(rng: &mut Rng, bytes: Vec<u8>) -> Vec<Vec<u8>> {
     if rng.below(3) > 0 {
         return if bytes.is_empty() { Vec::new() } else { vec![bytes] };
     }

@@ -8,7 +8,7 @@
 mod connections;
 mod timed_cores;
 
-pub(in crate::sim) use connections::{ClientEnd, Connection, RemoteEnd, split_randomly};
+pub(crate) use connections::{ClientEnd, Connection, RemoteEnd, split_randomly};
 pub use timed_cores::{CpuModel, Usage};
 
 use std::cell::{Cell, RefCell};

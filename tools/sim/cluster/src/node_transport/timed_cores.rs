@@ -12,7 +12,7 @@ use std::time::Duration;
 use coronet_server::node::{ConnId, CoreId, CoreMessage, OutputState};
 
 use super::NodeTransport;
-use crate::sim::service_times::{PeerTraffic, ServiceTimes};
+use crate::service_times::{PeerTraffic, ServiceTimes};
 
 /// Connections with output in most turns; `perf/counts` would count the growth of their list.
 const EXPECTED_OUTPUTS: usize = 8;

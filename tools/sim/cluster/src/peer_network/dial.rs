@@ -9,14 +9,14 @@ use coronet_lsm::env::Env;
 use coronet_server::node::ConnKind;
 
 use super::{Endpoint, PeerNetwork, Pipe, PipeEnd};
-use crate::sim::node_transport::NodeTransport;
-use crate::sim::peers::Dial;
+use crate::node_transport::NodeTransport;
+use crate::peers::Dial;
 
 /// Time until a dial over a cut link fails.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl PeerNetwork {
-    pub(in crate::sim) fn dial(
+    pub(crate) fn dial(
         self: &Rc<Self>,
         from: usize,
         network: &Rc<NodeTransport>,

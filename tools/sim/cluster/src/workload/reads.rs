@@ -1,4 +1,4 @@
-//! Reads of the clients, checked against the [`model`](crate::sim::model).
+//! Reads of the clients, checked against the [`model`](crate::model).
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use coronet_net::codec::{GetReply, KeyListBuf, ListBody, ListPage, MultiGetResul
 use coronet_net::{Op, RequestHeader, Status};
 
 use super::{KEY_PREFIX, Workload};
-use crate::sim::client::{Client, Reply};
-use crate::sim::model::WriteMode;
+use crate::client::{Client, Reply};
+use crate::model::WriteMode;
 
 impl Workload {
     pub async fn check_key(&self, client: &Client, key: &[u8]) {

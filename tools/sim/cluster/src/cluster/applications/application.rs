@@ -11,7 +11,7 @@ use super::command::{Action, Command, Protocol, Success};
 use super::connections::Connections;
 use super::judge::Judge;
 use super::machine::Machine;
-use crate::sim::record::Lane;
+use crate::record::Lane;
 
 /// Keys that all replicas store before the first fault, and that never change.
 pub(super) const CONSTANT_KEYS: [&str; 3] = ["app/a", "app/b", "app/c"];

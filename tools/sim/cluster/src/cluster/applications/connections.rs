@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use super::command::{Command, Exchange, Failure, Protocol, Response};
 use super::machine::Machine;
 use super::{http, library, resp};
-use crate::sim::cluster::requests::{RESPONSE_TIMEOUT, with_timeout};
-use crate::sim::cluster::setup::build_address;
+use crate::cluster::requests::{RESPONSE_TIMEOUT, with_timeout};
+use crate::cluster::setup::build_address;
 
 pub(super) struct Connections {
     machine: Rc<Machine>,

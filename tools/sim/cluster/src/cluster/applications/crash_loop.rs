@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::Applications;
 use super::command::Action;
-use crate::sim::cluster::check::SERVE_TIMEOUT;
-use crate::sim::cluster::world::World;
+use crate::cluster::check::SERVE_TIMEOUT;
+use crate::cluster::world::World;
 
 const CRASHES: usize = 270;
 const PLAIN_KEY: &str = "app/worn";

@@ -12,9 +12,9 @@ use super::command::{Action, Command, Exchange, Protocol};
 use super::connections::Connections;
 use super::ledger::{Conditions, Entry, ReadCheck};
 use super::service;
-use crate::sim::cluster::describe::format_quorum;
-use crate::sim::cluster::history::History;
-use crate::sim::record::{EventKind, Lane};
+use crate::cluster::describe::format_quorum;
+use crate::cluster::history::History;
+use crate::record::{EventKind, Lane};
 
 struct KeyLedger {
     created: Nanos,

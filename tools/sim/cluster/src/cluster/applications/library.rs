@@ -4,7 +4,7 @@ use coronet_net::client::{Client, ClientError, RequestOptions, Sibling};
 use coronet_net::{Mutation, ReplyFlags, TypedValue};
 
 use super::command::{Action, Command, Failure, Response, Success};
-use crate::sim::cluster::history::parse_write_id;
+use crate::cluster::history::parse_write_id;
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {

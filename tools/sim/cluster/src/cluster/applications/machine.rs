@@ -13,9 +13,9 @@ use coronet_sim::SimEnv;
 use tokio::io::DuplexStream;
 use tokio::sync::oneshot;
 
-use crate::sim::cluster::clients::Directory;
-use crate::sim::cluster::setup::build_address;
-use crate::sim::socket;
+use crate::cluster::clients::Directory;
+use crate::cluster::setup::build_address;
+use crate::socket;
 
 pub(super) struct Machine {
     pub env: SimEnv,

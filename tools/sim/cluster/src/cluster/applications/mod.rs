@@ -38,7 +38,7 @@ use super::Options;
 use super::check::SERVE_TIMEOUT;
 use super::hosts::Host;
 use super::world::World;
-use crate::sim::record::Lane;
+use crate::record::Lane;
 
 const APPLICATIONS: usize = 6;
 /// The cluster time may follow smaller errors, in several moves of up to a second.

@@ -3,9 +3,9 @@
 use coronet_net::{ErrorCode, Quorum, QuorumMode};
 
 use super::command::{Action, Exchange, Failure, Protocol, Success};
-use crate::sim::cluster::history::History;
-use crate::sim::cluster::reply_checks::resolve_quorum;
-use crate::sim::cluster::requests::RESPONSE_TIMEOUT;
+use crate::cluster::history::History;
+use crate::cluster::reply_checks::resolve_quorum;
+use crate::cluster::requests::RESPONSE_TIMEOUT;
 
 pub(super) fn find_violation(history: &History, exchange: &Exchange) -> Option<&'static str> {
     match &exchange.response {

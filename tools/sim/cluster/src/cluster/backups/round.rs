@@ -6,10 +6,10 @@ use coronet_net::{Quorum, RequestHeader};
 use futures_util::future::join_all;
 
 use super::BackupOperator;
-use crate::backup::create::{BackupOptions, clean_up_nodes, create_backup};
-use crate::backup::reader::BackupReader;
-use crate::backup::restore::{RestoreOptions, restore_objects};
-use crate::backup::{Destination, Repository, Result, Transport};
+use coronet_backup::create::{BackupOptions, clean_up_nodes, create_backup};
+use coronet_backup::reader::BackupReader;
+use coronet_backup::restore::{RestoreOptions, restore_objects};
+use coronet_backup::{Destination, Repository, Result, Transport};
 
 pub(super) const SOURCE_KEYSPACE: &str = "backed-up";
 pub const TARGET_KEYSPACE: &str = "restored";

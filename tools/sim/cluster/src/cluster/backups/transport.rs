@@ -10,12 +10,10 @@ use coronet_net::{Limits, Quorum, RequestHeader, Status};
 use coronet_ring::KeyspaceId;
 use coronet_sim::SimEnv;
 
-use crate::backup::{Destination, Transport};
-use crate::sim::NodeTransport;
-use crate::sim::cluster::clients::Directory;
-use crate::sim::cluster::requests::{
-    RESPONSE_TIMEOUT, build_strict_consistency, connect, with_timeout,
-};
+use crate::NodeTransport;
+use crate::cluster::clients::Directory;
+use crate::cluster::requests::{RESPONSE_TIMEOUT, build_strict_consistency, connect, with_timeout};
+use coronet_backup::{Destination, Transport};
 
 /// Two siblings together exceed this limit, so they are restored in parts.
 const MAX_VALUE_BYTES: usize = 2 * super::round::VALUE_BYTES;

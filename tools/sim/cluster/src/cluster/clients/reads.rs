@@ -7,12 +7,12 @@ use coronet_lsm::env::{Env, Nanos};
 use coronet_net::{Consistency, Quorum};
 
 use super::{ClientState, Clients, HeldContext, KEY_PREFIX};
-use crate::sim::Client;
-use crate::sim::cluster::availability::{Ending, MajorityRequest};
-use crate::sim::cluster::history::{KeyStyle, ReadResult, format_key, parse_write_id};
-use crate::sim::cluster::requests::{self, GetRequest, GetResult, RESPONSE_TIMEOUT, with_timeout};
-use crate::sim::cluster::world::PARTITIONS;
-use crate::sim::cluster::{describe, reply_checks};
+use crate::Client;
+use crate::cluster::availability::{Ending, MajorityRequest};
+use crate::cluster::history::{KeyStyle, ReadResult, format_key, parse_write_id};
+use crate::cluster::requests::{self, GetRequest, GetResult, RESPONSE_TIMEOUT, with_timeout};
+use crate::cluster::world::PARTITIONS;
+use crate::cluster::{describe, reply_checks};
 
 impl Clients {
     fn draw_read_options(&self, key: &[u8]) -> (Quorum, Consistency) {

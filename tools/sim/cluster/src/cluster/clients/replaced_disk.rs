@@ -7,9 +7,9 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::Quorum;
 
 use super::Clients;
-use crate::sim::cluster::history::{KeyStyle, ReadResult};
-use crate::sim::cluster::requests::{self, GetRequest, connect};
-use crate::sim::{Client, NodeTransport};
+use crate::cluster::history::{KeyStyle, ReadResult};
+use crate::cluster::requests::{self, GetRequest, connect};
+use crate::{Client, NodeTransport};
 
 /// Longer than the rebuild of a simulated node without further faults.
 const REBUILD_TIME: Duration = Duration::from_millis(300);

@@ -30,7 +30,7 @@ use super::history::History;
 use super::pace::Pace;
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
 use super::world::World;
-use crate::sim::Reply;
+use crate::Reply;
 use consumer::Consumer;
 
 const PREFIX: &str = "feed/";

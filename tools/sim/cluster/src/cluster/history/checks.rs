@@ -8,10 +8,10 @@ use coronet_sim::Rng;
 
 use super::super::cart;
 use super::{History, KeyStyle, Outcome, ReadResult, StalenessSample, Write, WriteId};
-use crate::sim::checkers::pbs::{self, ReadAfterWrite};
-use crate::sim::checkers::session::{KnownWrite, Session};
-use crate::sim::checkers::staleness::{Setting, Staleness};
-use crate::sim::checkers::{Kind, Op, linear, regular};
+use crate::checkers::pbs::{self, ReadAfterWrite};
+use crate::checkers::session::{KnownWrite, Session};
+use crate::checkers::staleness::{Setting, Staleness};
+use crate::checkers::{Kind, Op, linear, regular};
 
 /// Bound on the states that the linearizability check visits.
 const MAX_STATES: usize = 200_000;

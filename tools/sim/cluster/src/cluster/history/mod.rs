@@ -22,11 +22,11 @@ use coronet_sim::Rng;
 
 use super::activity::Activity;
 use super::availability::{Disturbances, Ending, MajorityRequest};
-use crate::sim::checkers::Op;
-use crate::sim::checkers::pbs::ReadAfterWrite;
-use crate::sim::checkers::session::{KnownWrite, Session};
-use crate::sim::checkers::staleness::{Setting, Staleness};
-use crate::sim::record::{EventKind, Lane, Recorder};
+use crate::checkers::Op;
+use crate::checkers::pbs::ReadAfterWrite;
+use crate::checkers::session::{KnownWrite, Session};
+use crate::checkers::staleness::{Setting, Staleness};
+use crate::record::{EventKind, Lane, Recorder};
 
 pub type WriteId = u64;
 

@@ -81,7 +81,7 @@ impl History {
 
     /// Whether `covering`, which covers write `id`, must supersede all its dots. A context has no
     /// tokens: it misses the twin of a retry that neither its read nor its quorum has met.
-    pub(in crate::sim::cluster) fn must_supersede(&self, covering: &Write, id: WriteId) -> bool {
+    pub(in crate::cluster) fn must_supersede(&self, covering: &Write, id: WriteId) -> bool {
         self.has_one_dot(id)
             || self.writes.get(&id).is_some_and(|old| self.is_known_to(old, covering))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::items::Items;
 use super::{COLLECTION_INTERVALS, cut_off_host};
-use crate::sim::cluster::world::World;
+use crate::cluster::world::World;
 
 /// Repair intervals within which the other nodes must elect a leader and collect a tombstone.
 const MAX_ABSENT_INTERVALS: u32 = 20;

@@ -10,12 +10,12 @@ use coronet_net::{Consistency, Op, Quorum, RequestHeader, Status};
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef};
 use coronet_sim::{Rng, SimEnv};
 
-use crate::sim::cluster::check::HealedCluster;
-use crate::sim::cluster::clients::Directory;
-use crate::sim::cluster::history::History;
-use crate::sim::cluster::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
-use crate::sim::cluster::world::{PARTITIONS, World};
-use crate::sim::{Client, NodeTransport};
+use crate::cluster::check::HealedCluster;
+use crate::cluster::clients::Directory;
+use crate::cluster::history::History;
+use crate::cluster::requests::{self, GetRequest, RESPONSE_TIMEOUT, connect, with_timeout};
+use crate::cluster::world::{PARTITIONS, World};
+use crate::{Client, NodeTransport};
 
 const ITEMS_PER_INTERVAL: u32 = 6;
 /// Large enough for the items of a run to fill several SSTables.
@@ -49,7 +49,7 @@ impl Region {
     }
 }
 
-pub(in crate::sim::cluster) struct Items {
+pub(in crate::cluster) struct Items {
     env: SimEnv,
     rng: RefCell<Rng>,
     regions: Vec<Region>,
@@ -66,7 +66,7 @@ fn format_key(item: usize) -> String {
 
 impl Items {
     /// Starts to add items; each has a task of its own.
-    pub(in crate::sim::cluster) fn start(
+    pub(in crate::cluster) fn start(
         world: &mut World,
         interval: Duration,
         needs_majority: bool,
@@ -94,11 +94,11 @@ impl Items {
         items
     }
 
-    pub(in crate::sim::cluster) fn list_keys(&self) -> Vec<Vec<u8>> {
+    pub(in crate::cluster) fn list_keys(&self) -> Vec<Vec<u8>> {
         (0..self.count()).map(|item| format_key(item).into_bytes()).collect()
     }
 
-    pub(in crate::sim::cluster) fn stop(&self) {
+    pub(in crate::cluster) fn stop(&self) {
         self.is_stopped.set(true);
     }
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use super::items::Items;
 use super::{COLLECTION_INTERVALS, QueueRun, check_items, draw_victim};
-use crate::sim::cluster::feed::{FeedRun, RunKind};
-use crate::sim::cluster::relays::Relays;
-use crate::sim::cluster::world::World;
-use crate::sim::cluster::{Options, membership};
+use crate::cluster::feed::{FeedRun, RunKind};
+use crate::cluster::relays::Relays;
+use crate::cluster::world::World;
+use crate::cluster::{Options, membership};
 
-pub(in crate::sim::cluster) fn run(world: &mut World, options: &Options) {
+pub(in crate::cluster) fn run(world: &mut World, options: &Options) {
     let has_stale_nodes = options.stale_after.is_some();
     let interval = world.settings().repair_interval;
     world.partner = Some(Box::new(world.draw_partner(options)));

@@ -5,12 +5,12 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_ring::{Conflicts, Expiry, KeyspaceId, ObjectRef};
 
-use crate::sim::cluster::backups::TARGET_KEYSPACE;
-use crate::sim::cluster::check::{HealedCluster, decode_visible_values};
-use crate::sim::cluster::history::{KeyRules, KeyStyle, format_key};
-use crate::sim::cluster::workloads::Workloads;
-use crate::sim::cluster::world::World;
-use crate::sim::cluster::{leftovers, membership};
+use crate::cluster::backups::TARGET_KEYSPACE;
+use crate::cluster::check::{HealedCluster, decode_visible_values};
+use crate::cluster::history::{KeyRules, KeyStyle, format_key};
+use crate::cluster::workloads::Workloads;
+use crate::cluster::world::World;
+use crate::cluster::{leftovers, membership};
 
 /// Comparisons before a difference is a violation; the relays compare the regions once per minute.
 const MAX_COMPARISONS: usize = 4;
