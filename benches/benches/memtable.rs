@@ -1,8 +1,10 @@
 //! Memtable: inserts, overwrites, point reads and iteration.
 
-use coronet_benches::{build_key, build_value, scatter_bits};
+mod data;
+
 use coronet_lsm::{EntryKind, EntryRef, Memtable, Seq, key_hash};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use data::{build_key, build_value, scatter_bits};
 use std::hint::black_box;
 
 const KEY_COUNT: u64 = 50_000;

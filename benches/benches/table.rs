@@ -1,12 +1,14 @@
 //! SSTables on the simulated disk: CPU time of writes, point reads and merging cursors.
 #![allow(clippy::expect_used)] // a bench may panic
 
-use coronet_benches::{build_key, build_value, scatter_bits};
+mod data;
+
 use coronet_lsm::read::{CursorOptions, MergeCursor, Source, TableCursor};
 use coronet_lsm::table::{Lookup, Table, TableWriter, VirtualTable};
 use coronet_lsm::{BlockCache, EntryKind, EntryRef, Options, Seq, TableUid, key_hash};
 use coronet_sim::{Sim, SimEnv};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use data::{build_key, build_value, scatter_bits};
 use std::hint::black_box;
 use std::path::PathBuf;
 use std::rc::Rc;

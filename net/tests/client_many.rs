@@ -1,9 +1,4 @@
 //! MULTI_GET and listings over several data cores.
-#![allow(clippy::unwrap_used)]
-
-// Each test program uses only part of the module.
-#[allow(dead_code)]
-mod fake;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +7,8 @@ use coronet_net::client::{Client, ClientError, ListOptions, Position};
 use coronet_net::codec::{ListEntry, ListPageWriter, MultiGetWriter, ReplySibling, Request};
 use coronet_net::{ErrorCode, Op, ReplyFlags, ReplyHeader, Status};
 use coronet_ring::{Expiry, Hlc, PartitionId, PartitionMap};
-use fake::{FakeConn, FakeNode, NodeConfig, encode_frame};
+
+use crate::fake::{FakeConn, FakeNode, NodeConfig, encode_frame};
 
 #[tokio::test]
 async fn multi_get_is_split_by_core_and_reassembled_in_order() {

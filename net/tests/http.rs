@@ -1,5 +1,4 @@
 //! The HTTP front end between a client's bytes and a node's frames.
-#![allow(clippy::unwrap_used)]
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,6 +1,5 @@
 //! Checks `docs/openapi.json` against the HTTP front end: each documented parameter, status and
 //! schema is real, and no status is missing.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
 //! Peer messages: round trips, damage detection, and a byte example.
-#![allow(clippy::unwrap_used)] // a failure here is the test's failure
 
 use coronet_net::fuzz;
 use coronet_net::peer::{MessageError, PeerMessage};

@@ -1,5 +1,4 @@
 //! The RESP front end between a Redis client's bytes and a node's frames.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

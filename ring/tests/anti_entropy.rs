@@ -1,5 +1,4 @@
 //! Sessions between two replicas whose copies have diverged.
-#![allow(clippy::unwrap_used)] // a failure here is the test's failure
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,5 @@
 //! Placement tables are balanced, rack-aware, deterministic, and change with few moves.
 
-#![allow(clippy::unwrap_used)] // in helpers: a failure there is the test's failure
-
 use std::collections::BTreeSet;
 
 use coronet_ring::placement::table::{PlacedNode, PlacementTable, PlacementTableError};

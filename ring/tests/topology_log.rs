@@ -3,7 +3,6 @@
 //! the faults end the cluster can change again.
 //!
 //! `CORONET_SIM_SEED=7` or `0..10000` selects the seeds.
-#![allow(clippy::unwrap_used)] // in helpers: a failure is the test's failure
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,30 +11,11 @@ use coronet_ring::topology::Command;
 use coronet_ring::topology::log::{Output, TopologyLog};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, Topology};
 
+use crate::rng::Rng;
+
 const DEFAULT_SEEDS: Range<u64> = 0..100;
 const STEPS_PER_SEED: usize = 5000;
 const TICK_MICROS: u64 = 50_000;
-
-/// SplitMix64, the only source of randomness.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn draw_below(&mut self, end: usize) -> usize {
-        (self.next() % end as u64) as usize
-    }
-
-    fn is_hit(&mut self, chance: u64) -> bool {
-        self.next() % 100 < chance
-    }
-}
 
 fn to_placed_node(node: NodeId) -> PlacedNode {
     PlacedNode { id: node, rack: format!("r{}", node.0 % 3), weight: 1 }
@@ -114,7 +94,7 @@ impl World {
     }
 
     fn tick_node(&mut self, id: NodeId) {
-        let random = self.rng.next();
+        let random = self.rng.next_u64();
         let up: BTreeSet<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.log.is_some()).map(|(id, _)| *id).collect();
         let reachable: BTreeSet<NodeId> =
@@ -174,7 +154,7 @@ impl World {
     }
 
     fn crash_node(&mut self, id: NodeId) {
-        let torn = self.rng.next() as usize;
+        let torn = self.rng.next_u64() as usize;
         let node = self.nodes.get_mut(&id).unwrap();
         node.log = None;
         // A torn write of the state must never decode as a complete state.
@@ -273,7 +253,7 @@ impl World {
     }
 
     fn run_step(&mut self) {
-        self.now += self.rng.next() % TICK_MICROS;
+        self.now += self.rng.next_u64() % TICK_MICROS;
         let id = self.pick_node();
         match self.rng.draw_below(1000) {
             0..380 => self.deliver_message(),

@@ -137,7 +137,7 @@ def main() -> None:
     out.mkdir(parents=True)
     write_api(crates, out / "api")
     write_programs(args.source, Path(__file__).parent / "programs", out)
-    print(f"add {out / 'mod.rs'} to `releases!` in tools/tests/released_programs.rs")
+    print(f"add {out / 'mod.rs'} to `releases!` in tools/tests/releases/programs.rs")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 //! Fuzz targets for all parsers of untrusted bytes.
 //!
 //! A target accepts any input and panics if it finds a bug. The fuzzer is in `fuzz/`, outside the
-//! workspace; `tools/tests/fuzz_corpus.rs` runs its corpus.
+//! workspace; `tools/tests/bad_input/fuzz_corpus.rs` runs its corpus.
 
 use std::error::Error;
 use std::path::Path;

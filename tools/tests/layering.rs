@@ -9,6 +9,22 @@ use std::path::{Path, PathBuf};
 const TOP_DIRS: [&str; 10] =
     ["ring/", "lsm/", "net/", "server/", "tools/", "benches/", "perf/", "docs/", "fuzz/", ".ci/"];
 
+/// Each after those that it may depend on.
+const LIBRARIES: [&str; 9] =
+    ["probe", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
+
+/// Each module of `tools/src` except `cli`, and the other modules that it may import.
+const TOOL_IMPORTS: [(&str, &[&str]); 8] = [
+    ("common", &[]),
+    ("legacy", &["common", "bench"]),
+    ("bench", &["common", "legacy"]),
+    ("files", &["common"]),
+    ("offline", &["common", "legacy"]),
+    ("lab", &["common", "bench", "fixed_bytes"]),
+    ("sim_load", &["bench"]),
+    ("fuzz", &["bench", "files"]),
+];
+
 fn find_workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("workspace root")
 }
@@ -82,8 +98,11 @@ fn crates_depend_only_on_the_layers_below() {
         ("lsm", ("lsm", &["probe"])),
         ("net", ("net", &["ring"])),
         ("server", ("server", &["probe", "ring", "lsm", "net"])),
-        ("sim", ("tools/sim", &["lsm"])),
-        ("tools", ("tools", &["probe", "ring", "lsm", "net", "server", "sim"])),
+        ("backup", ("tools/backup", &["probe", "ring", "lsm", "net"])),
+        ("relay", ("tools/relay", &["probe", "ring", "net"])),
+        ("sim", ("tools/sim/env", &["lsm"])),
+        ("sim-cluster", ("tools/sim/cluster", &LIBRARIES[..LIBRARIES.len() - 1])),
+        ("tools", ("tools", &LIBRARIES)),
         ("benches", ("benches", &["ring", "lsm", "net", "server", "sim"])),
     ]);
     for (name, (dir, may_use)) in allowed {
@@ -114,6 +133,73 @@ fn all_forms_of_dependencies_are_recognized() {
     assert_eq!(parse_dependencies(test_dependency), Vec::<String>::new());
 }
 
+/// Returns the first segment of each path that leaves a top-level module through the root of its
+/// crate. `depth` is the number of modules between the root and the code, 1 for `src/a/mod.rs`.
+fn find_root_imports(text: &str, depth: usize) -> Vec<String> {
+    let code: Vec<_> = text.lines().filter_map(|line| line.split("//").next()).collect();
+    let code = code.join("\n");
+    // In a module of tests, `super` is the file itself.
+    let outside_tests = code.split("mod tests {").next().unwrap_or_default();
+    let to_root = "super::".repeat(depth);
+    let paths = code.split("crate::").skip(1).chain(outside_tests.split(&to_root).skip(1));
+    paths
+        .map(|path| path.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect())
+        .collect()
+}
+
+#[test]
+fn nothing_outside_cli_imports_cli_and_tools_import_only_what_is_listed() {
+    let sources = find_workspace_root().join("tools/src");
+    for file in find_files(&sources, ".rs") {
+        let path = file.strip_prefix(&sources).expect("under tools/src").with_extension("");
+        let modules: Vec<_> = path.iter().filter_map(|part| part.to_str()).collect();
+        let module = modules[0];
+        if ["lib", "bin", "cli"].contains(&module) {
+            continue;
+        }
+        let row = TOOL_IMPORTS.iter().find(|(name, _)| *name == module);
+        let (_, may_use) = row.unwrap_or_else(|| panic!("add {module} to TOOL_IMPORTS"));
+        let depth = modules.iter().filter(|name| **name != "mod").count();
+        for used in find_root_imports(&fs::read_to_string(&file).expect("read source"), depth) {
+            assert!(
+                used == module || may_use.contains(&used.as_str()),
+                "{} must not import `crate::{used}`: use only {may_use:?}, one per statement",
+                to_relative_path(&file)
+            );
+        }
+    }
+}
+
+#[test]
+fn all_forms_of_root_imports_are_recognized() {
+    assert_eq!(find_root_imports("use crate::cli::exit; // crate::lab", 1), ["cli"]);
+    assert_eq!(find_root_imports("use super::super::cli;\nuse super::near;", 2), ["cli"]);
+    assert_eq!(find_root_imports("mod tests { use super::*; use crate::cli; }", 1), ["cli"]);
+    assert_eq!(find_root_imports("use crate::{cli, lab};", 1), [""]);
+}
+
+/// Cargo ignores a file that the `main.rs` of a test program does not declare.
+#[test]
+fn every_test_file_is_part_of_its_program() {
+    let mut programs = find_files(&find_workspace_root(), "main.rs");
+    programs.retain(|main| to_relative_path(main).contains("/tests/"));
+    assert!(programs.len() > 5, "found {} test programs, expected more than 5", programs.len());
+    for main in programs {
+        let text = fs::read_to_string(&main).expect("read source");
+        for entry in fs::read_dir(main.with_file_name("")).expect("read directory") {
+            let path = entry.expect("entry").path();
+            let is_module =
+                path.extension().is_some_and(|end| end == "rs") || path.join("mod.rs").exists();
+            let line = format!("mod {};", path.file_stem().unwrap_or_default().display());
+            assert!(
+                !is_module || path == main || text.contains(&line),
+                "add `{line}` to {}",
+                to_relative_path(&main)
+            );
+        }
+    }
+}
+
 #[test]
 fn only_rt_names_the_runtime() {
     let allowed =
@@ -130,7 +216,7 @@ fn only_rt_names_the_runtime() {
 
 #[test]
 fn only_clients_name_async_sockets() {
-    for dir in ["ring/src", "lsm/src", "tools/sim/src", "server/src/node", "net/src"] {
+    for dir in ["ring/src", "lsm/src", "tools/sim/env/src", "server/src/node", "net/src"] {
         for file in find_files(&find_workspace_root().join(dir), ".rs") {
             if !to_relative_path(&file).starts_with("net/src/client") {
                 let words = ["tokio::", "std::net::Tcp", "std::os::fd"];

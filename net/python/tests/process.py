@@ -1,7 +1,7 @@
 """Runs `coronetd` and `coronet` for tests.
 
 `CORONETD` and `CORONET` name the programs. `NODE_ADDRESSES` has five loopback addresses, separated
-by commas, each with three free ports in a row. `tools/tests/commands_process/python.rs` sets them.
+by commas, each with three free ports in a row. `tools/tests/process/python.rs` sets them.
 """
 
 import os

@@ -1,12 +1,7 @@
 //! The client and a standalone node: pipelining, retries, limits.
-#![allow(clippy::unwrap_used, clippy::disallowed_types, clippy::disallowed_methods)]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod retries;
-
-// Each test program uses only part of the module.
-#[allow(dead_code)]
-#[path = "../fake/mod.rs"]
-mod fake;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +12,8 @@ use coronet_net::client::{Client, ClientError, RequestOptions, blocking};
 use coronet_net::codec::{Request, RouteReply, StatsReply};
 use coronet_net::{Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, Status};
 use coronet_ring::{CoreId, Epoch, Hlc, NodeId, PartitionMap};
-use fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest};
+
+use crate::fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest};
 
 /// Returns the key as the value of every read, and accepts every write.
 async fn serve_requests(mut conn: FakeConn) {

@@ -6,7 +6,7 @@ use coronet_net::client::RequestOptions;
 use coronet_net::{ErrorCode, RequestFlags, RequestHeader};
 use coronet_ring::Expiry;
 
-use crate::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on};
 use crate::fake::{NodeConfig, ReceivedRequest};
 
 const HOUR_MICROS: u64 = 3_600_000_000;

@@ -7,7 +7,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::Client;
 use coronet_ring::NodeId;
 
-use crate::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on};
 use crate::fake::ReceivedRequest;
 
 const REFUSE: Action = Action::Refuse(ErrorCode::NotEnoughReplicas);

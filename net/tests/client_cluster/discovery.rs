@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
 use coronet_ring::{Epoch, NodeId};
 
-use crate::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on};
 use crate::fake::{FakeConn, FakeNode, NodeConfig};
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_ring::NodeId;
 
-use crate::cluster::{Action, Cluster, find_key_on};
+use super::cluster::{Action, Cluster, find_key_on};
 use crate::fake::NodeConfig;
 
 #[tokio::test]

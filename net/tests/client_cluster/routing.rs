@@ -3,7 +3,7 @@
 use coronet_net::client::ClientError;
 use coronet_ring::{Epoch, NodeId};
 
-use crate::cluster::{Action, Cluster, find_replicas};
+use super::cluster::{Action, Cluster, find_replicas};
 
 #[tokio::test]
 async fn request_goes_to_the_first_replica_of_its_key() {

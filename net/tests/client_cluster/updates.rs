@@ -9,7 +9,7 @@ use coronet_net::codec::{GetReplyWriter, PutReply, ReplySibling, Request};
 use coronet_net::{ErrorCode, Op};
 use coronet_ring::{Expiry, Hlc};
 
-use crate::cluster::{Action, Cluster};
+use super::cluster::{Action, Cluster};
 use crate::fake::ReceivedRequest;
 
 /// The siblings of one key, numbered in order of arrival. A context is the highest number seen.

@@ -1,5 +1,4 @@
 //! Frames and bodies: round trips, damage detection, limits.
-#![allow(clippy::unwrap_used)]
 
 mod limits;
 mod multi_get;

@@ -4,7 +4,7 @@ use coronet_net::codec::{GetReplyWriter, PutBody, PutReply, ReplySibling, Reques
 use coronet_net::{Mutation, MutationOp, Op, RequestFlags, Status, TypedValue};
 use coronet_ring::{Expiry, Hlc};
 
-use crate::frames::{encode_reply, encode_request};
+use super::frames::{encode_reply, encode_request};
 
 pub fn encode_requests() -> Vec<(&'static str, Vec<u8>)> {
     let fields = Mutation::assign_fields([("city", "rome"), ("name", "ann")]);

@@ -7,8 +7,8 @@ use coronet_net::{Op, Status, TypedValue};
 use coronet_ring::feed::position::FeedOrigin;
 use coronet_ring::{Conflicts, Expiry, Hlc, KeyspaceId};
 
-use crate::data_types::write_typed_value;
-use crate::frames::{encode_reply, encode_request};
+use super::data_types::write_typed_value;
+use super::frames::{encode_reply, encode_request};
 
 const WRITTEN_AT: Hlc = Hlc(0x0102);
 

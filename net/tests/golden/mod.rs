@@ -1,5 +1,4 @@
 //! Checks `docs/protocol-vectors.json` and `docs/internals/PROTOCOL.md` against this crate.
-#![allow(clippy::unwrap_used)]
 
 mod bodies;
 mod data_types;

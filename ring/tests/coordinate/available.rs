@@ -3,8 +3,8 @@
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, QuorumSize};
 
-use crate::KEY;
-use crate::world::{World, build_get_request, build_put_request, decode_values};
+use crate::coordinate::KEY;
+use crate::coordinate::world::{World, build_get_request, build_put_request, decode_values};
 
 const AVAILABLE: QuorumSize = QuorumSize::AVAILABLE;
 

@@ -11,7 +11,7 @@ use coronet_ring::coordinate::quorum::{
 };
 use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 
-use crate::world::build_get_request;
+use crate::coordinate::world::build_get_request;
 
 /// An object written by 65,535 actors, the limit of a version vector.
 fn encode_object(first_actor: u64) -> Vec<u8> {

@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::world::build_put_request;
+use crate::coordinate::world::build_put_request;
 
 /// What becomes of an open request.
 #[derive(Debug, Clone)]

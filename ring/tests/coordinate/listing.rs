@@ -4,7 +4,7 @@ use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize};
 use proptest::prelude::*;
 
-use crate::world::{World, build_put_request};
+use crate::coordinate::world::{World, build_put_request};
 
 fn format_key(n: usize) -> Vec<u8> {
     format!("k{n:03}").into_bytes()

@@ -1,6 +1,5 @@
 //! Coordinators in a simulated cluster: every combination of N, R, W and unreachable replicas, and
 //! a network that loses, duplicates and reorders messages.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // in helpers: a failure is the test's failure
 
 mod available;
 mod copies;

@@ -12,7 +12,7 @@ use coronet_ring::coordinate::quorum::{
 };
 use coronet_ring::{Actor, Dot, Hlc, NodeId, Object};
 
-use crate::world::{build_get_request, build_put_request};
+use crate::coordinate::world::{build_get_request, build_put_request};
 
 struct MovingWrite {
     coordinator: PutCoordinator,

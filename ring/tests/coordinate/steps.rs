@@ -11,7 +11,7 @@ use coronet_ring::causality::update::{
 use coronet_ring::coordinate::preface::Preface;
 use coronet_ring::{Actor, Conflicts, Dot, Expiry, Hlc, ObjectRef, Token, select_visible};
 
-use crate::world::Rng;
+use crate::rng::Rng;
 
 /// Microseconds.
 const NOW: u64 = 1_000_000_000;

@@ -36,7 +36,7 @@ impl WatchedCluster {
         self.sent_bytes = 0;
         for from in (0..count).cycle().take(rounds * count) {
             self.now += ROUND_MICROS / count as u64;
-            let random = self.cluster.rng.next();
+            let random = self.cluster.rng.next_u64();
             let gossip = &self.cluster.nodes[from];
             let mut messages = self.liveness[from].start_round(gossip, self.now, random);
             for (target, message) in gossip.start_round(random) {

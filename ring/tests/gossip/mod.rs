@@ -1,5 +1,4 @@
 //! Nodes that gossip over a lossy simulated network converge in about log2 N rounds.
-#![allow(clippy::unwrap_used)] // in helpers: a failure is the test's failure
 
 mod codec;
 mod detection;
@@ -18,18 +17,7 @@ use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::{Conflicts, Epoch, Incarnation, NodeId, PlacementTable, Topology};
 use proptest::prelude::*;
 
-/// SplitMix64, the only source of randomness.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-}
+use crate::rng::Rng;
 
 fn format_address(n: usize) -> String {
     format!("10.0.0.{n}:4721")
@@ -93,7 +81,7 @@ impl Cluster {
     /// Every node starts one exchange; any message may be lost.
     fn run_round(&mut self) {
         for from in 0..self.nodes.len() {
-            let random = self.rng.next();
+            let random = self.rng.next_u64();
             for (target, message) in self.nodes[from].start_round(random) {
                 let to = match target {
                     GossipTarget::Node(id) => id.0 as usize - 1,
@@ -109,7 +97,7 @@ impl Cluster {
     fn run_exchange(&mut self, mut from: usize, mut to: usize, message: Message) {
         let mut next = Some(message);
         while let Some(message) = next {
-            if self.rng.next() % 100 < self.drop_percent {
+            if self.rng.next_u64() % 100 < self.drop_percent {
                 return;
             }
             let mut bytes = Vec::new();
@@ -117,7 +105,7 @@ impl Cluster {
             self.largest = self.largest.max(bytes.len());
             let decoded = Message::decode(&bytes).unwrap();
             assert_eq!(decoded, message);
-            let random = self.rng.next();
+            let random = self.rng.next_u64();
             next = self.nodes[to].on_message(decoded, random, &mut self.events);
             std::mem::swap(&mut from, &mut to);
         }

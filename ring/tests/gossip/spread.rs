@@ -20,7 +20,7 @@ fn measure_spread(mut cluster: Cluster, choose_partner: impl Fn(&Gossip, u64) ->
             rounds += 1;
             assert!(rounds < 100 * TRIALS, "the news does not spread");
             for from in 0..has_news.len() {
-                let to = choose_partner(&cluster.nodes[from], cluster.rng.next());
+                let to = choose_partner(&cluster.nodes[from], cluster.rng.next_u64());
                 if has_news[from] != has_news[to] {
                     cluster.run_exchange(from, to, cluster.nodes[from].build_summary());
                 }

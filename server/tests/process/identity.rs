@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::Path;
 
-use super::process::{Node, build_command, create_dir, reserve_port};
-use super::{connect_pinned, wait_until};
+use crate::support::{Node, build_command, create_dir, reserve_port};
+use crate::topology::{connect_pinned, wait_until};
 
 /// Starts one of the initial nodes, which know each other by host name. Its log is beside `dir`.
 fn start_node(dir: &Path, peer_port: u16, peer_ports: &[u16], replicas: &str) -> Node {

@@ -1,7 +1,4 @@
 //! The real `coronetd` on loopback: start, stop, kill, change of cores, refusals.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod process;
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -14,7 +11,9 @@ use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
 use coronet_server::daemon::DevCommand;
-use process::{
+
+use crate::support;
+use crate::support::{
     Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
     reserve_port, run_to_end,
 };
@@ -331,7 +330,7 @@ fn node_serves_on_its_configured_address() {
 fn start_without_settings_keeps_the_data_cores_of_the_directory() {
     let dir = create_dir();
     Node::start(dir.path(), "1").stop();
-    let addr = SocketAddr::from(([127, 0, 0, 1], process::reserve_port()));
+    let addr = SocketAddr::from(([127, 0, 0, 1], support::reserve_port()));
     let logs = create_dir();
     let log = logs.path().join("log");
     let child = build_command()

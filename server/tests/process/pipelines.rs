@@ -1,7 +1,4 @@
 //! Pipelines that exceed the buffers of sockets, or whose replies exceed the memory of the node.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod process;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -9,7 +6,8 @@ use std::net::{Shutdown, TcpStream};
 use coronet_net::RequestHeader;
 use coronet_net::codec::{Hello, Request};
 use coronet_ring::CoreId;
-use process::{Node, PROCESS_TIMEOUT, build_command, create_dir, reserve_cluster_ports};
+
+use crate::support::{Node, PROCESS_TIMEOUT, build_command, create_dir, reserve_cluster_ports};
 
 /// Each request and each reply of a long pipeline has about this size.
 const PAYLOAD_BYTES: usize = 20_000;

@@ -1,6 +1,5 @@
 //! `coronetd` refuses to start on an old kernel, without `io_uring`, or with too few file
 //! descriptors.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::io;
 use std::os::unix::process::CommandExt;

@@ -1,6 +1,4 @@
 //! `coronetd` as a child process.
-// Each test program uses a part of this module.
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};

@@ -1,8 +1,5 @@
 //! `coronetd` and its surroundings: systemd, log rotation, limits, a log that is not read, a parent
 //! that is killed, variables of other programs.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod process;
 
 use std::io::{PipeReader, Read, Write};
 use std::net::TcpListener;
@@ -12,7 +9,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
-use process::{
+
+use crate::support::{
     Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
     reserve_port, run_to_end,
 };

@@ -1,8 +1,4 @@
 //! Nodes join and leave a cluster of processes while clients write and read.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod identity;
-mod process;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,8 +11,9 @@ use coronet_net::{Quorum, QuorumMode};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, NodeId, PartitionMap, PlacedNode, Replication, Topology};
-use process::{Node, build_command, create_dir, reserve_port};
 use tempfile::TempDir;
+
+use crate::support::{Node, build_command, create_dir, reserve_port};
 
 /// Generous, because the machine may run other tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -120,7 +117,7 @@ impl Nodes {
 }
 
 /// A client that sends all requests to one node.
-fn connect_pinned(node: &Node) -> Client {
+pub fn connect_pinned(node: &Node) -> Client {
     Client::connect_with(
         client::Client::builder().pinned().request_timeout(WAIT_TIMEOUT),
         node.addr.to_string(),
@@ -128,7 +125,7 @@ fn connect_pinned(node: &Node) -> Client {
     .unwrap()
 }
 
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
         assert!(started.elapsed() < WAIT_TIMEOUT, "timed out: {what}");

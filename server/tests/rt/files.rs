@@ -1,5 +1,5 @@
 //! Files of the runtime on a real disk.
-#![allow(clippy::unwrap_used, clippy::type_complexity)] // a failure here is the test's failure
+#![allow(clippy::type_complexity)]
 
 use std::future::{Future, poll_fn};
 use std::io;

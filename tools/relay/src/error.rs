@@ -1,5 +1,6 @@
 //! Why a step of the relay has failed, and how often that is logged.
 
+use coronet_net::client::ClientError;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -76,5 +77,14 @@ impl FailureLog {
             self.next_line.set(env.now() + MIN_LOG_INTERVAL);
             env.log(&format!("{}; retrying; {error}", self.summary));
         }
+    }
+}
+
+impl From<ClientError> for RelayError {
+    fn from(error: ClientError) -> Self {
+        RelayError::Call(match error.code() {
+            Some(_) => error.to_string(),
+            None => format!("{error}; check that node and the network"),
+        })
     }
 }

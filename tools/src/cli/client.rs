@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anstream::eprintln;
-use coronet_net::client::{Client, ClientBuilder, ClientError, ReplyInfo, RequestOptions};
-use coronet_net::{ErrorCode, QuorumMode, ReplyFlags};
+use coronet_net::ReplyFlags;
+use coronet_net::client::{Client, ClientBuilder, ReplyInfo, RequestOptions};
 
 use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
 use crate::common::client_error::CHECK_PORT_ADVICE;
@@ -117,24 +117,6 @@ impl Store for RemoteStore {
 mod tests {
     use super::*;
 
-    fn build_server_error(code: ErrorCode, possibly_applied: bool) -> ClientError {
-        ClientError::Server { code, text: String::new(), possibly_applied }
-    }
-
-    #[test]
-    fn possibly_applied_errors_exit_in_doubt() {
-        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, false)), Exit::Unavailable);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, true)), Exit::InDoubt);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, true)), Exit::InDoubt);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, false)), Exit::InDoubt);
-        assert_eq!(to_exit(&ClientError::ConnectionLost { possibly_applied: true }), Exit::InDoubt);
-        assert_eq!(
-            to_exit(&ClientError::ConnectionLost { possibly_applied: false }),
-            Exit::Unavailable
-        );
-        assert_eq!(to_exit(&ClientError::Timeout { possibly_applied: false }), Exit::InDoubt);
-    }
-
     #[test]
     fn reply_info_names_exactly_the_flags_set() {
         use coronet_ring::{Epoch, NodeId};
@@ -160,13 +142,5 @@ mod tests {
                 assert_eq!(text.contains(other), other == word, "{text}");
             }
         }
-    }
-
-    #[test]
-    fn server_errors_map_to_exit_codes() {
-        assert_eq!(to_exit(&build_server_error(ErrorCode::DiskFull, false)), Exit::Unavailable);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::BadContext, false)), Exit::Usage);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::Corruption, false)), Exit::Data);
-        assert_eq!(to_exit(&build_server_error(ErrorCode::Unsupported, false)), Exit::Failed);
     }
 }

@@ -121,3 +121,34 @@ fn map_code_to_exit(code: ErrorCode) -> Exit {
         | ErrorCode::Unknown(_) => Exit::Failed,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build_server_error(code: ErrorCode, possibly_applied: bool) -> ClientError {
+        ClientError::Server { code, text: String::new(), possibly_applied }
+    }
+
+    #[test]
+    fn possibly_applied_errors_exit_in_doubt() {
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, false)), Exit::Unavailable);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Busy, true)), Exit::InDoubt);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, true)), Exit::InDoubt);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::InDoubt, false)), Exit::InDoubt);
+        assert_eq!(to_exit(&ClientError::ConnectionLost { possibly_applied: true }), Exit::InDoubt);
+        assert_eq!(
+            to_exit(&ClientError::ConnectionLost { possibly_applied: false }),
+            Exit::Unavailable
+        );
+        assert_eq!(to_exit(&ClientError::Timeout { possibly_applied: false }), Exit::InDoubt);
+    }
+
+    #[test]
+    fn server_errors_map_to_exit_codes() {
+        assert_eq!(to_exit(&build_server_error(ErrorCode::DiskFull, false)), Exit::Unavailable);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::BadContext, false)), Exit::Usage);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Corruption, false)), Exit::Data);
+        assert_eq!(to_exit(&build_server_error(ErrorCode::Unsupported, false)), Exit::Failed);
+    }
+}

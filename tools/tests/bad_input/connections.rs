@@ -2,10 +2,6 @@
 //! thousands of half-open connections. The server must return an error or close the connection, and
 //! continue to serve.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -17,7 +13,8 @@ use coronet_net::{
     ErrorCode, FrameWriter, Limits, Op, ParseOutcome, ReplyFrame, RequestHeader, Status,
 };
 use coronet_ring::CoreId;
-use support::{Random, Server, expect_success};
+
+use crate::support::{Random, Server, expect_success};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_REPLY_BYTES: u32 = 64 << 20;

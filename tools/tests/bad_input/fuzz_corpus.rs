@@ -1,6 +1,5 @@
 //! Runs all fuzz targets on their corpus and on reproducible mutations of it. `fuzz/run.sh`
 //! searches for new inputs.
-#![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,4 @@
 //! `coronet sst`, `wal` and `manifest` on valid and damaged files.
-#![allow(clippy::unwrap_used)] // a failed step fails the test
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -1,13 +1,11 @@
 //! Administrative commands: checkpoints, scrub and quarantine.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use support::{Server, build_command, expect_success, run_coronet};
+use crate::support;
+use crate::support::{Server, build_command, expect_success, run_coronet};
 
 /// With memtables of 1 MiB, the 19 MiB of a test create SSTables.
 const SETTINGS: [(&str, &str); 1] = [("CORONET_MEMORY_MEMTABLE", "1 MiB")];

@@ -1,13 +1,11 @@
 //! Output and exit codes of the `coronet` commands.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::io::Write;
 use std::process::Stdio;
 
-use support::{Random, Server, build_command, expect_success, find_free_addresses, run_coronet};
+use crate::support::{
+    Random, Server, build_command, expect_success, find_free_addresses, run_coronet,
+};
 
 fn parse_json(bytes: &[u8]) -> serde_json::Value {
     serde_json::from_slice(bytes).expect("JSON")

@@ -2,8 +2,8 @@
 
 use coronet_net::{Mutation, TypedValue};
 
-use super::cluster::{Cluster, with_all_replicas};
 use super::{expect_failure, run_line, start_node};
+use crate::cluster::{Cluster, with_all_replicas};
 
 #[test]
 fn mutations_build_a_map_that_get_prints_as_json() {

@@ -1,8 +1,5 @@
 //! `coronet datadir` on the data directories of real servers: contents of the small files, and
 //! reports of damaged, truncated, empty, zeroed, newer, foreign, missing and unknown files.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +7,8 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{Server, expect_success, find_free_addresses, run_coronet};
+
+use crate::support::{Server, expect_success, find_free_addresses, run_coronet};
 
 const METADATA_FILES: [&str; 3] = ["node", "clean_shutdown", "cluster"];
 const UNUSED_ADDR: &str = "127.0.0.1:1";

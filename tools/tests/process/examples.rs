@@ -1,22 +1,17 @@
 //! Runs the examples of the client library on a cluster of processes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "../../net/examples/merge_function.rs"]
+#[path = "../../../net/examples/merge_function.rs"]
 #[allow(dead_code)]
 mod merge_function;
-#[path = "support/proxies.rs"]
-mod proxies;
-#[path = "../../net/examples/shopping_cart.rs"]
+#[path = "../../../net/examples/shopping_cart.rs"]
 #[allow(dead_code)] // the test never calls the example's `main`
 mod shopping_cart;
-mod support;
 
 use std::collections::BTreeSet;
 
 use coronet_net::client::{Client, GetResponse};
+
+use crate::cluster;
 
 fn collect_cart_values(response: &GetResponse) -> BTreeSet<&str> {
     response.siblings.iter().map(|sibling| std::str::from_utf8(&sibling.value).unwrap()).collect()

@@ -2,16 +2,12 @@
 //! writes resume when space is freed. The data directory is on a small ext4 image on a loop device;
 //! mounting it needs root, otherwise the test is skipped.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use support::{Random, Server, build_command, expect_success, run_coronet};
+use crate::support::{Random, Server, build_command, expect_success, run_coronet};
 
 const DISK_BYTES: u64 = 768 << 20;
 /// Size of a file that is deleted to free space.

@@ -4,16 +4,12 @@
 //! point. After a restart `coronet verify` compares the value of each key in the journal with its
 //! file.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use support::{Random, Server, build_command, run_coronet};
+use crate::support::{Random, Server, build_command, run_coronet};
 
 const KILL_ROUNDS: usize = 20;
 const TREE_FILES: u64 = 250;

@@ -1,14 +1,12 @@
 //! `coronet lab` and `coronet trace` with real nodes.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod support;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Output, Stdio};
 
 use coronet_net::client::blocking::Client;
-use support::{Random, Server, build_command, expect_success, run_coronet};
+
+use crate::support::{Random, Server, build_command, expect_success, run_coronet};
 
 fn decode_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

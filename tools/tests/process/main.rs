@@ -1,4 +1,5 @@
-//! Commands of `coronet` and the Python client, against real nodes.
+//! Tests that run `coronet` and `coronetd` as processes. A filter selects a file: `cargo test
+//! --workspace --test process kill9::`.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
 
 #[path = "../support/cluster.rs"]
@@ -8,18 +9,30 @@ mod proxies;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod admin;
 mod availability;
 mod backup;
 mod bench;
+mod cli;
+mod clusters;
 mod data_types;
+mod datadir;
+mod examples;
 mod feed;
+mod full_disk;
+mod keyspaces;
+mod kill9;
+mod lab;
 mod legacy;
 mod membership;
+mod network_cut;
 mod operations;
 mod ordering;
 mod python;
 mod regions;
 mod removal;
+mod repair;
+mod security;
 mod training;
 mod upgrade;
 mod verbs;

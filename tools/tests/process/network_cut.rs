@@ -1,21 +1,15 @@
 //! Network partitions between processes: both sides continue to serve, and after healing each key
 //! has exactly the values that were written.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/proxies.rs"]
-mod proxies;
-mod support;
-
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ClientError, FeedStart, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, QuorumMode, ReplyFlags};
+
+use crate::cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
+use crate::support;
 
 /// Keys that are read from all replicas after healing.
 const READ_KEYS: u32 = 24;

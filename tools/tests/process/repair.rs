@@ -1,23 +1,17 @@
 //! Anti-entropy between processes: replicas get what they have missed without hints or reads.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/proxies.rs"]
-mod proxies;
-mod support;
-
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, with_all_replicas, with_strict_quorum};
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::report::{HintStatus, NodeStatus};
-use support::{expect_success, run_coronet};
+
+use crate::cluster;
+use crate::cluster::{Cluster, with_all_replicas, with_strict_quorum};
+use crate::support::{expect_success, run_coronet};
 
 const KEYS: u32 = 300;
 

@@ -1,8 +1,13 @@
-//! What earlier releases rely on: their frozen samples, and the fixed bytes of public formats.
+//! What earlier releases rely on: their frozen samples and programs, and the fixed bytes of public
+//! formats.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
 
+#[path = "../support/cluster.rs"]
+mod cluster;
 #[path = "../../../server/tests/fixed_bytes/mod.rs"]
 mod fixed_bytes;
+#[path = "../support/proxies.rs"]
+mod proxies;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -10,6 +15,7 @@ mod cluster_bytes;
 mod newer_files;
 mod operator_bytes;
 mod peer_bytes;
+mod programs;
 mod stored_bytes;
 
 use std::process::Command;

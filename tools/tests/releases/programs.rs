@@ -1,19 +1,12 @@
 //! Compiles and runs the frozen Rust programs of each release (`docs/using/RUST_API.md`). If this
 //! file does not compile, a released item was removed or changed: restore it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/proxies.rs"]
-mod proxies;
-mod support;
-
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use support::{Background, find_free_addresses};
+use crate::cluster;
+use crate::support::{Background, find_free_addresses};
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases");
 /// Tells a child process which program it is.
@@ -41,8 +34,8 @@ macro_rules! releases {
 }
 
 releases! {
-    release_57a38a05: "../../server/tests/releases/57a38a05/programs/mod.rs",
-    release_4d45d51d: "../../server/tests/releases/4d45d51d/programs/mod.rs",
+    release_57a38a05: "../../../server/tests/releases/57a38a05/programs/mod.rs",
+    release_4d45d51d: "../../../server/tests/releases/4d45d51d/programs/mod.rs",
 }
 
 impl Release {
@@ -50,7 +43,7 @@ impl Release {
     fn build_command(&self, program: &str, args: &[&str]) -> Command {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.env(PROGRAM_VARIABLE, format!("{} {program}", self.path)).args(args);
-        command.args(["run_as_program", "--exact", "--ignored", "--nocapture"]);
+        command.args(["programs::run_as_program", "--exact", "--ignored", "--nocapture"]);
         command
     }
 

@@ -21,7 +21,7 @@ use coronet_ring::{
     Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling, Subpartition,
 };
 
-use crate::world::{DEADLINE, build_get_request, build_put_request};
+use crate::coordinate::world::{DEADLINE, build_get_request, build_put_request};
 
 fn build_replica_set(replicas: u128, fallbacks: u128) -> ReplicaSet {
     let peer = |n: u128| Peer { node: NodeId(n), rack: n as u16, alive: true };

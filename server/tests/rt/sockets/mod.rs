@@ -1,12 +1,12 @@
 //! Sockets and messages of the runtime, with real TCP clients.
-#![allow(clippy::unwrap_used, clippy::type_complexity)] // a failure here is the test's failure
+#![allow(clippy::type_complexity)]
 
 mod messages;
 mod moving;
 
-#[path = "../../examples/support/echo_handler.rs"]
+#[path = "../../../examples/support/echo_handler.rs"]
 mod echo_handler;
-#[path = "../../examples/support/responder.rs"]
+#[path = "../../../examples/support/responder.rs"]
 mod responder;
 
 use std::cell::{Cell, RefCell};

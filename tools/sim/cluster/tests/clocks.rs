@@ -1,5 +1,4 @@
 //! Three simulated nodes with wrong clocks.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,9 +1,7 @@
 //! Simulated clusters uphold their guarantees under faults of nodes, network, disks and clocks.
 //!
 //! `CORONET_SIM_SEED=7` repeats one seed, `1000..2000` runs other ones.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
@@ -14,6 +12,8 @@ use coronet_sim_cluster::checkers::staleness::Staleness;
 use coronet_sim_cluster::cluster::fault::{ALL, Fault, MEMBERSHIP};
 use coronet_sim_cluster::cluster::operations::{Operation, StepSelection};
 use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade};
+
+use crate::parallel::map_seeds;
 
 /// Coverage marks that the seeds of this file do not reach.
 const RARE_MARKS: [Mark; 7] = [
@@ -55,29 +55,24 @@ fn check_seed(seed: u64) -> Report {
 
 #[test]
 fn clusters_pass_all_checkers_and_coverage_marks() {
-    let acknowledged = Cell::new(0);
-    let marks = RefCell::new(BTreeSet::new());
-    for_each_seed(0..200, |seed| {
+    let results = map_seeds(0..200, |seed| {
         let report = check_seed(seed);
-        acknowledged.set(acknowledged.get() + report.acknowledged);
-        marks.borrow_mut().extend(report.marks.into_keys());
+        (report.acknowledged, report.marks)
     });
     if std::env::var("CORONET_SIM_SEED").is_ok() {
         return;
     }
-    assert!(
-        acknowledged.get() > 500,
-        "{} writes were acknowledged, expected over 500",
-        acknowledged.get()
-    );
+    let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
+    assert!(acknowledged > 500, "{acknowledged} writes were acknowledged, expected over 500");
+    let marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
-    let unreached: Vec<_> = expected.filter(|mark| !marks.borrow().contains(mark)).collect();
+    let unreached: Vec<_> = expected.filter(|mark| !marks.contains(mark)).collect();
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
 }
 
 #[test]
 fn nodes_go_forward_and_back_under_faults_until_the_version_is_raised() {
-    for_each_seed(0..16, |seed| {
+    map_seeds(0..16, |seed| {
         let report = upgrade::run(seed);
         println!("seed {seed}: {} writes, {} faults", report.acknowledged, report.faults);
         assert!(
@@ -91,7 +86,7 @@ fn nodes_go_forward_and_back_under_faults_until_the_version_is_raised() {
 
 #[test]
 fn deleted_queue_items_are_collected_and_never_return() {
-    for_each_seed(0..12, |seed| {
+    map_seeds(0..12, |seed| {
         // The default interval takes 20 times as long.
         let repair_interval = (seed > 0).then_some(3);
         let nodes = Some(3 + seed as usize % 2);
@@ -104,7 +99,7 @@ fn deleted_queue_items_are_collected_and_never_return() {
 
 #[test]
 fn large_values_and_many_hints_pass_links_of_limited_bandwidth() {
-    for_each_seed(0..3, |seed| {
+    map_seeds(0..3, |seed| {
         let report = run(seed, &Options { is_bulk: true, ..Options::default() });
         assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
     });
@@ -112,7 +107,7 @@ fn large_values_and_many_hints_pass_links_of_limited_bandwidth() {
 
 #[test]
 fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
-    for_each_seed(0..3, |seed| {
+    map_seeds(0..3, |seed| {
         let options = Options {
             is_queue: true,
             nodes: Some(3 + seed as usize % 3),
@@ -127,7 +122,7 @@ fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
 
 #[test]
 fn two_regions_converge_and_collect_without_resurrecting_items() {
-    for_each_seed(0..2, |seed| {
+    map_seeds(0..2, |seed| {
         let options = Options {
             is_queue: true,
             has_regions: true,
@@ -156,7 +151,7 @@ fn random_seeds_pass() {
 fn failing_random_seed_is_printed_and_repeatable() {
     let bug = Bug::AckOneShort;
     let fresh = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "random_seeds_pass"])
+        .args(["--exact", "cluster::random_seeds_pass"])
         .env("CORONET_SIM_BUG", bug.name())
         .env_remove("CORONET_SIM_SEED")
         .output()
@@ -206,7 +201,7 @@ fn cluster_survives_each_fault_alone() {
 fn nodes_join_leave_and_are_removed_amid_crashes() {
     let faults = Some([&MEMBERSHIP[..], &[Fault::Rebalance, Fault::Power]].concat());
     let options = Options { nodes: Some(4), faults, millis: Some(12_000), ..Options::default() };
-    for_each_seed(0..8, |seed| {
+    map_seeds(0..8, |seed| {
         assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
     });
 }
@@ -245,7 +240,7 @@ fn node_known_through_others_is_not_suspected() {
 /// waited for responses that they could not send.
 #[test]
 fn restarted_node_is_used_within_one_second() {
-    for_each_seed(0..40, |seed| {
+    map_seeds(0..40, |seed| {
         let downtime = Duration::from_millis(500 + seed % 8 * 1_500);
         let found = recovery_time::measure_restart(seed, downtime);
         // A start waits up to 500 ms for its links.

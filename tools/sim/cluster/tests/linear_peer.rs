@@ -1,6 +1,5 @@
 //! Compares the linearizability checker with that of the model checker `stateright` on small random
 //! histories. The latter has no memoization and tracks precedence per client instead of timestamps.
-#![allow(clippy::unwrap_used)]
 
 use coronet_sim::Rng;
 use coronet_sim_cluster::checkers::linear::{Verdict, check_register};

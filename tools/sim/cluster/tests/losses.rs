@@ -1,5 +1,4 @@
 //! Histories in which a rebuild or the return of a stale node must tell ghosts from only copies.
-#![allow(clippy::unwrap_used)] // a failure here is the test's failure
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

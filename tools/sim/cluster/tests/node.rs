@@ -1,7 +1,6 @@
 //! A simulated node retains every acknowledged write. Clients read and write over real frames; the
 //! node is killed or loses power at random points and restarts, sometimes with another number of
 //! cores.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::cell::RefCell;
 use std::path::Path;

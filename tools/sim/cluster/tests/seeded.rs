@@ -1,7 +1,6 @@
 //! Tests the checkers of the cluster simulation: each seeded bug (`coronet_probe::Bug`) is found
 //! within a bounded number of seeds that pass without it.
 #![cfg(debug_assertions)]
-#![allow(clippy::expect_used)]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

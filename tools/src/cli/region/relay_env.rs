@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use anstream::eprintln;
-use coronet_net::client::{Client, ClientError};
+use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
 
 use crate::common::login::Login;
@@ -21,15 +21,6 @@ pub(super) struct TokioRelayEnv {
 impl TokioRelayEnv {
     pub(super) fn new() -> Self {
         TokioRelayEnv { started_at: Instant::now() }
-    }
-}
-
-impl From<ClientError> for RelayError {
-    fn from(error: ClientError) -> Self {
-        RelayError::Call(match error.code() {
-            Some(_) => error.to_string(),
-            None => format!("{error}; check that node and the network"),
-        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The command line on a cluster, and what replies and logs report about replication.
 
 use super::*;
+use crate::support;
 
 #[test]
 fn too_few_nodes_for_n_are_reported_in_log_status_and_errors() {

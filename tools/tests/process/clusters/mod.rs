@@ -1,25 +1,17 @@
 //! Clusters of processes whose nodes are killed, stopped and restarted under load.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 mod commands;
 mod monitoring;
-
-#[path = "../support/cluster.rs"]
-mod cluster;
-#[path = "../support/proxies.rs"]
-mod proxies;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 use coronet_net::client::blocking::Client;
 use coronet_net::client::{ListOptions, RequestOptions};
 use coronet_net::{ErrorCode, Quorum, ReplyFlags};
+
+use crate::cluster::{Cluster, wait_until, with_all_replicas, with_strict_quorum};
 
 fn with_quorum(r_and_w: u8) -> RequestOptions {
     RequestOptions::new().r(Quorum(r_and_w)).w(Quorum(r_and_w))

@@ -9,8 +9,8 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_net::report::NodeStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::cluster::{Cluster, wait_until};
-use super::support::{Server, expect_success, find_free_addresses, run_coronet};
+use crate::cluster::{Cluster, wait_until};
+use crate::support::{Server, expect_success, find_free_addresses, run_coronet};
 
 fn fetch_status(addr: &str) -> NodeStatus {
     serde_json::from_slice(&expect_success(addr, &["top", "--json"])).expect("a status")

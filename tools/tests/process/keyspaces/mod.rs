@@ -1,26 +1,19 @@
 //! Keyspaces on clusters of processes: created on one node, used on others, received by nodes that
 //! were down, and preserved across restarts.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 mod commands;
-
-#[path = "../support/cluster.rs"]
-mod cluster;
-#[path = "../support/proxies.rs"]
-mod proxies;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cluster::{Cluster, wait_until, with_strict_quorum};
 use coronet_net::ErrorCode;
 use coronet_net::Quorum;
 use coronet_net::client::RequestOptions;
 use coronet_net::client::blocking::Client;
+
+use crate::cluster::{Cluster, wait_until, with_strict_quorum};
+use crate::support;
 
 fn make_key(n: u32) -> Vec<u8> {
     format!("key/{n:05}").into_bytes()

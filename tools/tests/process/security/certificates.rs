@@ -3,9 +3,9 @@
 use coronet_server::config::Config;
 use coronet_server::security::{NodeTls, TlsFiles};
 
-use super::cluster::wait_until;
-use super::support::find_free_addresses;
 use super::{ADMIN, Site, wait_for_log};
+use crate::cluster::wait_until;
+use crate::support::find_free_addresses;
 
 fn is_refused(site: &Site, cert: &str) -> bool {
     !site.run_command(&format!("ping --ca ca.crt --cert {cert}")).status.success()

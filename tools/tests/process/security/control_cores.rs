@@ -5,8 +5,8 @@ use coronet_net::client::blocking::Client;
 use coronet_server::rt::executor::available_cpus;
 
 use super::Site;
-use super::cluster::{wait_until, with_strict_quorum};
-use super::support::find_free_addresses;
+use crate::cluster::{wait_until, with_strict_quorum};
+use crate::support::find_free_addresses;
 
 /// Enough keys to reach every control core.
 fn list_keys() -> impl Iterator<Item = Vec<u8>> {

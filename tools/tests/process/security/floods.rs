@@ -6,10 +6,10 @@ use coronet_net::peer::HandshakeError;
 use coronet_ring::NodeId;
 use coronet_server::security::FairQueue;
 
-use super::cluster::wait_until;
 use super::peers::claim_node_id;
-use super::support::find_free_addresses;
 use super::{ADMIN, Site};
+use crate::cluster::wait_until;
+use crate::support::find_free_addresses;
 
 #[test]
 fn idle_connections_do_not_close_the_peer_port() {

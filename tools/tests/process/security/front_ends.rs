@@ -3,8 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::support::find_free_addresses;
 use super::{SHOP, Site};
+use crate::support::find_free_addresses;
 
 #[test]
 fn each_http_request_needs_its_own_credentials() {

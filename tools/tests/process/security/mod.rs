@@ -1,12 +1,4 @@
 //! TLS, users and rights against real nodes, set up with `coronet certs` and `coronet user`.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
-
-#[path = "../support/cluster.rs"]
-mod cluster;
-#[path = "../support/proxies.rs"]
-mod proxies;
-#[path = "../support/mod.rs"]
-mod support;
 
 mod certificates;
 mod control_cores;
@@ -25,8 +17,11 @@ use std::time::Duration;
 use coronet_net::client::tls::{load_config, load_mutual_config};
 use coronet_net::client::{Client, ClientBuilder, blocking};
 use rustls::{ClientConnection, StreamOwned};
-use support::{Server, find_free_addresses};
 use tempfile::TempDir;
+
+use crate::cluster;
+use crate::support;
+use crate::support::{Server, find_free_addresses};
 
 const ADMIN: &str = "--ca ca.crt --cert user-admin.crt";
 const SHOP: &str = "--ca ca.crt --user shop --password-file password";

@@ -7,9 +7,9 @@ use coronet_ring::{Epoch, Incarnation, NodeId};
 use coronet_server::data_dir::Identity;
 use coronet_server::node::access::NodeName;
 
-use super::cluster::wait_until;
-use super::support::{Server, find_free_addresses, locate_coronetd};
 use super::{ADMIN, Site, wait_for_log};
+use crate::cluster::wait_until;
+use crate::support::{Server, find_free_addresses, locate_coronetd};
 
 fn read_node_id(site: &Site, addr: &str) -> NodeId {
     Identity::parse(&std::fs::read(site.path(addr).join("node")).unwrap()).unwrap().node_id

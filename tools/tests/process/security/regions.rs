@@ -1,8 +1,8 @@
 //! A relay between two regions that have TLS and users.
 
+use super::{ADMIN, SHOP, Site};
 use crate::cluster::wait_until;
 use crate::support::{Background, Server, build_command, find_free_addresses};
-use crate::{ADMIN, SHOP, Site};
 
 fn start_region(site: &Site, addr: &str) -> Server {
     let [peers] = find_free_addresses();

@@ -10,9 +10,9 @@ use coronet_ring::{CoreId, KeyspaceId, NodeId};
 use coronet_server::node::access::{Grant, Scope, User};
 use coronet_server::security::users_file::parse_users;
 
-use super::cluster::wait_until;
-use super::support::Random;
 use super::{ADMIN, SHOP, Site, wait_for_log};
+use crate::cluster::wait_until;
+use crate::support::Random;
 
 #[test]
 fn client_without_a_login_gets_one_error() {

@@ -1,0 +1,14 @@
+//! All tests of the wire format, the client and the front ends, as one program. A filter selects a
+//! file: `cargo test -p coronet-net codec::`.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
+
+mod client;
+mod client_cluster;
+mod client_many;
+mod codec;
+mod fake;
+mod golden;
+mod http;
+mod openapi;
+mod peer;
+mod resp;

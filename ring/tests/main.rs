@@ -1,0 +1,10 @@
+//! All tests of the ring, as one program. A filter selects a file: `cargo test -p coronet-ring
+//! gossip::`.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
+
+mod anti_entropy;
+mod coordinate;
+mod gossip;
+mod placement;
+mod rng;
+mod topology_log;

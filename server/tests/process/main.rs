@@ -1,0 +1,10 @@
+//! Tests that run `coronetd` as a child process.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
+
+mod identity;
+mod node;
+mod pipelines;
+mod preflight;
+mod support;
+mod surroundings;
+mod topology;

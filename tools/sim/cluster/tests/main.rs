@@ -1,0 +1,14 @@
+//! All simulations, as one program. A filter selects a file: `cargo test -p coronet-sim-cluster
+//! seeded::`.
+//!
+//! Seeded bugs and coverage marks are thread-local, so the tests do not affect each other.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
+
+mod clocks;
+mod cluster;
+mod gossip_only;
+mod linear_peer;
+mod losses;
+mod node;
+mod parallel;
+mod seeded;
