@@ -1,0 +1,10 @@
+//! The client and a cluster of scripted nodes.
+
+mod clocks;
+mod cluster;
+mod cut_off;
+mod discovery;
+mod failover;
+mod retries;
+mod routing;
+mod updates;

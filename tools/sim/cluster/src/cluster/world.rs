@@ -1,0 +1,242 @@
+//! The phases of a run: bootstrap, faults under load, healing, final checks.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_probe::{Bug, Watch};
+use coronet_server::config::ClusterSettings;
+use coronet_sim::{Rng, Sim};
+
+use super::Report;
+use super::activity::Activity;
+use super::applications::Applications;
+use super::clients::{Clients, Directory};
+use super::data_types::TypedClients;
+use super::fault::Fault;
+use super::history::History;
+use super::hosts::Host;
+use super::keyspaces::SpecialKeyspace;
+use super::membership::{self, Operator};
+use super::nemesis::{Nemesis, PlannedFault};
+use super::operations::StepSelection;
+use super::pace::Pace;
+use super::requests::connect;
+use crate::peer_network::{NetworkConditions, PeerNetwork};
+use crate::record::Recorder;
+
+pub const PARTITIONS: u32 = 16;
+/// Addresses of hosts differ in one byte.
+pub const MAX_NODES: usize = 250;
+/// Time for the nodes to find each other before the first fault.
+const BOOTSTRAP_TIME: Duration = Duration::from_secs(3);
+/// Longest time to create a keyspace in the new cluster.
+const KEYSPACE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct World {
+    pub sim: Rc<Sim>,
+    pub rng: Rng,
+    pub hosts: Vec<Host>,
+    pub peer_network: Rc<PeerNetwork>,
+    /// The running nodes, as clients find them.
+    pub directory: Directory,
+    pub history: Rc<RefCell<History>>,
+    /// Network conditions without a fault.
+    pub normal_conditions: NetworkConditions,
+    pub recorder: Rc<Recorder>,
+    /// Limit of the nodes for one value, in seeds that write values near it.
+    pub max_value_bytes: Option<usize>,
+    pub(super) special_keyspace: Option<SpecialKeyspace>,
+    pub(super) nemesis: Nemesis,
+    /// Present in runs whose nodes may join or leave.
+    pub(super) operator: Option<Rc<RefCell<Operator>>>,
+    pub(super) watch: Rc<Watch>,
+    pub(super) fault_ids: Vec<u64>,
+    pub(super) has_backups: bool,
+    pub(super) bug: Option<Bug>,
+    pub(super) has_feed: bool,
+    pub(super) chaos_time: Duration,
+    pub(super) is_soak: bool,
+    pub(super) pace: Rc<Pace>,
+    pub(super) client_count: u64,
+    /// Moved into `clients` when they start.
+    pub(super) step_selection: Option<StepSelection>,
+    pub(super) clients: Option<Clients>,
+    pub(super) has_data_types: bool,
+    pub(super) typed_clients: Option<Rc<TypedClients>>,
+    pub(super) has_applications: bool,
+    pub(super) applications: Option<Rc<Applications>>,
+    /// The other region, in the same simulation.
+    pub(super) partner: Option<Box<World>>,
+}
+
+impl World {
+    /// The hosts' settings differ only in their racks.
+    pub(super) fn settings(&self) -> &ClusterSettings {
+        self.hosts[0].settings()
+    }
+
+    /// This cluster and its partner, if any.
+    pub(super) fn regions(&self) -> impl Iterator<Item = &World> {
+        std::iter::once(self).chain(self.partner.as_deref())
+    }
+
+    /// Whether every disk of all regions lasts for the whole run.
+    pub(super) fn has_stable_disks(&self) -> bool {
+        self.regions().all(|region| region.history.borrow().has_stable_disks)
+    }
+
+    pub(super) fn bootstrap(&mut self) {
+        for host in 0..self.hosts.len() {
+            let env = self.hosts[host].env.clone();
+            self.sim.block_on(async move {
+                let created = env.create_dir_all(Path::new("/var")).await;
+                let synced = env.sync_dir(Path::new("/")).await;
+                assert!(created.and(synced).is_ok(), "cannot create /var on a new disk");
+            });
+            self.start_process(host);
+        }
+        self.run_for(BOOTSTRAP_TIME);
+    }
+
+    pub(super) fn create_keyspace(&mut self) {
+        let Some(special) = self.special_keyspace else { return };
+        let env = &self.sim.node_env("clients");
+        let network = self.directory.borrow()[0].clone();
+        let is_created = self.sim.block_on(async {
+            let client = connect(env, &network?).await?;
+            special.create(env, &client, KEYSPACE_TIMEOUT).await.then_some(())
+        });
+        if is_created.is_none() {
+            self.history
+                .borrow_mut()
+                .report_violation(b"", "liveness: a keyspace cannot be created");
+        }
+    }
+
+    pub fn run(&mut self) {
+        self.bootstrap();
+        let workloads = self.start_workloads();
+        let chaos_start = self.sim.elapsed();
+        while let Some(planned) = self.nemesis.take_next_fault() {
+            self.run_until(chaos_start + planned.at);
+            self.inject_fault(&planned);
+        }
+        self.run_until(chaos_start + self.chaos_time);
+        self.heal();
+        workloads.stop(self);
+        workloads.check_results(self);
+    }
+
+    pub(super) fn run_until(&mut self, end: Duration) {
+        self.run_for(end.saturating_sub(self.sim.elapsed()));
+    }
+
+    /// Runs the simulation for a span of virtual time; publishes started nodes and applies due
+    /// recoveries.
+    pub fn run_for(&mut self, time: Duration) {
+        let end = self.sim.elapsed() + time;
+        loop {
+            let left = end.saturating_sub(self.sim.elapsed());
+            if left.is_zero() {
+                break;
+            }
+            self.sim.run_for(left.min(Duration::from_millis(20)));
+            self.update_hosts();
+            self.partner.iter_mut().for_each(|partner| partner.update_hosts());
+        }
+    }
+
+    fn update_hosts(&mut self) {
+        self.publish_started_nodes();
+        membership::retire_hosts(self);
+        let due = self.nemesis.take_due_recoveries(self.sim.elapsed());
+        due.into_iter().for_each(|recovery| recovery.apply(self));
+        self.observe_clocks();
+    }
+
+    fn observe_clocks(&self) {
+        self.applications.iter().for_each(|applications| applications.observe_clocks(&self.hosts));
+    }
+
+    pub(super) fn inject_fault(&mut self, planned: &PlannedFault) {
+        let mut nemesis = self.nemesis.clone();
+        nemesis.inject(self, planned);
+        self.nemesis = nemesis;
+        self.observe_clocks();
+    }
+
+    /// Ends the faults of all regions.
+    pub(super) fn heal(&mut self) {
+        self.nemesis.clear_recoveries();
+        self.operator.iter().for_each(|operator| operator.borrow_mut().is_idle = true);
+        self.peer_network.heal(self.normal_conditions);
+        for at in 0..self.hosts.len() {
+            self.resume_process(at);
+            self.hosts[at].env.hang_disk(Duration::ZERO);
+            if self.has_applications || self.nemesis.has_any(&[Fault::ClockSpike]) {
+                self.hosts[at].env.set_wall_offset(0);
+            }
+            self.repair_disk(at);
+            self.start_process(at);
+        }
+        self.partner.iter_mut().for_each(|partner| partner.heal());
+    }
+
+    fn describe_as_partner(&self) -> String {
+        let replicas = self.settings().effective_replicas();
+        format!(", second region of {} nodes, N={replicas}, {}", self.hosts.len(), self.nemesis)
+    }
+
+    pub fn build_report(&self) -> Report {
+        let history = self.history.borrow();
+        let settings = self.settings();
+        let mut activity = Activity::default();
+        self.regions().for_each(|region| activity.merge(&region.history.borrow().activity));
+        Report {
+            seed: self.sim.seed(),
+            setting: format!(
+                "{} nodes, N={}, {:?}, {} clients{}, {} keys{}, {:?} of {}{}{}",
+                self.hosts.len(),
+                settings.effective_replicas(),
+                settings.quorum_mode,
+                self.client_count,
+                if self.has_applications { " and applications" } else { "" },
+                history.keys().len(),
+                self.special_keyspace.map(|s| format!(" ({s:?})")).unwrap_or_default(),
+                self.chaos_time,
+                self.nemesis,
+                self.partner.as_deref().map(World::describe_as_partner).unwrap_or_default(),
+                self.bug.map(|bug| format!(", bug {bug}")).unwrap_or_default(),
+            ),
+            hash: self.sim.trace_hash(),
+            simulated: self.sim.elapsed(),
+            acknowledged: history.acknowledged,
+            reads: history.reads,
+            faults: self.regions().map(|region| region.nemesis.injected_count()).sum(),
+            activity,
+            marks: self.watch.marks(),
+            fault_ids: self.fault_ids.clone(),
+            events: self.recorder.events(),
+            staleness: history.staleness.clone(),
+            operations: self.clients.as_ref().map(Clients::operations).unwrap_or_default(),
+            millis: u64::try_from(self.chaos_time.as_millis()).unwrap_or(u64::MAX),
+            violations: history.violations.clone(),
+        }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        // Breaks the reference cycles between transports and their nodes and clients.
+        for network in self.directory.borrow().iter().flatten() {
+            network.disconnect_clients();
+        }
+        for host in &self.hosts {
+            let node = host.start_result.borrow_mut().take();
+            drop(node);
+        }
+    }
+}

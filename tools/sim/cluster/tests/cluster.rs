@@ -1,0 +1,409 @@
+//! Simulated clusters uphold their guarantees under faults of nodes, network, disks and clocks.
+//!
+//! `CORONET_SIM_SEED=7` repeats one seed, `1000..2000` runs other ones.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+
+use coronet_probe::{AVAILABLE, Bug, Mark};
+use coronet_sim::for_each_seed;
+use coronet_sim_cluster::checkers::staleness::Staleness;
+use coronet_sim_cluster::cluster::fault::{ALL, Fault, MEMBERSHIP};
+use coronet_sim_cluster::cluster::operations::{Operation, StepSelection};
+use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade};
+
+use crate::parallel::map_seeds;
+
+/// Coverage marks that the seeds of this file do not reach.
+const RARE_MARKS: [Mark; 7] = [
+    // Needs many writes of a key without a read in between.
+    Mark::TooManySiblings,
+    // Needs two concurrent writes of a key whose versions are only on disk.
+    Mark::KeyLocked,
+    // Needs a replica that applies a write after the coordinator has retried on another one.
+    Mark::WriteHasTwoDots,
+    // Needs a node that lost data and retained its incarnation. Nodes of this simulation never stop
+    // cleanly, so each start has a new incarnation.
+    Mark::IncarnationRenewed,
+    // `DamageDropped` and `SumsRecounted` need a damaged block that is read before its disk is
+    // replaced.
+    Mark::DamageDropped,
+    Mark::SumsRecounted,
+    // Needs a power failure in the middle of a WAL write.
+    Mark::TornTail,
+];
+
+/// The seeded bug that `CORONET_SIM_BUG` names; used by the test of failure messages.
+fn read_seeded_bug() -> Option<Bug> {
+    let name = std::env::var("CORONET_SIM_BUG").ok()?;
+    Some(Bug::from_name(&name).expect("a bug of tools/probe/src/bugs.rs"))
+}
+
+fn check_seed(seed: u64) -> Report {
+    let bug = read_seeded_bug();
+    let report = run(seed, &Options { bug, ..Options::default() });
+    let with = bug.map(|bug| format!(" --bug {bug}")).unwrap_or_default();
+    assert!(
+        report.violations.is_empty(),
+        "seed {seed} ({}):\n{}\nrepeat with: coronet sim --seed {seed}{with}",
+        report.setting,
+        report.violations.join("\n")
+    );
+    report
+}
+
+#[test]
+fn clusters_pass_all_checkers_and_coverage_marks() {
+    let results = map_seeds(0..200, |seed| {
+        let report = check_seed(seed);
+        (report.acknowledged, report.marks)
+    });
+    if std::env::var("CORONET_SIM_SEED").is_ok() {
+        return;
+    }
+    let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
+    assert!(acknowledged > 500, "{acknowledged} writes were acknowledged, expected over 500");
+    let marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
+    let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
+    let unreached: Vec<_> = expected.filter(|mark| !marks.contains(mark)).collect();
+    assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
+}
+
+#[test]
+fn nodes_go_forward_and_back_under_faults_until_the_version_is_raised() {
+    map_seeds(0..16, |seed| {
+        let report = upgrade::run(seed);
+        println!("seed {seed}: {} writes, {} faults", report.acknowledged, report.faults);
+        assert!(
+            report.violations.is_empty(),
+            "{}\n{}",
+            report.setting,
+            report.violations.join("\n")
+        );
+    });
+}
+
+#[test]
+fn deleted_queue_items_are_collected_and_never_return() {
+    map_seeds(0..12, |seed| {
+        // The default interval takes 20 times as long.
+        let repair_interval = (seed > 0).then_some(3);
+        let nodes = Some(3 + seed as usize % 2);
+        let options = Options { is_queue: true, nodes, repair_interval, ..Options::default() };
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "{options:?}\n{}", report.violations.join("\n"));
+        assert!(report.marks.contains_key(&Mark::GarbageCollected) || !AVAILABLE);
+    });
+}
+
+#[test]
+fn large_values_and_many_hints_pass_links_of_limited_bandwidth() {
+    map_seeds(0..3, |seed| {
+        let report = run(seed, &Options { is_bulk: true, ..Options::default() });
+        assert!(report.violations.is_empty(), "{}", report.violations.join("\n"));
+    });
+}
+
+#[test]
+fn stale_nodes_stop_no_collection_and_neither_resurrect_nor_lose_items() {
+    map_seeds(0..3, |seed| {
+        let options = Options {
+            is_queue: true,
+            nodes: Some(3 + seed as usize % 3),
+            faults: Some(vec![Fault::Reset]),
+            repair_interval: Some(3),
+            stale_after: Some(3),
+            ..Options::default()
+        };
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
+#[test]
+fn two_regions_converge_and_collect_without_resurrecting_items() {
+    map_seeds(0..2, |seed| {
+        let options = Options {
+            is_queue: true,
+            has_regions: true,
+            nodes: Some(2 + seed as usize),
+            faults: Some(vec![Fault::Kill, Fault::Partition]),
+            repair_interval: Some(3),
+            ..Options::default()
+        };
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
+/// Runs seeds derived from the clock; a failure names its seed.
+#[test]
+fn random_seeds_pass() {
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+    let first = now.as_nanos() as u64 >> 8;
+    for_each_seed(first..first + 10, |seed| {
+        check_seed(seed);
+    });
+}
+
+/// The output of `random_seeds_pass` in continuous integration is enough to repeat the failure.
+#[cfg(debug_assertions)]
+#[test]
+fn failing_random_seed_is_printed_and_repeatable() {
+    let bug = Bug::AckOneShort;
+    let fresh = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "cluster::random_seeds_pass"])
+        .env("CORONET_SIM_BUG", bug.name())
+        .env_remove("CORONET_SIM_SEED")
+        .output()
+        .unwrap();
+    assert!(!fresh.status.success(), "the bug is not found");
+    let text = String::from_utf8_lossy(&fresh.stdout) + String::from_utf8_lossy(&fresh.stderr);
+    let command = text.lines().find_map(|line| line.strip_prefix("repeat with: coronet sim "));
+    let seed = command.and_then(|command| command.strip_suffix(" --bug ack-one-short"));
+    let seed = seed.and_then(|seed| seed.strip_prefix("--seed ")?.parse().ok());
+    let seed: u64 = seed.unwrap_or_else(|| panic!("no seed is printed:\n{text}"));
+    let report = run(seed, &Options { bug: Some(bug), ..Options::default() });
+    assert!(!report.violations.is_empty(), "seed {seed} does not fail again");
+    report.violations.iter().for_each(|line| assert!(text.contains(line), "{line}\n{text}"));
+}
+
+#[test]
+fn same_seed_replays_same_cluster() {
+    // The last two have applications.
+    for seed in [3, 4, 7, 8] {
+        let first = run(seed, &Options::default());
+        assert_eq!(first, run(seed, &Options::default()), "seed={seed}");
+    }
+}
+
+/// Runs three nodes with one kind of fault, which must occur at least once.
+fn assert_survives(fault: Fault, seeds: [u64; 2]) {
+    let mut injected = 0;
+    for seed in seeds {
+        let faults = Some(vec![fault]);
+        let options = Options { nodes: Some(3), faults, millis: Some(8_000), ..Options::default() };
+        let report = run(seed, &options);
+        injected += report.faults;
+        let found = report.violations.join("\n");
+        assert!(report.violations.is_empty(), "seed {seed}, {fault:?}:\n{found}");
+    }
+    assert!(injected > 0, "{fault:?} was never injected");
+}
+
+#[test]
+fn cluster_survives_each_fault_alone() {
+    for (number, fault) in (0..).zip(ALL) {
+        assert_survives(fault, [100 + number, 200 + number]);
+    }
+}
+
+#[test]
+fn nodes_join_leave_and_are_removed_amid_crashes() {
+    let faults = Some([&MEMBERSHIP[..], &[Fault::Rebalance, Fault::Power]].concat());
+    let options = Options { nodes: Some(4), faults, millis: Some(12_000), ..Options::default() };
+    map_seeds(0..8, |seed| {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
+#[test]
+fn n_grows_and_shrinks_amid_crashes() {
+    let faults = Some(vec![Fault::Replicas, Fault::Power, Fault::Partition]);
+    let options = Options { nodes: Some(4), faults, millis: Some(15_000), ..Options::default() };
+    for_each_seed(0..4, |seed| {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    });
+}
+
+/// Regression, seed 106: a frame with a corrupt length stalled its link for minutes.
+#[test]
+fn corrupt_frame_length_does_not_stall_link() {
+    assert_survives(Fault::Corrupt, [106, 206]);
+}
+
+/// Regression: a fallback replica with a slow disk searched for hints between the write of a hint
+/// and its commit, missed it and never searched again. The object was not delivered.
+#[test]
+fn hint_committed_late_is_delivered() {
+    let report = run(7_600_000_786, &Options { nodes: Some(5), ..Options::default() });
+    assert_eq!(report.violations, Vec::<String>::new());
+}
+
+/// Regression: with seven nodes, one suspected another after 1.25 s without a heartbeat through the
+/// others, while a listing was in progress.
+#[test]
+fn node_known_through_others_is_not_suspected() {
+    assert_eq!(run(8_112_000_061, &Options::default()).violations, Vec::<String>::new());
+}
+
+/// Regression: the other nodes dialed a restarted node only after their backoff; until then it
+/// waited for responses that they could not send.
+#[test]
+fn restarted_node_is_used_within_one_second() {
+    map_seeds(0..40, |seed| {
+        let downtime = Duration::from_millis(500 + seed % 8 * 1_500);
+        let found = recovery_time::measure_restart(seed, downtime);
+        // A start waits up to 500 ms for its links.
+        assert!(found.refusals == 0 || found.restarted.as_millis() > 450, "seed {seed}: {found:?}");
+        let slowest = found.restarted.max(found.other);
+        assert!(slowest < Duration::from_secs(1), "seed {seed}, away {downtime:?}: {found:?}");
+    });
+}
+
+#[test]
+fn skipped_fault_preserves_others_and_recording_changes_nothing() {
+    let faults = Some(vec![Fault::Kill, Fault::Partition]);
+    let options = Options { nodes: Some(3), faults, millis: Some(8_000), ..Options::default() };
+    let seed = (0..).find(|seed| run(*seed, &options).fault_ids.len() > 2).unwrap();
+    let whole = run(seed, &options);
+    assert_eq!(run(seed, &Options { record: true, ..options.clone() }).hash, whole.hash);
+    let selected = whole.fault_ids[1];
+    let fault_ids = Some([selected].into());
+    let smaller = run(seed, &Options { fault_ids, record: true, ..options });
+    assert_eq!(smaller.fault_ids, vec![selected]);
+    assert_eq!(smaller.faults, 1);
+    assert!(smaller.events.iter().any(|event| event.text.ends_with(&format!("#{selected}"))));
+}
+
+/// A minimized run preserves the content and the start times of the operations that are left.
+#[test]
+fn skipped_operations_preserve_start_times_of_others() {
+    let options = Options { nodes: Some(3), millis: Some(6_000), ..Options::default() };
+    let mut all_planned = 0;
+    let mut all = 0;
+    let mut all_in_time = 0;
+    // In seed 2 a node is paused throughout, and one write that waits uses up its client's time.
+    for seed in [0, 1, 3, 4, 5, 6] {
+        let whole = run(seed, &options);
+        let chosen = |of: &[Operation]| Options {
+            operations: Some(StepSelection::from_operations(of)),
+            ..options.clone()
+        };
+        let again = run(seed, &chosen(&whole.operations));
+        assert_eq!(again.operations, whole.operations, "seed {seed}");
+        assert_eq!(again.hash, whole.hash, "seed {seed}: selecting all operations changes the run");
+        let mut selected = whole.operations.clone();
+        let mut number = 0;
+        selected.retain(|_| {
+            number += 1;
+            number % 3 != 0
+        });
+        assert!(selected.len() > 10);
+        assert!(selected.len() < whole.operations.len());
+        let left = run(seed, &chosen(&selected)).operations;
+        // A client that waits on a clogged connection may miss the end of the chaos phase.
+        let planned = selected.len();
+        selected.retain(|then| left.iter().any(|now| now.step == then.step));
+        assert_eq!(left.len(), selected.len(), "seed {seed}");
+        assert!(selected.len() * 4 >= planned * 3, "seed {seed}: {} of {planned}", selected.len());
+        all_planned += planned;
+        // A client that waits milliseconds longer for a response starts its next steps late.
+        let pairs = || left.iter().zip(&selected);
+        assert!(pairs().all(|(now, then)| now.step == then.step && now.at >= then.at));
+        let in_time = pairs().filter(|(now, then)| now.at == then.at).count();
+        assert!(in_time * 4 >= selected.len() * 3, "seed {seed}: {in_time} of {}", selected.len());
+        all += selected.len();
+        all_in_time += in_time;
+    }
+    assert!(all * 10 >= all_planned * 9, "{all} of {all_planned}");
+    assert!(all_in_time * 10 >= all * 9, "{all_in_time} of {all}");
+}
+
+/// Where R + W <= N, reads are as stale as message delays and quorums predict, and stale often
+/// enough that a prediction of zero would be refuted.
+#[test]
+fn reads_are_as_stale_as_predicted() {
+    let mut seen = Staleness::default();
+    for seed in 0..120 {
+        let fault_ids = Some(BTreeSet::new());
+        let options =
+            Options { nodes: Some(3), fault_ids, millis: Some(6_000), ..Options::default() };
+        seen.merge(&run(seed, &options).staleness);
+    }
+    println!("{:?}\n{}", seen.sum(), seen.format_table(1).join("\n"));
+    assert_eq!(seen.find_divergence(), None);
+    seen.0.values_mut().for_each(|count| count.expected = 0);
+    assert!(seen.find_divergence().is_some(), "{:?}", seen.sum());
+}
+
+#[test]
+fn change_feed_misses_no_acknowledged_write() {
+    let crashes = [Fault::Power, Fault::Cores, Fault::Partition, Fault::Skew];
+    let faults = [&[][..], &crashes, &[Fault::Join, Fault::Leave], &[Fault::EmptyDisk]];
+    for (seed, faults) in (0..).zip(faults) {
+        let options = Options {
+            has_feed: true,
+            nodes: Some(3),
+            clients: Some(1),
+            millis: Some(8_000),
+            faults: Some(faults.to_vec()),
+            ..Options::default()
+        };
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}, {faults:?}: {:?}", report.violations);
+    }
+}
+
+#[test]
+fn mutations_count_once_despite_partitions_and_crashes() {
+    let options = Options {
+        has_data_types: true,
+        nodes: Some(4),
+        clients: Some(1),
+        millis: Some(8_000),
+        faults: Some(vec![Fault::Partition, Fault::Power, Fault::Pause]),
+        ..Options::default()
+    };
+    for seed in 0..4 {
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+    }
+}
+
+#[test]
+fn backups_under_faults_restore_all_acknowledged_writes() {
+    let options =
+        Options { has_backups: true, clients: Some(1), millis: Some(8_000), ..Options::default() };
+    for seed in 0..4 {
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "seed {seed}: {:#?}", report.violations);
+    }
+}
+
+/// Two bursts on small clusters; the quiet spans are 20 times shorter than by default.
+fn build_soak_options() -> Options {
+    Options {
+        is_soak: true,
+        nodes: Some(1),
+        clients: Some(1),
+        millis: Some(9_000),
+        faults: Some(vec![Fault::Power, Fault::Join]),
+        repair_interval: Some(3),
+        ..Options::default()
+    }
+}
+
+#[test]
+fn soak_run_on_two_regions_passes_with_all_workloads() {
+    let report = run(0, &Options { has_regions: true, ..build_soak_options() });
+    assert_eq!(report.violations, Vec::<String>::new());
+    let activity = report.activity;
+    let counts = [activity.mutations, activity.feed_changes, activity.restores, report.faults];
+    assert!(!counts.contains(&0), "{activity}");
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn soak_run_finds_seeded_bug() {
+    let report = run(4, &Options { bug: Some(Bug::RestoreKeepsDots), ..build_soak_options() });
+    assert!(report.violations.iter().any(|line| line.contains("restore: ")), "{report:?}");
+}
+
+/// Regression: with short cycles, garbage collection dropped the token of an `Idempotency-Key`.
+#[test]
+fn repetition_is_recognized_after_cycles_of_garbage_collection() {
+    let options = Options { clients: Some(0), repair_interval: Some(3), ..Options::default() };
+    for seed in [2019, 2099, 2159] {
+        assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}

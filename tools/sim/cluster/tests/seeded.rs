@@ -1,0 +1,56 @@
+//! Tests the checkers of the cluster simulation: each seeded bug (`coronet_probe::Bug`) is found
+//! within a bounded number of seeds that pass without it.
+#![cfg(debug_assertions)]
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use coronet_probe::Bug;
+use coronet_sim_cluster::cluster::seeded::{find_bug, find_checker, list_cluster_bugs};
+use coronet_sim_cluster::cluster::{Options, run, upgrade};
+
+/// A bug that 300 seeds do not expose counts as missed.
+const MAX_SEEDS_PER_BUG: u64 = 300;
+
+#[test]
+fn every_seeded_bug_is_found() {
+    let next_bug = AtomicUsize::new(0);
+    std::thread::scope(|threads| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            threads.spawn(|| search_remaining_bugs(&next_bug));
+        }
+    });
+}
+
+fn search_remaining_bugs(next_bug: &AtomicUsize) {
+    let mut missed = Vec::new();
+    while let Some(bug) = list_cluster_bugs().nth(next_bug.fetch_add(1, Ordering::Relaxed)) {
+        match find_bug(bug, 0..MAX_SEEDS_PER_BUG) {
+            Some(report) => {
+                let line = &report.violations[0];
+                println!("{bug}: seed {}, {}: {line}", report.seed, find_checker(line));
+            }
+            None => missed.push(bug.name()),
+        }
+    }
+    assert!(missed.is_empty(), "not found within {MAX_SEEDS_PER_BUG} seeds: {missed:?}");
+}
+
+#[test]
+fn upgrade_finds_a_raise_without_all_pledges() {
+    let seed = (0..MAX_SEEDS_PER_BUG).find(|seed| {
+        let report = upgrade::run_with_bug(*seed, Some(Bug::PledgesNotAwaited));
+        report.violations.iter().any(|line| line.contains("upgrade: "))
+    });
+    let seed = seed.expect("a seed that finds the bug");
+    assert_eq!(upgrade::run(seed).violations, Vec::<String>::new(), "seed {seed}");
+}
+
+#[test]
+fn seeded_bug_replays_and_affects_only_its_run() {
+    let broken = Options { bug: Some(Bug::AckOneShort), ..Options::default() };
+    let first = run(0, &broken);
+    let correct = run(0, &Options::default());
+    assert_eq!(first, run(0, &broken));
+    assert_ne!(first.hash, correct.hash);
+    assert!(correct.violations.is_empty(), "{:?}", correct.violations);
+}

@@ -1,0 +1,156 @@
+//! A full disk: writes fail with a clear error, reads continue, acknowledged writes survive, and
+//! writes resume when space is freed. The data directory is on a small ext4 image on a loop device;
+//! mounting it needs root, otherwise the test is skipped.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+use crate::support::{Random, Server, build_command, expect_success, run_coronet};
+
+const DISK_BYTES: u64 = 768 << 20;
+/// Size of a file that is deleted to free space.
+const BALLAST_BYTES: u64 = 384 << 20;
+
+/// A mounted image; dropping it unmounts and removes it.
+struct Disk {
+    dir: tempfile::TempDir,
+}
+
+impl Disk {
+    /// The error is the reason for skipping the test.
+    fn mount() -> Result<Disk, String> {
+        if !rustix::process::geteuid().is_root() {
+            return Err("mounting a loop device needs root: run the test as root".into());
+        }
+        let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
+        let image = dir.path().join("image");
+        let file = File::create(&image).map_err(|e| e.to_string())?;
+        file.set_len(DISK_BYTES).map_err(|e| e.to_string())?;
+        let mount_point = dir.path().join("mnt");
+        fs::create_dir(&mount_point).map_err(|e| e.to_string())?;
+        run_command(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
+        run_command(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount_point))?;
+        Ok(Disk { dir })
+    }
+
+    fn path(&self) -> PathBuf {
+        self.dir.path().join("mnt")
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        // The kernel closes the files of a killed server late, so retry for up to 5 s.
+        for _ in 0..100 {
+            if run_command(Command::new("umount").arg(self.path())).is_ok() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        eprintln!(
+            "cannot unmount {} after 5 s; its loop device stays in use; run umount on it",
+            self.path().display()
+        );
+    }
+}
+
+fn run_command(command: &mut Command) -> Result<(), String> {
+    let output = command.output().map_err(|e| format!("{command:?}: {e}"))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+fn load_tree(server: &Server, tree: &Path, prefix: &str, journal: &Path) -> Output {
+    build_command(
+        &server.addr,
+        &["load", "--quiet", "--in-flight", "8", "--prefix", prefix, "--acked"],
+    )
+    .arg(journal)
+    .arg(tree)
+    .output()
+    .unwrap()
+}
+
+fn verify_journal(server: &Server, tree: &Path, prefix: &str, journal: &Path) {
+    let output = build_command(&server.addr, &["verify", "--quiet", "--prefix", prefix, "--acked"])
+        .arg(journal)
+        .arg(tree)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{prefix}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Loads the tree under new prefixes until a load fails. Returns the prefixes with their journals,
+/// and the output of the failed load.
+fn fill_disk(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, PathBuf)>, Output) {
+    let mut journals = Vec::new();
+    for round in 0..200 {
+        let prefix = format!("fill{round}/");
+        let journal = scratch.join(format!("acked{round}"));
+        let output = load_tree(server, tree, &prefix, &journal);
+        journals.push((prefix, journal));
+        if !output.status.success() {
+            return (journals, output);
+        }
+    }
+    panic!("200 rounds did not fill the disk of {DISK_BYTES} bytes: lower DISK_BYTES");
+}
+
+#[test]
+fn full_disk_refuses_writes_and_recovers() {
+    let disk = match Disk::mount() {
+        Ok(disk) => disk,
+        Err(reason) => {
+            eprintln!("SKIPPED full_disk_refuses_writes_and_recovers: {reason}");
+            return;
+        }
+    };
+    let scratch = tempfile::tempdir().unwrap();
+    let tree = scratch.path().join("tree");
+    fs::create_dir(&tree).unwrap();
+    let mut random = Random(11);
+    for number in 0..64 {
+        fs::write(tree.join(format!("{number}")), random.draw_bytes(256 << 10)).unwrap();
+    }
+    let ballast = disk.path().join("ballast");
+    run_command(Command::new("fallocate").args(["-l", &BALLAST_BYTES.to_string()]).arg(&ballast))
+        .unwrap();
+
+    let data = disk.path().join("data");
+    let mut server = Server::start_with(&data, &[("CORONET_MEMORY_MEMTABLE", "4 MiB")]);
+    let (journals, refused) = fill_disk(&server, &tree, scratch.path());
+    let message = String::from_utf8_lossy(&refused.stderr).to_lowercase();
+    assert!(message.contains("full") || message.contains("space"), "unclear error: {message}");
+    assert_eq!(refused.status.code(), Some(5), "{message}");
+    assert!(server.is_running(), "the server ended:\n{}", server.read_log());
+
+    // Reads continue and return all acknowledged writes.
+    for (prefix, journal) in &journals {
+        verify_journal(&server, &tree, prefix, journal);
+    }
+
+    // Writes resume without a restart when space is freed.
+    fs::remove_file(&ballast).unwrap();
+    let started = Instant::now();
+    while !run_coronet(&server.addr, &["put", "after", "space again"]).status.success() {
+        assert!(started.elapsed() < Duration::from_secs(60), "writes did not resume within 60 s");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    let journal = scratch.path().join("acked-after");
+    assert!(load_tree(&server, &tree, "after/", &journal).status.success());
+    assert!(server.is_running());
+
+    // Recovery after a crash finds all acknowledged writes.
+    server.kill9();
+    let server = Server::start(&data);
+    for (prefix, journal) in &journals {
+        verify_journal(&server, &tree, prefix, journal);
+    }
+    verify_journal(&server, &tree, "after/", &journal);
+    assert_eq!(expect_success(&server.addr, &["get", "after"]), b"space again");
+    assert!(server.stop().success());
+}

@@ -1,0 +1,245 @@
+//! Anti-entropy between processes: replicas get what they have missed without hints or reads.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use coronet_net::Quorum;
+use coronet_net::client::RequestOptions;
+use coronet_net::report::{HintStatus, NodeStatus};
+
+use crate::cluster;
+use crate::cluster::{Cluster, with_all_replicas, with_strict_quorum};
+use crate::support::{expect_success, run_coronet};
+
+const KEYS: u32 = 300;
+
+fn make_key(n: u32) -> Vec<u8> {
+    format!("key/{n:05}").into_bytes()
+}
+
+/// Removes all data, as if the disk had been replaced; the node retains its identity.
+fn wipe_disk(data_dir: &Path) {
+    for entry in fs::read_dir(data_dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            fs::remove_dir_all(&path).unwrap();
+        } else if !["node", "cluster"].contains(&path.file_name().unwrap().to_str().unwrap()) {
+            fs::remove_file(&path).unwrap();
+        }
+    }
+}
+
+fn find_sstables(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(find_sstables(&path));
+        } else if path.extension().is_some_and(|extension| extension == "sst") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+fn run_repair(addr: &str) -> serde_json::Value {
+    serde_json::from_slice(&expect_success(addr, &["repair", "--json"])).unwrap()
+}
+
+#[test]
+fn replicas_without_data_or_hints_are_repaired() {
+    let mut cluster = Cluster::start::<3>(3);
+    cluster.kill_node(2);
+    let client = cluster.connect_client(0);
+    let two = RequestOptions::new().w(Quorum(2));
+    for n in 0..KEYS {
+        client
+            .put_with(&make_key(n), &n.to_le_bytes(), &two)
+            .expect("two of three replicas are up");
+    }
+    drop(client);
+    // Node 0 loses its data and its hints for node 2. One full replica is left.
+    cluster.kill_node(0);
+    wipe_disk(&cluster.data_dir(0));
+    cluster.restart_node(0);
+    cluster.restart_node(2);
+    (0..3).for_each(|index| cluster.wait_until_connected(index));
+
+    cluster::wait_until("the rebuild ends", || {
+        read_counter(&cluster, 0, "node.incomplete_partitions") == 0
+    });
+    let addr = cluster.addresses().join(",");
+    run_repair(&addr);
+    let own_copy = with_strict_quorum().r(Quorum(1));
+    for index in 0..3 {
+        let client = cluster.connect_client(index);
+        for n in 0..KEYS {
+            let found = client.get_with(&make_key(n), &own_copy).unwrap();
+            assert_eq!(found.value(), Some(&n.to_le_bytes()[..]), "key {n} of node {index}");
+        }
+    }
+    let second_repair = run_repair(&addr);
+    assert_eq!(second_repair["nodes"], 3);
+    assert_eq!(second_repair["keys_repaired"], 0);
+    let status = expect_success(&cluster.addresses()[1], &["status"]);
+    let status = String::from_utf8(status).unwrap();
+    assert!(status.contains("replicas: all equal as of"), "{status}");
+}
+
+fn read_counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
+    cluster.connect_client(index).stats().unwrap().get(name).unwrap()
+}
+
+fn assert_all_keys(cluster: &Cluster, index: usize, value: &[u8]) {
+    let client = cluster.connect_client(index);
+    for n in 0..KEYS {
+        let found = client.get_with(&make_key(n), &with_strict_quorum().r(Quorum(1))).unwrap();
+        assert!(found.value() == Some(value), "key {n} of node {index}");
+    }
+}
+
+/// Waits for the rebuild of node 0, then reads its copies while no other node can help.
+fn assert_rebuilt(mut cluster: Cluster, value: &[u8]) {
+    cluster::wait_until("the rebuild ends", || {
+        read_counter(&cluster, 0, "engine.quarantined_ranges") == 0
+            && read_counter(&cluster, 0, "node.incomplete_partitions") == 0
+    });
+    cluster.kill_node(1);
+    cluster.kill_node(2);
+    assert_all_keys(&cluster, 0, value);
+}
+
+fn start_filled_cluster(value: &[u8]) -> Cluster {
+    let cluster = Cluster::start::<3>(3);
+    let client = cluster.connect_client(0);
+    let all = with_all_replicas();
+    (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), value, &all).unwrap()));
+    cluster
+}
+
+/// All keys together fill two memtables: too few SSTables for a compaction.
+const LONG_VALUE: &[u8] = &[7; 8 << 10];
+
+#[test]
+fn damaged_block_heals_without_an_operator() {
+    let cluster = start_filled_cluster(LONG_VALUE);
+    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    let table = find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap();
+    let file = fs::OpenOptions::new().write(true).open(table).unwrap();
+    file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
+    run_coronet(&cluster.addresses()[0], &["scrub", "--now"]);
+    cluster::wait_until("the scrub finds the damage", || {
+        read_counter(&cluster, 0, "engine.damaged_blocks") > 0
+    });
+    assert_all_keys(&cluster, 0, LONG_VALUE);
+    assert_rebuilt(cluster, LONG_VALUE);
+}
+
+#[test]
+fn deleted_sstable_heals_without_an_operator() {
+    let mut cluster = start_filled_cluster(LONG_VALUE);
+    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    cluster.stop_node(0);
+    fs::remove_file(find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
+    cluster.restart_node(0);
+    assert_rebuilt(cluster, LONG_VALUE);
+}
+
+#[test]
+fn replaced_disk_accepts_writes_and_returns_no_wrong_value_during_its_rebuild() {
+    let mut cluster = start_filled_cluster(b"old");
+    // The rebuild cannot end while node 2 is down.
+    cluster.kill_node(2);
+    cluster.replace_node(0, 1);
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    let client = cluster.connect_client(0);
+    cluster::wait_until("the nodes connect", || {
+        client.put_with(b"probe", b"", &with_strict_quorum()).is_ok()
+    });
+    assert_all_keys(&cluster, 0, b"old");
+    let status = run_coronet(&cluster.addresses()[1], &["status"]).stdout;
+    assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
+    cluster::wait_until("top shows the rebuild", || {
+        let top = run_coronet(&cluster.addresses()[0], &["top", "--once"]).stdout;
+        String::from_utf8_lossy(&top).contains("REBUILDING")
+    });
+    client.delete_with(&make_key(0), &with_strict_quorum()).unwrap();
+    assert_eq!(
+        client.get_with(&make_key(0), &with_strict_quorum().r(Quorum(1))).unwrap().value(),
+        None
+    );
+    client.put_with(&make_key(0), b"old", &with_strict_quorum()).unwrap();
+    cluster.restart_node(2);
+    assert_rebuilt(cluster, b"old");
+}
+
+#[test]
+fn collected_keys_stay_deleted_when_a_node_is_restored() {
+    // Only 64 partitions, so that a round of anti-entropy fits the interval on a busy host.
+    let settings = &[("CORONET_CLUSTER_REPAIR_INTERVAL", "3 s"), ("CORONET_PARTITIONS", "64")];
+    let mut cluster = Cluster::start_with::<3>(3, settings);
+    let client = cluster.connect_client(1);
+    let all = with_strict_quorum().w(Quorum::ALL).r(Quorum::ALL);
+    for n in 0..KEYS + 50 {
+        cluster::wait_until("a write", || client.put_with(&make_key(n), b"value", &all).is_ok());
+    }
+    expect_success(&cluster.addresses()[0], &["checkpoint", "create", "before"]);
+    for n in KEYS..KEYS + 50 {
+        cluster::wait_until("a deletion", || client.delete_with(&make_key(n), &all).is_ok());
+    }
+    cluster::wait_until("the tombstones are collected", || {
+        (0..3).all(|index| read_counter(&cluster, index, "node.keys_collected") >= 50)
+    });
+
+    cluster.kill_node(0);
+    let data_dir = cluster.data_dir(0);
+    let lost = data_dir.with_extension("lost");
+    fs::rename(&data_dir, &lost).unwrap();
+    fs::rename(lost.join("checkpoints/before"), &data_dir).unwrap();
+    cluster.restart_node(0);
+    for n in KEYS..KEYS + 50 {
+        cluster::wait_until("a read of all replicas", || {
+            let found = client.get_with(&make_key(n), &all);
+            found.inspect(|found| assert_eq!(found.value(), None, "key {n}")).is_ok()
+        });
+    }
+    assert_eq!(read_counter(&cluster, 0, "node.ghosts_dropped"), 50);
+    assert_rebuilt(cluster, b"value");
+}
+
+fn fetch_hints(cluster: &Cluster) -> HintStatus {
+    let status = expect_success(&cluster.addresses()[0], &["top", "--json"]);
+    let status: NodeStatus = serde_json::from_slice(&status).unwrap();
+    status.hints.into_iter().max_by_key(|hints| hints.bytes).unwrap_or_default()
+}
+
+/// The values expire, so they are in no sum and anti-entropy does not find them.
+#[test]
+fn writes_beyond_the_hint_limit_arrive_after_restarts_of_both_sides() {
+    let mut cluster = Cluster::start::<3>(3);
+    cluster.settings.push(("CORONET_CLUSTER_MAX_HINT_BYTES", "1 KiB"));
+    cluster.kill_node(2);
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    cluster.wait_until_connected(0);
+    let client = cluster.connect_client(0);
+    let expiring = with_strict_quorum().ttl(Duration::from_secs(3600));
+    (0..KEYS).for_each(|n| drop(client.put_with(&make_key(n), b"value", &expiring).unwrap()));
+    cluster::wait_until("hints overflow", || read_counter(&cluster, 0, "node.hint_overflows") > 0);
+    cluster::wait_until("hints age", || fetch_hints(&cluster).age_seconds >= 2);
+    cluster.stop_node(0);
+    let stopped = Instant::now();
+    cluster.restart_node(0);
+    cluster::wait_until("hints are older than the process", || {
+        stopped.elapsed().as_secs() + 2 <= fetch_hints(&cluster).age_seconds
+    });
+
+    cluster.restart_node(2);
+    cluster::wait_until("hints are delivered", || fetch_hints(&cluster).hints == 0);
+    assert!(read_counter(&cluster, 0, "node.directed_repairs") > 0);
+    cluster.kill_node(0);
+    cluster.kill_node(1);
+    assert_all_keys(&cluster, 2, b"value");
+}
