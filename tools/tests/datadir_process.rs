@@ -79,6 +79,16 @@ fn create_data_dir(dir: &Path) {
     let copy = run_datadir("verify", &[&dir.join("checkpoints/copy")]);
     assert_eq!(copy.status.code(), Some(0), "{copy:?}");
     assert!(server.stop().success());
+    record_clean_shutdown(dir);
+}
+
+/// Adds the file that only a node at cluster version 1 leaves.
+fn record_clean_shutdown(dir: &Path) {
+    let incarnation = &fs::read(dir.join("node")).unwrap()[32..40];
+    let mut page = [b"CORONETE\x01\0\0\0\0\0\0\0", incarnation, &1_u64.to_le_bytes()].concat();
+    page.extend(crc32c::crc32c(&page).to_le_bytes());
+    page.resize(4096, 0);
+    fs::write(dir.join("clean_shutdown"), page).unwrap();
 }
 
 fn can_write(server: &Server) -> bool {

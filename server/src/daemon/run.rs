@@ -430,8 +430,8 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
     Ok(NodeCore::new(shard, role))
 }
 
-/// Closes the engine. The last core to do so records the clean shutdown, unless a core has renewed
-/// its incarnation, which invalidates the stored one.
+/// Closes the engine. The last core to do so records the clean shutdown, unless a core has given
+/// up the stored incarnation.
 async fn close_shard(
     setup: &NodeSetup,
     env: &RtEnv,

@@ -8,7 +8,8 @@
 //! A restored backup contains an old record, and a directory that lost its engines still has one. A
 //! record is therefore valid only for the incarnation it names, for one hour, and if every engine
 //! exists. What passes these checks is detected when a replica or client sends a dot that this node
-//! does not know ([`crate::node::shard`]).
+//! does not know ([`crate::node::shard`]). That can be too late, so from cluster version 2 a node
+//! leaves no record.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! ```text
 //! DIR/LOCK                    flock, held while the node runs (`rt::preflight`)
 //! DIR/node                    identity; names the valid generation of engines
-//! DIR/clean_shutdown          exists while the node is down after a clean shutdown
+//! DIR/clean_shutdown          exists after a clean shutdown at cluster version 1
 //! DIR/converted               exists if release 57a38a05 created the directory or its cluster (`legacy`)
 //! DIR/gen-000001/core-000/    one engine per data core
 //! DIR/checkpoints/NAME/       a checkpoint, itself a data directory

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
+use coronet_net::codec::{Request, StatsReply};
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
     Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
     Replication, Topology,
@@ -106,5 +108,18 @@ fn shutdown_on_a_full_disk_ends_and_gives_up_the_incarnation() {
     let shard = node.cores[0].shard().unwrap();
     let timeout = pin!(node.env().sleep(Duration::from_secs(60)));
     assert!(matches!(node.sim.block_on(select(pin!(shard.close()), timeout)), Either::Left(_)));
+    assert!(!shard.can_retain_incarnation());
+}
+
+/// A copy of the stopped node may be started after the original has issued further dots.
+#[test]
+fn shutdown_at_cluster_version_2_gives_up_the_incarnation() {
+    let node = TestNode::new(1);
+    node.settle_and_tick();
+    let stats = node.connect_client(0).call(&Request::Stats).body;
+    let version = StatsReply::decode(&stats).unwrap().get("cluster.version");
+    assert_eq!(version, Some(ClusterVersion::NEWEST.0.into()));
+    let shard = node.cores[0].shard().unwrap();
+    node.sim.block_on(shard.close()).unwrap();
     assert!(!shard.can_retain_incarnation());
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an actor outlives its process only if it is durable. Successors are stored when the
 //! engine closes, and are valid for the incarnation that stored them, which only a clean shutdown
-//! preserves.
+//! at cluster version 1 preserves.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -36,8 +36,7 @@ pub(super) struct Actors<E: NodeEnv> {
     /// One per partition of this core.
     current: Vec<Cell<Actor>>,
     has_unsaved_actors: Cell<bool>,
-    /// The node may have lost writes of any of its actors.
-    has_lost_writes: Cell<bool>,
+    has_given_up_incarnation: Cell<bool>,
 }
 
 impl<E: NodeEnv> Actors<E> {
@@ -55,7 +54,7 @@ impl<E: NodeEnv> Actors<E> {
             current: vec![Cell::new(incarnation.into()); partitions.len()],
             partitions,
             has_unsaved_actors: Cell::new(false),
-            has_lost_writes: Cell::new(false),
+            has_given_up_incarnation: Cell::new(false),
         };
         match actors.load_successors().await {
             Ok(()) => {}
@@ -110,16 +109,14 @@ impl<E: NodeEnv> Actors<E> {
         self.partitions.clone().for_each(|partition| self.set(PartitionId(partition), successor));
     }
 
-    /// Retires all actors and gives up the incarnation, so that the next start retires the actors
-    /// of all cores.
-    pub(super) fn retire_after_loss(&self) {
-        self.has_lost_writes.set(true);
-        self.retire_all();
+    /// The next start retires the actors of all cores.
+    pub(super) fn give_up_incarnation(&self) {
+        self.has_given_up_incarnation.set(true);
     }
 
     /// Whether a restart under the same incarnation would find the current actors.
     pub(super) fn can_retain_incarnation(&self) -> bool {
-        !self.has_lost_writes.get() && !self.has_unsaved_actors.get()
+        !self.has_given_up_incarnation.get() && !self.has_unsaved_actors.get()
     }
 
     /// Stores the successors before the engine closes; waits at most 2 s for the disk.
@@ -132,7 +129,7 @@ impl<E: NodeEnv> Actors<E> {
 
     /// A failure costs a new incarnation at the next start, and nothing else.
     async fn save_successors(&self) {
-        if self.has_lost_writes.get() || !self.has_unsaved_actors.get() {
+        if self.has_given_up_incarnation.get() || !self.has_unsaved_actors.get() {
             return;
         }
         self.has_unsaved_actors.set(false);

@@ -68,7 +68,8 @@ impl<E: NodeEnv> ShardInner<E> {
     pub(super) fn renew_incarnation(&self) {
         mark(Mark::IncarnationRenewed);
         count(&self.counters.incarnation_renewals);
-        self.actors.retire_after_loss();
+        self.actors.retire_all();
+        self.actors.give_up_incarnation();
     }
 }
 

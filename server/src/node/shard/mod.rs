@@ -259,6 +259,11 @@ impl<E: NodeEnv> Shard<E> {
     /// Syncs the WAL and closes the engine. Later requests are refused.
     pub async fn close(&self) -> Result<()> {
         self.inner.is_draining.set(true);
+        // A copy of the stopped node would issue the dots of the next start again. Version 1 takes
+        // that risk, because it limits a key to 256 actors.
+        if self.inner.cluster_version() > ClusterVersion::FIRST {
+            self.inner.actors.give_up_incarnation();
+        }
         let result = self.inner.actors.close_engine().await;
         self.inner.durable_commits.close();
         self.inner.buffered_commits.close();
