@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KnownKeys, LeafKeysPage, ReplicaError, ReplicaRequest,
     ReplicaResponse,
 };
+use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
@@ -251,4 +254,40 @@ fn outdated_write_is_refused_once_the_successor_has_listed_the_partition() {
         assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
         assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
     }
+}
+
+/// What the coordinator of a read with R = 2 sends: a request for a copy, and one for a digest.
+fn build_reads(monotonic: bool) -> Vec<ReplicaRequest> {
+    let replicas = [1, 2].map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).into();
+    let (quorum, mode) = (QuorumSize::All, QuorumMode::Strict);
+    let request = GetRequest { quorum, mode, monotonic, deadline: 9, hedge_at: 9, failover_at: 9 };
+    let mut effects = Vec::new();
+    GetCoordinator::start(request, &ReplicaSet { replicas, ..ReplicaSet::default() }, &mut effects);
+    let to_request = |effect| match effect {
+        Effect::Send { request, .. } => request,
+        other => panic!("expected a request, got {other:?}"),
+    };
+    effects.into_iter().map(to_request).collect()
+}
+
+/// The coordinator would count a copy toward its write-back that the successor does not have.
+#[test]
+fn outdated_monotonic_read_is_refused_once_the_successor_has_listed_the_partition() {
+    let node = TestNode::new(1);
+    let first = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    let target = place_all_partitions(SUCCESSOR, Epoch(2));
+    let filling =
+        first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
+    publish_topology(&node, &filling);
+    let count_refusals = |known, monotonic| {
+        let send = |read| node.send_shard_request(0, build_request(&node, known, read));
+        let responses = build_reads(monotonic).into_iter().flat_map(send);
+        responses.filter(|it| *it == ReplicaResponse::Refused(ReplicaError::NotReplica)).count()
+    };
+    assert_eq!(count_refusals(&first, true), 0);
+    list_partition(&node, &filling);
+    assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
+    assert_eq!(count_refusals(&first, true), 2);
+    assert_eq!(count_refusals(&first, false), 0);
+    assert_eq!(count_refusals(&filling, true), 0);
 }

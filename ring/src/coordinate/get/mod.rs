@@ -38,6 +38,15 @@ pub use crate::legacy::paths::coordinate_get::*;
 
 /// Copies up to this size are sent whole instead of as a digest.
 const MAX_INLINE_BYTES: u32 = 512;
+/// The limits for a digest and for a whole copy, lowered by 1. They mark the reads of a monotonic
+/// request in a way that every release decodes.
+const MONOTONIC_LIMITS: [u32; 2] = [MAX_INLINE_BYTES - 1, u32::MAX - 1];
+
+/// Whether the coordinator counts the replica's copy toward the write-back of a monotonic read.
+pub fn is_monotonic_read(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Read { max_inline_bytes }
+        if MONOTONIC_LIMITS.contains(max_inline_bytes))
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
@@ -292,8 +301,13 @@ impl GetCoordinator {
         self.slots[at].state = SlotState::Pending;
         effects.push(Effect::Send {
             to: self.slots[at].peer.node,
-            request: ReplicaRequest::Read { max_inline_bytes },
+            request: self.build_read(max_inline_bytes),
         });
+    }
+
+    /// See [`MONOTONIC_LIMITS`].
+    fn build_read(&self, limit: u32) -> ReplicaRequest {
+        ReplicaRequest::Read { max_inline_bytes: limit - u32::from(self.request.monotonic) }
     }
 
     fn fail_slot(&mut self, at: usize, effects: &mut Vec<Effect>) {
@@ -383,7 +397,7 @@ impl GetCoordinator {
                 self.slots[at].state = SlotState::Pending;
                 effects.push(Effect::Send {
                     to: self.slots[at].peer.node,
-                    request: ReplicaRequest::Read { max_inline_bytes: u32::MAX },
+                    request: self.build_read(u32::MAX),
                 });
             }
         }

@@ -4,6 +4,7 @@
 //! certain whether a write comes before or after the listing of a transfer.
 
 use coronet_ring::Replication;
+use coronet_ring::coordinate::get::is_monotonic_read;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
 
@@ -14,7 +15,8 @@ use crate::node::replica_sets::ReplicaSets;
 ///
 /// # Errors
 /// When the coordinator mistakes this node for a replica, or uses an outdated N: it would miss what
-/// the current replicas have. Also when such a write comes too late for the transfer.
+/// the current replicas have. Also when such a write, or a monotonic read, comes too late for the
+/// transfer.
 pub(super) fn fence_request(
     sets: &ReplicaSets,
     request: &mut ShardRequest,
@@ -28,6 +30,7 @@ pub(super) fn fence_request(
         return Ok(());
     }
     let subpartition = request.subpartition();
+    let is_monotonic = is_monotonic_read(&request.request);
     let hint_for = match &mut request.request {
         ReplicaRequest::Apply { hint_for, .. }
         | ReplicaRequest::Merge { hint_for, .. }
@@ -49,9 +52,7 @@ pub(super) fn fence_request(
     {
         return Err(ReplicaError::NotReplica);
     }
-    if let Some(hint_for) = hint_for
-        && Some(request.topology) < topology.changing_since()
-    {
+    if (hint_for.is_some() || is_monotonic) && Some(request.topology) < topology.changing_since() {
         let successor = topology.find_successor(sets.me(), subpartition, replication);
         let is_listed = topology.is_settling() || sets.listed_in.get() == topology.placed_since();
         // After the transfer, a hint may reach the successor later than the first read. An added
@@ -59,7 +60,9 @@ pub(super) fn fence_request(
         if is_listed && (successor.is_some() || topology.is_resizing()) {
             return Err(ReplicaError::NotReplica);
         }
-        *hint_for = successor;
+        if let Some(hint_for) = hint_for {
+            *hint_for = successor;
+        }
     }
     Ok(())
 }
