@@ -1,6 +1,8 @@
 //! What every control core runs: coordinators, peer links, and the requests of other nodes.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
@@ -57,6 +59,8 @@ pub(super) struct Coordination<E: NodeEnv> {
     pub replica_sets: ReplicaSets,
     /// This node's cycle of garbage collection.
     pub cycle: Cycle,
+    /// The version of the topology with which a restart would begin; 0 on a secondary control core.
+    pub stored_topology: Rc<Cell<u64>>,
     pub lanes: Lanes,
     pub requests: Requests,
     pub latencies: Latencies,
@@ -81,6 +85,7 @@ impl<E: NodeEnv> Coordination<E> {
             max_key_bytes: config.max_key_bytes,
             replica_sets: ReplicaSets::new(config.node_id()),
             cycle: Cycle(0),
+            stored_topology: Rc::default(),
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
             requests: Requests::new(control),
             latencies: Latencies::default(),

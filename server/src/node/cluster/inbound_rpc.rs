@@ -70,8 +70,18 @@ impl<E: NodeEnv> Coordination<E> {
         match self.is_valid_target(request.partition, &request.key, &request.request) {
             false => Err(ReplicaError::Invalid),
             true if self.cycle.is_outdated_in(request.cycle) => Err(ReplicaError::Outdated),
+            true if self.is_listing_early(&request.request) => Err(ReplicaError::Busy),
             true => Ok(()),
         }
+    }
+
+    /// Whether a transfer would list this node before it has stored the change. After a restart it
+    /// would then accept writes that pass no fence and never reach the new replicas.
+    fn is_listing_early(&self, request: &ReplicaRequest) -> bool {
+        matches!(request, ReplicaRequest::ListLeaves { is_transfer: true, .. })
+            && self.replica_sets.topology().is_some_and(|known| {
+                known.target().is_some() && self.stored_topology.get() < known.placed_since()
+            })
     }
 
     /// Drops the requests of a node that no longer waits for their responses; returns their size.

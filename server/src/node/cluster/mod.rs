@@ -288,6 +288,9 @@ impl<E: NodeEnv> Cluster<E> {
             partition_map,
             config,
         };
+        if snapshot.is_some() {
+            state.coordination.stored_topology.set(state.members.topology_version());
+        }
         state.saves.request_save();
         state.choose_time();
         // Data cores serve requests once they know the placement; by then they need the
@@ -474,6 +477,8 @@ impl<E: NodeEnv> ClusterState<E> {
         let dir = self.config.data_dir.clone();
         let mut view = Vec::new();
         self.members.gossip.encode_pledged_snapshot(self.upgrade.pledge(), &mut view);
+        let version = self.members.topology_version();
+        let stored_topology = Rc::clone(&self.coordination.stored_topology);
         self.env.spawn(TaskClass::Background, async move {
             let written = CLUSTER_VIEW.write(&env, &dir, &view).await;
             if let Err(error) = &written
@@ -481,9 +486,12 @@ impl<E: NodeEnv> ClusterState<E> {
             {
                 // Not fatal: after a restart gossip brings the view again.
                 env.log(&format!(
-                    "cannot store the cluster state: {error}; retrying; after a restart this \
-                     node learns it from the others; check the disk"
+                    "cannot store the cluster state: {error}; retrying; until then no partition \
+                     moves away from this node; check the disk"
                 ));
+            }
+            if written.is_ok() {
+                stored_topology.set(version);
             }
             save.finish(written.is_ok());
         });
