@@ -19,9 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::{Change, Command, ReplicaCounts, Stage, StaleNode, StaleStep, Topology};
+use super::document::{
+    Change, Command, ReplicaCounts, Stage, StaleMark, StaleNode, StaleStep, Topology,
+};
 use crate::bytes::Reader;
-use crate::collection::cycles::Cycle;
+use crate::causality::hlc::Hlc;
+use crate::collection::cycles::{Cycle, Horizon};
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::{Epoch, NodeId};
@@ -34,6 +37,8 @@ const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;
 /// The cluster version 1, unless it is the first. Relays and tools of earlier releases skip it.
 const EXTENSION_CLUSTER_VERSION: u8 = 1;
+/// For stale nodes their id 16 and the stable point 8 of their mark.
+const EXTENSION_MARKS: u8 = 2;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
 const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
@@ -42,6 +47,8 @@ const EXTENSION_STALE: u8 = extensions::MIN_REQUIRED_TYPE + 1;
 const EXTENSION_REGIONS: u8 = extensions::MIN_REQUIRED_TYPE + 2;
 /// An encoded [`RegionCommand`] follows.
 const COMMAND_REGION: u8 = 16;
+/// A [`StaleMark`]: node 16, cycle 8 and stable point 8 follow.
+const ENTRY_MARK: u8 = 34;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.
@@ -140,6 +147,9 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
     if topology.cluster_version > ClusterVersion::FIRST {
         writer.push(EXTENSION_CLUSTER_VERSION, |into| into.push(topology.cluster_version.0));
     }
+    if !topology.marked_at.is_empty() {
+        writer.push(EXTENSION_MARKS, |into| write_marks(topology, into));
+    }
     if topology.sized_since > 0 || topology.is_resizing() {
         writer.push(EXTENSION_COUNTS, |into| {
             into.extend_from_slice(&topology.sized_since.to_le_bytes());
@@ -166,6 +176,7 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
             EXTENSION_CLUSTER_VERSION => body.u8().map(|version| {
                 topology.adopt_cluster_version(ClusterVersion(version));
             }),
+            EXTENSION_MARKS => read_marks(&mut body, topology),
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
             EXTENSION_STALE => read_stale_nodes(&mut body, topology),
             EXTENSION_REGIONS => Regions::read(&mut body).map(|regions| topology.regions = regions),
@@ -173,6 +184,20 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
         };
         read.filter(|()| body.is_empty()).map(|()| true).ok_or(ExtensionError::Malformed(kind))
     })
+}
+
+fn write_marks(topology: &Topology, into: &mut Vec<u8>) {
+    for (node, stable_point) in &topology.marked_at {
+        into.extend_from_slice(&node.0.to_le_bytes());
+        into.extend_from_slice(&stable_point.0.to_le_bytes());
+    }
+}
+
+fn read_marks(reader: &mut Reader<'_>, topology: &mut Topology) -> Option<()> {
+    while !reader.is_empty() {
+        topology.marked_at.insert(NodeId(reader.u128()?), Hlc(reader.u64()?));
+    }
+    Some(())
 }
 
 fn write_stale_nodes(topology: &Topology, into: &mut Vec<u8>) {
@@ -285,6 +310,20 @@ impl Command {
             _ => return None,
         };
         reader.is_empty().then_some(command)
+    }
+}
+
+impl StaleMark {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut bytes = [&[ENTRY_MARK][..], &self.node.0.to_le_bytes()].concat();
+        self.horizon.write(&mut bytes);
+        bytes
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<StaleMark> {
+        let mut reader = Reader::new(bytes.strip_prefix(&[ENTRY_MARK])?);
+        let mark = StaleMark { node: NodeId(reader.u128()?), horizon: Horizon::read(&mut reader)? };
+        reader.is_empty().then_some(mark)
     }
 }
 

@@ -29,6 +29,6 @@ pub mod document;
 pub mod log;
 
 pub use document::{
-    Change, Command, CommandError, ReplicaCounts, Replication, Stage, StaleNode, StaleStep,
-    Topology, is_foreign_origin,
+    Change, Command, CommandError, ReplicaCounts, Replication, Stage, StaleMark, StaleNode,
+    StaleStep, Topology, is_foreign_origin,
 };

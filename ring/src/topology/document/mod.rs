@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
+use crate::causality::hlc::Hlc;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
@@ -23,7 +24,7 @@ use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 use crate::region::partners::{RegionCommand, RegionError, Regions};
 use crate::upgrade::ClusterVersion;
 pub use replicas::{ReplicaCounts, Replication};
-pub use stale::{StaleNode, StaleStep};
+pub use stale::{StaleMark, StaleNode, StaleStep};
 
 /// Most ids of present, lost and removed nodes together; bounds the size of the document.
 const MAX_NODE_IDS: usize = MAX_NODES * 4;
@@ -48,6 +49,8 @@ pub struct Topology {
     /// Ids of removed nodes, which can never rejoin.
     pub(super) removed: BTreeSet<NodeId>,
     pub(super) stale: BTreeMap<NodeId, StaleNode>,
+    /// The stable points at which stale nodes were marked; from cluster version 2.
+    pub(super) marked_at: BTreeMap<NodeId, Hlc>,
     pub(super) stale_version: u64,
     pub(super) regions: Regions,
     pub(super) cluster_version: ClusterVersion,
@@ -154,6 +157,7 @@ impl Topology {
             change: None,
             removed: BTreeSet::new(),
             stale: BTreeMap::new(),
+            marked_at: BTreeMap::new(),
             stale_version: 0,
             regions: Regions::default(),
             cluster_version: ClusterVersion::FIRST,
@@ -414,6 +418,7 @@ impl Topology {
                 let gone = nodes.filter(|id| self.table.node(*id).is_none());
                 self.removed.extend(gone.chain(lost.iter().copied()));
                 self.stale.retain(|node, _| !self.removed.contains(node));
+                self.marked_at.retain(|node, _| !self.removed.contains(node));
                 self.begin_stage();
                 self.change = None;
                 Ok(())

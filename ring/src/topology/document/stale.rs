@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{CommandError, Replication, Topology};
-use crate::collection::cycles::Cycle;
+use super::{Command, CommandError, Replication, Topology};
+use crate::causality::hlc::Hlc;
+use crate::collection::cycles::{Cycle, Horizon};
 use crate::ids::NodeId;
 use crate::placement::subpartition::Subpartition;
 use crate::region::partners::Regions;
@@ -27,7 +28,30 @@ pub enum StaleStep {
     EndReturn(u64),
 }
 
+/// [`StaleStep::MarkAbsent`] with the stable point: an entry of the log from cluster version 2.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StaleMark {
+    pub node: NodeId,
+    pub horizon: Horizon,
+}
+
 impl Topology {
+    /// The next version of the document. An interrupted return keeps the first mark.
+    pub(crate) fn apply_mark(&self, mark: StaleMark) -> Result<Topology, CommandError> {
+        let StaleMark { node, horizon } = mark;
+        let step = StaleStep::MarkAbsent(horizon.cycle);
+        let mut next = self.apply(&Command::Stale { node, step })?;
+        if !self.is_stale(node) {
+            next.marked_at.insert(node, horizon.stable_point);
+        }
+        Ok(next)
+    }
+
+    /// The stable point at which a stale node was marked. Newer garbage has left forgotten dots.
+    pub fn marked_at(&self, node: NodeId) -> Option<Hlc> {
+        self.marked_at.get(&node).copied()
+    }
+
     pub fn stale_node(&self, node: NodeId) -> Option<StaleNode> {
         self.stale.get(&node).copied()
     }
@@ -108,6 +132,7 @@ impl Topology {
             }
             (StaleStep::EndReturn(since), Some(stale)) if stale.returning_since == Some(since) => {
                 self.stale.remove(&node);
+                self.marked_at.remove(&node);
             }
             _ => return Err(CommandError::Outdated),
         }

@@ -6,8 +6,10 @@ use super::codec::{Payloads, StoredState, WireMessage, decode_state, encode_stat
 use crate::fixed_bytes::pin_bytes;
 use crate::region::RegionId;
 use crate::region::partners::{Partner, RegionCommand, Regions};
-use crate::topology::{Change, Command, Stage, StaleNode, StaleStep, Topology};
-use crate::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Subpartition};
+use crate::topology::{Change, Command, Stage, StaleMark, StaleNode, StaleStep, Topology};
+use crate::{
+    Cycle, Epoch, Hlc, Horizon, KeyspaceId, NodeId, PlacedNode, PlacementTable, Subpartition,
+};
 
 fn build_table() -> PlacementTable {
     let node = |id| PlacedNode { id: NodeId(id), rack: format!("rack-{id}"), weight: 3 };
@@ -85,6 +87,17 @@ fn commands_have_fixed_bytes() {
         let bytes = pin_bytes(&format!("topology.command.{name}"), &bytes);
         assert_eq!(Command::decode(&bytes), Some(command));
     }
+}
+
+#[test]
+fn stale_mark_has_fixed_bytes() {
+    let horizon = Horizon { cycle: Cycle(4), stable_point: Hlc(5) };
+    let mark = StaleMark { node: NodeId(2), horizon };
+    assert_eq!(StaleMark::decode(&pin_bytes("topology.mark", &mark.encode())), Some(mark));
+    let marked = Topology::first(build_table()).apply_mark(mark).unwrap();
+    let mut bytes = Vec::new();
+    marked.encode(&mut bytes);
+    assert_eq!(Topology::decode(&pin_bytes("topology.marked", &bytes)), Ok(marked));
 }
 
 fn build_config() -> ClusterConfig {

@@ -34,6 +34,7 @@ use thiserror::Error;
 use super::document::{Command, CommandError, Topology};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
+use crate::topology::StaleMark;
 use crate::upgrade::VersionRaise;
 pub use codec::STATE_VERSION;
 use codec::{Payloads, WireMessage};
@@ -271,6 +272,15 @@ impl TopologyLog {
     pub fn propose_raise(&mut self, raise: VersionRaise) -> Output {
         if self.is_leader() && self.is_settled() {
             self.append_entry(raise.encode());
+        }
+        self.take_output()
+    }
+
+    /// Adds the mark to the log if this node leads and has nothing uncommitted.
+    pub fn propose_mark(&mut self, mark: StaleMark) -> Output {
+        let is_effective = self.topology().is_some_and(|known| known.apply_mark(mark).is_ok());
+        if self.is_leader() && self.is_settled() && is_effective {
+            self.append_entry(mark.encode());
         }
         self.take_output()
     }

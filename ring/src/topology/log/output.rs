@@ -4,6 +4,7 @@ use noraft::{LogEntries, LogIndex};
 
 use super::codec::{self, Payloads, WireMessage};
 use super::{Output, TopologyLog};
+use crate::topology::StaleMark;
 use crate::topology::document::{Command, Topology};
 use crate::upgrade::VersionRaise;
 
@@ -112,8 +113,11 @@ fn apply_commands(topology: &mut Topology, commands: &Payloads, from: u64, to: u
         return;
     }
     for (_, bytes) in commands.range(from + 1..=to) {
-        let command = Command::decode(bytes);
-        if let Some(Ok(next)) = command.map(|command| topology.apply(&command)) {
+        let applied = match StaleMark::decode(bytes) {
+            Some(mark) => Some(topology.apply_mark(mark)),
+            None => Command::decode(bytes).map(|command| topology.apply(&command)),
+        };
+        if let Some(Ok(next)) = applied {
             *topology = next;
         } else if let Some(raise) = VersionRaise::decode(bytes) {
             *topology = topology.apply_raise(raise);

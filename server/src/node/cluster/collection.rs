@@ -100,6 +100,11 @@ impl<E: NodeEnv> Collection<E> {
         self.cycles.cycle()
     }
 
+    /// The horizon of the cluster, which this node may not have entered yet.
+    pub(super) fn newest_horizon(&self) -> Horizon {
+        self.cycles.horizon_ahead().unwrap_or(self.progress().horizon)
+    }
+
     fn progress(&self) -> Progress {
         self.cycles.progress()
     }

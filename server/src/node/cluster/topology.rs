@@ -11,7 +11,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::topology::log::{LogError, Output, TopologyLog};
-use coronet_ring::topology::{Command, CommandError, StaleStep};
+use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::{Cluster, ClusterState};
@@ -50,6 +51,13 @@ impl TopologyDriver {
 
     fn is_settled(&self) -> bool {
         self.log.as_ref().is_some_and(TopologyLog::is_settled)
+    }
+
+    fn propose_mark(&mut self, mark: StaleMark) {
+        if let Some(log) = &mut self.log {
+            let output = log.propose_mark(mark);
+            self.push(output);
+        }
     }
 
     fn pop_output(&mut self) -> Option<Output> {
@@ -220,6 +228,10 @@ impl<E: NodeEnv> ClusterState<E> {
             return;
         }
         let command = match overdue.filter(|_| is_leader) {
+            Some(node) if topology.cluster_version() > ClusterVersion::FIRST => {
+                let horizon = self.collection.newest_horizon();
+                return self.topology.propose_mark(StaleMark { node, horizon });
+            }
             Some(node) => {
                 Some(Command::Stale { node, step: StaleStep::MarkAbsent(self.collection.cycle()) })
             }

@@ -208,7 +208,7 @@ fn increment_bytes(bytes: &mut [u8]) -> bool {
 fn can_be_ghost(object: &[u8], stable_point: Hlc, suspects: SuspectScope) -> bool {
     ObjectRef::decode(object).is_ok_and(|object| {
         object.latest_hlc() <= stable_point
-            && object.siblings().any(|sibling| suspects.contains(sibling.dot))
+            && object.siblings().any(|sibling| suspects.contains(&sibling))
     })
 }
 

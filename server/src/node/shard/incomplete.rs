@@ -15,7 +15,7 @@ use std::ops::Range;
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Actor, Dot, PartitionId};
+use coronet_ring::{Actor, Dot, Hlc, PartitionId};
 
 use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
@@ -83,8 +83,8 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     }
 
     /// The suspects if this process has started on an older copy of its disk.
-    pub(super) fn restored_scope(&self) -> SuspectScope {
-        SuspectScope::Restored(self.started_after)
+    pub(super) fn restored_scope(&self, marked_at: Option<Hlc>) -> SuspectScope {
+        SuspectScope::Restored { last: self.started_after, marked_at }
     }
 
     fn list_losses(&self) -> Vec<Loss> {

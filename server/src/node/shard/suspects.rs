@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
-use coronet_ring::{Actor, Dot, KeyspaceId, ObjectRef};
+use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, SiblingRef};
 
 use super::incomplete::{IncompletePartitions, MARKER_KEYSPACE};
 use super::keyspaces::OpenKeyspace;
@@ -21,8 +21,13 @@ use crate::node::NodeEnv;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SuspectScope {
     Recorded,
-    /// Also all others, except the later dots of this actor, which follow the restore.
-    Restored(Dot),
+    /// Also all others that may precede the restore.
+    Restored {
+        /// The later dots of this actor follow the restore.
+        last: Dot,
+        /// For a stale node, the stable point of its mark: its return drops the newer ghosts.
+        marked_at: Option<Hlc>,
+    },
     All,
 }
 
@@ -32,11 +37,14 @@ impl SuspectScope {
         if self == SuspectScope::All || next == SuspectScope::Recorded { self } else { next }
     }
 
-    /// Whether a dot is a suspect even without a record.
-    pub(super) fn contains(self, dot: Dot) -> bool {
+    /// Whether a value is a suspect even without a record.
+    pub(super) fn contains(self, value: &SiblingRef<'_>) -> bool {
         match self {
             SuspectScope::Recorded => false,
-            SuspectScope::Restored(last) => dot.actor != last.actor || dot.counter <= last.counter,
+            SuspectScope::Restored { last, marked_at } => {
+                (value.dot.actor != last.actor || value.dot.counter <= last.counter)
+                    && marked_at.is_none_or(|stable_point| value.hlc <= stable_point)
+            }
             SuspectScope::All => true,
         }
     }
@@ -44,7 +52,10 @@ impl SuspectScope {
     pub(super) fn encode(self) -> Vec<u8> {
         match self {
             SuspectScope::Recorded => vec![1],
-            SuspectScope::Restored(last) => [vec![2], encode_dots(&[last])].concat(),
+            SuspectScope::Restored { last, marked_at } => {
+                let marked_at = marked_at.iter().flat_map(|at| at.0.to_le_bytes()).collect();
+                [vec![2], encode_dots(&[last]), marked_at].concat()
+            }
             SuspectScope::All => Vec::new(),
         }
     }
@@ -52,7 +63,11 @@ impl SuspectScope {
     pub(super) fn decode(bytes: &[u8]) -> SuspectScope {
         match bytes {
             [1] => SuspectScope::Recorded,
-            [2, last @ ..] => decode_dots(last).pop().map_or(Self::All, Self::Restored),
+            [2, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                let Some(last) = read_dot(&mut reader) else { return SuspectScope::All };
+                SuspectScope::Restored { last, marked_at: reader.u64().map(Hlc) }
+            }
             _ => SuspectScope::All,
         }
     }
@@ -81,8 +96,8 @@ impl KeySuspects {
         }
     }
 
-    pub(super) fn contains(&self, dot: Dot) -> bool {
-        self.scope.contains(dot) || self.recorded.contains(&dot)
+    pub(super) fn contains(&self, value: &SiblingRef<'_>) -> bool {
+        self.scope.contains(value) || self.recorded.contains(&value.dot)
     }
 }
 
@@ -165,7 +180,11 @@ fn encode_dots(dots: &[Dot]) -> Vec<u8> {
 
 fn decode_dots(bytes: &[u8]) -> Vec<Dot> {
     let mut reader = Reader::new(bytes);
-    std::iter::from_fn(|| Some(Dot::new(Actor(reader.u64()?), reader.u64()?))).collect()
+    std::iter::from_fn(|| read_dot(&mut reader)).collect()
+}
+
+fn read_dot(reader: &mut Reader<'_>) -> Option<Dot> {
+    Some(Dot::new(Actor(reader.u64()?), reader.u64()?))
 }
 
 #[cfg(test)]
@@ -180,7 +199,8 @@ mod tests {
         assert_eq!(decode_dots(&pin_bytes("suspect.value", &encode_dots(&[dot]))), [dot]);
         for (name, scope) in [
             ("suspect.scope.recorded", SuspectScope::Recorded),
-            ("suspect.scope.restored", SuspectScope::Restored(dot)),
+            ("suspect.scope.restored", SuspectScope::Restored { last: dot, marked_at: None }),
+            ("suspect.scope.stale", SuspectScope::Restored { last: dot, marked_at: Some(Hlc(5)) }),
         ] {
             assert_eq!(SuspectScope::decode(&pin_bytes(name, &scope.encode())), scope);
         }

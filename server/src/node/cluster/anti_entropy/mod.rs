@@ -348,9 +348,7 @@ impl<E: NodeEnv> ClusterState<E> {
 
     fn start_pull(&mut self, to: NodeId, batch: CopyBatch, purpose: SessionPurpose) {
         let scope = SessionScope { me: to, peer: batch.source, leaves: batch.leaves };
-        let cycles = &self.collection.cycles;
-        // A returning node has not entered the horizon of the cluster yet.
-        let horizon = cycles.horizon_ahead().unwrap_or(cycles.progress().horizon);
+        let horizon = self.collection.newest_horizon();
         let trust = self.find_copies(batch.pull).choose_trust(batch, horizon.stable_point);
         let mut effects = Vec::new();
         let running = RunningSession {

@@ -19,7 +19,7 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     let has_objects = has_objects(shard).await?;
     let topology = shard.topology();
     let is_serving =
-        topology.is_some_and(|known| known.table().node(shard.config.node_id).is_some());
+        topology.as_ref().is_some_and(|known| known.table().node(shard.config.node_id).is_some());
     if !has_objects && !is_serving {
         shard.garbage.set_horizon(horizon);
         return Ok(());
@@ -30,7 +30,8 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     if !is_replaced {
         shard.keyspaces.all().iter().try_for_each(|keyspace| interrupt_feed(shard, keyspace.id))?;
     }
-    let suspects = shard.incomplete.restored_scope();
+    let marked_at = topology.and_then(|known| known.marked_at(shard.config.node_id));
+    let suspects = shard.incomplete.restored_scope(marked_at);
     shard.incomplete.insert(partitions.map(PartitionId), suspects, shard.cluster_version()).await?;
     shard.delete_hints_before(horizon.stable_point, suspects).await?;
     resume_cycles(shard, horizon).await?;

@@ -49,7 +49,8 @@ fn take_over_copy<E: NodeEnv>(
     let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
     let complete = decode_object(copy).map_err(|_| ReplicaError::Invalid)?;
     let mut ghosts = find_possible_ghosts(&own, &complete, shard.stable_point());
-    ghosts.retain(|dot| suspects.contains(*dot) && !seeded(Bug::GhostsKept));
+    let is_suspect = |dot| own.siblings().any(|it| it.dot == dot && suspects.contains(&it));
+    ghosts.retain(|dot| is_suspect(*dot) && !seeded(Bug::GhostsKept));
     if !ghosts.is_empty() {
         count(&shard.counters.ghosts_dropped);
     } else if let Some(incoming) = copy.or(stored) {
@@ -57,7 +58,7 @@ fn take_over_copy<E: NodeEnv>(
     }
     let seen = complete.context();
     let is_replaced = has_only_extra_ghosts(&own, &complete, shard.stable_point())
-        && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(it.dot));
+        && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(&it));
     let left = if is_replaced { Ok(None) } else { forget_siblings(&own, &ghosts) };
     let merged = left.and_then(|left| merge_all(left.as_deref().into_iter().chain(copy)));
     let object = merged.map_err(|_| ReplicaError::Corrupt)?.unwrap_or_default();
