@@ -141,6 +141,29 @@ fn damaged_range_is_written_again_and_released() {
 }
 
 #[test]
+fn damage_that_is_found_during_a_release_stays_in_quarantine() {
+    let sim = Sim::new(4);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let table = build_engine(&env).await;
+        env.disk().flip(&table, read_block_offsets(&env, &table)[2] + 700, 4).unwrap();
+        let engine = open_engine(&env, build_options()).await;
+        let keyspace = get_default_keyspace(&engine);
+        let generation = keyspace.quarantine_generation();
+        let quarantined = find_quarantined_keys(&engine, make_new_value).await;
+        // The incident is reported just before the quarantine goes to the manifest.
+        while engine.take_incidents().is_empty() {
+            env.sleep(Duration::from_micros(1)).await;
+        }
+        let release = |generation| keyspace.accept_known_loss(ScanRange::default(), generation);
+        assert!(!release(generation).await.unwrap());
+        assert_eq!(find_quarantined_keys(&engine, make_new_value).await, quarantined);
+        assert!(release(keyspace.quarantine_generation()).await.unwrap());
+        assert_eq!(keyspace.quarantined_ranges(9), []);
+    });
+}
+
+#[test]
 fn range_is_released_in_parts() {
     let sim = Sim::new(2);
     let mut env = sim.node_env("a");

@@ -265,7 +265,14 @@ impl<E: Env> Keyspace<E> {
     /// return what is left, which may be an older version. Damage that is found later puts keys of
     /// the range into quarantine again.
     pub async fn accept_loss(&self, range: ScanRange) -> Result<()> {
-        self.tree.accept_loss(range).await
+        self.tree.accept_loss(range, None).await.map(drop)
+    }
+
+    /// Like [`Keyspace::accept_loss`], but only for the damage of this
+    /// [generation](Keyspace::quarantine_generation). Returns false, and releases nothing, if the
+    /// quarantine has changed since.
+    pub async fn accept_known_loss(&self, range: ScanRange, generation: u64) -> Result<bool> {
+        self.tree.accept_loss(range, Some(generation)).await
     }
 
     /// See [`Engine::policy`].

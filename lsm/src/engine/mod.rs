@@ -289,7 +289,7 @@ impl<E: Env> Engine<E> {
     pub async fn accept_loss(&self) -> Result<()> {
         self.default_tree.check_readable()?;
         for tree in self.inner.all_trees() {
-            let accepted = tree.accept_loss(ScanRange::default()).await;
+            let accepted = tree.accept_loss(ScanRange::default(), None).await.map(drop);
             tree.ignore_if_dropped(accepted)?;
         }
         Ok(())

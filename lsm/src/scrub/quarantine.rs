@@ -11,14 +11,15 @@ use std::path::Path;
 impl<E: Env> KeyspaceTree<E> {
     /// Lifts the quarantine of a key range. From then on reads skip its damaged blocks, even after
     /// a restart.
-    pub async fn accept_loss(&self, range: ScanRange) -> Result<()> {
+    pub async fn accept_loss(&self, range: ScanRange, generation: Option<u64>) -> Result<bool> {
         self.check_readable()?;
         let retry = async |error| self.wait_manifest_retry(self.compaction_health(), error).await;
-        self.versions.accept_loss(range, self.wal.last_seq(), retry).await?;
+        let is_lifted =
+            self.versions.accept_loss(range, generation, self.wal.last_seq(), retry).await?;
         self.compactor.wake_task();
         // Otherwise the row cache would serve lost values until it evicts them.
         self.invalidate_rows();
-        Ok(())
+        Ok(is_lifted)
     }
 
     /// Puts the keys of the damaged blocks into quarantine.

@@ -63,12 +63,38 @@ impl<E: Env> ManifestStore<E> {
     /// or if nothing was written: the store is closed, or the edit contradicts the state.
     pub async fn commit_edit<R>(
         &self,
+        edit: VersionEdit,
+        wal: WalBounds,
+        retry: impl AsyncFnMut(Error) -> Result<()>,
+        install: impl FnOnce(&ManifestState) -> R,
+    ) -> Result<R> {
+        self.commit_locked(&mut *self.durable.lock().await, edit, wal, retry, install).await
+    }
+
+    /// Like [`Self::commit_edit`], if `is_wanted` holds once the earlier commits are installed.
+    pub async fn commit_edit_if(
+        &self,
+        is_wanted: impl FnOnce() -> bool,
+        edit: VersionEdit,
+        wal: WalBounds,
+        retry: impl AsyncFnMut(Error) -> Result<()>,
+        install: impl FnOnce(&ManifestState),
+    ) -> Result<bool> {
+        let mut durable = self.durable.lock().await;
+        if !is_wanted() {
+            return Ok(false);
+        }
+        self.commit_locked(&mut durable, edit, wal, retry, install).await.map(|()| true)
+    }
+
+    async fn commit_locked<R>(
+        &self,
+        durable: &mut DurableManifest<E>,
         mut edit: VersionEdit,
         wal: WalBounds,
         mut retry: impl AsyncFnMut(Error) -> Result<()>,
         install: impl FnOnce(&ManifestState) -> R,
     ) -> Result<R> {
-        let mut durable = self.durable.lock().await;
         if durable.is_closed {
             return Err(Error::Closed);
         }
@@ -84,7 +110,7 @@ impl<E: Env> ManifestStore<E> {
             return Err(Error::corruption(Path::new("MANIFEST"), 0, what));
         }
         let written_before = durable.manifest.written_bytes();
-        while let Err(error) = self.append_edit(&mut durable, &edit).await {
+        while let Err(error) = self.append_edit(durable, &edit).await {
             retry(error).await?;
         }
         let written = durable.manifest.written_bytes() - written_before;

@@ -178,26 +178,29 @@ impl<E: Env> VersionSet<E> {
         retry: impl AsyncFnMut(Error) -> Result<()>,
     ) -> Result<()> {
         let edit = VersionEdit { damaged, ..VersionEdit::default() };
-        self.commit_quarantine(edit, last_seq, retry).await
+        self.commit_quarantine(edit, None, last_seq, retry).await.map(drop)
     }
 
     /// Lifts the quarantine of a key range, durably. Reads skip its damaged blocks from then on.
+    /// Returns false, and lifts nothing, if `generation` is given and no longer the current one.
     pub async fn accept_loss(
         &self,
         range: ScanRange,
+        generation: Option<u64>,
         last_seq: Seq,
         retry: impl AsyncFnMut(Error) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let edit = VersionEdit { accepted: vec![(self.keyspace, range)], ..VersionEdit::default() };
-        self.commit_quarantine(edit, last_seq, retry).await
+        self.commit_quarantine(edit, generation, last_seq, retry).await
     }
 
     async fn commit_quarantine(
         &self,
         edit: VersionEdit,
+        generation: Option<u64>,
         last_seq: Seq,
         retry: impl AsyncFnMut(Error) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let accepted: Vec<ScanRange> =
             edit.accepted.iter().map(|(_, range)| range.clone()).collect();
         let install = |state: &ManifestState| {
@@ -207,7 +210,9 @@ impl<E: Env> VersionSet<E> {
             let quarantine = Quarantine::new(&state.damaged, self.keyspace);
             *self.current.borrow_mut() = Rc::new(current.with_quarantine(quarantine));
         };
-        self.manifest.commit_edit(edit, WalBounds { last_seq, floor: None }, retry, install).await
+        let is_current = || generation.is_none_or(|known| known == self.quarantine_generation());
+        let wal = WalBounds { last_seq, floor: None };
+        self.manifest.commit_edit_if(is_current, edit, wal, retry, install).await
     }
 
     /// Releases the files of a dropped keyspace, which are deleted once no reader holds them. Does

@@ -19,7 +19,7 @@ use super::actors::ACTORS;
 use super::garbage::{CANDIDATES, reindex_partition};
 use super::hints::HINTS;
 use super::keyspaces::OpenKeyspace;
-use super::suspects::{Readable, SuspectScope, record_suspects};
+use super::suspects::{SuspectScope, record_suspects};
 use super::{ShardInner, to_partition};
 use crate::node::NodeEnv;
 
@@ -143,27 +143,20 @@ impl<E: NodeEnv> ShardInner<E> {
     /// Records the suspects of a range and lifts its quarantine.
     async fn uncover_suspects(&self, keyspace: &OpenKeyspace<E>, range: ScanRange) -> Result<()> {
         let tree = &keyspace.tree;
-        let record =
-            |readable| record_suspects(&self.env, &self.engine, keyspace, range.clone(), readable);
-        let generation = loop {
+        // Damage that is found meanwhile hides further values, which are suspects as well.
+        loop {
             let generation = tree.quarantine_generation();
-            let recorded = record(Readable::Trusted).await;
+            let recorded = record_suspects(&self.env, &self.engine, keyspace, range.clone()).await;
             if let Err(error @ Error::Corruption { .. }) = &recorded {
                 self.engine.quarantine_damage(error.clone()).await?;
             }
             if tree.quarantine_generation() == generation {
-                break recorded.map(|()| generation)?;
+                recorded?;
+                if tree.accept_known_loss(range.clone(), generation).await? {
+                    return Ok(());
+                }
             }
-        };
-        tree.accept_loss(range.clone()).await?;
-        // Damage that was found just now may have been dropped, too.
-        if tree.quarantine_generation() > generation + 1
-            && record(Readable::Suspected).await.is_err()
-        {
-            let partitions = self.list_own_partitions(&range);
-            self.incomplete.insert(partitions, SuspectScope::All, self.cluster_version()).await?;
         }
-        Ok(())
     }
 
     fn list_own_partitions(&self, range: &ScanRange) -> impl Iterator<Item = PartitionId> + use<E> {

@@ -101,28 +101,20 @@ impl KeySuspects {
     }
 }
 
-/// Whether the values of a range that can be read are known to be the newest ones.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Readable {
-    Trusted,
-    Suspected,
-}
-
 /// Durably records what is left of the quarantined keys of a range.
 pub(super) async fn record_suspects<E: NodeEnv>(
     env: &E,
     engine: &Engine<E>,
     keyspace: &OpenKeyspace<E>,
     range: ScanRange,
-    readable: Readable,
 ) -> Result<()> {
     let tree = &keyspace.tree;
     let options = ScanOptions { range, include_quarantined: true, ..ScanOptions::default() };
     let mut scan = tree.scan(options).await?;
     while let Some((key, left)) = scan.next().await? {
         let trusted = match tree.get(&key).await {
-            Ok(Some(newest)) if readable == Readable::Trusted => list_dots(&newest),
-            Ok(_) | Err(Error::Corruption { .. }) => Vec::new(),
+            Ok(Some(newest)) => list_dots(&newest),
+            Ok(None) | Err(Error::Corruption { .. }) => Vec::new(),
             Err(error) => return Err(error),
         };
         let mut dots = list_dots(&left);
