@@ -77,6 +77,8 @@ impl Listing {
 struct KeyRepair {
     /// `None` until the replica has responded.
     copies: [Option<Option<Vec<u8>>>; 2],
+    /// The replica has refused to read the key, so its copy may lack values or have ghosts.
+    is_lost: [bool; 2],
     pending_merges: u8,
 }
 
@@ -88,7 +90,7 @@ pub enum Pull {
     Transfer,
     /// This replica is incomplete, and the other one may be as well.
     Rebuild,
-    /// A rebuild that also drops ghosts, as long as the other replica is complete.
+    /// A rebuild that also drops ghosts, of the keys that the other replica has not lost.
     TakeOver,
     /// Fetches only the garbage of a cycle.
     Garbage(Cycle),
@@ -120,7 +122,6 @@ pub(super) struct Repair {
     /// `None` repairs both replicas.
     pub(super) pull: Option<Pull>,
     pub(super) trust: SourceTrust,
-    is_source_incomplete: bool,
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
     pub(super) report: SessionReport,
@@ -143,20 +144,18 @@ impl Repair {
             has_open_ingestion: false,
             pull: None,
             trust: SourceTrust::Full,
-            is_source_incomplete: false,
             forgotten: ForgottenListing::new(),
             report,
         }
     }
 
-    /// The requests for the local and the remote copy of a key. An incomplete replica may hold
-    /// ghosts, so only a rebuild gets its copies.
+    /// The requests for the local and the remote copy of a key. A replica refuses the read of a
+    /// key that it may have lost; a rebuild or return then fetches the copy.
     fn build_copy_requests(&self) -> [ReplicaRequest; 2] {
         const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
         match self.pull {
-            Some(Pull::Rebuild) if self.trust == SourceTrust::Full || self.is_source_incomplete => {
-                [ReplicaRequest::Fetch, ReplicaRequest::Fetch]
-            }
+            // Without a complete source, it matters which keys each replica has lost.
+            Some(Pull::Rebuild | Pull::TakeOver) if self.trust == SourceTrust::Full => [READ, READ],
             Some(_) => [ReplicaRequest::Fetch, READ],
             None => [READ, READ],
         }
@@ -319,9 +318,12 @@ impl Repair {
     ) -> bool {
         let SessionResponse { from, key, body } = response;
         let at = usize::from(from != self.me());
-        self.is_source_incomplete |= body == ReplicaResponse::Refused(ReplicaError::Incomplete);
         match body {
-            _ if self.is_source_incomplete && self.trust == SourceTrust::None => return false,
+            ReplicaResponse::Refused(ReplicaError::Incomplete)
+                if self.trust == SourceTrust::None =>
+            {
+                return false;
+            }
             ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
                 self.forgotten.on_page(page);
             }
@@ -350,23 +352,27 @@ impl Repair {
             ReplicaResponse::Refused(ReplicaError::Incomplete)
                 if matches!(self.pull, Some(Pull::TakeOver | Pull::Rebuild)) =>
             {
-                self.pull = Some(Pull::Rebuild);
-                let request = ReplicaRequest::Fetch;
-                effects.push(SessionEffect::Send { to: from, key: key.to_vec(), request });
+                self.fetch_lost_key(at, key, effects);
             }
             // The rebuild of the other replica waits for this node and will trust its copies.
             ReplicaResponse::Refused(ReplicaError::Incomplete)
                 if self.is_return() && !key.is_empty() =>
             {
                 self.forgotten.on_incomplete_source();
-                let request = ReplicaRequest::Fetch;
-                effects.push(SessionEffect::Send { to: from, key: key.to_vec(), request });
+                self.fetch_lost_key(at, key, effects);
             }
             // A listing request failed, so the remaining keys cannot be compared.
             _ if key.is_empty() => return false,
             _ => self.fail_key(key),
         }
         true
+    }
+
+    fn fetch_lost_key(&mut self, at: usize, key: &[u8], effects: &mut Vec<SessionEffect>) {
+        let Some(repair) = self.keys.get_mut(key) else { return };
+        repair.is_lost[at] = true;
+        let to = self.listings[at].node;
+        effects.push(SessionEffect::Send { to, key: key.to_vec(), request: ReplicaRequest::Fetch });
     }
 
     fn on_copy(
@@ -381,13 +387,19 @@ impl Repair {
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.copies[at] = Some(copy);
         let [Some(ours), Some(theirs)] = &repair.copies else { return };
-        if self.pull == Some(Pull::TakeOver) && ours != theirs {
+        let [is_ours_lost, is_theirs_lost] = repair.is_lost;
+        // This replica has all that it has acknowledged of the key, and could gain only ghosts.
+        if !is_return && self.trust == SourceTrust::Full && is_theirs_lost && !is_ours_lost {
+            self.keys.remove(key);
+            return;
+        }
+        if self.pull == Some(Pull::TakeOver) && !is_theirs_lost && ours != theirs {
             repair.pending_merges = 1;
             let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
             return effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
         let trusted = match self.trust {
-            SourceTrust::After(stable_point) if self.is_source_incomplete => {
+            SourceTrust::After(stable_point) if is_theirs_lost => {
                 omit_possible_ghosts(theirs.as_deref(), ours.as_deref(), stable_point)
             }
             _ => None,

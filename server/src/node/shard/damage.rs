@@ -18,6 +18,7 @@ use coronet_ring::{PartitionId, Subpartition};
 use super::actors::ACTORS;
 use super::garbage::{CANDIDATES, reindex_partition};
 use super::hints::HINTS;
+use super::incomplete::Marker;
 use super::keyspaces::OpenKeyspace;
 use super::suspects::{SuspectScope, record_suspects};
 use super::{ShardInner, to_partition};
@@ -116,12 +117,11 @@ impl<E: NodeEnv> ShardInner<E> {
             && partitions.iter().any(|partition| {
                 self.replica_sets.borrow().has_other_copies(*partition, keyspace.replication())
             });
-        let scope = if version > ClusterVersion::FIRST {
-            SuspectScope::Recorded
-        } else {
-            SuspectScope::All
+        let marker = match version > ClusterVersion::FIRST {
+            true => Marker::for_ranges(ranges.clone()),
+            false => Marker::for_partition(SuspectScope::All),
         };
-        self.incomplete.insert(partitions.iter().copied(), scope, version).await?;
+        self.incomplete.insert(partitions.iter().copied(), &marker, version).await?;
         // Other nodes and clients may know dots of the lost writes.
         self.renew_incarnation();
         for range in ranges {

@@ -2,11 +2,11 @@
 //!
 //! All partitions of a lost engine are incomplete, as are partitions with damaged keys (`damage`).
 //! Until the control core has rebuilt a partition from the other replicas, this node merges its
-//! objects and refuses its reads.
+//! objects and refuses its reads, except those of keys that it cannot have lost (`lost_keys`).
 //!
 //! Each incomplete partition has a marker in an engine keyspace that is created at the first loss.
 //! The key is the partition, so the marker follows it when the number of cores changes. The value
-//! says which values may be ghosts (`suspects`).
+//! says which values may be ghosts (`suspects`), and which keys are lost.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,18 +17,55 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Actor, Dot, Hlc, PartitionId};
 
-use super::ShardInner;
 use super::keyspaces::OpenKeyspace;
+use super::lost_keys::LostKeys;
 use super::suspects::SuspectScope;
+use super::{ShardInner, write_engine_key};
 use crate::node::message::Loss;
 use crate::node::{ControlMessage, NodeEnv};
 
 pub(super) const MARKER_KEYSPACE: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(2);
 
+/// What the losses of a partition have done to it.
+#[derive(Clone)]
+pub(super) struct Marker {
+    suspects: SuspectScope,
+    /// All, unless the suspects are only the recorded ones.
+    lost: LostKeys,
+}
+
+impl Marker {
+    pub(super) fn for_partition(suspects: SuspectScope) -> Marker {
+        Marker { suspects, lost: LostKeys::All }
+    }
+
+    /// For damaged ranges whose suspects are recorded.
+    pub(super) fn for_ranges(ranges: Vec<ScanRange>) -> Marker {
+        Marker { suspects: SuspectScope::Recorded, lost: LostKeys::Ranges(ranges) }
+    }
+
+    fn extend(&self, next: &Marker) -> Marker {
+        Marker { suspects: self.suspects.extend(next.suspects), lost: self.lost.extend(&next.lost) }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        [self.suspects.encode(), self.lost.encode()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Marker {
+        match SuspectScope::decode(bytes) {
+            suspects @ SuspectScope::Recorded => {
+                Marker { suspects, lost: LostKeys::decode(&bytes[1..]) }
+            }
+            suspects => Marker::for_partition(suspects),
+        }
+    }
+}
+
 pub(super) struct IncompletePartitions<E: NodeEnv> {
     engine: Engine<E>,
-    /// The number of the latest loss of each incomplete partition, and its suspects.
-    losses: RefCell<BTreeMap<PartitionId, (u64, SuspectScope)>>,
+    /// The number of the latest loss of each incomplete partition, and its marker.
+    losses: RefCell<BTreeMap<PartitionId, (u64, Marker)>>,
     last_loss: Cell<u64>,
     /// The dots of this process follow this one.
     started_after: Dot,
@@ -51,7 +88,8 @@ impl<E: NodeEnv> IncompletePartitions<E> {
             // Any marker may have been in a damaged block.
             Ok(()) | Err(coronet_lsm::Error::Corruption { .. }) => {
                 let scope = if is_engine_lost { SuspectScope::Recorded } else { SuspectScope::All };
-                incomplete.insert(own.map(PartitionId), scope, ClusterVersion::FIRST).await?;
+                let marker = Marker::for_partition(scope);
+                incomplete.insert(own.map(PartitionId), &marker, ClusterVersion::FIRST).await?;
                 incomplete
                     .engine
                     .keyspace(MARKER_KEYSPACE)?
@@ -68,7 +106,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         let mut scan = markers.scan(ScanRange::default()).await?;
         while let Some((key, value)) = scan.next().await? {
             if let Some(partition) = decode_marker(&key) {
-                self.losses.borrow_mut().insert(partition, (0, SuspectScope::decode(&value)));
+                self.losses.borrow_mut().insert(partition, (0, Marker::decode(&value)));
             }
         }
         Ok(())
@@ -79,7 +117,13 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     }
 
     pub(super) fn find_suspects(&self, partition: PartitionId) -> SuspectScope {
-        self.losses.borrow().get(&partition).map_or(SuspectScope::Recorded, |(_, scope)| *scope)
+        self.losses.borrow().get(&partition).map_or(SuspectScope::Recorded, |(_, it)| it.suspects)
+    }
+
+    pub(super) fn is_lost(&self, partition: PartitionId, key: &[u8]) -> bool {
+        let mut engine_key = Vec::new();
+        write_engine_key(partition, key, &mut engine_key);
+        self.losses.borrow().get(&partition).is_some_and(|(_, it)| it.lost.contains(&engine_key))
     }
 
     /// The suspects if this process has started on an older copy of its disk.
@@ -103,7 +147,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     pub(super) async fn insert(
         &self,
         partitions: impl Iterator<Item = PartitionId>,
-        scope: SuspectScope,
+        next: &Marker,
         version: ClusterVersion,
     ) -> Result<()> {
         if self.engine.keyspace(MARKER_KEYSPACE).is_err() {
@@ -114,10 +158,15 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         batch.in_keyspace(MARKER_KEYSPACE);
         batch.accept_when_full();
         for partition in partitions {
-            let scope = self.find_suspects(partition).extend(scope);
-            self.losses.borrow_mut().insert(partition, (self.last_loss.get(), scope));
-            let stored = if version > ClusterVersion::FIRST { scope } else { SuspectScope::All };
-            batch.put(&encode_marker(partition), &stored.encode());
+            let mut losses = self.losses.borrow_mut();
+            let intact = Marker::for_ranges(Vec::new());
+            let marker = losses.get(&partition).map_or(&intact, |(_, known)| known).extend(next);
+            let stored = match version > ClusterVersion::FIRST {
+                true => marker.encode(),
+                false => SuspectScope::All.encode(),
+            };
+            batch.put(&encode_marker(partition), &stored);
+            losses.insert(partition, (self.last_loss.get(), marker));
         }
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
     }

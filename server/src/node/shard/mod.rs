@@ -64,6 +64,7 @@ mod leaf_listing;
 mod leftovers;
 pub(crate) mod legacy;
 mod list;
+mod lost_keys;
 mod messages;
 mod monitor;
 mod multi;

@@ -80,7 +80,11 @@ impl<E: NodeEnv> ShardInner<E> {
         let Some(keyspace) = self.keyspaces.get(request.keyspace) else {
             return self.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
         };
-        if request.request.is_refused_if_incomplete() && self.is_incomplete(partition, &keyspace) {
+        if request.request.is_refused_if_incomplete()
+            && self.is_incomplete(partition, &keyspace)
+            && (!matches!(request.request, ReplicaRequest::Read { .. })
+                || self.incomplete.is_lost(partition, &request.key))
+        {
             return self.refuse_rpc(rpc_id, ReplicaError::Incomplete);
         }
         if let Err(error) = self.check_cycle(cycle) {

@@ -17,7 +17,7 @@ use super::incomplete::{IncompletePartitions, MARKER_KEYSPACE};
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
 
-/// Which values of a partition are suspects; the value of its marker.
+/// Which values of a partition are suspects; the start of its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SuspectScope {
     Recorded,
@@ -62,7 +62,7 @@ impl SuspectScope {
 
     pub(super) fn decode(bytes: &[u8]) -> SuspectScope {
         match bytes {
-            [1] => SuspectScope::Recorded,
+            [1, ..] => SuspectScope::Recorded,
             [2, rest @ ..] => {
                 let mut reader = Reader::new(rest);
                 let Some(last) = read_dot(&mut reader) else { return SuspectScope::All };

@@ -13,6 +13,7 @@ use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::ShardInner;
 use crate::node::shard::feed::interrupt_feed;
+use crate::node::shard::incomplete::Marker;
 
 /// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
 pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Horizon) -> Result<()> {
@@ -32,7 +33,8 @@ pub(super) async fn skip_cycles<E: NodeEnv>(shard: &ShardInner<E>, horizon: Hori
     }
     let marked_at = topology.and_then(|known| known.marked_at(shard.config.node_id));
     let suspects = shard.incomplete.restored_scope(marked_at);
-    shard.incomplete.insert(partitions.map(PartitionId), suspects, shard.cluster_version()).await?;
+    let marker = Marker::for_partition(suspects);
+    shard.incomplete.insert(partitions.map(PartitionId), &marker, shard.cluster_version()).await?;
     shard.delete_hints_before(horizon.stable_point, suspects).await?;
     resume_cycles(shard, horizon).await?;
     if has_objects {
