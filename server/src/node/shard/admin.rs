@@ -13,8 +13,11 @@ use super::reply::RequestError;
 use crate::data_dir::checkpoint;
 use crate::data_dir::legacy::CONVERTED;
 use crate::node::message::{AdminResult, AdminTask, CoreDone};
-use crate::node::state_file::{CLUSTER_VIEW, HORIZON};
+use crate::node::state_file::{CLUSTER_VIEW, HORIZON, decode_horizon, encode_horizon};
 use crate::node::{ControlMessage, NodeEnv};
+
+/// The other nodes may be 1 cycle behind this one, and take a lag of 2 cycles for a restore.
+const BACKDATED_CYCLES: u64 = 3;
 
 type AdminError = (ErrorCode, String);
 
@@ -91,7 +94,7 @@ impl<E: NodeEnv> ShardInner<E> {
             if HORIZON.read(&self.env, &root).await.map_err(to_internal_error)?.is_none()
                 && !checkpoint::is_sealed(&self.env, &root).await.map_err(to_internal_error)?
             {
-                HORIZON.copy(&self.env, &data_dir, &root).await.map_err(to_internal_error)?;
+                backdate_horizon(&self.env, &data_dir, &root).await.map_err(to_internal_error)?;
             }
         }
         match self.engine.checkpoint(&target).await {
@@ -155,4 +158,14 @@ fn to_admin_error(error: coronet_lsm::Error) -> AdminError {
 
 fn to_internal_error(error: impl Display) -> AdminError {
     (ErrorCode::Internal, error.to_string())
+}
+
+/// Copies the horizon with an earlier cycle, so that a member of a cluster that starts on the copy
+/// is rebuilt however recent it is.
+async fn backdate_horizon(env: &impl NodeEnv, from: &Path, to: &Path) -> io::Result<()> {
+    let Some(content) = HORIZON.read(env, from).await? else { return Ok(()) };
+    let mut horizon =
+        decode_horizon(&content).map_err(|error| HORIZON.locate_error(from, error))?;
+    horizon.cycle.0 = horizon.cycle.0.saturating_sub(BACKDATED_CYCLES);
+    HORIZON.write(env, to, &encode_horizon(horizon)).await
 }
