@@ -1,14 +1,18 @@
-//! Histories in which a rebuild or the return of a stale node must tell ghosts from only copies.
+//! Histories in which a rebuild, a move or the return of a stale node could lose or revive a write.
 #![allow(clippy::unwrap_used)] // a failure here is the test's failure
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{DeleteBody, GetReply, PutBody, PutReply, Request, StatsReply};
+use coronet_net::codec::{
+    AdminRequest, ClusterRequest, DeleteBody, GetReply, PutBody, PutReply, Request, StatsReply,
+};
 use coronet_net::{Op, Quorum, RequestHeader, Status};
-use coronet_ring::{Expiry, PartitionId, PartitionMap};
-use coronet_sim::{DiskImage, Rng};
+use coronet_ring::gossip::snapshot;
+use coronet_ring::topology::Command;
+use coronet_ring::{Epoch, Expiry, NodeId, PartitionId, PartitionMap, Topology};
+use coronet_sim::{DiskImage, Faults, Rng};
 use coronet_tools::sim::Reply;
 use coronet_tools::sim::cluster::Options;
 use coronet_tools::sim::cluster::requests::connect;
@@ -27,7 +31,7 @@ fn build_keys(prefix: &str, count: usize) -> Keys {
     keys.filter(|key| map.partition_of(key) == PartitionId(0)).take(count).collect()
 }
 
-/// Three nodes with N = 3. Clients write with W = 1.
+/// Three nodes. Clients write with W = 1.
 struct Script {
     world: World,
     rng: Rng,
@@ -35,6 +39,11 @@ struct Script {
 
 impl Script {
     fn start() -> Script {
+        Script::start_with("N=3")
+    }
+
+    /// `setting`: part of the description of the cluster.
+    fn start_with(setting: &str) -> Script {
         let options = Options {
             nodes: Some(3),
             faults: Some(Vec::new()),
@@ -42,8 +51,9 @@ impl Script {
             stale_after: Some(10),
             ..Options::default()
         };
-        let mut worlds = (0..100).step_by(4).map(|seed| World::new(seed, &options));
-        let mut world = worlds.find(|world| world.build_report().setting.contains("N=3")).unwrap();
+        let mut worlds = (0..400).step_by(4).map(|seed| World::new(seed, &options));
+        let mut world =
+            worlds.find(|world| world.build_report().setting.contains(setting)).unwrap();
         for host in 0..3 {
             let env = world.hosts[host].env.clone();
             world.sim.block_on(env.create_dir_all(Path::new("/var"))).unwrap();
@@ -69,6 +79,22 @@ impl Script {
         })
     }
 
+    /// Returns the body of the reply.
+    fn operate(&self, host: usize, request: &Request<'_>) -> Vec<u8> {
+        let reply = self.call(host, request, &RequestHeader::new(request.op(), 0));
+        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+        reply.body.clone()
+    }
+
+    fn find_node(&self, host: usize) -> NodeId {
+        self.world.directory.borrow()[host].as_ref().unwrap().node_id().unwrap()
+    }
+
+    fn fetch_topology(&self, host: usize) -> Topology {
+        let view = self.operate(host, &Request::Cluster(ClusterRequest::View));
+        Topology::decode(&snapshot::decode(&view).unwrap().delta.topology.unwrap()).unwrap()
+    }
+
     /// Returns the context.
     fn write(&self, host: usize, request: &Request<'_>, expiry: Option<Expiry>) -> Vec<u8> {
         let header = RequestHeader { w: Quorum(1), expiry, ..RequestHeader::new(request.op(), 0) };
@@ -92,8 +118,7 @@ impl Script {
     }
 
     fn read_counter(&self, host: usize, name: &str) -> u64 {
-        let reply = self.call(host, &Request::Stats, &RequestHeader::new(Request::Stats.op(), 0));
-        StatsReply::decode(&reply.body).unwrap().get(name).unwrap()
+        StatsReply::decode(&self.operate(host, &Request::Stats)).unwrap().get(name).unwrap()
     }
 
     fn has_value(&self, key: &[u8]) -> bool {
@@ -132,9 +157,9 @@ impl Script {
         self.while_stopped(&[host], |world| world.hosts[host].env.disk().restore(copy));
     }
 
-    /// The SSTables of host 0 with values; those of its indexes are smaller.
-    fn list_tables(&self) -> Vec<PathBuf> {
-        let disk = self.world.hosts[0].env.disk();
+    /// The SSTables with values; those of the indexes are smaller.
+    fn list_tables(&self, host: usize) -> Vec<PathBuf> {
+        let disk = self.world.hosts[host].env.disk();
         let mut files = disk.files();
         files.retain(|path| disk.read_raw(path).unwrap().len() > 12 << 10);
         files.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
@@ -143,19 +168,19 @@ impl Script {
 
     /// Writes until host 0 flushes. Returns the keys and the new SSTables.
     fn fill_table(&mut self, prefix: &str) -> (Keys, Vec<PathBuf>) {
-        let before = self.list_tables();
+        let before = self.list_tables(0);
         let mut keys = Vec::new();
         for key in build_keys(prefix, 300) {
             let value: Vec<_> = (0..2000).map(|_| self.rng.below(256) as u8).collect();
             self.write(0, &Request::Put(PutBody { key: &key, context: &[], value: &value }), None);
             self.world.run_for(Duration::from_millis(20));
             keys.push(key);
-            if self.list_tables() != before {
+            if self.list_tables(0) != before {
                 break;
             }
         }
         self.world.run_for(START_TIME);
-        (keys, self.list_tables().into_iter().filter(|table| !before.contains(table)).collect())
+        (keys, self.list_tables(0).into_iter().filter(|table| !before.contains(table)).collect())
     }
 
     /// Damages the first block of SSTables of host 0, and lets reads find that.
@@ -217,18 +242,22 @@ fn only_copy_of_an_expiring_value_outlasts_damage_of_other_keys() {
     assert!(script.has_value(key));
 }
 
+/// Leaves a deleted and collected value on host 0, below the first block of the returned SSTables.
+/// Also returns the keys that were written meanwhile.
+fn bury_value(script: &mut Script, key: &[u8]) -> (Keys, Vec<PathBuf>) {
+    let context = script.put(0, key, None);
+    // Enough data to move the value below level 0.
+    let fillers = (0..4).flat_map(|round| script.fill_table(&format!("filler{round}")).0).collect();
+    script.delete(0, key, &context);
+    script.settle();
+    (fillers, script.fill_table("last").1)
+}
+
 #[test]
 fn value_that_a_damaged_block_uncovers_stays_deleted() {
     let mut script = Script::start();
     let key = &build_keys("a", 1)[0];
-    let context = script.put(0, key, None);
-    // Enough data to move the value below level 0.
-    for round in 0..4 {
-        script.fill_table(&format!("filler{round}"));
-    }
-    script.delete(0, key, &context);
-    script.settle();
-    let (_, tables) = script.fill_table("last");
+    let (_, tables) = bury_value(&mut script, key);
     script.damage(&(vec![key.clone()], tables));
     script.settle();
     assert!(!script.has_value(key));
@@ -236,7 +265,41 @@ fn value_that_a_damaged_block_uncovers_stays_deleted() {
 }
 
 #[test]
+fn uncovered_value_stays_deleted_if_the_other_replicas_have_damage_in_other_keys() {
+    let mut script = Script::start();
+    let key = &build_keys("a", 1)[0];
+    let (fillers, tables) = bury_value(&mut script, key);
+    (0..3).for_each(|host| script.cut_off(host));
+    script.damage(&(vec![key.clone()], tables));
+    for host in [1, 2] {
+        let tables = script.list_tables(host);
+        script.while_stopped(&[host], |world| {
+            let disk = world.hosts[host].env.disk();
+            tables.iter().for_each(|table| disk.flip(table, 9 << 10, 1).unwrap());
+        });
+        fillers.iter().for_each(|filler| _ = script.read(host, filler, Quorum(1)));
+    }
+    script.world.run_for(START_TIME);
+    for host in 0..3 {
+        script.operate(host, &Request::Admin(AdminRequest::AcceptLoss));
+        script.while_stopped(&[host], |_| {});
+        assert!(script.read_counter(host, "node.incomplete_partitions") > 0);
+    }
+    script.heal();
+    assert!(!script.has_value(key));
+}
+
+#[test]
 fn restored_node_retains_what_it_accepts_until_it_is_stale() {
+    check_writes_of_a_restored_node(|_| {});
+}
+
+#[test]
+fn restored_node_retains_what_it_has_accepted_before_a_restart() {
+    check_writes_of_a_restored_node(|script| script.while_stopped(&[0], |_| {}));
+}
+
+fn check_writes_of_a_restored_node(before_contact: impl FnOnce(&mut Script)) {
     let mut script = Script::start();
     let context = script.put(0, b"deleted", None);
     let copy = script.copy_disk(0);
@@ -248,6 +311,7 @@ fn restored_node_retains_what_it_accepts_until_it_is_stale() {
     script.delete(1, b"deleted elsewhere", &script.put(0, b"deleted elsewhere", None));
     script.settle();
     script.settle();
+    before_contact(&mut script);
     script.heal();
     assert!(script.has_value(b"key"));
     assert!(!script.has_value(b"deleted") && !script.has_value(b"deleted elsewhere"));
@@ -313,4 +377,57 @@ fn ghost_beside_a_write_that_the_source_has_missed_is_dropped() {
     script.heal();
     let reply = script.call(0, &Request::Get { key }, &header);
     assert!(GetReply::decode(&reply.body).unwrap().iter().map(|it| it.value).eq([b"new"]));
+}
+
+#[test]
+fn node_on_a_recent_checkpoint_answers_no_read_before_it_is_rebuilt() {
+    let mut script = Script::start();
+    script.settle();
+    script.cut_off(2);
+    script.operate(0, &Request::Admin(AdminRequest::Checkpoint { name: "recent" }));
+    let request = Request::Put(PutBody { key: b"key", context: &[], value: b"v" });
+    let header = RequestHeader { w: Quorum(2), ..RequestHeader::new(Op::Put, 0) };
+    assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+    script.while_stopped(&[0], |world| {
+        let env = &world.hosts[0].env;
+        for (from, to) in [("/var/node", "/var/old"), ("/var/old/checkpoints/recent", "/var/node")]
+        {
+            world.sim.block_on(env.rename(Path::new(from), Path::new(to))).unwrap();
+        }
+        world.peer_network.heal(world.normal_conditions);
+        for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
+            world.peer_network.cut(from, to);
+        }
+    });
+    let status = script.read(2, b"key", Quorum(2));
+    assert!(matches!(status, Status::Error(_)), "{status:?}");
+    script.heal();
+    assert!(script.has_value(b"key"));
+}
+
+#[test]
+fn write_of_an_old_replica_that_has_forgotten_the_move_reaches_its_successor() {
+    let mut script = Script::start_with("N=1");
+    let old = script.find_node(0);
+    let table = script.fetch_topology(1).table().clone();
+    let is_moved = |key: &[u8; 1]| table.preference_list(table.locate_key(key), 1) == [old];
+    let key = (0..=u8::MAX).map(|key| [key]).find(is_moved).unwrap();
+    let path_contains = Some("cluster".to_owned());
+    let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
+    script.world.hosts[0].env.disk().set_faults(faults);
+
+    let mut nodes = table.nodes().to_vec();
+    nodes.iter_mut().for_each(|node| node.weight = u32::from(node.id != old));
+    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).unwrap();
+    let mut command = Vec::new();
+    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut command);
+    script.operate(1, &Request::Cluster(ClusterRequest::Change(&command)));
+    script.settle();
+
+    script.cut_off(0);
+    script.while_stopped(&[0], |world| world.hosts[0].env.disk().set_faults(Faults::none()));
+    script.put(0, &key, None);
+    script.heal();
+    assert!(script.fetch_topology(1).change().is_none());
+    assert!(script.has_value(&key));
 }
