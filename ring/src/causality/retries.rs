@@ -189,6 +189,21 @@ fn context_of_one_attempt_hides_the_other_in_any_order_of_merges() {
 }
 
 #[test]
+fn token_that_only_a_merge_has_recorded_has_fixed_bytes() {
+    let mut replica = Replica::new(1);
+    replica.apply_write(10, &build_old_write(10));
+    let mut later = Replica::new(2);
+    later.apply_write(12, &build_later_writes(&replica.context(), 12)[2]);
+    replica.receive_copy(&later);
+    let bytes = replica.stored.clone().unwrap();
+    // The flags of the token, then extension 5.
+    assert!(bytes.ends_with(&[0, 5, 1, 0, 0, 0, 1]), "{bytes:?}");
+    let mut encoded = Vec::new();
+    replica.object().to_owned().encode(&mut encoded).unwrap();
+    assert_eq!(encoded, bytes);
+}
+
+#[test]
 fn seeded_bug_brings_the_old_value_back() {
     let _watch = Watch::start(Some(Bug::RetryUndoesLaterWrite));
     let mut replica = Replica::new(1);

@@ -1,4 +1,5 @@
-//! Histories in which a rebuild, a move or the return of a stale node could lose or revive a write.
+//! Histories in which a rebuild, a move, a stale node or a missed extension could lose or revive a
+//! write.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{
     AdminRequest, ClusterRequest, DeleteBody, GetReply, PutBody, PutReply, Request, StatsReply,
 };
-use coronet_net::{Op, Quorum, RequestHeader, Status};
+use coronet_net::{Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, Expiry, NodeId, PartitionId, PartitionMap, Topology};
@@ -429,4 +430,43 @@ fn write_of_an_old_replica_that_has_forgotten_the_move_reaches_its_successor() {
     script.heal();
     assert!(script.fetch_topology(1).change().is_none());
     assert!(script.has_value(&key));
+}
+
+#[test]
+fn write_through_a_replica_that_missed_an_extension_spares_the_value() {
+    // The replica has dropped its copy, or retains it for a lasting sibling.
+    for has_lasting_sibling in [false, true] {
+        let mut script = Script::start();
+        let key = &b"key"[..];
+        let send = |script: &Script, host, request: Request<'_>, flags, expiry| {
+            let header = RequestHeader { flags, expiry, ..RequestHeader::new(request.op(), 0) };
+            let reply = script.call(host, &request, &header);
+            assert!(!matches!(reply.header.status, Status::Error(_)), "{:?}", reply.header);
+            reply.body
+        };
+        let get = |script: &Script| send(script, 1, Request::Get { key }, RequestFlags::NONE, None);
+        let put = |context, value| Request::Put(PutBody { key, context, value });
+        let absent = get(&script);
+        let absent = GetReply::decode(&absent).unwrap().context();
+        if has_lasting_sibling {
+            send(&script, 0, put(absent, b"lasting"), RequestFlags::NONE, None);
+        }
+        let soon = Expiry(script.world.hosts[0].env.wall_micros() / 1000 + 5000);
+        send(&script, 0, put(absent, b"extended"), RequestFlags::NONE, Some(soon));
+        let found = get(&script);
+        let found = GetReply::decode(&found).unwrap().context();
+        script.cut_off(0);
+        script.world.run_for(START_TIME);
+        send(&script, 2, put(found, b""), RequestFlags::TOUCH, Some(Expiry::NEVER));
+        script.world.run_for(START_TIME);
+        // The hint for host 0 is on host 2.
+        script.world.stop_process(2, true);
+        script.world.peer_network.heal(script.world.normal_conditions);
+        script.world.run_for(START_TIME);
+        send(&script, 0, put(absent, b"concurrent"), RequestFlags::NONE, None);
+        let found = get(&script);
+        let found = GetReply::decode(&found).unwrap();
+        assert!(found.iter().any(|sibling| sibling.value == b"extended"), "{has_lasting_sibling}");
+        assert_eq!(found.len(), 2 + usize::from(has_lasting_sibling));
+    }
 }
