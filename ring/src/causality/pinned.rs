@@ -75,6 +75,13 @@ impl PinnedTokens {
         }
     }
 
+    /// Every superseded write now has a later one.
+    pub(super) fn settle(&mut self) {
+        for token in self.tokens.iter_mut().filter(|token| token.fate == Fate::Superseded) {
+            token.fate = Fate::SupersededByLater;
+        }
+    }
+
     pub(super) fn merge(&mut self, other: &PinnedTokens) {
         self.forgotten = self.forgotten.max(other.forgotten);
         other.tokens.iter().for_each(|token| self.insert(*token));

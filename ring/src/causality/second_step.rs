@@ -61,6 +61,13 @@ fn derive_token(dot: Dot) -> Token {
     (u128::from(dot.actor.0) << 64 | u128::from(dot.counter)).to_le_bytes()
 }
 
+/// The dot of the first step, if the token is derived from one.
+pub(super) fn find_first_dot(token: &Token) -> Option<Dot> {
+    let number = u128::from_le_bytes(*token);
+    let dot = Dot { actor: crate::Actor((number >> 64) as u64), counter: number as u64 };
+    (dot.counter > 0).then_some(dot)
+}
+
 #[derive(Debug)]
 pub struct SecondStep<'a> {
     first: FirstStep<'a>,

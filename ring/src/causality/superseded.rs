@@ -138,6 +138,18 @@ impl SupersededWrites {
         self.pinned.as_ref().is_some_and(|pinned| pinned.find(xxh3_64(token)).is_some())
     }
 
+    pub(super) fn has_pinned(&self) -> bool {
+        self.pinned.is_some()
+    }
+
+    /// Records that a later write has superseded all siblings. It is thus later than the writes
+    /// that these had replaced, whose twins must not return.
+    pub(super) fn settle_pinned(&mut self) {
+        if let Some(pinned) = &mut self.pinned {
+            pinned.settle();
+        }
+    }
+
     /// Remembers a sibling that a merge drops.
     pub(super) fn add_dropped(&mut self, sibling: &SiblingRef<'_>) {
         self.record_end(sibling, End::Dropped);
@@ -271,7 +283,7 @@ impl SupersededWrites {
                 rest.is_empty()
                     && (1..=MAX_TOKENS).contains(&entries.len())
                     && entries.iter().all(|[.., flags]| *flags <= FLAG_LATER)
-                    && read_tokens(body).is_sorted_by(|a, b| a < b)
+                    && entries.iter().map(read_token).is_sorted_by(|a, b| a < b)
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
@@ -285,7 +297,7 @@ impl SupersededWrites {
     pub(super) fn read(&mut self, kind: u8, body: &[u8]) {
         let number = || Reader::new(body).u64().unwrap_or_default();
         match kind {
-            EXTENSION_TOKENS => self.tokens = read_tokens(body).collect(),
+            EXTENSION_TOKENS => self.tokens = body.as_chunks().0.iter().map(read_token).collect(),
             EXTENSION_FORGOTTEN => self.forgotten = Hlc(number()),
             EXTENSION_KEEP_UNTIL => self.keep_until = Expiry(number()),
             EXTENSION_PINNED => self.pinned = Some(Box::new(PinnedTokens::read(body))),
@@ -327,12 +339,12 @@ fn write_nonzero(extensions: &mut ExtensionWriter<'_>, kind: u8, number: u64) {
     }
 }
 
-fn read_tokens(body: &[u8]) -> impl Iterator<Item = SupersededToken> {
-    let mut reader = Reader::new(body);
-    std::iter::from_fn(move || {
-        let written = Hlc(reader.u64()?);
-        let hash = reader.u64()?;
-        let end = if reader.u8()? == FLAG_LATER { End::ByLater } else { End::Replaced };
-        Some(SupersededToken { written, hash, end })
-    })
+#[inline]
+fn read_token(entry: &[u8; ENTRY_BYTES]) -> SupersededToken {
+    let (numbers, flags) = entry.as_chunks::<8>();
+    SupersededToken {
+        written: Hlc(u64::from_le_bytes(numbers[0])),
+        hash: u64::from_le_bytes(numbers[1]),
+        end: if flags[0] == FLAG_LATER { End::ByLater } else { End::Replaced },
+    }
 }

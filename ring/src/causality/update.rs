@@ -22,6 +22,7 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
+use super::second_step::find_first_dot;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
 
@@ -125,6 +126,14 @@ impl Change<'_> {
         self.context.is_some_and(|context| context.contains(dot))
     }
 
+    /// Whether the client has seen the sibling, or the first step of the write whose twin it is.
+    fn has_seen_write(&self, old: &SiblingRef<'_>) -> bool {
+        self.context.is_some_and(|seen| {
+            seen.contains(old.dot)
+                || old.token.and_then(find_first_dot).is_some_and(|first| seen.contains(first))
+        })
+    }
+
     /// Whether the sibling is unexpired and outside the client's context.
     pub(crate) fn has_missed(&self, old: &SiblingRef<'_>, now: Hlc) -> bool {
         !self.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
@@ -151,7 +160,7 @@ impl Change<'_> {
 
     /// Whether the client first sent the write after this sibling had been applied.
     fn is_later_than(&self, old: &SiblingRef<'_>) -> bool {
-        self.has_seen(old.dot)
+        self.has_seen_write(old)
             || self.attempt.is_some_and(|attempt| old.hlc.micros() <= attempt.first)
     }
 }
@@ -291,11 +300,17 @@ pub fn apply_at(
         // Without this sibling, what it has removed from a concurrent typed value would return.
         let is_needed =
             old.typed && stored.values().any(|value| value.typed && change.has_missed(&value, now));
-        if (is_gone && !is_needed) || change.can_replace_unseen() || change.has_seen(old.dot) {
+        if (is_gone && !is_needed) || change.can_replace_unseen() || change.has_seen_write(&old) {
             superseded.add(&old, is_later);
         } else {
             siblings.push(old);
         }
+    }
+    if siblings.is_empty()
+        && superseded.has_pinned()
+        && stored.siblings().all(|old| change.is_later_than(&old))
+    {
+        superseded.settle_pinned();
     }
     // Also marks siblings that share a token with one that this write has just superseded.
     superseded.mark_repeated(&mut siblings);

@@ -287,3 +287,37 @@ fn context_from_between_the_steps_of_a_write_without_token_supersedes_its_twin()
     issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
     assert_eq!(issuer.read(Conflicts::Siblings), [3]);
 }
+
+#[test]
+fn context_from_between_the_steps_supersedes_the_twin_after_the_first_dot_is_gone() {
+    let [mut issuer, mut other, mut deleter] = start_replicas();
+    other.put(1);
+    let change = Change { token: None, ..build_blind(&[2; 16]) };
+    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
+    let between = issuer.clone();
+    other.merge(&between);
+    deleter.merge(&between);
+    deleter.write(&Change::default(), None).unwrap();
+    issuer.take_second_step(first, [&between, &other]);
+    issuer.merge(&deleter);
+    let context = Some(&between.object().context());
+    issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
+    assert_eq!(issuer.read(Conflicts::Siblings), [3]);
+}
+
+#[test]
+fn twin_of_a_write_that_a_concurrent_one_has_replaced_is_hidden_after_a_later_one() {
+    for has_context in [false, true] {
+        let [mut a, mut cut_off, _] = start_replicas();
+        cut_off.put(1);
+        a.write(&build_blind(&[1; 16]), Some(Repetition::Failover)).unwrap();
+        a.put(2);
+        let seen = a.object().context();
+        let attempt = Some(Attempt { first: a.clock + 1, now: a.clock + 1, stable_point: 0 });
+        let context = has_context.then_some(&seen);
+        let later = Change { context, attempt, replace: !has_context, ..build_blind(&[3; 16]) };
+        a.write(&later, None).unwrap();
+        a.merge(&cut_off);
+        assert_eq!(a.read(Conflicts::Siblings), [3]);
+    }
+}
