@@ -392,7 +392,7 @@ impl PutCoordinator {
             self.advance_lookup(now, effects);
             self.ensure_lasting_copy(effects);
             let is_acknowledged = self.is_acknowledged() && !self.start_second_step(now, effects);
-            let is_possible = self.is_quorum(SlotState::is_usable);
+            let is_possible = is_acknowledged || self.is_quorum(SlotState::is_usable);
             match &self.applied {
                 Some(applied) if is_acknowledged => {
                     let acks = self.slots.summarize_acks();
@@ -428,8 +428,8 @@ impl PutCoordinator {
     /// Makes an old replica store a hint before its copy counts. The coordinator's own hint would
     /// not do, because the reply does not wait for it.
     fn ensure_lasting_copy(&mut self, effects: &mut Vec<Effect>) {
-        while self.is_acknowledged()
-            && let Some((at, successor)) = self.slots.find_copy_in_need_of_hint()
+        while let Some((at, successor)) = self.slots.find_copy_in_need_of_hint()
+            && self.is_acknowledged()
         {
             self.slots[at].successor = Some(successor);
             self.send_merge(at, effects);
