@@ -13,7 +13,7 @@ use crate::node::message::{ClusterTime, SecondaryMessage};
 use crate::node::{CoreMessage, NodeEnv, to_micros};
 
 /// One node is asked per interval. That is enough for drift; a node announces its steps itself.
-const QUERY_INTERVAL: Duration = Duration::from_millis(500);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ClockDriver<E: NodeEnv> {
     env: E,
