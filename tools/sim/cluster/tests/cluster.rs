@@ -407,3 +407,9 @@ fn repetition_is_recognized_after_cycles_of_garbage_collection() {
         assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
     }
 }
+
+/// A shorter stall within a longer one must not reorder the messages between two cores.
+#[test]
+fn overlapping_stalls_of_a_core_leave_all_links_usable() {
+    check_seed(7_000_034);
+}

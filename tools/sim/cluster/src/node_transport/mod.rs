@@ -12,7 +12,7 @@ pub(crate) use connections::{ClientEnd, Connection, RemoteEnd, split_randomly};
 pub use timed_cores::{CpuModel, Usage};
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,6 +39,13 @@ struct CoreSlot {
     stalled_until: Nanos,
 }
 
+/// The messages from one core to another. They arrive in order, however stalls defer them.
+#[derive(Default)]
+struct Channel {
+    in_transit: VecDeque<CoreMessage>,
+    last_arrival: Nanos,
+}
+
 /// The cores of one process.
 #[derive(Debug, Clone, Copy)]
 pub struct CoreLayout {
@@ -58,8 +65,7 @@ pub struct NodeTransport {
     cores: RefCell<Vec<CoreSlot>>,
     timed_cores: Option<TimedCores>,
     pub(super) connections: RefCell<BTreeMap<ConnId, Connection>>,
-    /// Arrival time of the last message per pair of cores, so that messages arrive in order.
-    last_message: RefCell<BTreeMap<(CoreId, CoreId), Nanos>>,
+    channels: RefCell<BTreeMap<(CoreId, CoreId), Channel>>,
     next_conn: Cell<u64>,
     log: RefCell<Vec<String>>,
     /// The network between nodes and this node's index in it; `None` for a standalone node.
@@ -96,7 +102,7 @@ impl NodeTransport {
             control_executors: (first..first + control_cores).map(CoreId).collect(),
             cores: RefCell::new(slots),
             connections: RefCell::default(),
-            last_message: RefCell::default(),
+            channels: RefCell::default(),
             next_conn: Cell::new(1),
             log: RefCell::default(),
             peer_network,
@@ -169,9 +175,11 @@ impl NodeTransport {
     }
 
     /// Stalls a core for `duration`, as a lock or a long computation would. Its messages and
-    /// connections wait in both directions.
+    /// connections wait in both directions. A stall under way keeps its end, for which they wait.
     pub fn stall_core(&self, core: CoreId, duration: Duration) {
-        if let Some(slot) = self.cores.borrow_mut().get_mut(core.index()) {
+        if self.remaining_stall(core).is_none()
+            && let Some(slot) = self.cores.borrow_mut().get_mut(core.index())
+        {
             slot.stalled_until = self.env.now().after(duration);
         }
     }
@@ -217,6 +225,7 @@ impl NodeTransport {
         let cores = std::mem::take(&mut *self.cores.borrow_mut());
         drop(cores);
         self.connections.borrow_mut().clear();
+        drop(self.channels.take());
     }
 
     pub(super) fn node_cores(&self) -> Vec<NodeCore<SimNodeEnv>> {
@@ -249,20 +258,23 @@ impl NodeTransport {
         }
         let delay = self.draw_delay(3);
         let at = {
-            let mut last = self.last_message.borrow_mut();
-            let last = last.entry((from, to)).or_default();
-            *last = self.env.now().after(delay).max(*last);
-            *last
+            let mut channels = self.channels.borrow_mut();
+            let channel = channels.entry((from, to)).or_default();
+            channel.in_transit.push_back(message);
+            channel.last_arrival = self.env.now().after(delay).max(channel.last_arrival);
+            channel.last_arrival
         };
         let this = Rc::clone(self);
-        self.env.after(at.since(self.env.now()), move || this.deliver_to_core(from, to, message));
+        self.env.after(at.since(self.env.now()), move || this.deliver_to_core(from, to));
     }
 
-    fn deliver_to_core(self: &Rc<Self>, from: CoreId, to: CoreId, message: CoreMessage) {
+    fn deliver_to_core(self: &Rc<Self>, from: CoreId, to: CoreId) {
         if let Some(left) = self.remaining_stall(from).max(self.remaining_stall(to)) {
             let this = Rc::clone(self);
-            return self.env.after(left, move || this.deliver_to_core(from, to, message));
+            return self.env.after(left, move || this.deliver_to_core(from, to));
         }
+        let next = self.channels.borrow_mut().entry((from, to)).or_default().in_transit.pop_front();
+        let Some(message) = next else { return };
         match self.node_core(to) {
             Some(node) => {
                 node.on_core_message(message);
