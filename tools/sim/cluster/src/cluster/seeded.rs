@@ -142,7 +142,10 @@ fn choose_options(bug: Bug) -> Options {
             clients: Some(1),
             millis: Some(6_000),
             has_feed: true,
-            ..with_faults(&[Fault::Join, Fault::Leave])
+            ..with_faults(match bug {
+                Bug::FeedSkipsNewLogs => &[Fault::Join],
+                _ => &[Fault::Join, Fault::Leave],
+            })
         },
         Bug::ActorsCombinedEarly | Bug::IncrementCountedTwice | Bug::RemovedMemberReturns => {
             Options {

@@ -25,7 +25,7 @@ use coronet_sim::{Rng, SimEnv};
 
 use super::check::SERVE_TIMEOUT;
 use super::clients::Directory;
-use super::fault::MEMBERSHIP;
+use super::fault::Fault;
 use super::history::History;
 use super::pace::Pace;
 use super::requests::{RESPONSE_TIMEOUT, connect, with_timeout};
@@ -45,6 +45,8 @@ const MAX_CONSUMER_PAUSES: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_secs(20), Duration::from_secs(1 << 20)];
 const REQUEST_TIMEOUT_MICROS: u32 = 2_000_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A node that departs takes its logs along.
+const DEPARTURES: [Fault; 2] = [Fault::Leave, Fault::Remove];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -105,7 +107,7 @@ impl FeedRun {
             running_consumers: Cell::new(MAX_CONSUMER_PAUSES.len()),
             can_lose_writes,
             can_overflow,
-            can_lose_logs: can_overflow || can_lose_writes || world.nemesis.has_any(&MEMBERSHIP),
+            can_lose_logs: can_overflow || can_lose_writes || world.nemesis.has_any(&DEPARTURES),
             is_fault_free: !is_queue && world.fault_ids.is_empty(),
         });
         let started = with_timeout(&run.env, SERVE_TIMEOUT, run.enable_feed());
