@@ -173,7 +173,7 @@ impl LogWriter {
 }
 
 /// The start time in the path distinguishes a backup from a removed one with the same name.
-pub(super) fn format_log_dir(backup: &Catalog) -> String {
+pub fn format_log_dir(backup: &Catalog) -> String {
     format!("logs/{}-{}/", backup.name, backup.started_micros)
 }
 

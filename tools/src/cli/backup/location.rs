@@ -1,8 +1,11 @@
 //! The arguments that name a repository.
 
-use std::path::PathBuf;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anstream::eprintln;
 use clap::Args;
 use object_store::ObjectStore;
 use object_store::aws::AmazonS3Builder;
@@ -10,6 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 
 use crate::common::exit::CliError;
+use coronet_backup::change_log::format_log_dir;
 use coronet_backup::{BackupError, Location, Repository};
 
 #[derive(Debug, Args)]
@@ -37,6 +41,26 @@ impl RepositoryArgs {
         Ok(Repository::open_or_create(&self.resolve_location()?, draw_random()?).await?)
     }
 
+    /// Removes what killed commands have left in a directory: the store neither lists nor deletes
+    /// files that are partly written. The caller holds the lock. A follower does not, so the logs
+    /// of remaining backups stay as they are.
+    pub async fn remove_partial_files(&self, repository: &Repository) -> Result<(), BackupError> {
+        if self.repository.contains("://") {
+            return Ok(());
+        }
+        let root = Path::new(&self.repository);
+        let catalogs = repository.read_catalogs().await?;
+        let logs: Vec<_> = catalogs.iter().map(|it| root.join(format_log_dir(it))).collect();
+        for part in ["chunks", "logs"].map(|part| root.join(part)) {
+            if let Err(error) = remove_partial_files(&part, &logs)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                eprintln!("coronet: partly written files stay in {}: {error}", part.display());
+            }
+        }
+        Ok(())
+    }
+
     fn resolve_location(&self) -> Result<Location, CliError> {
         let name = self.repository.clone();
         let store = match name.split_once("://") {
@@ -52,6 +76,28 @@ impl RepositoryArgs {
         });
         Ok(Location { name, store, secret: secret.transpose()? })
     }
+}
+
+/// The name of a partial file ends with `#` and a number. Also removes the directories that this
+/// leaves empty.
+fn remove_partial_files(dir: &Path, spared: &[PathBuf]) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        let name = entry.file_name();
+        let suffix = name.to_str().and_then(|name| name.rsplit_once('#'));
+        if entry.file_type()?.is_dir() {
+            if !spared.contains(&path) {
+                remove_partial_files(&path, spared)?;
+                if fs::read_dir(&path)?.next().is_none() {
+                    fs::remove_dir(&path)?;
+                }
+            }
+        } else if suffix.is_some_and(|(_, number)| number.parse::<u64>().is_ok()) {
+            fs::remove_file(&path)?;
+        }
+    }
+    Ok(())
 }
 
 fn open_directory(path: &str) -> Result<Arc<dyn ObjectStore>, CliError> {

@@ -151,6 +151,7 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
             None => args.names.clone(),
         };
         let chunks = remove_backups(&repository, &names).await?;
+        args.repository.remove_partial_files(&repository).await?;
         Ok(format!("removed {} backups and {chunks} chunks\n", names.len()))
     };
     let work = run_with_progress(removal, || "removing unused chunks".to_owned());

@@ -68,7 +68,14 @@ fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
         8,
         "ends at",
     );
+    // What a follower and a backup leave if they are killed while they write.
+    let list_dir = |name: &str| std::fs::read_dir(format!("{repository}/{name}")).unwrap();
+    let dirs = list_dir("logs").chain(list_dir("chunks").take(1));
+    let partial: Vec<_> = dirs.map(|dir| dir.unwrap().path().join("partial#1")).collect();
+    partial.iter().for_each(|path| std::fs::write(path, b"").unwrap());
     run_line(addr, &format!("backup rm {repository} first"));
-    assert_eq!(std::fs::read_dir(format!("{repository}/logs")).unwrap().count(), 1);
+    assert_eq!(list_dir("logs").count(), 1);
+    let left: Vec<_> = partial.iter().filter(|path| path.exists()).collect();
+    assert!(matches!(left[..], [path] if path.to_string_lossy().contains("/logs/second-")));
     expect_failure(addr, &format!("restore {repository} --until {}", times[0].0), 2, "before");
 }
