@@ -48,6 +48,9 @@ fn switch_restores_old_words_and_the_exit_code_of_bench() {
     };
     check("stats --all", "engine.log_bytes");
     node.stop();
+    // Only a node at cluster version 1 leaves this file.
+    let record = "../server/tests/releases/4d45d51d/stored/member-1/clean_shutdown";
+    std::fs::copy(record, scratch.path().join("data/clean_shutdown")).unwrap();
     for (file, kind) in [
         ("node", "identity of a data folder"),
         ("clean_shutdown", "mark of a clean end"),
