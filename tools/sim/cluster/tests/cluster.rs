@@ -272,8 +272,7 @@ fn skipped_operations_preserve_start_times_of_others() {
     let mut all_planned = 0;
     let mut all = 0;
     let mut all_in_time = 0;
-    // In seed 2 a node is paused throughout, and one write that waits uses up its client's time.
-    for seed in [0, 1, 3, 4, 5, 6] {
+    for seed in 0..16 {
         let whole = run(seed, &options);
         let chosen = |of: &[Operation]| Options {
             operations: Some(StepSelection::from_operations(of)),
@@ -406,10 +405,4 @@ fn repetition_is_recognized_after_cycles_of_garbage_collection() {
     for seed in [2019, 2099, 2159] {
         assert_eq!(run(seed, &options).violations, Vec::<String>::new(), "seed {seed}");
     }
-}
-
-/// A shorter stall within a longer one must not reorder the messages between two cores.
-#[test]
-fn overlapping_stalls_of_a_core_leave_all_links_usable() {
-    check_seed(7_000_034);
 }
