@@ -44,16 +44,31 @@ fn check_exceptions(value: &Value) -> Result<(), String> {
     }
 }
 
-impl Config {
+/// The settings that decide which release a client is assumed to have.
+pub(crate) struct LegacyClients<'a> {
+    release: &'a str,
+    exceptions: &'a str,
+    has_tls: bool,
+}
+
+impl<'a> LegacyClients<'a> {
+    pub(crate) fn new(config: &'a Config) -> Self {
+        LegacyClients {
+            release: config.find_value(&CLIENTS),
+            exceptions: config.find_value(&EXCEPTIONS),
+            has_tls: config.security.tls_files().is_some(),
+        }
+    }
+
     /// `is_converted`: the data directory has the record of a conversion.
-    pub(crate) fn derive_client_policy(&self, is_converted: bool) -> ClientPolicy {
-        let assumes_old = match self.find_value(&CLIENTS) {
+    pub(crate) fn derive_policy(&self, is_converted: bool) -> ClientPolicy {
+        let assumes_old = match self.release {
             // Clients of 57a38a05 have no TLS.
-            AUTO => is_converted && self.security.tls_files().is_none(),
+            AUTO => is_converted && !self.has_tls,
             release => release == OLD_RELEASE,
         };
         let mut policy = ClientPolicy { assumes_old, ..ClientPolicy::default() };
-        let exceptions = self.find_value(&EXCEPTIONS).split(',').map(str::trim);
+        let exceptions = self.exceptions.split(',').map(str::trim);
         for exception in exceptions.filter(|word| !matches!(*word, "" | NONE)) {
             match exception.parse::<IpAddr>() {
                 Ok(host) => policy.excepted_hosts.push(host.to_canonical()),
@@ -71,11 +86,11 @@ mod tests {
     #[test]
     fn converted_node_with_tls_assumes_old_clients_only_if_told() {
         let mut config = Config::default();
-        assert!(config.derive_client_policy(true).assumes_old);
+        assert!(LegacyClients::new(&config).derive_policy(true).assumes_old);
         config.apply_file("a", "tls = { cert = 'a', key = 'b', ca = 'c' }").unwrap();
-        assert!(!config.derive_client_policy(true).assumes_old);
+        assert!(!LegacyClients::new(&config).derive_policy(true).assumes_old);
         config.apply_file("a", "legacy.clients = '57a38a05'").unwrap();
-        assert!(config.derive_client_policy(true).assumes_old);
+        assert!(LegacyClients::new(&config).derive_policy(true).assumes_old);
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub use cluster::ClusterSettings;
 pub use effective::Override;
 pub use error::ConfigError;
 pub use example::render_example_file;
+pub(crate) use legacy_clients::LegacyClients;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
 pub use security::SecuritySettings;

@@ -24,7 +24,7 @@ use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, prefault};
-use crate::config::{Config, ControlCores};
+use crate::config::{Config, ControlCores, LegacyClients};
 use crate::data_dir::legacy::{Converted, MigrationOptions, migrate};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::access::NodeName;
@@ -126,7 +126,7 @@ pub(super) fn run_node(
         front_end_listeners: Mutex::new(front_end_listeners),
         peer_listener: Mutex::new(peer_listener),
         security,
-        client_policy: config.derive_client_policy(converted.is_some()),
+        client_policy: LegacyClients::new(config).derive_policy(converted.is_some()),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
