@@ -31,7 +31,7 @@ STEPS = {
     r"|prefetch_after",
     "look up": r"lsm::(cache|read|table|block|version)|memtable::hash_index|Memtable::(get|prefetch)",
     "WAL, memtable, sums": r"coronet_lsm",
-    "peer links": r"coronet_net::peer|cluster::(link|lanes|inbound)",
+    "peer links": r"coronet_net::peer|cluster::(peers|coordination::(admission|.*inbound_request))",
     "quorum": r"ring::coordinate|node::cluster",
     "event loop and clock": r"server::rt|glommio|io_uring|clock_gettime|std::(time|sys|thread)|\] syscall",
     "kernel: clear new pages": r"\[k\] (init_pages|clear_page)",

@@ -6,10 +6,10 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_ring::coordinate::message::ReplicaResponse;
 
+use super::Cluster;
 use super::coordination::Coordination;
-use super::lanes::LaneId;
-use super::links::PeerLinks;
-use super::{Cluster, SecondaryControl};
+use super::peers::{LaneId, PeerLinks};
+use super::secondary::SecondaryControl;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoordinatedRequest, NodeEnv, OutputState, to_nanos};
 
@@ -33,7 +33,7 @@ impl<E: NodeEnv> CoordinationHandle<E> {
 
     /// A response from a data core of this node.
     pub fn on_response(&self, rpc_id: u64, response: ReplicaResponse) {
-        let me = self.borrow().me;
+        let me = self.borrow().me();
         self.borrow().on_response(me, rpc_id, response);
         self.finish_update();
     }
@@ -46,7 +46,7 @@ impl<E: NodeEnv> CoordinationHandle<E> {
 
     /// Whether the connection is a peer link.
     pub fn has_link(&self, conn: ConnId) -> bool {
-        self.borrow().lanes.find_links(conn).is_some()
+        self.borrow().lanes_mut().find_links(conn).is_some()
     }
 
     /// A connection from or to another node.
@@ -55,8 +55,8 @@ impl<E: NodeEnv> CoordinationHandle<E> {
             ConnKind::Dialed(dial_id) => LaneId::of_dial(dial_id),
             ConnKind::Peer | ConnKind::Client | ConnKind::FrontEnd(_) => LaneId::FIRST,
         };
-        let now = self.borrow().env.now();
-        self.borrow().lanes[lane].links.connect(conn, kind, now);
+        let now = self.borrow().env().now();
+        self.borrow().lanes_mut()[lane].links_mut().connect(conn, kind, now);
         self.finish_update();
     }
 
@@ -65,7 +65,10 @@ impl<E: NodeEnv> CoordinationHandle<E> {
     }
 
     pub fn on_dial_failed(&self, dial_id: u64) {
-        self.borrow().lanes[LaneId::of_dial(dial_id)].links.on_dial_failed(dial_id);
+        self.borrow().lanes_mut()[LaneId::of_dial(dial_id)]
+            .links_mut()
+            .dialer_mut()
+            .on_dial_failed(dial_id);
     }
 
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
@@ -91,7 +94,7 @@ impl<E: NodeEnv> CoordinationHandle<E> {
 
     /// The next link with output.
     pub fn next_dirty(&self) -> Option<ConnId> {
-        self.borrow().lanes.next_dirty()
+        self.borrow().lanes_mut().next_dirty()
     }
 
     /// Appends the output of a link to `into`.
@@ -103,29 +106,28 @@ impl<E: NodeEnv> CoordinationHandle<E> {
     /// Running requests, including those that have their reply and finish in the background, and
     /// their hints that are not stored yet.
     pub fn in_flight(&self) -> usize {
-        let Coordination { requests, refused_hints, .. } = &*self.borrow();
-        requests.len() + requests.count_unstored_hints() + refused_hints.count_hints()
+        self.borrow().count_in_flight()
     }
 
     /// Starts a task that ticks each request when its timer expires, and ends when no timer is
     /// left.
     pub(super) fn start_timer_task(self) {
-        let env = self.borrow().env.clone();
+        let env = self.borrow().env().clone();
         env.clone().spawn(TaskClass::Foreground, async move {
             loop {
-                let next_tick = self.borrow().requests.next_tick();
+                let next_tick = self.borrow().next_tick();
                 let Some(next_tick) = next_tick else { break };
                 let sleep = to_nanos(next_tick).since(env.now());
                 env.sleep(sleep.clamp(MIN_TIMER_SLEEP, MAX_TIMER_SLEEP)).await;
                 self.borrow().tick_requests();
                 self.finish_update();
             }
-            self.borrow().has_timer_task = false;
+            self.borrow().on_timer_task_ended();
         });
     }
 
     fn with_links<R>(&self, conn: ConnId, action: impl FnOnce(&mut PeerLinks) -> R) -> Option<R> {
-        self.borrow().lanes.find_links(conn).map(action)
+        self.borrow().lanes_mut().find_links(conn).map(action)
     }
 
     fn borrow(&self) -> RefMut<'_, Coordination<E>> {

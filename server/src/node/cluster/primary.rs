@@ -1,58 +1,217 @@
-//! Connects coordination with the rest of the primary control core: events in, views out.
+//! Wires the components of the primary control core: start, tick, events in, views out.
 
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
+use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::time::ClockMessage;
+use coronet_ring::topology::log::Output;
 use coronet_ring::upgrade::Announcement;
-use coronet_ring::{CoreId, NodeId};
+use coronet_ring::{CoreId, Horizon, NodeId, PartitionMap};
 
 use super::ClusterState;
-use super::coordination::CoordinationEvent;
-use super::pending_rpc::RpcPurpose;
-use crate::node::message::{LinkPlan, SecondaryMessage};
-use crate::node::{CoreMessage, NodeEnv};
+use super::config::ClusterConfig;
+use super::coordination::{Coordination, CoordinationEvent, RpcPurpose, Secondaries};
+use super::membership::{ClusterError, Membership, StoredView};
+use super::regions::Regions;
+use super::repair::{Repair, RepairContext};
+use super::schema::Schema;
+use crate::node::message::{ClusterCommand, KeyspaceCommand, SecondaryMessage};
+use crate::node::{ControlId, CoreMessage, NodeEnv, ReplyAddress};
+
+/// How often the data cores replay their hints for reachable nodes.
+const HINT_REPLAY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<E: NodeEnv> ClusterState<E> {
+    pub(super) fn new(
+        env: E,
+        mut config: ClusterConfig,
+        partition_map: PartitionMap,
+    ) -> Result<Self, ClusterError> {
+        let stored =
+            StoredView::new(config.stored.view.clone(), &mut config.bootstrap, config.replicas)?;
+        let has_snapshot = stored.snapshot.is_some();
+        let config = Rc::new(config);
+        let membership =
+            Membership::new(env.clone(), Rc::clone(&config), stored, partition_map.cores())?;
+        let handshake = config.introduce_node(&env.release(), membership.members().epoch());
+        // The horizon of a standalone node is meaningless in the cluster that it enters.
+        let is_new_cluster = !has_snapshot && config.stored.view.is_some();
+        let horizon = if is_new_cluster { Horizon::default() } else { config.stored.horizon };
+        let mut state = ClusterState {
+            env: env.clone(),
+            coordination: Coordination::new(
+                env.clone(),
+                ControlId::PRIMARY,
+                &config,
+                partition_map,
+                handshake,
+            ),
+            secondaries: Secondaries::new(config.to_control_layout(partition_map)),
+            schema: Schema::new(env.clone(), Rc::clone(&config), partition_map),
+            repair: Repair::new(env.clone(), &config, partition_map, membership.members(), horizon),
+            regions: Regions::new(env, Rc::clone(&config)),
+            membership,
+            next_hint_replay: Nanos(0),
+            partition_map,
+            config,
+        };
+        if has_snapshot {
+            let version = state.membership.members().topology_version();
+            state.coordination.admission().share_stored_topology().set(version);
+        }
+        state.membership.request_save();
+        state.choose_time();
+        // Data cores serve requests once they know the placement; by then they need the
+        // definitions.
+        state.schema.deploy_all_keyspaces(state.membership.members());
+        if let Some(topology) = state.membership.members().topology() {
+            state.coordination.links_mut().follow_topology(topology);
+        }
+        state.schema.publish_default_keyspace(&mut state.membership);
+        state.publish_cycle();
+        state.publish_link_plan();
+        state.refresh_placement();
+        Ok(state)
+    }
+
+    pub(super) fn tick(&mut self, is_healthy: bool) {
+        let now = self.env.now();
+        if self.membership.clock_mut().tick(self.coordination.links_mut()) {
+            self.choose_time();
+        }
+        // The view of a new cluster must not be stored beside the horizon of the previous one.
+        if !self.repair.collection().is_saving() {
+            self.membership.save_view(self.coordination.admission());
+        }
+        let cycle = self.repair.collection().cycle();
+        self.schema.tick(&self.membership, &mut self.coordination, cycle);
+        self.membership.publish_health(is_healthy, self.coordination.links_mut());
+        self.membership.run_gossip_round(now, self.coordination.links_mut());
+        self.tick_topology();
+        self.membership.update_dial_targets(now, self.coordination.links_mut());
+        // The link to a suspect may be cut: a new connection gets through sooner than the old one
+        // recovers.
+        let members = self.membership.members();
+        for node in members.find_connected_suspects(self.coordination.links(), now) {
+            self.coordination.links_mut().reset_link(node);
+        }
+        self.refresh_placement();
+        self.membership.gossip_with_unknown_nodes(self.coordination.links_mut());
+        self.membership.report_all_reached();
+        self.publish_link_plan();
+        self.coordination.tick(now);
+        if now >= self.next_hint_replay {
+            self.next_hint_replay = now.after(HINT_REPLAY_INTERVAL);
+            let members = self.membership.members();
+            self.repair.handoff_mut().replay_hints(now, members, &self.coordination);
+            self.membership.retry_failed_save();
+        }
+        self.with_repair(Repair::tick);
+    }
+
+    fn tick_topology(&mut self) {
+        let now = self.env.now();
+        self.membership.tick_topology_log(now, self.coordination.links());
+        if self.membership.adopt_heard_version() {
+            self.on_topology_adopted();
+        }
+        if self.membership.tick_upgrade(self.coordination.links_mut()) {
+            self.on_topology_adopted();
+        }
+        if self.membership.take_proposal_turn(now) {
+            self.membership.finish_change(self.coordination.links());
+            self.repair.report_filled_partitions(&mut self.membership);
+            self.membership.reply_to_changes();
+            self.membership.retry_pending_changes();
+            self.repair.propose_stale_steps(&mut self.membership);
+        }
+        self.membership.reply_to_changes();
+        self.repair.tick_cleanup(&mut self.membership);
+        self.with_repair(Repair::tick_transfer);
+    }
+
+    pub(super) fn with_repair(
+        &mut self,
+        action: impl FnOnce(&mut Repair<E>, &mut RepairContext<'_, E>),
+    ) {
+        let ClusterState { repair, membership, coordination, secondaries, .. } = self;
+        action(repair, &mut RepairContext { membership, coordination, secondaries });
+    }
+
+    pub(super) fn on_keyspace_command(
+        &mut self,
+        reply_to: ReplyAddress,
+        command: &KeyspaceCommand,
+    ) {
+        let links = self.coordination.links_mut();
+        let is_dropped =
+            self.schema.on_keyspace_command(reply_to, command, &mut self.membership, links);
+        if is_dropped {
+            self.repair.on_keyspace_dropped();
+        }
+    }
+
+    pub(super) fn on_cluster_command(&mut self, reply_to: ReplyAddress, command: &ClusterCommand) {
+        let members = self.membership.members();
+        match command {
+            ClusterCommand::View => self.membership.send_view(reply_to),
+            ClusterCommand::Change(encoded) => self.membership.on_change_request(reply_to, encoded),
+            ClusterCommand::RegionState { known_version } => {
+                let cycles = self.repair.collection().cycles();
+                self.regions.send_state(reply_to, *known_version, members, cycles);
+            }
+            ClusterCommand::Relay { node, message } => {
+                let gateway = self.regions.gateway_mut();
+                gateway.start_call(&mut self.coordination, reply_to, *node, message);
+            }
+            ClusterCommand::RelayReport(report) => {
+                let links = self.coordination.links_mut();
+                self.regions.spread_report(reply_to, report, members, links);
+            }
+        }
+    }
+
     pub(super) fn on_coordination_event(&mut self, event: CoordinationEvent) {
         match event {
             CoordinationEvent::LinksChanged => {
-                self.clock.on_links_changed(self.coordination.links());
+                self.membership.clock_mut().on_links_changed(self.coordination.links());
                 self.publish_link_plan();
                 self.refresh_placement();
             }
             CoordinationEvent::RpcsFailed(node) => {
-                self.abort_sessions_with(node);
-                self.gateway.fail_calls_to(&self.env, node);
+                self.repair.abort_sessions_with(node, &mut self.coordination);
+                self.regions.gateway_mut().fail_calls_to(&self.env, node);
             }
-            CoordinationEvent::Contact(node) => self.members.record_contact(node, self.env.now()),
+            CoordinationEvent::Contact(node) => self.membership.record_contact(node),
             CoordinationEvent::Connected(node) => {
-                self.members.record_contact(node, self.env.now());
-                let announcement = self.members.gossip.announce_self();
-                self.send_gossip(node, &announcement);
-                self.upgrade.announce_to(node, self.coordination.links_mut());
-                self.clock.on_connected(node, self.coordination.links_mut());
-                self.send_progress(node);
+                self.membership.on_connected(node, self.coordination.links_mut());
+                self.repair.send_progress(node, self.coordination.links_mut());
                 self.env.log(&format!("connected to node {node}"));
             }
             CoordinationEvent::DialedBy(node) => {
-                self.upgrade.on_dialed_by(node, self.coordination.links(), &self.members);
-                self.dial_back(node);
+                self.membership.on_dialed_by(node, self.coordination.links_mut());
             }
             CoordinationEvent::Message { from, message } => self.on_peer_message(from, message),
             CoordinationEvent::Response { from, purpose, response } => match purpose {
                 RpcPurpose::AntiEntropy(rpc) => {
-                    self.on_session_response(&rpc, from, response);
+                    self.repair.on_session_response(&rpc, from, response, &mut self.coordination);
                 }
-                RpcPurpose::Relay(id) => self.gateway.finish_call(&self.env, id, response),
+                RpcPurpose::Relay(id) => {
+                    self.regions.gateway_mut().finish_call(&self.env, id, response)
+                }
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
-                    self.on_keyspace_check(from, keyspace, core, &response);
+                    self.schema.on_keyspace_check(from, keyspace, core, &response);
                 }
                 _ => {}
             },
             CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy(rpc)) => {
-                self.on_session_response_lost(rpc.session, &rpc.key);
+                self.repair.on_session_response_lost(&rpc, &mut self.coordination);
             }
             CoordinationEvent::ResponseLost(RpcPurpose::Relay(id)) => {
-                self.gateway.fail_call(&self.env, id);
+                self.regions.gateway_mut().fail_call(&self.env, id);
             }
             CoordinationEvent::ResponseLost(_) => {}
         }
@@ -64,49 +223,93 @@ impl<E: NodeEnv> ClusterState<E> {
             PeerMessage::Request { .. } | PeerMessage::Response { .. } => {}
             PeerMessage::Gossip(gossip) => {
                 if let Some(announcement) = Announcement::decode(&gossip) {
-                    return self.upgrade.on_announcement(from, announcement);
+                    return self.membership.on_announcement(from, announcement);
                 }
                 if let Some(message) = ClockMessage::decode(&gossip) {
                     return self.on_clock_message(from, message);
                 }
-                let mut events = Vec::new();
-                let random = self.env.random();
-                let now = self.env.now();
-                for (node, message) in self.members.on_gossip(&gossip, now, random, &mut events) {
-                    self.send_gossip(node, &message);
-                }
+                let events = self.membership.on_gossip(&gossip, self.coordination.links_mut());
                 self.handle_gossip_events(events);
             }
             PeerMessage::Progress(progress) => {
-                self.collection.cycles.on_progress(from, progress);
-                self.continue_collection();
+                self.with_repair(|repair, context| repair.on_progress(from, progress, context));
             }
             PeerMessage::RelayReport(report) => {
-                self.relay_status.record_report(&self.members, report, self.env.now());
+                self.regions.record_report(report, self.membership.members());
             }
-            PeerMessage::TopologyLog(message) => self.on_topology_message(from, &message),
+            PeerMessage::TopologyLog(message) => {
+                self.membership.on_topology_message(from, &message)
+            }
+        }
+    }
+
+    fn handle_gossip_events(&mut self, events: Vec<GossipEvent>) {
+        for event in events {
+            match &event {
+                GossipEvent::TopologyAdopted(_) => self.on_topology_adopted(),
+                GossipEvent::MemberChanged(_) => {
+                    self.membership.request_save();
+                }
+                GossipEvent::KeyspaceChanged(id) => {
+                    self.membership.request_save();
+                    let is_dropped = self.schema.deploy_keyspace(*id, self.membership.members());
+                    if is_dropped {
+                        self.repair.on_keyspace_dropped();
+                    }
+                }
+                GossipEvent::TopologyConflict(node) => {
+                    self.membership.record_conflict(*node);
+                    self.refresh_placement();
+                    self.env.log(&event.to_string());
+                }
+                GossipEvent::ForeignCluster(_)
+                | GossipEvent::DuplicateNodeId(_)
+                | GossipEvent::InvalidUpdate(_) => self.env.log(&event.to_string()),
+            }
+        }
+    }
+
+    pub(super) fn on_topology_output(&mut self, output: Output) {
+        if let Some(topology) = output.topology
+            && self.membership.adopt_topology(topology)
+        {
+            self.on_topology_adopted();
+        }
+        for (node, message) in output.send {
+            self.coordination.links_mut().send(node, &PeerMessage::TopologyLog(message));
+        }
+    }
+
+    fn on_topology_adopted(&mut self) {
+        self.schema.publish_default_keyspace(&mut self.membership);
+        self.membership.request_save();
+        self.refresh_placement();
+        self.membership.report_placement();
+        if let Some(topology) = self.membership.members().topology() {
+            self.coordination.links_mut().follow_topology(topology);
         }
     }
 
     fn on_clock_message(&mut self, from: NodeId, message: ClockMessage) {
-        if self.clock.on_message(from, message, self.coordination.links_mut()) {
+        if self.membership.clock_mut().on_message(from, message, self.coordination.links_mut()) {
             self.choose_time();
             self.refresh_placement();
         }
     }
 
-    pub(super) fn choose_time(&mut self) {
-        let nodes = self.members.count_clocks();
-        if let Some(step @ ..0) = self.clock.choose_time(nodes, self.coordination.links_mut()) {
-            self.anti_entropy.move_rounds_back(step.unsigned_abs());
+    fn choose_time(&mut self) {
+        let nodes = self.membership.members().count_clocks();
+        if let Some(step @ ..0) =
+            self.membership.clock_mut().choose_time(nodes, self.coordination.links_mut())
+        {
+            self.repair.move_rounds_back(step.unsigned_abs());
         }
     }
 
     /// Updates what is known of placement and reachability, and sends it to all other cores.
     pub(super) fn refresh_placement(&mut self) {
-        if self.members.refresh_view(&self.coordination, &self.secondaries, &self.clock) {
-            let view = self.members.placement_view();
-            self.coordination.replica_sets.update(view.clone());
+        if let Some(view) = self.membership.refresh_view(&self.coordination, &self.secondaries) {
+            self.coordination.set_placement(view.clone());
             // The data cores pass the view on to the secondary control cores.
             for core in (0..self.partition_map.cores()).map(CoreId) {
                 self.env.send(core, CoreMessage::Placement(view.clone()));
@@ -115,21 +318,18 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     /// Lets the other lanes of all control cores follow the primary lane.
-    pub(super) fn publish_link_plan(&mut self) {
-        let links = self.coordination.links();
-        let published = self.coordination.lanes.plan();
-        if links.handshake != published.handshake || !links.has_peers(&published.peers) {
-            let plan = LinkPlan { handshake: links.handshake, peers: links.list_peers() };
+    fn publish_link_plan(&mut self) {
+        if let Some(plan) = self.coordination.lanes().find_new_plan() {
             let message = SecondaryMessage::Links(Box::new(plan.clone()));
             self.secondaries.send_to_all(&self.env, &message);
-            self.coordination.lanes.set_plan(plan, self.env.now());
+            self.coordination.set_link_plan(plan);
         }
     }
 
     pub(super) fn publish_cycle(&mut self) {
-        let cycle = self.collection.cycle();
-        if cycle != self.coordination.cycle {
-            self.coordination.cycle = cycle;
+        let cycle = self.repair.collection().cycle();
+        if cycle != self.coordination.admission().cycle() {
+            self.coordination.set_cycle(cycle);
             self.secondaries.send_to_all(&self.env, &SecondaryMessage::Cycle(cycle));
         }
     }

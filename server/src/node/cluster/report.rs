@@ -20,7 +20,7 @@ impl<E: NodeEnv> Cluster<E> {
         let config = &state.config;
         let cores = self.list_coordination_counters();
         [
-            ("replicas", u64::from(state.effective_replicas())),
+            ("replicas", u64::from(state.membership.members().effective_replicas())),
             ("replicas_configured", u64::from(config.replicas)),
             ("transfer_rate", config.transfer_rate),
             ("requests_running", cores.iter().map(|core| core.requests_running).sum()),
@@ -28,10 +28,8 @@ impl<E: NodeEnv> Cluster<E> {
             ("late_responses", cores.iter().map(|core| core.late_responses).sum()),
         ]
         .into_iter()
-        .chain(state.upgrade.counters())
-        .chain(state.anti_entropy.counters())
-        .chain(state.collection.counters())
-        .chain(state.transfer.counters(state.env.now()))
+        .chain(state.membership.upgrade().counters())
+        .chain(state.repair.counters())
         .map(|(name, value)| (format!("cluster.{name}"), value))
         .collect()
     }
@@ -39,46 +37,45 @@ impl<E: NodeEnv> Cluster<E> {
     /// One entry per control core; those of secondary cores may be 50 ms old.
     fn list_coordination_counters(&self) -> Vec<CoordinationCounters> {
         let state = self.state();
-        std::iter::once(state.coordination.requests.counters())
-            .chain(state.secondaries.counters())
-            .collect()
+        std::iter::once(state.coordination.counters()).chain(state.secondaries.counters()).collect()
     }
 
     pub(in crate::node) fn reply_topology(&self, reply_to: ReplyAddress) {
         let state = self.state();
+        let members = state.membership.members();
         let mut table = Vec::new();
-        if let Some(known) = state.members.placement_table() {
+        if let Some(known) = members.placement_table() {
             known.encode(&mut table);
         }
-        let nodes = state.members.iter().map(|member| TopologyNode {
+        let nodes = members.iter().map(|member| TopologyNode {
             id: member.id,
-            alive: state.members.is_reachable(member.id),
+            alive: members.is_reachable(member.id),
             cores: member.cores,
             address: member.client_address.clone(),
             rack: member.rack.clone(),
         });
         let body = TopologyReply {
-            replicas: state.effective_replicas(),
+            replicas: members.effective_replicas(),
             is_standalone: state.config.is_standalone(),
             nodes: nodes.filter(|node| node.alive || !seeded(Bug::SuspectsHidden)).collect(),
             table,
-            missing: state.members.gossip.missing_nodes().to_vec(),
+            missing: members.gossip().missing_nodes().to_vec(),
         };
         if reply_to.tag.is_old_client {
-            let table = state.members.placement_table();
+            let table = members.placement_table();
             return legacy::send_topology(&state.env, reply_to, body, table);
         }
-        reply_to.send_placement(&state.env, state.members.epoch(), |into| body.write(into));
+        reply_to.send_placement(&state.env, members.epoch(), |into| body.write(into));
     }
 
     /// Whether the coordinators of this node send requests to `node`.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        self.state().members.is_reachable(node)
+        self.state().membership.members().is_reachable(node)
     }
 
     pub(in crate::node) fn assess_health(&self) -> ClusterHealth {
         let state = self.state();
-        let members = &state.members;
+        let members = state.membership.members();
         let Some(topology) = members.topology() else { return ClusterHealth::default() };
         let mut behind = members.iter().filter(|member| member.topology < topology.version());
         let reachable =
@@ -86,23 +83,24 @@ impl<E: NodeEnv> Cluster<E> {
         ClusterHealth {
             topology_version: topology.version(),
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
-            is_rebuilding: state.rebuild.is_running(),
+            is_rebuilding: state.repair.is_rebuilding(),
             exclusion: members.find_exclusion(),
             is_removed: topology.is_removed(state.config.node_id()),
             nodes: topology.table().nodes().len(),
             reachable_nodes: reachable
                 .filter_map(|member| topology.table().node(member.node))
                 .count(),
-            replicas: state.effective_replicas().into(),
+            replicas: members.effective_replicas().into(),
         }
     }
 
     pub(in crate::node) fn build_report(&self) -> ClusterReport {
         let state = self.state();
-        let gossip = &state.members.gossip;
+        let view = state.membership.members();
+        let gossip = view.gossip();
         let topology = gossip.topology();
         let counted = topology
-            .map(|topology| count_partitions(topology, state.replication(KeyspaceId::DEFAULT)));
+            .map(|topology| count_partitions(topology, view.replication(KeyspaceId::DEFAULT)));
         let (partitions, moving_partitions) = counted.unwrap_or_default();
         let members = gossip
             .members()
@@ -112,7 +110,7 @@ impl<E: NodeEnv> Cluster<E> {
                 node: member.id.to_string(),
                 address: member.client_address.clone(),
                 rack: member.rack.clone(),
-                reachable: state.members.is_reachable(member.id),
+                reachable: view.is_reachable(member.id),
                 partitions: partitions.get(&member.id).copied().unwrap_or_default(),
             })
             .collect();
@@ -124,22 +122,22 @@ impl<E: NodeEnv> Cluster<E> {
         ClusterReport {
             me: state.config.node_id(),
             ring: RingStatus {
-                epoch: state.members.epoch().0,
+                epoch: view.epoch().0,
                 partitions: initial_partitions << topology.map_or(0, Topology::splits),
                 initial_partitions,
-                replicas: state.effective_replicas().into(),
+                replicas: view.effective_replicas().into(),
                 moving_partitions,
             },
             members,
-            clocks: state.clock.build_status(gossip.other_nodes()),
-            versions: state.upgrade.build_status(&state.members),
+            clocks: state.membership.clock().build_status(gossip.other_nodes()),
+            versions: state.membership.upgrade().build_status(view),
             keyspaces,
             counters: self.counters(),
             control_cores: self.list_coordination_counters(),
-            region_lags: state.relay_status.list_lags(&state.members, state.env.now()),
+            region_lags: state.regions.list_lags(view),
             has_anti_entropy: state.config.repair_rate > 0,
             now: state.env.now(),
-            wall_seconds: state.clock.now_micros() / 1_000_000,
+            wall_seconds: state.membership.clock().now_micros() / 1_000_000,
         }
     }
 }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use coronet_ring::{Epoch, PartitionMap};
 
+use super::config::ClusterConfig;
 use super::coordination::{Coordination, CoordinationEvent};
-use super::handshake::introduce_node;
-use super::{ClusterConfig, CoordinationHandle};
+use super::handle::CoordinationHandle;
 use crate::node::control_layout::ControlLayout;
 use crate::node::message::{SecondaryMessage, SecondaryStatus};
 use crate::node::{ControlId, ControlMessage, CoreCondition, CoreMessage, CpuSample, NodeEnv};
@@ -35,7 +35,7 @@ impl<E: NodeEnv> SecondaryControl<E> {
         partition_map: PartitionMap,
     ) -> Self {
         // The first link plan replaces this handshake before there is a connection.
-        let handshake = introduce_node(config, &env.release(), Epoch(0));
+        let handshake = config.introduce_node(&env.release(), Epoch(0));
         let state = State {
             control,
             layout: config.to_control_layout(partition_map),
@@ -52,7 +52,7 @@ impl<E: NodeEnv> SecondaryControl<E> {
 
     /// Called about every 50 ms.
     pub(in crate::node) fn tick(&self) {
-        let now = self.borrow_coordination().env.now();
+        let now = self.borrow_coordination().env().now();
         // The tick takes the refused hints for a retry, so the status is sent first.
         self.state.borrow_mut().report_status();
         self.borrow_coordination().tick(now);
@@ -88,20 +88,18 @@ impl<E: NodeEnv> State<E> {
         let coordination = &mut self.coordination;
         match message {
             SecondaryMessage::Placement(view) => {
-                if view.sequence > coordination.replica_sets.view().sequence {
-                    coordination.replica_sets.update(view);
+                if view.sequence > coordination.replica_sets().view().sequence {
+                    coordination.set_placement(view);
                 }
             }
-            SecondaryMessage::Links(plan) => {
-                coordination.lanes.set_plan(*plan, coordination.env.now());
-            }
+            SecondaryMessage::Links(plan) => coordination.set_link_plan(*plan),
             // `NodeCore` passes the time to the data core.
             SecondaryMessage::Time(_) => {}
-            SecondaryMessage::Cycle(cycle) => coordination.cycle = cycle,
+            SecondaryMessage::Cycle(cycle) => coordination.set_cycle(cycle),
             SecondaryMessage::CollectStats { collection } => {
                 // On the executor of a data core, this CPU time is counted for that core.
                 let micros =
-                    coordination.env.cpu_micros().filter(|_| coordination.env.core() == core);
+                    coordination.env().cpu_micros().filter(|_| coordination.env().core() == core);
                 let cpu_micros = micros.map(|micros| (core, micros));
                 self.report_status();
                 let stats = Box::default();
@@ -109,7 +107,7 @@ impl<E: NodeEnv> State<E> {
             }
             SecondaryMessage::Ping => {
                 let condition = CoreCondition::Serving;
-                if let Some(sample) = CpuSample::take(&coordination.env) {
+                if let Some(sample) = CpuSample::take(coordination.env()) {
                     self.send_to_primary(sample.to_message(core));
                 }
                 self.send_to_primary(ControlMessage::Pong { core, condition });
@@ -120,15 +118,15 @@ impl<E: NodeEnv> State<E> {
     /// Sends the status if it has changed.
     fn report_status(&mut self) {
         let coordination = &self.coordination;
-        let planned = coordination.lanes.plan().peers.keys().copied();
+        let planned = coordination.lanes().plan().peers.keys().copied();
         let status = SecondaryStatus {
             connected: planned
-                .filter(|node| coordination.lanes.is_connected(*node))
-                .map(|node| (node, coordination.latencies.class(node)))
+                .filter(|node| coordination.lanes().is_connected(*node))
+                .map(|node| (node, coordination.latency_class(node)))
                 .collect(),
             is_overloaded: coordination.is_overloaded(),
-            has_refused_hints: !coordination.refused_hints.is_empty(),
-            counters: coordination.requests.counters(),
+            has_refused_hints: coordination.has_refused_hints(),
+            counters: coordination.counters(),
         };
         if status != self.reported {
             self.reported = status.clone();
@@ -139,6 +137,6 @@ impl<E: NodeEnv> State<E> {
 
     fn send_to_primary(&self, message: ControlMessage) {
         let primary = self.layout.address_of(ControlId::PRIMARY);
-        self.coordination.env.send(primary, CoreMessage::Control(message));
+        self.coordination.env().send(primary, CoreMessage::Control(message));
     }
 }

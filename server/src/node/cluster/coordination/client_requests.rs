@@ -1,0 +1,123 @@
+//! Starts the coordinators of client requests.
+
+use coronet_ring::Replication;
+use coronet_ring::coordinate::get::GetCoordinator;
+use coronet_ring::coordinate::list::ListCoordinator;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
+use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::feed::coordinator::FeedCoordinator;
+
+use super::Coordination;
+use super::explain::ExplainedTurn;
+use super::pending_rpc::{PendingRpc, RpcPurpose};
+use super::requests::{Coordinator, RequestInfo, count_object_bytes};
+use crate::node::message::{CoordinatedRequest, Operation};
+use crate::node::replica_sets::KeyspacePlacement;
+use crate::node::{NodeEnv, to_micros};
+
+impl Operation {
+    /// Approximate size of the values that the operation carries.
+    fn estimate_bytes(&self) -> usize {
+        match self {
+            Operation::Get { own_copy, .. } => {
+                own_copy.iter().flatten().map(Vec::len).sum::<usize>()
+            }
+            Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
+            Operation::PutApplied { applied, .. } => count_object_bytes(applied),
+            Operation::List(_) => 0,
+            Operation::Watch(watch) => watch.prefix.len(),
+        }
+    }
+}
+
+impl<E: NodeEnv> Coordination<E> {
+    pub fn coordinate_request(&mut self, request: CoordinatedRequest) {
+        let CoordinatedRequest { reply_to, keyspace, n, leaf, key, operation, cycle } = request;
+        let partition = leaf.partition;
+        let bytes = key.len() + operation.estimate_bytes();
+        let is_applied = matches!(operation, Operation::PutApplied { .. });
+        let is_excess_watch =
+            matches!(operation, Operation::Watch(_)) && !self.requests.has_room_for_watch();
+        if is_excess_watch || (!is_applied && !self.requests.has_room_for(bytes)) {
+            let outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+            return self.send_outcome(reply_to, outcome);
+        }
+        let deadline = match &operation {
+            Operation::Get { request, .. } => request.deadline,
+            Operation::Put(put) => put.options.deadline,
+            Operation::PutApplied { options, .. } => options.deadline,
+            Operation::List(list) => list.deadline,
+            Operation::Watch(watch) => watch.deadline,
+        };
+        let id = self.requests.next_request_id();
+        let is_listing = matches!(operation, Operation::List(_));
+        let topology = (!is_listing).then(|| self.replica_sets.version());
+        let info = RequestInfo {
+            reply_to: Some(reply_to),
+            keyspace,
+            n,
+            partition,
+            key,
+            deadline,
+            cycle,
+            topology,
+        };
+        let now = to_micros(self.env.now());
+        let mut effects = self.requests.take_effect_buffer();
+        let replication = Replication::new(keyspace, n);
+        let replicas = self.replica_sets.get(leaf, replication);
+        let turn = ExplainedTurn::new(&self.env, &info);
+        let turn = turn.map(|turn| turn.with_start(self.me, &operation));
+        let mut commit_rpc = None;
+        let coordinator = match operation {
+            Operation::Get { request, own_copy: Some(copy) }
+                if self.replica_sets.contains_me(&replicas) =>
+            {
+                let budgets = self.requests.budgets();
+                Coordinator::Get(GetCoordinator::start_with_copy(
+                    request,
+                    &replicas,
+                    copy,
+                    now,
+                    budgets,
+                    &mut effects,
+                ))
+            }
+            Operation::Get { request, .. } => {
+                Coordinator::Get(GetCoordinator::start(request, &replicas, &mut effects))
+            }
+            Operation::Put(put) => {
+                let mut put = PutCoordinator::start(put, &replicas, now, &mut effects);
+                put.announce_failovers();
+                Coordinator::Put(put)
+            }
+            Operation::PutApplied { options, applied, rpc_id } => {
+                commit_rpc = Some(rpc_id);
+                let applied = IssuerResponse { from: self.me, body: applied };
+                let put =
+                    PutCoordinator::start_applied(options, applied, &replicas, now, &mut effects);
+                Coordinator::Put(put)
+            }
+            Operation::Watch(watch) => {
+                Coordinator::Feed(FeedCoordinator::start(*watch, now, &mut effects))
+            }
+            Operation::List(list) => {
+                let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
+                Coordinator::List(ListCoordinator::start(list, &placement, now, &mut effects))
+            }
+        };
+        self.requests.insert(id, info, coordinator, bytes);
+        if let Some(rpc_id) = commit_rpc {
+            let node = self.me;
+            let sent_at = self.env.now();
+            let purpose = RpcPurpose::Request { id, partition };
+            self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
+        }
+        if let Some(turn) = turn {
+            turn.send_steps(&self.env, &effects);
+        }
+        self.run_effects(id, effects);
+    }
+}

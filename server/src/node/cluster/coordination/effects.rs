@@ -1,0 +1,123 @@
+//! Drives the coordinators: passes inputs to them and carries out their effects.
+
+use std::collections::VecDeque;
+
+use coronet_ring::Replication;
+use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::quorum::CoordinationError;
+
+use super::Coordination;
+use super::explain::ExplainedTurn;
+use super::pending_rpc::RpcPurpose;
+use super::requests::Input;
+use super::rpc::OutgoingRequest;
+use crate::node::message::ReplyTo;
+use crate::node::replica_sets::KeyspacePlacement;
+use crate::node::{CoreMessage, NodeEnv, to_nanos, transit};
+
+impl<E: NodeEnv> Coordination<E> {
+    pub(super) fn handle_input(&mut self, id: u64, input: Input) {
+        let effects = self.step_coordinator(id, input);
+        self.run_effects(id, effects);
+    }
+
+    fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
+        let now = self.env.now();
+        let Some(info) = self.requests.get(id) else { return Vec::new() };
+        let replication = Replication::new(info.keyspace, info.n);
+        let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
+        let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
+        let effects = self.requests.handle_input(id, input, &placement, now);
+        if let Some(turn) = turn {
+            turn.send_steps(&self.env, &effects);
+        }
+        effects
+    }
+
+    /// Runs effects in order; the effects of failed sends join the end of the queue.
+    pub(super) fn run_effects(&mut self, id: u64, effects: Vec<Effect>) {
+        let mut queue = VecDeque::from(effects);
+        while let Some(effect) = queue.pop_front() {
+            match effect {
+                Effect::Send { to, request } => {
+                    let Some(partition) = self.requests.find_partition(id, &request) else {
+                        continue;
+                    };
+                    let Some(info) = self.requests.get(id) else { continue };
+                    let request = OutgoingRequest {
+                        keyspace: info.keyspace,
+                        partition,
+                        key: info.key.clone(),
+                        cycle: info.cycle,
+                        deadline: Some(to_nanos(info.deadline)),
+                        request,
+                    };
+                    let purpose = RpcPurpose::Request { id, partition };
+                    if let Err(error) = self.send_request(to, request, purpose) {
+                        let response = ReplicaResponse::Refused(error);
+                        let input = Input::Response { from: to, partition, response };
+                        queue.extend(self.step_coordinator(id, input));
+                    }
+                }
+                Effect::Reply(outcome) => self.reply_to_client(id, outcome),
+                Effect::Repair { to, object } => {
+                    let Some(info) = self.requests.get(id) else { continue };
+                    let request = OutgoingRequest::for_merge(info, object, None);
+                    // If the send fails, the next read repairs the replica.
+                    let _ = self.send_request(to, request, RpcPurpose::FireAndForget);
+                }
+                Effect::Hint { target, .. } if self.replica_sets.is_replaced(target) => {}
+                // A stale node compares all keys when it returns.
+                Effect::Hint { target, .. } if self.replica_sets.is_absent(target) => {}
+                // Garbage collection does not wait for a node that is not placed yet, so its hints
+                // could become ghosts. Anti-entropy repairs the target instead.
+                Effect::Hint { .. } if !self.is_placed() => {}
+                Effect::Hint { target, object } => {
+                    let Some(info) = self.requests.get(id) else { continue };
+                    // If this node itself has missed the object, it needs no hint to merge it.
+                    let hint_for = (target != self.me).then_some(target);
+                    self.store_hint(OutgoingRequest::for_merge(info, object, hint_for));
+                }
+                Effect::Done => {
+                    for rpc in self.requests.finish_request(id) {
+                        self.record_latency(rpc.node, rpc.sent_at);
+                    }
+                }
+            }
+        }
+        self.requests.recycle_effect_buffer(queue.into());
+    }
+
+    fn is_placed(&self) -> bool {
+        let Some(topology) = self.replica_sets.topology() else { return false };
+        let mut tables = std::iter::once(topology.table()).chain(topology.other_table());
+        tables.any(|table| table.node(self.me).is_some())
+    }
+
+    fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
+        if let Some(reply_to) = self.requests.take_reply_address(id) {
+            self.send_outcome(reply_to, outcome);
+        }
+    }
+
+    /// Sends the outcome to the core that holds the client's connection, which encodes the reply.
+    pub(super) fn send_outcome(&self, reply_to: ReplyTo, mut outcome: RequestOutcome) {
+        if !transit::has_room_for_outcome(&self.env, &outcome, reply_to.core()) {
+            outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        }
+        self.env.send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
+    }
+
+    pub fn tick_requests(&mut self) {
+        for id in self.requests.find_due_requests(self.env.now()) {
+            // A read ends 2 s after its reply if a replica is silent. Until then that replica would
+            // keep its rank, and delay each read that chooses it.
+            for (node, sent_at) in self.requests.list_pending_reads(id) {
+                self.record_latency(node, sent_at);
+            }
+            self.handle_input(id, Input::Tick);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Requests to replicas, on this node and on others, and their responses.
+
+use coronet_lsm::env::Nanos;
+use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
+use coronet_ring::coordinate::message::{
+    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
+};
+use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response, is_report};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
+
+use super::admission::to_shard_request;
+use super::pending_rpc::{PendingRpc, RpcPurpose};
+use super::requests::{Input, RequestInfo, count_object_bytes};
+use super::{Coordination, CoordinationEvent};
+use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
+use crate::node::{CoreMessage, NodeEnv, PartitionHint, ShardRequest};
+
+#[derive(Clone)]
+pub struct OutgoingRequest {
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
+    pub key: Vec<u8>,
+    pub deadline: Option<Nanos>,
+    /// The cycle in which the operation began.
+    pub cycle: Cycle,
+    pub request: ReplicaRequest,
+}
+
+impl OutgoingRequest {
+    /// Merges an object into the copy of a replica, or into that of this node with a hint.
+    pub(super) fn for_merge(info: &RequestInfo, object: Vec<u8>, hint_for: Option<NodeId>) -> Self {
+        OutgoingRequest {
+            keyspace: info.keyspace,
+            partition: info.partition,
+            key: info.key.clone(),
+            cycle: info.cycle,
+            deadline: None,
+            request: build_merge_request(object, hint_for),
+        }
+    }
+
+    /// Stores a partition hint on this node: a merge without key and object.
+    pub(super) fn for_partition(hint: PartitionHint) -> Self {
+        OutgoingRequest {
+            keyspace: hint.keyspace,
+            partition: hint.partition,
+            key: Vec::new(),
+            cycle: Cycle(u64::MAX), // without an object it is never outdated
+            deadline: None,
+            request: build_merge_request(Vec::new(), Some(hint.target)),
+        }
+    }
+
+    /// Bytes of the key and the object.
+    pub(super) fn size(&self) -> usize {
+        let object = match &self.request {
+            ReplicaRequest::Merge { object, .. } => object.len(),
+            ReplicaRequest::MergeDelta { delta, .. } => delta.len(),
+            _ => 0,
+        };
+        self.key.len() + object
+    }
+
+    fn into_shard_request(self, rpc_id: u64, topology: u64) -> ShardRequest {
+        ShardRequest {
+            rpc_id,
+            topology,
+            keyspace: self.keyspace,
+            partition: self.partition,
+            key: self.key,
+            deadline: self.deadline,
+            cycle: self.cycle,
+            request: self.request,
+        }
+    }
+}
+
+pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
+    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for }
+}
+
+impl<E: NodeEnv> Coordination<E> {
+    /// Sends a request to a node, which may be this one. After an error the request was not sent,
+    /// and the caller treats it as refused by the replica.
+    pub fn send_request(
+        &mut self,
+        to: NodeId,
+        mut request: OutgoingRequest,
+        purpose: RpcPurpose,
+    ) -> Result<(), ReplicaError> {
+        let now = self.env.now();
+        let chosen_by = match purpose {
+            RpcPurpose::Request { id, .. } => self.requests.get(id).and_then(|info| info.topology),
+            _ => None,
+        };
+        let topology = chosen_by.unwrap_or_else(|| self.replica_sets.version());
+        let lane = match purpose {
+            RpcPurpose::Request { .. } | RpcPurpose::FireAndForget => {
+                self.lanes.choose_lane(to, request.partition)
+            }
+            // On the primary lane a request reaches the data core after the topology that its node
+            // has gossiped. Transfers rely on that.
+            _ => LaneId::FIRST,
+        };
+        if matches!(request.request, ReplicaRequest::Apply { .. }) && self.lacks_prefaces(lane, to)
+        {
+            downgrade_request(&mut request.request)?;
+        }
+        let rpc_id = self.requests.add_rpc(PendingRpc { node: to, purpose, sent_at: now });
+        if to == self.me {
+            self.send_to_shard(request.into_shard_request(rpc_id, topology));
+            return Ok(());
+        }
+        let deadline = request.deadline;
+        let timeout_us = deadline.map_or(0, |deadline| compute_timeout_micros(deadline, now));
+        let message = PeerMessage::Request {
+            rpc_id,
+            topology,
+            timeout_us,
+            cycle: request.cycle,
+            keyspace: request.keyspace.0,
+            partition: request.partition,
+            key: request.key,
+            request: request.request,
+        };
+        let sent = self.lanes[lane].links_mut().send_request(to, &message, deadline);
+        if sent.is_err() {
+            self.requests.remove_rpc(rpc_id);
+        }
+        sent
+    }
+
+    fn lacks_prefaces(&self, lane: LaneId, node: NodeId) -> bool {
+        self.lanes[lane].links().outbound_version(node).is_some_and(|it| it < PREFACES_SINCE)
+    }
+
+    /// Starts the requests of other nodes for whose responses there is room.
+    pub fn start_inbound_requests(&mut self) {
+        for lane in self.lanes.ids() {
+            while let Some((from, request)) = self.lanes[lane].start_next_request() {
+                self.start_inbound_request(lane, from, request);
+            }
+        }
+    }
+
+    fn start_inbound_request(&mut self, lane: LaneId, from: NodeId, inbound: InboundRequest) {
+        let bytes = inbound.bytes;
+        let Some(mut request) = to_shard_request(inbound) else { return };
+        let ShardRequest { rpc_id, deadline, .. } = request;
+        let now = self.env.now();
+        if deadline.is_some_and(|deadline| deadline <= now) {
+            // The coordinator no longer waits for a response.
+            return self.lanes[lane].finish_request(from, bytes);
+        }
+        if let Err(error) = self.admission.check_request(&request, &self.replica_sets) {
+            let response = ReplicaResponse::Refused(error);
+            self.lanes[lane].links_mut().send(from, &PeerMessage::Response { rpc_id, response });
+            return self.lanes[lane].finish_request(from, bytes);
+        }
+        let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
+        request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
+        self.send_to_shard(request);
+    }
+
+    /// Drops the requests of a node that no longer waits for their responses; returns their size.
+    pub(super) fn drop_inbound_requests(&mut self, lane: LaneId, from: NodeId) -> u64 {
+        self.requests.drop_inbound_rpcs(lane, from) + self.lanes[lane].inbound_mut().remove(from)
+    }
+
+    fn send_to_shard(&self, request: ShardRequest) {
+        let core = self.partition_map.core_of(request.partition);
+        self.env.send(core, CoreMessage::ShardRequest(request));
+    }
+
+    /// Ends RPCs that will get no response.
+    pub(super) fn expire_rpcs(&mut self, now: Nanos) {
+        for rpc in self.requests.take_expired_rpcs(now) {
+            self.abandon_rpc(rpc);
+        }
+    }
+
+    /// A response from another node, or from a data core of this one (`from` is this node).
+    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: ReplicaResponse) {
+        if !self.requests.admit_response(rpc_id, from, self.me) {
+            return;
+        }
+        let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. });
+        if is_report(&response) && !self.requests.takes_reports(rpc_id) {
+            return;
+        }
+        let Some(rpc) = self.requests.on_response(rpc_id, is_last) else { return };
+        match rpc.purpose {
+            RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
+                if !is_last && self.lacks_prefaces(lane, rpc.node) {
+                    let Some(older) = downgrade_response(response) else { return };
+                    response = older;
+                }
+                self.lanes[lane]
+                    .inbound_mut()
+                    .record_response(rpc.node, count_object_bytes(&response));
+                let response = limit_response(response, || {
+                    self.lanes[lane].links().undelivered_bytes(rpc.node)
+                });
+                self.lanes[lane]
+                    .links_mut()
+                    .send(rpc.node, &PeerMessage::Response { rpc_id, response });
+                if is_last {
+                    self.lanes[lane].finish_request(rpc.node, bytes);
+                }
+            }
+            RpcPurpose::Request { id, partition } => {
+                // A feed read syncs and scans, so its latency does not predict that of a GET.
+                if !matches!(response, ReplicaResponse::FeedChunk(_)) {
+                    self.record_latency(from, rpc.sent_at);
+                }
+                self.handle_input(id, Input::Response { from, partition, response });
+            }
+            RpcPurpose::HintDelivery(delivery) => {
+                let is_stored = response == ReplicaResponse::Stored;
+                self.env.send(delivery.core, CoreMessage::HintResponse { delivery, is_stored });
+            }
+            purpose @ (RpcPurpose::Relay(_)
+            | RpcPurpose::AntiEntropy(_)
+            | RpcPurpose::KeyspaceCheck { .. }) => {
+                self.events.push_back(CoordinationEvent::Response { from, purpose, response });
+            }
+            RpcPurpose::StoreHint(hint) => match response {
+                ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) => {
+                    self.refused_hints.push(*hint, self.me);
+                }
+                // The object may be a ghost now, but the target still lacks the write.
+                ReplicaResponse::Refused(ReplicaError::Outdated) => {
+                    self.refused_hints.push_partition(&hint, self.me);
+                }
+                _ => {}
+            },
+            RpcPurpose::FireAndForget => {}
+        }
+    }
+
+    /// Records the time until a node responded, or for which the coordinator has waited in vain.
+    pub(super) fn record_latency(&mut self, node: NodeId, sent_at: Nanos) {
+        if node != self.me {
+            let elapsed = self.env.now().since(sent_at).as_micros();
+            self.latencies.record(node, u64::try_from(elapsed).unwrap_or(u64::MAX));
+        }
+    }
+
+    /// A data core will not respond. Another node's coordinator gets no response either: it has to
+    /// treat the request as in doubt.
+    pub fn on_response_lost(&mut self, rpc_id: u64) {
+        if let Some(rpc) = self.requests.remove_rpc(rpc_id) {
+            self.abandon_rpc(rpc);
+        }
+    }
+
+    fn abandon_rpc(&mut self, rpc: PendingRpc) {
+        match rpc.purpose {
+            RpcPurpose::Inbound { lane, bytes, .. } => {
+                self.lanes[lane].finish_request(rpc.node, bytes)
+            }
+            RpcPurpose::Request { id, .. } => self.handle_input(id, Input::NodeFailed(rpc.node)),
+            purpose => self.events.push_back(CoordinationEvent::ResponseLost(purpose)),
+        }
+    }
+
+    pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
+        let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
+        let rpc = PendingRpc { node: self.me, purpose, sent_at: self.env.now() };
+        let request =
+            hint.into_shard_request(self.requests.add_rpc(rpc), self.replica_sets.version());
+        self.env
+            .send(self.partition_map.core_of(request.partition), CoreMessage::StoreHint(request));
+    }
+
+    pub(super) fn store_refused_hints(&mut self) {
+        let (hints, dropped) = self.refused_hints.take();
+        if dropped > 0 {
+            self.env.log(&format!(
+                "replaced {dropped} hints by hints for their whole partitions, because the data \
+                 cores are busy or their disk is full; their delivery takes longer; check load and \
+                 disk of this node"
+            ));
+        }
+        hints.into_iter().for_each(|hint| self.store_hint(hint));
+    }
+}

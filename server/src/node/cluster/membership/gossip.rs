@@ -1,0 +1,140 @@
+//! Exchanges gossip, and keeps links to the members that it names.
+
+use std::collections::BTreeSet;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::peer::PeerMessage;
+use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
+use coronet_ring::gossip::message::Message;
+use coronet_ring::upgrade::Announcement;
+use coronet_ring::{KeyspaceId, NodeId};
+
+use super::Membership;
+use crate::node::NodeEnv;
+use crate::node::cluster::peers::PeerLinks;
+
+/// What a node logs when it first has the placement and links to all its nodes.
+pub const ALL_REACHED: &str = "reached all nodes of the cluster";
+
+impl<E: NodeEnv> Membership<E> {
+    pub fn record_contact(&mut self, node: NodeId) {
+        self.members.record_contact(node, self.env.now());
+    }
+
+    pub fn record_conflict(&mut self, node: NodeId) {
+        self.members.record_conflict(node, self.env.now());
+    }
+
+    pub fn on_connected(&mut self, node: NodeId, links: &mut PeerLinks) {
+        self.record_contact(node);
+        let announcement = self.members.gossip().announce_self();
+        send_gossip(node, &announcement, links);
+        self.upgrade.announce_to(node, links);
+        self.clock.on_connected(node, links);
+    }
+
+    pub fn on_dialed_by(&mut self, node: NodeId, links: &mut PeerLinks) {
+        self.upgrade.on_dialed_by(node, links, &self.members);
+        self.dial_back(node, links);
+    }
+
+    pub fn on_announcement(&mut self, from: NodeId, announcement: Announcement) {
+        self.upgrade.on_announcement(from, announcement);
+    }
+
+    /// Responds to gossip, and returns what it has changed.
+    pub fn on_gossip(&mut self, gossip: &[u8], links: &mut PeerLinks) -> Vec<GossipEvent> {
+        let mut events = Vec::new();
+        let random = self.env.random();
+        let now = self.env.now();
+        for (node, message) in self.members.on_gossip(gossip, now, random, &mut events) {
+            send_gossip(node, &message, links);
+        }
+        events
+    }
+
+    pub fn run_gossip_round(&mut self, now: Nanos, links: &mut PeerLinks) {
+        let round = self.members.tick(links, now, self.env.random());
+        for (target, message) in round {
+            match target {
+                GossipTarget::Node(node) => send_gossip(node, &message, links),
+                GossipTarget::Seed(address) => links.dialer_mut().add_target(&address, now),
+            }
+        }
+    }
+
+    /// Logs each epoch of the placement table once.
+    pub fn report_placement(&mut self) {
+        let epoch = self.members.epoch();
+        if epoch != self.reported_epoch {
+            self.reported_epoch = epoch;
+            self.env.log(&format!("using the placement of {epoch}"));
+        }
+    }
+
+    pub fn report_all_reached(&mut self) {
+        let nodes = self.members.placement_table().map_or(&[][..], |table| table.nodes());
+        if !self.has_reached_all
+            && !self.config.is_standalone()
+            && !nodes.is_empty()
+            && nodes.iter().all(|node| self.members.is_reachable(node.id))
+        {
+            self.has_reached_all = true;
+            self.env.log(ALL_REACHED);
+        }
+    }
+
+    /// Introduces this node to connected nodes that are not known as members yet.
+    pub fn gossip_with_unknown_nodes(&mut self, links: &mut PeerLinks) {
+        let gossip = self.members.gossip();
+        let unknown_nodes: Vec<_> =
+            links.connected_nodes().filter(|node| gossip.member(*node).is_none()).collect();
+        for node in unknown_nodes {
+            let summary = self.members.gossip().build_summary();
+            send_gossip(node, &summary, links);
+        }
+    }
+
+    /// A change goes to all nodes at once, so that on every link it precedes the next heartbeat.
+    pub fn publish_health(&mut self, is_healthy: bool, links: &mut PeerLinks) {
+        if self.members.gossip_mut().publish_stuck_status(!is_healthy) {
+            let announcement = self.members.gossip().announce_self();
+            let nodes: Vec<_> = self.members.gossip().other_nodes().collect();
+            nodes.into_iter().for_each(|node| send_gossip(node, &announcement, links));
+        }
+    }
+
+    /// Sends a definition to all linked nodes at once; the others receive it by gossip.
+    pub fn announce_keyspace(&self, id: KeyspaceId, links: &mut PeerLinks) {
+        let Some(message) = self.members.gossip().announce_keyspace(id) else { return };
+        let connected: Vec<_> = links.connected_nodes().collect();
+        connected.into_iter().for_each(|node| send_gossip(node, &message, links));
+    }
+
+    pub fn update_dial_targets(&mut self, now: Nanos, links: &mut PeerLinks) {
+        let gossip = self.members.gossip();
+        let mut addresses: BTreeSet<_> =
+            gossip.members().map(|member| member.peer_address.as_str()).collect();
+        // All members may have moved while this node was down.
+        if gossip.topology().is_none() || links.is_isolated() {
+            addresses.extend(self.config.initial_addresses());
+        }
+        addresses.remove(self.config.peer_address());
+        links.dialer_mut().set_targets(&addresses, now);
+    }
+
+    /// Dials a node that has dialed this one, without waiting for the backoff: responses to that
+    /// node need this node's own link.
+    fn dial_back(&mut self, node: NodeId, links: &mut PeerLinks) {
+        let now = self.env.now();
+        if let Some(member) = self.members.member(node) {
+            links.dialer_mut().dial_now(&member.peer_address, now);
+        }
+    }
+}
+
+fn send_gossip(to: NodeId, message: &Message, links: &mut PeerLinks) {
+    let mut bytes = Vec::new();
+    message.encode(&mut bytes);
+    links.send(to, &PeerMessage::Gossip(bytes));
+}

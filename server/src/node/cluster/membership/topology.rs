@@ -1,0 +1,134 @@
+//! What this node proposes to the topology log, and how it adopts the results.
+
+use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
+use coronet_ring::topology::log::Output;
+use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{Cycle, Horizon, NodeId, Topology};
+
+use super::Membership;
+use crate::node::cluster::peers::PeerLinks;
+use crate::node::{NodeEnv, ReplyAddress};
+
+impl<E: NodeEnv> Membership<E> {
+    pub fn on_topology_message(&mut self, from: NodeId, message: &[u8]) {
+        self.topology.open_log(&self.config, &self.members);
+        self.topology.on_message(&self.env, from, message);
+    }
+
+    pub fn tick_topology_log(&mut self, now: Nanos, links: &PeerLinks) {
+        self.topology.open_log(&self.config, &self.members);
+        self.topology.tick(now, self.env.random(), |node| self.members.is_alive(node, links, now));
+    }
+
+    pub fn has_topology_output(&self) -> bool {
+        self.topology.has_output()
+    }
+
+    pub fn pop_topology_output(&mut self) -> Option<Output> {
+        self.topology.pop_output()
+    }
+
+    /// Returns whether the topology has changed.
+    pub fn adopt_topology(&mut self, topology: Topology) -> bool {
+        self.members.gossip_mut().adopt_topology(topology)
+    }
+
+    /// Adopts a raise that another node knows of. Returns whether the topology has changed.
+    pub fn adopt_heard_version(&mut self) -> bool {
+        self.members.gossip_mut().adopt_cluster_version(self.upgrade.heard_version())
+    }
+
+    /// Commits a raise that is due. Returns whether the topology has changed.
+    pub fn tick_upgrade(&mut self, links: &mut PeerLinks) -> bool {
+        let Some(topology) = self.members.topology() else { return false };
+        self.upgrade.tick(&self.env, topology, &mut self.saves, links);
+        let Some(raise) = self.upgrade.find_raise(topology) else { return false };
+        if self.config.is_standalone() {
+            return self.adopt_topology(topology.apply_raise(raise));
+        }
+        self.topology.propose_raise(raise);
+        false
+    }
+
+    /// Whether this node is due to repeat what it proposes.
+    pub fn take_proposal_turn(&mut self, now: Nanos) -> bool {
+        self.topology.take_proposal_turn(now)
+    }
+
+    /// See [`super::topology_log::TopologyDriver::propose_command`].
+    pub fn propose_command(&mut self, command: &Command) -> Result<(), CommandError> {
+        self.topology.propose_command(command, &self.members)
+    }
+
+    /// Ends the second stage of a change once every reachable node reads from the new replicas,
+    /// and no cleanup is pending.
+    pub fn finish_change(&mut self, links: &PeerLinks) {
+        let Some(topology) = self.members.topology() else { return };
+        let has_cleanup = self.members.gossip().has_members_in_cleanup();
+        if topology.is_settling()
+            && !has_cleanup
+            && self.topology.is_leader()
+            && self.members.is_placement_known(links, self.env.now())
+        {
+            let epoch = topology.table().epoch();
+            // The leader repeats the proposal until the topology shows its effect.
+            let _ = self.propose_command(&Command::Finish { epoch });
+        }
+    }
+
+    /// The leader marks nodes as stale; each proposes its own return. `cycle` is that of this
+    /// node, `horizon` the newest of the cluster.
+    pub fn propose_stale_steps(
+        &mut self,
+        cycle: Cycle,
+        horizon: Horizon,
+        own_return: Option<Command>,
+    ) {
+        let overdue = self.absences.tick(&self.env, &self.members);
+        let Some(topology) = self.members.topology() else { return };
+        // A leader without a majority would append a command every second.
+        let is_leader = self.topology.is_leader();
+        if is_leader && !self.topology.is_settled() {
+            return;
+        }
+        let command = match overdue.filter(|_| is_leader) {
+            Some(node) if topology.cluster_version() > ClusterVersion::FIRST => {
+                return self.topology.propose_mark(StaleMark { node, horizon });
+            }
+            Some(node) => Some(Command::Stale { node, step: StaleStep::MarkAbsent(cycle) }),
+            None => own_return,
+        };
+        if let Some(command) = command {
+            // An error means that the step has been taken.
+            let _ = self.propose_command(&command);
+        }
+    }
+
+    /// An operator's request to change the topology or to raise the cluster version.
+    pub fn on_change_request(&mut self, reply_to: ReplyAddress, encoded: &[u8]) {
+        if let Some(version) = ClusterVersion::decode_request(encoded) {
+            return self.upgrade.on_request(&self.env, &self.members, reply_to, version);
+        }
+        let Some(command) = Command::decode(encoded) else {
+            let text =
+                "the change is damaged, or from a later release: use a client of this release";
+            return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
+        };
+        if self.config.is_standalone() {
+            let text = "this node is standalone and no other can join it: to begin a cluster, set \
+                        cluster.initial_nodes to its peer address";
+            return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
+        }
+        self.pending_changes.start_change(reply_to, command, &mut self.topology, &self.members);
+    }
+
+    pub fn reply_to_changes(&mut self) {
+        self.pending_changes.reply_to_changes(&self.members);
+    }
+
+    pub fn retry_pending_changes(&mut self) {
+        self.pending_changes.retry_pending_changes(&mut self.topology, &self.members);
+    }
+}

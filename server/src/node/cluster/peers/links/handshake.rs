@@ -1,0 +1,290 @@
+//! The handshake of a peer link: both sides introduce themselves and check compatibility.
+
+use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake, peer_version_of};
+use coronet_ring::{NodeId, Topology};
+
+use super::{LinkEvent, PeerLinks};
+use crate::node::ConnId;
+use crate::node::access::{ClientOrigin, Impersonation, Principal};
+use crate::node::cluster::peers::link::LinkDirection;
+
+impl PeerLinks {
+    pub fn handshake(&self) -> &PeerHandshake {
+        &self.handshake
+    }
+
+    pub fn set_handshake(&mut self, handshake: PeerHandshake) {
+        self.handshake = handshake;
+    }
+
+    pub fn is_rejected(&self) -> bool {
+        self.is_rejected
+    }
+
+    /// From now on refuses removed nodes, other clusters, and releases below the cluster version.
+    pub fn follow_topology(&mut self, topology: &Topology) {
+        self.handshake.origin = topology.origin();
+        self.removed.clone_from(topology.removed());
+        let oldest = peer_version_of(topology.cluster_version());
+        self.handshake.min_version = oldest;
+        for conn in self.find_links(|link| link.node.is_some() && link.version < oldest) {
+            self.close(conn);
+        }
+    }
+
+    /// The first frame of a node that has dialed this one.
+    pub(super) fn on_inbound_handshake(&mut self, conn: ConnId, body: &[u8]) {
+        let peer = self.check_handshake(conn, body);
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        match peer {
+            Ok(peer) => {
+                link.node = Some(peer.node);
+                link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
+                link.version = self.handshake.choose_version(&peer);
+                self.mark_dirty(conn);
+                // An older link of the node is stale: responses on it may be lost.
+                if let Some(old) = self.inbound.insert(peer.node, conn) {
+                    self.close(old);
+                    self.events.push_back(LinkEvent::InboundDown(peer.node));
+                }
+                self.events.push_back(LinkEvent::InboundUp(peer.node));
+            }
+            Err(error) => {
+                link.write_frame(FrameKind::Refused, |into| into.push(error as u8));
+                self.close(conn);
+            }
+        }
+    }
+
+    /// The first frame of a node that this one has dialed.
+    pub(super) fn on_outbound_handshake(&mut self, conn: ConnId, address: &str, body: &[u8]) {
+        let peer = match self.check_handshake(conn, body) {
+            Ok(peer) => peer,
+            Err(error) => {
+                self.report_failure(address, error);
+                return self.close(conn);
+            }
+        };
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.node = Some(peer.node);
+            link.version = self.handshake.choose_version(&peer);
+            link.address_hash = peer.address_hash;
+            link.control_cores = peer.control_cores;
+        }
+        self.dialer.on_handshake(address, peer.node);
+        self.is_rejected = false;
+        // If a node is reachable at two addresses, the newer link replaces the older one.
+        if let Some(old) = self.outbound.insert(peer.node, conn) {
+            self.close(old);
+            self.on_second_address(peer.node, old, address);
+            // The node no longer reads the old link: what was sent there last is lost.
+            self.events.push_back(LinkEvent::Down(peer.node));
+        }
+        self.events.push_back(LinkEvent::Up(peer.node));
+    }
+
+    pub fn identify_peer(&mut self, conn: ConnId, origin: ClientOrigin) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.origin = Some(origin);
+        }
+    }
+
+    /// A link without TLS may claim any id.
+    fn check_certificate(&mut self, conn: ConnId, claimed: NodeId) -> Result<(), HandshakeError> {
+        if let Some(origin) = self.links.get(&conn).and_then(|link| link.origin.as_ref())
+            && let Some(Principal::Node(name)) = &origin.principal
+            && !name.can_act_as(claimed)
+        {
+            let attempt = Impersonation { address: origin.address, name: name.clone(), claimed };
+            self.events.push_back(LinkEvent::Impersonation(attempt));
+            return Err(HandshakeError::NotCertified);
+        }
+        Ok(())
+    }
+
+    fn check_handshake(
+        &mut self,
+        conn: ConnId,
+        body: &[u8],
+    ) -> Result<PeerHandshake, HandshakeError> {
+        let peer = PeerHandshake::decode(body).ok_or(HandshakeError::Malformed)?;
+        self.check_certificate(conn, peer.node)?;
+        self.handshake.check_peer(&peer)?;
+        if self.removed.contains(&peer.node) {
+            return Err(HandshakeError::Removed);
+        }
+        // The link to a node that has moved ends as soon as the node is a suspect.
+        let linked = self.outbound.get(&peer.node).and_then(|conn| self.links.get(conn));
+        if linked.is_some_and(|link| link.address_hash != peer.address_hash) {
+            return Err(HandshakeError::Duplicate);
+        }
+        Ok(peer)
+    }
+
+    /// A node is reachable both at `address` and over the link `old`. Either it has moved, or two
+    /// processes run with the same data. The old address is not dialed for 3 s.
+    fn on_second_address(&mut self, node: NodeId, old: ConnId, address: &str) {
+        let Some(LinkDirection::Outbound(old_address)) =
+            self.links.get(&old).map(|link| &link.direction)
+        else {
+            return;
+        };
+        if old_address == address {
+            return;
+        }
+        if self.dialer.record_duplicate(old_address, self.last_tick.unwrap_or_default()) {
+            let text = format!(
+                "node {node} responds at both {old_address} and {address}; unless its address has \
+                 just changed, one of the processes runs on a copy of the other's data directory \
+                 and must be stopped"
+            );
+            self.events.push_back(LinkEvent::OperatorNotice(text));
+        }
+    }
+
+    /// The node at this address has refused the handshake.
+    pub(super) fn on_refused(&mut self, address: &str, error: HandshakeError) {
+        let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
+        self.is_rejected |= is_about_me && self.outbound.is_empty();
+        self.report_failure(address, error);
+    }
+
+    /// Reports the first failure since the last successful handshake.
+    pub fn report_failure(&mut self, address: &str, error: HandshakeError) {
+        if self.dialer.record_failure(address) {
+            self.events.push_back(LinkEvent::OperatorNotice(format!("peer {address}: {error}")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use coronet_lsm::env::Nanos;
+    use coronet_ring::upgrade::{ClusterVersion, Release, Upgrade};
+    use coronet_ring::{Epoch, Incarnation, PlacedNode, PlacementTable};
+
+    use super::*;
+    use crate::node::ConnKind;
+
+    fn new_links(cluster: u64, node: u128) -> PeerLinks {
+        PeerLinks::new(PeerHandshake::new(cluster, NodeId(node), Incarnation(1), Epoch(1)))
+    }
+
+    /// Dials `there` at `address` and returns the notices of `here`.
+    fn run_handshake(
+        here: &mut PeerLinks,
+        there: &mut PeerLinks,
+        conn: u64,
+        address: &str,
+    ) -> Vec<String> {
+        let now = Nanos(1);
+        let conn = ConnId(conn);
+        here.dialer_mut().add_target(address, now);
+        let dial = here.tick(now, 0).into_iter().find(|dial| dial.address == address);
+        here.connect(conn, ConnKind::Dialed(dial.expect("the address is dialed").id), now);
+        there.connect(conn, ConnKind::Peer, now);
+        let mut bytes = Vec::new();
+        here.take_output(conn, &mut bytes);
+        there.receive(conn, &bytes);
+        bytes.clear();
+        there.take_output(conn, &mut bytes);
+        here.receive(conn, &bytes);
+        take_notices(here)
+    }
+
+    fn take_notices(links: &mut PeerLinks) -> Vec<String> {
+        let notices = links.events.drain(..).filter_map(|event| match event {
+            LinkEvent::OperatorNotice(text) => Some(text),
+            _ => None,
+        });
+        notices.collect()
+    }
+
+    #[test]
+    fn failed_handshake_is_reported_with_address_and_cause() {
+        let mut here = new_links(7, 1);
+        let notices = run_handshake(&mut here, &mut new_links(8, 2), 1, "127.0.0.1:2");
+        assert!(notices[0].contains("127.0.0.1:2"), "{notices:?}");
+        assert!(notices[0].contains("cluster.initial_nodes"), "{notices:?}");
+        let notices = run_handshake(&mut here, &mut new_links(7, 1), 2, "127.0.0.1:3");
+        assert!(notices[0].contains("127.0.0.1:3"), "{notices:?}");
+        assert!(notices[0].contains("data directory"), "{notices:?}");
+        assert!(run_handshake(&mut here, &mut new_links(7, 4), 3, "127.0.0.1:4").is_empty());
+        let notices = run_handshake(&mut here, &mut new_links(7, 4), 4, "127.0.0.1:5");
+        assert!(notices[0].contains("127.0.0.1:4 and 127.0.0.1:5"), "{notices:?}");
+        // The old link closes, and its address is not dialed again at once.
+        here.disconnect(ConnId(3));
+        assert!(here.can_send_to(NodeId(4)));
+        assert!(here.tick(Nanos(2), 0).is_empty());
+    }
+
+    #[test]
+    fn handshakes_have_version_6_and_batches_the_newest_common_one() {
+        const VERSION_OFFSET: usize = 8;
+        for (dialing, accepting, common) in [(7, 6, 6), (6, 7, 6), (7, 7, 7), (7, 9, 7)] {
+            let (mut here, mut there) = (new_links(7, 1), new_links(7, 2));
+            (here.handshake.max_version, there.handshake.max_version) = (dialing, accepting);
+            let (now, conn) = (Nanos(1), ConnId(1));
+            let pass = |from: &mut PeerLinks, to: &mut PeerLinks| {
+                let mut bytes = Vec::new();
+                from.take_output(conn, &mut bytes);
+                to.receive(conn, &bytes);
+                bytes[VERSION_OFFSET]
+            };
+            here.dialer_mut().add_target("a:1", now);
+            let dial = here.tick(now, 0).remove(0);
+            here.connect(conn, ConnKind::Dialed(dial.id), now);
+            there.connect(conn, ConnKind::Peer, now);
+            assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [6; 2]);
+            here.send(NodeId(2), &coronet_net::peer::PeerMessage::Gossip(Vec::new()));
+            there.tick(now, 0);
+            assert_eq!([pass(&mut here, &mut there), pass(&mut there, &mut here)], [common; 2]);
+        }
+    }
+
+    #[test]
+    fn raised_cluster_closes_and_refuses_links_to_an_earlier_release() {
+        let node = PlacedNode { id: NodeId(1), rack: "a".to_owned(), weight: 1 };
+        let first = Topology::first(PlacementTable::create(Epoch(1), 4, 1, vec![node]).unwrap());
+        let upgrade = Upgrade::new(NodeId(1), Release::this(), Some(ClusterVersion::NEWEST));
+        let (mut here, mut old) = (new_links(7, 1), new_links(7, 2));
+        old.handshake.max_version = 6;
+        run_handshake(&mut here, &mut old, 1, "a:2");
+        run_handshake(&mut here, &mut new_links(7, 3), 2, "a:3");
+        here.follow_topology(&first.apply_raise(upgrade.find_raise(&first).unwrap()));
+        assert_eq!(here.find_links(|link| link.is_closing), [ConnId(1)]);
+        let notices = run_handshake(&mut old, &mut here, 3, "a:1");
+        assert!(notices[0].contains("upgrade the older node"), "{notices:?}");
+    }
+
+    #[test]
+    fn copy_of_a_linked_node_is_rejected_until_a_node_accepts_it() {
+        let mut other = new_links(7, 1);
+        run_handshake(&mut other, &mut new_links(7, 2), 1, "127.0.0.1:2");
+        let mut copy = new_links(7, 2);
+        copy.handshake.address_hash = 9;
+        run_handshake(&mut copy, &mut other, 2, "127.0.0.1:1");
+        assert!(copy.is_rejected);
+        run_handshake(&mut copy, &mut new_links(7, 3), 3, "127.0.0.1:3");
+        assert!(!copy.is_rejected);
+    }
+
+    #[test]
+    fn unreachable_address_is_reported_once() {
+        let mut here = new_links(7, 1);
+        let mut now = Nanos(1);
+        here.dialer_mut().add_target("127.0.0.1:9", now);
+        let mut all = Vec::new();
+        for _ in 0..400 {
+            now = now.after(Duration::from_millis(50));
+            here.tick(now, 0)
+                .into_iter()
+                .for_each(|dial| here.dialer_mut().on_dial_failed(dial.id));
+            all.extend(take_notices(&mut here));
+        }
+        assert_eq!(all.len(), 1, "{all:?}");
+        assert!(all[0].contains("127.0.0.1:9 has been unreachable"), "{all:?}");
+    }
+}

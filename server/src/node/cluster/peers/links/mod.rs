@@ -1,0 +1,468 @@
+//! Peer links: messages between two nodes.
+//!
+//! Each node dials every other node and sends only on connections that it has dialed, so a pair
+//! shares two, one per direction. Both sides introduce themselves (`handshake`). An unreachable
+//! address is dialed again after a pause that grows from 50 ms to 3 s; a node that dials is dialed
+//! back at once. Nodes with several control cores share two connections per lane (`lanes`).
+//!
+//! All messages of one turn leave in one batch. The receiver returns credit as it processes
+//! requests: 16 MiB of them may be unprocessed (`WINDOW_BYTES`). Further requests wait here until
+//! their deadline, up to 128 MiB (`MAX_QUEUED_BYTES`); beyond that, the node is treated as a busy
+//! replica. Responses and gossip need no credit and overtake waiting requests: a node starts
+//! requests of another only while there is room for the responses (`inbound`). A link on which no
+//! byte arrives for 5 s is closed and dialed again (`timeout`).
+//!
+//! Invariant: a response travels on the responder's own connection, so a node that cannot dial back
+//! is not used.
+
+mod handshake;
+mod routing;
+mod timeout;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use coronet_lsm::env::Nanos;
+use coronet_net::ParseOutcome;
+use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
+use coronet_net::peer::{
+    Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
+};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::NodeId;
+use coronet_ring::coordinate::message::ReplicaError;
+
+use super::dialing::{Dial, Dialer};
+use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
+use crate::node::access::Impersonation;
+use crate::node::{ConnId, ConnKind, OutputState};
+
+/// Bounds the requests that wait for credit on one link. The limit is twice that of pending client
+/// requests, so only the slowest replica's queue fills and writes still reach their quorum.
+pub const MAX_QUEUED_BYTES: usize = 128 << 20;
+/// Fits the largest object, which may have several siblings. Independent of this node's
+/// `limits.value`, because other nodes may have a higher limit.
+const MAX_FRAME_BYTES: u32 = 4 * MAX_VALUE_LIMIT_BYTES + (4 << 20);
+
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant)] // boxing would cost an allocation per message
+pub enum LinkEvent {
+    /// This node can now send to the other one.
+    Up(NodeId),
+    /// This node can no longer send to the other one; the last messages may be lost.
+    Down(NodeId),
+    /// The node has dialed this one.
+    InboundUp(NodeId),
+    /// No more messages arrive from the node, not even responses to earlier requests.
+    InboundDown(NodeId),
+    /// `bytes` of a request are owed as credit until it is processed.
+    Message {
+        from: NodeId,
+        message: PeerMessage,
+        bytes: u64,
+    },
+    /// The handshake of an accepted connection names other control cores; it stays unread.
+    OtherLane {
+        conn: ConnId,
+        ends: LinkEnds,
+    },
+    OperatorNotice(String),
+    Impersonation(Impersonation),
+}
+
+pub struct PeerLinks {
+    handshake: PeerHandshake,
+    links: BTreeMap<ConnId, PeerLink>,
+    dialer: Dialer,
+    /// The links on which this node sends.
+    outbound: BTreeMap<NodeId, ConnId>,
+    /// The links on which other nodes send.
+    inbound: BTreeMap<NodeId, ConnId>,
+    dirty: VecDeque<ConnId>,
+    events: VecDeque<LinkEvent>,
+    last_tick: Option<Nanos>,
+    /// Nodes that have left the cluster.
+    removed: BTreeSet<NodeId>,
+    /// Since the last successful handshake, a node has refused this one as a copy or as removed.
+    is_rejected: bool,
+}
+
+impl PeerLinks {
+    pub(super) fn new(handshake: PeerHandshake) -> Self {
+        PeerLinks {
+            handshake,
+            links: BTreeMap::new(),
+            dialer: Dialer::default(),
+            outbound: BTreeMap::new(),
+            inbound: BTreeMap::new(),
+            dirty: VecDeque::new(),
+            events: VecDeque::new(),
+            last_tick: None,
+            removed: BTreeSet::new(),
+            is_rejected: false,
+        }
+    }
+
+    pub fn dialer_mut(&mut self) -> &mut Dialer {
+        &mut self.dialer
+    }
+
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    #[inline]
+    pub fn pop_event(&mut self) -> Option<LinkEvent> {
+        self.events.pop_front()
+    }
+
+    pub fn can_send_to(&self, node: NodeId) -> bool {
+        self.outbound.contains_key(&node)
+    }
+
+    /// Whether the node can receive requests and respond to them, which takes both links.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.outbound.contains_key(&node) && self.inbound.contains_key(&node)
+    }
+
+    /// The protocol version in which this node sends to another one.
+    pub fn outbound_version(&self, to: NodeId) -> Option<u8> {
+        Some(self.links.get(self.outbound.get(&to)?)?.version)
+    }
+
+    pub fn inbound_version(&self, from: NodeId) -> Option<u8> {
+        Some(self.links.get(self.inbound.get(&from)?)?.version)
+    }
+
+    /// The nodes that this one can send to.
+    pub fn connected_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.outbound.keys().copied()
+    }
+
+    /// Whether this node can send to no other one.
+    pub fn is_isolated(&self) -> bool {
+        self.outbound.is_empty()
+    }
+
+    pub fn contains(&self, conn: ConnId) -> bool {
+        self.links.contains_key(&conn)
+    }
+
+    /// The node whose messages or credit arrive on this link. Credit is its only sign of life
+    /// while a probe waits behind a large message.
+    pub fn sender(&self, conn: ConnId) -> Option<NodeId> {
+        self.links.get(&conn)?.node
+    }
+
+    fn outbound_link(&mut self, to: NodeId) -> Option<(ConnId, &mut PeerLink)> {
+        let conn = *self.outbound.get(&to)?;
+        Some((conn, self.links.get_mut(&conn)?))
+    }
+
+    /// Sends a response or gossip. Without a link the message is dropped: the node has learned that
+    /// the link is down and does not wait for it.
+    pub fn send(&mut self, to: NodeId, message: &PeerMessage) {
+        let Some((conn, link)) = self.outbound_link(to) else { return };
+        if seeded(Bug::ResponsesDropped) && link.undelivered_bytes() > WINDOW_BYTES / 4 {
+            return;
+        }
+        link.send_message(|into| message.write(into));
+        self.mark_dirty(conn);
+    }
+
+    /// Sends a request, or queues it until there is credit. After an error the request was not
+    /// sent, and the caller treats it as refused by the replica.
+    pub fn send_request(
+        &mut self,
+        to: NodeId,
+        message: &PeerMessage,
+        deadline: Option<Nanos>,
+    ) -> Result<(), ReplicaError> {
+        let Some((conn, link)) = self.outbound_link(to) else {
+            return Err(ReplicaError::ShuttingDown);
+        };
+        if seeded(Bug::FullWindowIsFailure) && link.queued_bytes() > 0 {
+            return Err(ReplicaError::ShuttingDown);
+        }
+        if link.queued_bytes() > MAX_QUEUED_BYTES {
+            return Err(ReplicaError::Busy);
+        }
+        link.send_request(|into| message.write(into), deadline);
+        self.mark_dirty(conn);
+        Ok(())
+    }
+
+    /// Bytes on their way to a node; `None` without a link.
+    pub fn undelivered_bytes(&self, to: NodeId) -> Option<u64> {
+        let link = self.links.get(self.outbound.get(&to)?)?;
+        Some(link.undelivered_bytes())
+    }
+
+    /// Records a processed request, whose `bytes` return to the sender as credit.
+    pub fn record_consumed(&mut self, from: NodeId, bytes: u64) {
+        let Some(conn) = self.inbound.get(&from).copied() else { return };
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.consumed.processed += bytes;
+        self.report_credit_if_urgent(conn);
+    }
+
+    /// Reports credit at once when it exceeds 1/4 of the window; the rest is reported with the next
+    /// tick.
+    fn report_credit_if_urgent(&mut self, conn: ConnId) {
+        if let Some(link) = self.links.get_mut(&conn)
+            && link.owes_much_credit()
+        {
+            link.report_credit();
+            self.mark_dirty(conn);
+        }
+    }
+
+    /// Closes late and stalled links, returns credit, and returns the addresses to dial. `jitter`
+    /// spreads the next attempts.
+    pub fn tick(&mut self, now: Nanos, jitter: u64) -> Vec<Dial> {
+        for conn in self.find_links(|link| link.is_handshake_overdue(now)) {
+            self.close(conn);
+        }
+        self.close_stalled_links(now);
+        for conn in self.find_links(PeerLink::owes_credit) {
+            if let Some(link) = self.links.get_mut(&conn) {
+                link.report_credit();
+                self.mark_dirty(conn);
+            }
+        }
+        for link in self.links.values_mut() {
+            link.drop_expired_requests(now);
+        }
+        let notify = |text| self.events.push_back(LinkEvent::OperatorNotice(text));
+        self.dialer.dial_due_targets(now, jitter, notify)
+    }
+
+    fn find_links(&self, matches: impl Fn(&PeerLink) -> bool) -> Vec<ConnId> {
+        self.links.iter().filter(|(_, link)| matches(link)).map(|(conn, _)| *conn).collect()
+    }
+
+    pub fn connect(&mut self, conn: ConnId, kind: ConnKind, now: Nanos) {
+        let direction = match kind {
+            ConnKind::Dialed(dial_id) => {
+                let Some(address) = self.dialer.on_dialed(dial_id, conn) else { return };
+                LinkDirection::Outbound(address)
+            }
+            ConnKind::Peer | ConnKind::Client | ConnKind::FrontEnd(_) => LinkDirection::Inbound,
+        };
+        let mut link = PeerLink::new(direction, now);
+        if matches!(link.direction, LinkDirection::Outbound(_)) {
+            link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
+        }
+        self.links.insert(conn, link);
+        self.mark_dirty(conn);
+    }
+
+    pub fn disconnect(&mut self, conn: ConnId) {
+        self.release_target(conn);
+        let Some(link) = self.links.remove(&conn) else { return };
+        let Some(node) = link.node else { return };
+        if self.outbound.get(&node) == Some(&conn) {
+            self.outbound.remove(&node);
+            self.events.push_back(LinkEvent::Down(node));
+        }
+        if self.inbound.get(&node) == Some(&conn) {
+            self.inbound.remove(&node);
+            self.events.push_back(LinkEvent::InboundDown(node));
+        }
+    }
+
+    pub fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        if link.is_closing {
+            return;
+        }
+        link.consumed.received += bytes.len() as u64;
+        let mut input = std::mem::take(&mut link.input);
+        if input.is_empty() {
+            let used = self.handle_frames(conn, bytes);
+            input.extend_from_slice(&bytes[used..]);
+        } else {
+            input.extend_from_slice(bytes);
+            let used = self.handle_frames(conn, &input);
+            input.drain(..used);
+        }
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.input = input;
+        }
+        self.report_credit_if_urgent(conn);
+    }
+
+    /// Handles the whole frames at the front of `input` and returns their length.
+    fn handle_frames(&mut self, conn: ConnId, input: &[u8]) -> usize {
+        let mut at = 0;
+        loop {
+            match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
+                Ok(ParseOutcome::Frame { frame, consumed }) => {
+                    if let Some(ends) = self.find_other_ends(conn, &frame) {
+                        self.events.push_back(LinkEvent::OtherLane { conn, ends });
+                        break;
+                    }
+                    self.on_frame(conn, frame);
+                    at += consumed;
+                }
+                Ok(ParseOutcome::Incomplete { .. }) => break,
+                Err(error) => {
+                    self.close_with_notice(conn, format!("a peer sent an invalid frame: {error}"));
+                    break;
+                }
+            }
+        }
+        at
+    }
+
+    fn on_frame(&mut self, conn: ConnId, frame: Frame<'_>) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        if link.is_closing {
+            return;
+        }
+        match (frame.kind, &link.direction, link.node) {
+            (FrameKind::Handshake, LinkDirection::Inbound, None) => {
+                self.on_inbound_handshake(conn, frame.body);
+            }
+            (FrameKind::Handshake, LinkDirection::Outbound(address), None) => {
+                let address = address.clone();
+                self.on_outbound_handshake(conn, &address, frame.body);
+            }
+            (FrameKind::Refused, LinkDirection::Outbound(address), None) => {
+                let address = address.clone();
+                let error = frame.body.first().copied().and_then(HandshakeError::from_u8);
+                self.on_refused(&address, error.unwrap_or(HandshakeError::Malformed));
+                self.close(conn);
+            }
+            (FrameKind::Batch, LinkDirection::Inbound, Some(node)) => {
+                self.on_batch(conn, node, frame.body);
+            }
+            (FrameKind::Credit, LinkDirection::Outbound(_), Some(_)) => {
+                if let Some(credit) = Credit::decode(frame.body) {
+                    link.on_credit(credit, self.last_tick.unwrap_or_default());
+                    self.mark_dirty(conn);
+                }
+            }
+            _ => {
+                let text = format!("a peer sent an unexpected {:?} frame", frame.kind);
+                self.close_with_notice(conn, text);
+            }
+        }
+    }
+
+    fn on_batch(&mut self, conn: ConnId, from: NodeId, body: &[u8]) {
+        let mut batch = Batch::new(body);
+        for encoded in batch.by_ref() {
+            match PeerMessage::decode(encoded) {
+                Ok(message) => {
+                    let bytes = encoded.len() as u64;
+                    self.events.push_back(LinkEvent::Message { from, message, bytes });
+                }
+                Err(error) => {
+                    let text = format!("node {from} sent an invalid message: {error}");
+                    return self.close_with_notice(conn, text);
+                }
+            }
+        }
+        if !batch.is_empty() {
+            let text = format!("node {from} sent a truncated batch");
+            self.close_with_notice(conn, text);
+        }
+    }
+
+    /// Closes a link once its output is sent.
+    pub fn close(&mut self, conn: ConnId) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.is_closing = true;
+            self.mark_dirty(conn);
+        }
+    }
+
+    fn close_with_notice(&mut self, conn: ConnId, cause: String) {
+        let text = format!(
+            "{cause}; reconnecting; if this repeats, check the peer's release and the network"
+        );
+        self.events.push_back(LinkEvent::OperatorNotice(text));
+        self.close(conn);
+    }
+
+    fn mark_dirty(&mut self, conn: ConnId) {
+        if let Some(link) = self.links.get_mut(&conn)
+            && !link.is_dirty
+        {
+            link.is_dirty = true;
+            self.dirty.push_back(conn);
+        }
+    }
+
+    /// The next link with output.
+    pub fn next_dirty(&mut self) -> Option<ConnId> {
+        while let Some(conn) = self.dirty.pop_front() {
+            if let Some(link) = self.links.get_mut(&conn) {
+                link.is_dirty = false;
+                return Some(conn);
+            }
+        }
+        None
+    }
+
+    pub fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// Appends the output of a link to `into`.
+    pub fn take_output(&mut self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
+        let Some(link) = self.links.get_mut(&conn) else {
+            return OutputState { close_after: true, ..OutputState::default() };
+        };
+        link.take_output(into);
+        OutputState { close_after: link.is_closing, paused: false, hand_over: link.hand_over }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_ring::coordinate::message::{Durability, ReplicaRequest};
+    use coronet_ring::{Epoch, Incarnation, PartitionId};
+
+    use super::*;
+
+    fn build_write(bytes: usize) -> PeerMessage {
+        let object = vec![0; bytes];
+        let durability = Durability::Durable;
+        PeerMessage::Request {
+            rpc_id: 1,
+            topology: 1,
+            timeout_us: 0,
+            cycle: coronet_ring::Cycle(0),
+            keyspace: 0,
+            partition: PartitionId(0),
+            key: b"k".to_vec(),
+            request: ReplicaRequest::Merge { object, durability, hint_for: None },
+        }
+    }
+
+    #[test]
+    fn writes_wait_for_a_slow_node_until_the_queue_is_full() {
+        let node = NodeId(2);
+        let conn = ConnId(1);
+        let mut links = PeerLinks::new(PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1)));
+        let write = build_write(16 << 20);
+        assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::ShuttingDown));
+        let link = PeerLink::new(LinkDirection::Outbound("127.0.0.1:2".to_owned()), Nanos(1));
+        links.links.insert(conn, link);
+        links.outbound.insert(node, conn);
+        let accepted = (0..100).take_while(|_| links.send_request(node, &write, None).is_ok());
+        assert!(accepted.count() > MAX_QUEUED_BYTES >> 24);
+        assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::Busy));
+        let credit = Credit { processed: u64::MAX, received: 0 };
+        links.links.get_mut(&conn).unwrap().on_credit(credit, Nanos(1));
+        assert_eq!(links.send_request(node, &write, None), Ok(()));
+    }
+
+    #[test]
+    fn frame_holds_the_largest_object_that_can_be_configured() {
+        let mut message = Vec::new();
+        build_write(MAX_VALUE_LIMIT_BYTES as usize + (1 << 20)).write(&mut message);
+        assert!(message.len() < MAX_FRAME_BYTES as usize / 2);
+    }
+}

@@ -1,0 +1,127 @@
+//! Passes plans and inputs to the runner, and the result of each session to its planner.
+
+use coronet_ring::NodeId;
+use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
+use coronet_ring::coordinate::Micros;
+use coronet_ring::coordinate::message::ReplicaResponse;
+
+use super::Repair;
+use super::copies::{Copies, CopyBatch};
+use super::runner::SessionTurn;
+use super::session::{PlannedSession, SessionPurpose};
+use crate::node::cluster::coordination::{Coordination, SessionRpc};
+use crate::node::{IngestionResult, NodeEnv};
+
+impl<E: NodeEnv> Repair<E> {
+    /// Fetches everything that the source of each batch has of some leaves of a partition.
+    pub(super) fn copy_partitions(
+        &mut self,
+        batches: Vec<CopyBatch>,
+        coordination: &mut Coordination<E>,
+    ) {
+        for batch in batches {
+            self.start_pull(coordination.me(), batch, SessionPurpose::Pull(batch), coordination);
+        }
+    }
+
+    pub(super) fn start_pull(
+        &mut self,
+        to: NodeId,
+        batch: CopyBatch,
+        purpose: SessionPurpose,
+        coordination: &mut Coordination<E>,
+    ) {
+        let scope = SessionScope { me: to, peer: batch.source, leaves: batch.leaves };
+        let horizon = self.collection.newest_horizon();
+        let trust = self.find_copies(batch.pull).choose_trust(batch, horizon.stable_point);
+        let mut effects = Vec::new();
+        let planned = PlannedSession {
+            session: Session::start_pull_with(scope, batch.pull, trust, &mut effects),
+            keyspace: batch.keyspace,
+            partition: batch.partition,
+            purpose,
+            effects,
+        };
+        self.run_session(planned, coordination);
+    }
+
+    pub(super) fn run_session(
+        &mut self,
+        planned: PlannedSession,
+        coordination: &mut Coordination<E>,
+    ) {
+        let (id, start) = self.runner.add_session(planned);
+        self.run_turn(start, coordination);
+        let tick = self.runner.tick_session(id);
+        self.run_turn(tick, coordination);
+    }
+
+    pub(super) fn tick_sessions(&mut self, now: Micros, coordination: &mut Coordination<E>) {
+        for id in self.runner.find_due_sessions(now) {
+            let turn = self.runner.tick_session(id);
+            self.run_turn(turn, coordination);
+        }
+    }
+
+    pub fn on_ingested(&mut self, result: IngestionResult, coordination: &mut Coordination<E>) {
+        let turn = self.runner.on_ingested(result);
+        self.run_turn(turn, coordination);
+    }
+
+    pub fn on_session_response(
+        &mut self,
+        rpc: &SessionRpc,
+        from: NodeId,
+        response: ReplicaResponse,
+        coordination: &mut Coordination<E>,
+    ) {
+        if self.runner.is_bulk_pull(rpc.session) && from != coordination.me() {
+            self.transfer.record_fetched(&response);
+        }
+        let turn = self.runner.on_session_response(rpc, from, response);
+        self.run_turn(turn, coordination);
+    }
+
+    pub fn on_session_response_lost(
+        &mut self,
+        rpc: &SessionRpc,
+        coordination: &mut Coordination<E>,
+    ) {
+        let turn = self.runner.on_session_response_lost(rpc.session, &rpc.key);
+        self.run_turn(turn, coordination);
+    }
+
+    pub fn abort_sessions_with(&mut self, node: NodeId, coordination: &mut Coordination<E>) {
+        for id in self.runner.find_sessions_with(node) {
+            let turn = self.runner.abort_session(id);
+            self.run_turn(turn, coordination);
+        }
+    }
+
+    fn run_turn(&mut self, turn: SessionTurn, coordination: &mut Coordination<E>) {
+        let cycle = self.collection.cycle();
+        let Some(result) = self.runner.run_turn(turn, cycle, coordination) else { return };
+        let now = self.env.now();
+        match result.purpose {
+            SessionPurpose::Round(number) => self.rounds.finish_session(number, result.is_equal),
+            SessionPurpose::Pull(batch) => {
+                let copies = self.find_copies(batch.pull);
+                match result.has_incomplete_source {
+                    true => copies.defer_batch(batch, now),
+                    false => copies.finish_batch(batch, result.is_equal, now),
+                }
+            }
+            SessionPurpose::Directed(hint, batch) => {
+                self.directed.finish_session(hint, batch, result.is_equal, now);
+            }
+        }
+    }
+
+    fn find_copies(&mut self, pull: Pull) -> &mut Copies {
+        match pull {
+            Pull::Garbage(_) | Pull::Return { .. } => self.collection.copies_mut(),
+            Pull::Transfer => self.transfer.copies_mut(),
+            Pull::Rebuild | Pull::TakeOver => self.rebuild.copies_mut(),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Rebuilds partitions that have lost data, after damage or on a replaced disk.
+//!
+//! This node compares each such partition with *every* other replica, key by key: a write that it
+//! has acknowledged with W = 2 may survive on any one of them. So the rebuild waits for a replica
+//! that is down, until the replica returns or the operator removes it.
+
+use std::collections::BTreeMap;
+
+use coronet_probe::{Bug, seeded};
+use coronet_ring::anti_entropy::session::Pull;
+use coronet_ring::{PartitionId, PartitionMap, Subpartition};
+
+use super::copies::{Copies, CopyBatch, PartitionCopy};
+use crate::node::cluster::membership::{Members, is_comparable};
+use crate::node::message::Loss;
+use crate::node::{CoreMessage, NodeEnv};
+
+pub(super) struct Rebuild<E: NodeEnv> {
+    env: E,
+    partition_map: PartitionMap,
+    losses: BTreeMap<PartitionId, Loss>,
+    copies: Copies,
+    /// The topology for which `copies` were planned, by the version that last changed its replicas.
+    placed_since: u64,
+}
+
+impl<E: NodeEnv> Rebuild<E> {
+    pub(super) fn new(env: E, partition_map: PartitionMap) -> Self {
+        Rebuild {
+            env,
+            partition_map,
+            losses: BTreeMap::new(),
+            copies: Copies::default(),
+            placed_since: 0,
+        }
+    }
+
+    /// Another loss in the same partition invalidates the copies in progress.
+    fn record_loss(&mut self, loss: &Loss) {
+        let earlier = self.losses.insert(loss.partition, *loss);
+        if earlier != Some(*loss) && self.copies.contains(loss.partition) {
+            self.copies.cancel_all();
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
+    pub(super) fn copies_mut(&mut self) -> &mut Copies {
+        &mut self.copies
+    }
+
+    pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
+        self.env.log(&format!(
+            "{} partitions may have lost data; rebuilding them from their other replicas, which \
+             must be up and serve the reads meanwhile; coronet status shows the progress",
+            losses.len()
+        ));
+        for loss in losses {
+            self.record_loss(loss);
+        }
+    }
+
+    /// Returns the sessions that the caller must start.
+    pub(super) fn continue_rebuild(&mut self, members: &Members) -> Vec<CopyBatch> {
+        let Some(topology) = members.topology() else { return Vec::new() };
+        if !self.is_running() {
+            return Vec::new();
+        }
+        if self.placed_since != topology.placed_since() {
+            self.placed_since = topology.placed_since();
+            self.copies.cancel_all();
+        }
+        // The ghosts that are no suspects stay hidden until the return has dropped them.
+        if !topology.is_stale(members.me()) {
+            self.report_rebuilt_partitions();
+        }
+        let Rebuild { losses, copies, .. } = &*self;
+        let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
+        let free_slots = copies.count_free_slots(|node| members.is_reachable(node));
+        for partition in unplanned.take(free_slots).collect::<Vec<_>>() {
+            let copies =
+                topology.split_partition(partition).flat_map(|it| plan_rebuild(members, it));
+            self.copies.insert(partition, copies.collect());
+        }
+        self.copies.start_due_copies(
+            self.env.now(),
+            |node| members.is_reachable(node),
+            |copy, remaining| choose_pull(members, copy, remaining),
+        )
+    }
+
+    fn report_rebuilt_partitions(&mut self) {
+        for partition in self.copies.take_copied() {
+            if let Some(loss) = self.losses.remove(&partition) {
+                self.env.send(self.partition_map.core_of(partition), CoreMessage::Rebuilt(loss));
+            }
+        }
+        if !self.is_running() {
+            self.env.log("all partitions are rebuilt");
+        }
+    }
+}
+
+/// Only the first source reveals ghosts: later sources restore any object that the first one merely
+/// lacks. `remaining` includes `copy`.
+fn choose_pull(members: &Members, copy: PartitionCopy, remaining: &[PartitionCopy]) -> Pull {
+    let Some(topology) = members.topology() else { return Pull::Rebuild };
+    let definition = members.keyspace(copy.keyspace);
+    let replication = members.replication(copy.keyspace);
+    let serving = topology.serving_replicas(copy.subpartition, replication);
+    let mut sources = serving.iter().filter(|it| **it != members.me() && !topology.is_lost(**it));
+    let is_first = sources.all(|&source| remaining.contains(&PartitionCopy { source, ..copy }));
+    let do_both_serve = serving.contains(&members.me()) && serving.contains(&copy.source);
+    let has_same_keys = definition.is_none_or(is_comparable);
+    if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
+}
+
+/// While the partition moves, its old and new replicas are sources.
+fn plan_rebuild(members: &Members, subpartition: Subpartition) -> Vec<PartitionCopy> {
+    let Some(topology) = members.topology() else { return Vec::new() };
+    let me = members.me();
+    let mut copies = Vec::new();
+    for replication in members.list_keyspace_replicas() {
+        let keyspace = replication.keyspace;
+        let mut sources = topology.surviving_replicas(subpartition, replication);
+        if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
+            copies.extend(sources.into_iter().map(|source| PartitionCopy {
+                subpartition,
+                keyspace,
+                source,
+            }));
+        }
+    }
+    copies
+}

@@ -1,0 +1,32 @@
+//! What passes between the planners and the runner.
+
+use coronet_ring::anti_entropy::session::{Session, SessionEffect};
+use coronet_ring::{KeyspaceId, PartitionId};
+
+use super::copies::CopyBatch;
+use crate::node::PartitionHint;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionPurpose {
+    /// Part of the round with this number.
+    Round(u64),
+    Pull(CopyBatch),
+    Directed(PartitionHint, CopyBatch),
+}
+
+/// A session that the runner has not taken yet.
+pub(super) struct PlannedSession {
+    pub session: Session,
+    /// The effects of its start.
+    pub effects: Vec<SessionEffect>,
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
+    pub purpose: SessionPurpose,
+}
+
+pub(super) struct SessionResult {
+    pub purpose: SessionPurpose,
+    pub is_equal: bool,
+    /// The session was aborted, and its source may have lost data.
+    pub has_incomplete_source: bool,
+}

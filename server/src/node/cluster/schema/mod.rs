@@ -1,0 +1,248 @@
+//! Creates, alters, drops and lists the keyspaces of a cluster.
+//!
+//! The definitions are part of the view, which membership stores and gossips. [`Schema`] decides
+//! what a command makes of them, and owns their rollout to the data cores and the waiting clients.
+//!
+//! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
+//! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). The name of a
+//! dropped keyspace is never used again.
+
+mod agreement;
+
+use std::rc::Rc;
+
+use coronet_net::ErrorCode;
+use coronet_net::codec::KeyspaceAction;
+use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
+
+use crate::node::NodeEnv;
+use crate::node::cluster::config::ClusterConfig;
+use crate::node::cluster::coordination::Coordination;
+use crate::node::cluster::membership::{Members, Membership};
+use crate::node::cluster::peers::PeerLinks;
+use crate::node::keyspaces::{
+    Rollout, alter_definition, check_cluster_version, create_definition, default_keyspace,
+    has_same_settings, reply_keyspaces, resolve_definition, to_keyspace_info,
+};
+use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
+use agreement::Agreements;
+
+/// Exceeds every version taken from a wall clock, so that no concurrent change undoes a drop.
+const DROPPED_VERSION: u64 = 1 << 62;
+
+/// The new definition records the serving N, to which its R and W refer. During a change of N that
+/// would replace the N of the old replicas.
+fn alter_keyspace(
+    request: &KeyspaceCommand,
+    present: &KeyspaceDefinition,
+    topology: Option<&Topology>,
+) -> Result<KeyspaceDefinition, String> {
+    let replication = present.replication();
+    if topology.is_some_and(|known| known.serving_n(replication) != known.other_n(replication)) {
+        let name = &present.name;
+        return Err(format!(
+            "n of {name} is changing: retry after that, see `coronet cluster status`"
+        ));
+    }
+    alter_definition(request, &resolve_definition(present, topology))
+}
+
+pub(super) struct Schema<E: NodeEnv> {
+    env: E,
+    config: Rc<ClusterConfig>,
+    rollout: Rollout<E>,
+    agreements: Agreements<E>,
+}
+
+impl<E: NodeEnv> Schema<E> {
+    pub(super) fn new(env: E, config: Rc<ClusterConfig>, partition_map: PartitionMap) -> Self {
+        Schema {
+            rollout: Rollout::new(env.clone(), partition_map.cores()),
+            agreements: Agreements::new(env.clone(), partition_map.partitions()),
+            env,
+            config,
+        }
+    }
+
+    /// Called about every 50 ms. `cycle`: this node's cycle of garbage collection.
+    pub(super) fn tick(
+        &mut self,
+        membership: &Membership<E>,
+        coordination: &mut Coordination<E>,
+        cycle: Cycle,
+    ) {
+        self.agreements.tick(&mut self.rollout, membership.members(), coordination, cycle);
+        self.rollout.tick(membership.saves(), membership.members().topology());
+    }
+
+    pub(super) fn deploy_all_keyspaces(&mut self, members: &Members) {
+        for keyspace in members.gossip().definitions().values() {
+            self.rollout.deploy_definition(keyspace.clone());
+        }
+    }
+
+    /// Sends the current definition to the data cores. Returns whether the keyspace is dropped.
+    pub(super) fn deploy_keyspace(&mut self, id: KeyspaceId, members: &Members) -> bool {
+        let Some(keyspace) = members.gossip().definitions().get(&id) else { return false };
+        self.rollout.deploy_definition(keyspace.clone());
+        keyspace.dropped
+    }
+
+    pub(super) fn on_keyspace_defined(&mut self, result: DefinitionResult) {
+        self.rollout.on_keyspace_defined(result);
+    }
+
+    pub(super) fn on_keyspace_check(
+        &mut self,
+        from: NodeId,
+        keyspace: KeyspaceId,
+        core: CoreId,
+        response: &ReplicaResponse,
+    ) {
+        self.agreements.on_keyspace_check(from, keyspace, core, response);
+    }
+
+    /// Returns whether the command has dropped a keyspace.
+    #[must_use]
+    pub(super) fn on_keyspace_command(
+        &mut self,
+        reply_to: ReplyAddress,
+        request: &KeyspaceCommand,
+        membership: &mut Membership<E>,
+        links: &mut PeerLinks,
+    ) -> bool {
+        if request.action == KeyspaceAction::List {
+            let is_undefined = membership.members().keyspace(KeyspaceId::DEFAULT).is_none();
+            let default = is_undefined.then(|| self.default_keyspace());
+            let all = default.iter().chain(membership.members().keyspaces());
+            let keyspaces = all
+                .filter(|keyspace| request.is_for_keyspace(&keyspace.name))
+                .map(|keyspace| resolve_definition(keyspace, membership.members().topology()))
+                .map(|keyspace| to_keyspace_info(&keyspace))
+                .collect();
+            reply_keyspaces(&self.env, reply_to, keyspaces);
+            return false;
+        }
+        match self.define_keyspace(request, membership) {
+            // A CREATE of the default keyspace with its default settings defines nothing.
+            Ok(id) if !membership.members().gossip().definitions().contains_key(&id) => {
+                let keyspaces = vec![to_keyspace_info(&self.default_keyspace())];
+                reply_keyspaces(&self.env, reply_to, keyspaces);
+            }
+            Ok(id) => {
+                let is_dropped = self.deploy_keyspace(id, membership.members());
+                let save = membership.request_save();
+                membership.announce_keyspace(id, links);
+                match request.action {
+                    KeyspaceAction::Create => {
+                        self.agreements.reply_when_agreed(reply_to, id, save, membership.members())
+                    }
+                    _ => self.rollout.reply_when_served(reply_to, id, save),
+                }
+                return is_dropped;
+            }
+            Err((code, text)) => reply_to.send_error(&self.env, code, &text),
+        }
+        false
+    }
+
+    fn default_keyspace(&self) -> KeyspaceDefinition {
+        default_keyspace(self.config.replicas)
+    }
+
+    /// Defines the default keyspace once the cluster is bootstrapped. Otherwise its N would be each
+    /// node's own `cluster.replicas`, and a node with another value would fetch and delete the
+    /// wrong partitions.
+    pub(super) fn publish_default_keyspace(&mut self, membership: &mut Membership<E>) {
+        let gossip = membership.members().gossip();
+        let is_placed =
+            gossip.table().is_some_and(|table| table.node(self.config.node_id()).is_some());
+        if !is_placed
+            || gossip.keyspace(KeyspaceId::DEFAULT).is_some()
+            || self.config.is_standalone()
+        {
+            return;
+        }
+        // The definition gets version 1, which loses against every definition by a client.
+        let definition = self.default_keyspace();
+        if let Ok(id) = membership.define_keyspace(definition) {
+            self.deploy_keyspace(id, membership.members());
+        }
+    }
+
+    fn define_keyspace(
+        &mut self,
+        request: &KeyspaceCommand,
+        membership: &mut Membership<E>,
+    ) -> Result<KeyspaceId, (ErrorCode, String)> {
+        let invalid = |text: String| (ErrorCode::InvalidArgument, text);
+        let Some(table) = membership.members().placement_table() else {
+            let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
+                        start the missing nodes"
+                .to_owned();
+            return Err((ErrorCode::NotEnoughReplicas, text));
+        };
+        // A keyspace may wait for nodes that join later.
+        let nodes = u8::try_from(table.nodes().len()).unwrap_or(u8::MAX);
+        let max_n = nodes.max(self.config.replicas).min(table.max_replicas());
+        let id = KeyspaceId::of(&request.name);
+        let known = membership.members().gossip().definitions().get(&id);
+        let known = known.filter(|keyspace| keyspace.name == request.name).cloned();
+        let present = known.or((request.name == DEFAULT_NAME).then(|| self.default_keyspace()));
+        let definition = match (request.action, present) {
+            (KeyspaceAction::Drop, _) if request.name == DEFAULT_NAME => {
+                return Err(invalid(
+                    "the default keyspace cannot be dropped: delete its keys".into(),
+                ));
+            }
+            (KeyspaceAction::Drop, Some(present)) if present.dropped => return Ok(id),
+            (KeyspaceAction::Drop, Some(present)) => {
+                KeyspaceDefinition { dropped: true, version: DROPPED_VERSION, ..present }
+            }
+            // A node that has missed the drop would bring the old data back (decision 0032).
+            (_, Some(KeyspaceDefinition { dropped: true, name, .. })) => {
+                return Err(invalid(format!("keyspace {name} was dropped: use another name")));
+            }
+            (KeyspaceAction::Alter, Some(present)) => {
+                alter_keyspace(request, &present, membership.members().topology())
+                    .map_err(invalid)?
+            }
+            (KeyspaceAction::Alter | KeyspaceAction::Drop, None) => {
+                let text = format!(
+                    "this node has no keyspace {:?}: create it, or retry if it is new",
+                    request.name
+                );
+                return Err((ErrorCode::UnknownKeyspace, text));
+            }
+            (_, present) => {
+                let n = self.config.replicas.min(max_n);
+                let definition = create_definition(request, n, max_n).map_err(invalid)?;
+                match present {
+                    // A repeated request, perhaps because the reply was lost.
+                    Some(present) if has_same_settings(&present, &definition) => return Ok(id),
+                    Some(_) => {
+                        let text =
+                            format!("keyspace {} already exists: alter it instead", request.name);
+                        return Err(invalid(text));
+                    }
+                    None => definition,
+                }
+            }
+        };
+        let cluster_version = membership.upgrade().cluster_version();
+        check_cluster_version(&definition, cluster_version).map_err(|text| {
+            // A new cluster raises its version within seconds, for which clients wait.
+            if membership.upgrade().pledge() > cluster_version {
+                (ErrorCode::Busy, text)
+            } else {
+                invalid(text)
+            }
+        })?;
+        // The wall clock is the minimum version, see `Gossip::define_keyspace`.
+        let version = definition.version.max(membership.clock().now_micros());
+        let definition = KeyspaceDefinition { version, ..definition };
+        membership.define_keyspace(definition).map_err(invalid)
+    }
+}
