@@ -24,8 +24,9 @@ STEPS = {
     "checksums and hashes": r"crc32c|xxh|key_hash",
     "allocate": r"\] _?mi_|allocator|__rust_(de|re)?alloc|raw_vec",
     "parse and reply": r"coronet_net::(frame|codec)|object_view|causality::(resolve|context::encode)"
-    r"|node::(reply|monitor)|shard::(intake|reply|outcome|connection|monitor|read)",
-    "route": r"shard::(dispatch|quorums|Shard<|keyspaces|fence|hint_overflow)|replica_sets|load_shedding|node::core",
+    r"|node::(reply|monitor)|shard::(intake|error|connections|requests::(outcome|read))",
+    "route": r"shard::(requests::(dispatch|router)|context|Shard<|store::keyspaces|replica::(fence|admission))"
+    r"|replica_sets|load_shedding|node::core",
     "apply and merge": r"causality|ring::(extensions|anti_entropy|collection|data_types)|node::shard",
     "flush and compact": r"lsm::(flush|compaction|output|table::writer|block::builder|read::(merge|loser|table_cursor))"
     r"|prefetch_after",

@@ -2,8 +2,9 @@
 //!
 //! A connection gets its [`User`] from a client certificate or from the password in a HELLO; front
 //! ends translate their logins to HELLO, too. The core of the connection checks each request
-//! against the user's [`Grant`]s before it executes or forwards it (`shard/access.rs`). Other cores
-//! and other nodes trust that check. Another node may use only the ids of its [`NodeName`].
+//! against the user's [`Grant`]s before it executes or forwards it (`shard/connections/access.rs`).
+//! Other cores and other nodes trust that check. Another node may use only the ids of its
+//! [`NodeName`].
 //!
 //! This module is plain data and logic. Files, threads and password hashing are behind
 //! [`UserDirectory`], which the shell provides. A node without one permits everything.

@@ -1,9 +1,10 @@
 //! The settings of the data cores.
 
+use std::time::Duration;
+
 use coronet_lsm::Options;
 use coronet_ring::{Incarnation, NodeId};
 
-use super::Limits;
 use crate::node::LiveSettings;
 use crate::node::control_layout::ControlLayout;
 
@@ -32,6 +33,42 @@ pub struct ShardConfig {
     pub engine: Options,
     /// Size of the hints that all cores together store for one node.
     pub max_hint_bytes: u64,
+}
+
+#[derive(Debug, Clone)]
+pub struct Limits {
+    pub max_key_bytes: usize,
+    pub max_value_bytes: usize,
+    pub max_in_flight: usize,
+    /// Bytes of requests in flight (forwarded, coordinated or waiting for the disk), and those
+    /// expected of their replies.
+    pub max_in_flight_bytes: usize,
+    /// The connection accepts no requests while its unsent replies reach this size.
+    pub max_output_bytes: usize,
+    /// Buffers of all connections of a core; see `connections::table`.
+    pub max_buffered_bytes: usize,
+    /// Longest time from connecting to a complete HELLO.
+    pub hello_timeout: Duration,
+    /// Longest time a frame may stay incomplete, plus 1 s per 32 KiB received.
+    pub frame_timeout: Duration,
+    /// Idle connections are closed after this time; zero: never.
+    pub idle_timeout: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits {
+            max_key_bytes: 64 << 10,
+            max_value_bytes: 16 << 20,
+            max_in_flight: 1024,
+            max_in_flight_bytes: 64 << 20,
+            max_output_bytes: 8 << 20,
+            max_buffered_bytes: 512 << 20,
+            hello_timeout: Duration::from_secs(10),
+            frame_timeout: Duration::from_secs(30),
+            idle_timeout: Duration::ZERO,
+        }
+    }
 }
 
 impl ShardConfig {

@@ -1,0 +1,94 @@
+//! Sends replies, to a connection of this core or through the core that holds it.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use coronet_net::report::Step;
+use coronet_net::{ErrorCode, Op, ReplyHeader};
+
+use super::Connections;
+use super::explain::add_steps;
+use crate::node::explain::{describe_object, new_step, prefix_key_index};
+use crate::node::shard::error::{RequestError, write_error};
+use crate::node::shard::request::ReplyState;
+use crate::node::{CoreMessage, NodeEnv, PendingReply, ReplyAddress, ReplyTo};
+
+impl<E: NodeEnv> Connections<E> {
+    /// Completes a pending request: writes its reply to the connection, or sends it to the core
+    /// that holds the connection.
+    pub fn send_reply(&self, reply: &PendingReply, write: impl FnOnce(&mut Vec<u8>)) {
+        if reply.is_forwarded {
+            let mut frame = Vec::new();
+            write(&mut frame);
+            self.finish_forwarded();
+            self.context.env().send(reply.to.core, CoreMessage::Reply { to: reply.to, frame });
+        } else {
+            self.finish_request(&reply.to, write);
+        }
+    }
+
+    /// Writes a reply to a connection of this core. If earlier replies were larger than expected
+    /// and the output has no room for a value, the client gets "busy" instead.
+    pub fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
+        if let Some(queue) = self.shedder.borrow_mut().select_queue(to.op) {
+            queue.record_reply(to.tag.position, to.arrived, self.context.env().now());
+        }
+        let Some(mut conn) = self.table.get(to.conn) else { return };
+        let start = conn.output.len();
+        write(&mut conn.output);
+        let bytes = conn.output.len() - start;
+        let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
+        if is_read && !self.table.has_room_for_reply(&conn, start) {
+            conn.output.truncate(start);
+            let header = ReplyHeader::new(to.op, to.request_id, ErrorCode::Busy.into());
+            let error = RequestError::too_many_unread_bytes(conn.output_len());
+            write_error(&mut conn.output, &header, &error);
+        }
+        self.observe_reply(&mut conn, to, start, ReplyState::Pending);
+        self.table.finish_request(&mut conn, to, bytes);
+        self.context.env().output_ready();
+    }
+
+    pub fn send_error(&self, reply: &PendingReply, error: &RequestError) {
+        self.send_reply(reply, |out| reply.write_error(error, out));
+    }
+
+    /// Appends the reply of another core to a connection of this core.
+    pub fn on_reply(&self, to: &ReplyAddress, frame: &[u8]) {
+        self.finish_request(to, |out| out.extend_from_slice(frame));
+    }
+
+    /// Adds the step of a key of a MULTI_GET that this core has read without a coordinator.
+    pub fn explain_own_copy(&self, reply_to: &ReplyTo, object: Option<&[u8]>) {
+        let ReplyTo::MultiGet { index, explained: Some(to), .. } = reply_to else { return };
+        let detail = prefix_key_index(*index, &describe_object(object));
+        let elapsed = self.context.env().now().since(to.arrived);
+        let steps = vec![new_step(elapsed, "local", self.context.config().node_id, detail)];
+        match to.core == self.context.me() {
+            true => self.add_explained_steps(to, steps),
+            false => {
+                self.context.env().send(to.core, CoreMessage::ExplainedSteps { to: **to, steps })
+            }
+        }
+    }
+
+    pub fn add_explained_steps(&self, to: &ReplyAddress, new_steps: Vec<Step>) {
+        let Some(mut conn) = self.table.get(to.conn) else { return };
+        add_steps(&mut conn, to, new_steps);
+    }
+
+    /// Waits until the connection has room for more output; `false` if it has closed.
+    pub async fn wait_for_room(&self, reply: &PendingReply) -> bool {
+        poll_fn(|task| {
+            let Some(mut conn) = self.table.get(reply.conn()) else {
+                return Poll::Ready(false);
+            };
+            if conn.output.len() < self.table.current_limits().max_output_bytes {
+                return Poll::Ready(true);
+            }
+            conn.wake_when_drained(task.waker());
+            Poll::Pending
+        })
+        .await
+    }
+}

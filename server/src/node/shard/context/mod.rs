@@ -1,0 +1,201 @@
+//! What all components of a data core know: environment, settings, placement view and counters.
+//!
+//! [`Context`] answers placement queries, resolves the quorums of a request (`quorums`) and sends
+//! messages to the control cores. It holds no data and no connection.
+//!
+//! Invariant: the placement view changes only when a message of the control core arrives, so it is
+//! the same for all steps between two awaits.
+
+mod quorums;
+
+pub(super) use quorums::{
+    DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, QuorumDefaults, READ_FAILOVER_DELAY, ReadPath, WritePath,
+    compute_deadline,
+};
+
+use std::cell::{Cell, Ref, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::quorum::ReplicaSet;
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{
+    CoreId, PartitionId, PartitionMap, PartitionMapError, Replication, Subpartition, Topology,
+};
+
+use crate::node::control_layout::ControlId;
+use crate::node::counters::Counters;
+use crate::node::message::ReplyAddress;
+use crate::node::replica_sets::{PlacementView, ReplicaSets};
+use crate::node::shard::config::{Limits, ShardConfig};
+use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply};
+
+pub(super) struct Context<E: NodeEnv> {
+    env: E,
+    me: CoreId,
+    config: ShardConfig,
+    live: Cell<LiveSettings>,
+    partition_map: PartitionMap,
+    replica_sets: RefCell<ReplicaSets>,
+    wire_limits: coronet_net::Limits,
+    is_draining: Cell<bool>,
+    counters: Counters,
+}
+
+impl<E: NodeEnv> Context<E> {
+    pub fn new(env: E, config: ShardConfig) -> Result<Self, PartitionMapError> {
+        let to_u32 = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
+        let limits = &config.limits;
+        Ok(Context {
+            me: env.core(),
+            live: Cell::new(config.live),
+            partition_map: PartitionMap::new(config.partitions, config.cores)?,
+            replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),
+            wire_limits: coronet_net::Limits::new(
+                to_u32(limits.max_key_bytes),
+                to_u32(limits.max_value_bytes),
+            ),
+            is_draining: Cell::new(false),
+            counters: Counters::default(),
+            config,
+            env,
+        })
+    }
+
+    pub fn env(&self) -> &E {
+        &self.env
+    }
+
+    pub fn me(&self) -> CoreId {
+        self.me
+    }
+
+    pub fn config(&self) -> &ShardConfig {
+        &self.config
+    }
+
+    pub fn live(&self) -> LiveSettings {
+        self.live.get()
+    }
+
+    pub fn apply_settings(&self, settings: LiveSettings) {
+        self.live.set(settings);
+    }
+
+    pub fn partition_map(&self) -> &PartitionMap {
+        &self.partition_map
+    }
+
+    pub fn replica_sets(&self) -> Ref<'_, ReplicaSets> {
+        self.replica_sets.borrow()
+    }
+
+    pub fn update_placement(&self, view: PlacementView) {
+        self.replica_sets.borrow_mut().update(view);
+    }
+
+    pub fn wire_limits(&self) -> &coronet_net::Limits {
+        &self.wire_limits
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
+    pub fn start_draining(&self) {
+        self.is_draining.set(true);
+    }
+
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    pub fn is_replica(&self, subpartition: Subpartition, replication: Replication) -> bool {
+        let sets = self.replica_sets.borrow();
+        sets.contains_me(&sets.get(subpartition, replication))
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.config.limits
+    }
+
+    pub fn own_partitions(&self) -> Range<u16> {
+        self.partition_map.range_of(self.me)
+    }
+
+    /// `None` until the cluster is bootstrapped.
+    pub fn topology(&self) -> Option<Arc<Topology>> {
+        self.replica_sets.borrow().shared_topology()
+    }
+
+    /// Empty until the cluster is bootstrapped.
+    pub fn replicas(&self, subpartition: Subpartition, replication: Replication) -> Rc<ReplicaSet> {
+        self.replica_sets.borrow().get(subpartition, replication)
+    }
+
+    /// The same for all keys.
+    pub fn count_replicas(&self, replication: Replication) -> usize {
+        self.replicas(Subpartition::default(), replication).replicas.len()
+    }
+
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.replica_sets.borrow().cluster_version()
+    }
+
+    pub fn can_have_imports(&self) -> bool {
+        self.replica_sets.borrow().topology().is_some_and(|it| it.regions().can_have_imports())
+    }
+
+    /// Whether the control core has sent a placement view, even one without a placement table.
+    pub fn has_placement(&self) -> bool {
+        self.replica_sets.borrow().member_count() > 0
+    }
+
+    pub fn send_to_control(&self, message: ControlMessage) {
+        let layout = self.config.control_layout();
+        let control = match &message {
+            ControlMessage::Coordinate(request) => {
+                layout.choose_control_core(request.leaf.partition, self.me)
+            }
+            ControlMessage::Response { rpc_id, .. } | ControlMessage::ResponseLost { rpc_id } => {
+                ControlId::of_rpc(*rpc_id)
+            }
+            _ => ControlId::PRIMARY,
+        };
+        self.env.send(layout.address_of(control), CoreMessage::Control(message));
+    }
+
+    pub fn has_peers(&self) -> bool {
+        let sets = self.replica_sets.borrow();
+        sets.member_count() != 1
+            || sets.topology().is_none_or(|known| known.table().nodes().len() > 1)
+            || self.can_have_imports()
+    }
+
+    pub fn can_have_old_peers(&self) -> bool {
+        self.cluster_version() == ClusterVersion::FIRST && self.has_peers()
+    }
+
+    pub fn is_write_target(&self, leaf: Subpartition, replication: Replication) -> bool {
+        self.replica_sets.borrow().is_write_target(self.config.node_id, leaf, replication)
+    }
+
+    pub fn send_response(&self, rpc_id: u64, response: ReplicaResponse) {
+        self.send_to_control(ControlMessage::Response { rpc_id, response });
+    }
+
+    pub fn refuse_rpc(&self, rpc_id: u64, error: ReplicaError) {
+        self.send_response(rpc_id, ReplicaResponse::Refused(error));
+    }
+
+    pub fn new_reply(&self, to: ReplyAddress, deadline_us: u32) -> PendingReply {
+        PendingReply::new(to, deadline_us, self.me, self.replica_sets.borrow().epoch())
+    }
+
+    /// The control core that coordinates this core's requests for a partition.
+    pub fn choose_control_core(&self, partition: PartitionId) -> ControlId {
+        self.config.control_layout().choose_control_core(partition, self.me)
+    }
+}

@@ -1,0 +1,183 @@
+//! Quorums and deadlines of requests, and whether this core can serve a request alone.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::{ErrorCode, Quorum, RequestHeader};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
+use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::{Replication, Subpartition};
+
+use super::Context;
+use crate::node::shard::error::RequestError;
+use crate::node::{NodeEnv, to_micros};
+
+/// Timeout of requests that carry no deadline.
+pub(in crate::node::shard) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for the issuing replica before a write tries another one.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pause before a read is hedged.
+pub(in crate::node::shard) const HEDGE_DELAY: Duration = Duration::from_millis(20);
+/// Pause before a read goes to all replicas. Far above the latency of a healthy replica, far below
+/// what a user notices: a stuck replica costs this delay.
+pub(in crate::node::shard) const READ_FAILOVER_DELAY: Duration = Duration::from_millis(100);
+
+/// How this core takes part in a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::node::shard) enum ReadPath {
+    /// The local copy is enough.
+    Alone,
+    /// The local copy is one of several that the read needs.
+    First,
+    /// This node is not a replica, or is an incomplete one.
+    Remote,
+}
+
+/// How this core takes part in a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::node::shard) enum WritePath {
+    /// There is no other replica.
+    Alone,
+    /// This node is the issuing replica.
+    First,
+    /// The coordinator chooses the issuing replica, or refuses the write.
+    Remote,
+}
+
+/// What a keyspace prescribes for requests that name no quorum.
+#[derive(Clone, Copy)]
+pub(in crate::node::shard) struct QuorumDefaults {
+    pub n: u8,
+    /// R and W; `None`: a majority of the replicas.
+    pub quorums: Option<(u8, u8)>,
+}
+
+/// `default` is R or W of the keyspace, `n` its N.
+fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
+    match quorum {
+        Quorum::DEFAULT if default == Some(Quorum::AVAILABLE.0) => QuorumSize::AVAILABLE,
+        Quorum::DEFAULT => {
+            default.map_or(QuorumSize::Quorum, |count| QuorumSize::from_setting(count, n))
+        }
+        Quorum::AVAILABLE if seeded(Bug::AvailableNeedsMajority) => QuorumSize::Quorum,
+        Quorum::AVAILABLE => QuorumSize::AVAILABLE,
+        Quorum::MAJORITY => QuorumSize::Quorum,
+        Quorum::ALL => QuorumSize::All,
+        Quorum(count) => QuorumSize::Count(count),
+    }
+}
+
+fn describe_missing_nodes(missing: &[String]) -> String {
+    let missing = missing.join(", ");
+    format!("the cluster is not bootstrapped yet: waiting for the initial nodes {missing}")
+}
+
+/// When the coordinator gives up, in microseconds on the node's monotonic clock.
+pub(in crate::node::shard) fn compute_deadline(header: &RequestHeader, arrived: Nanos) -> u64 {
+    let timeout = match header.deadline_us {
+        0 => DEFAULT_REQUEST_TIMEOUT,
+        micros => Duration::from_micros(u64::from(micros)),
+    };
+    to_micros(arrived.after(timeout))
+}
+
+impl<E: NodeEnv> Context<E> {
+    pub fn resolve_read_quorum(
+        &self,
+        header: &RequestHeader,
+        defaults: QuorumDefaults,
+    ) -> QuorumSize {
+        to_quorum_size(header.r, defaults.quorums.map(|(r, _)| r), defaults.n)
+    }
+
+    pub fn build_get_request(
+        &self,
+        header: &RequestHeader,
+        defaults: QuorumDefaults,
+        arrived: Nanos,
+        now: Nanos,
+    ) -> GetRequest {
+        GetRequest {
+            quorum: self.resolve_read_quorum(header, defaults),
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
+            monotonic: header.consistency.monotonic,
+            deadline: compute_deadline(header, arrived),
+            hedge_at: to_micros(now.after(HEDGE_DELAY)),
+            failover_at: to_micros(now.after(READ_FAILOVER_DELAY)),
+        }
+    }
+
+    pub fn build_put_options(
+        &self,
+        header: &RequestHeader,
+        defaults: QuorumDefaults,
+        arrived: Nanos,
+    ) -> PutOptions {
+        PutOptions {
+            quorum: to_quorum_size(header.w, defaults.quorums.map(|(_, w)| w), defaults.n),
+            min_racks: header.consistency.racks,
+            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
+            durability: header.consistency.durability.unwrap_or(self.live.get().durability),
+            deadline: compute_deadline(header, arrived),
+            apply_timeout: u64::try_from(APPLY_TIMEOUT.as_micros()).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Fails until this node knows the placement.
+    pub fn require_replicas(
+        &self,
+        subpartition: Subpartition,
+        replication: Replication,
+    ) -> Result<Rc<ReplicaSet>, RequestError> {
+        let replicas = self.replicas(subpartition, replication);
+        if replicas.replicas.is_empty() {
+            let text = describe_missing_nodes(self.replica_sets.borrow().missing_nodes());
+            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, text));
+        }
+        Ok(replicas)
+    }
+
+    pub fn choose_read_path(&self, request: &GetRequest, replicas: &ReplicaSet) -> ReadPath {
+        let nodes = &replicas.replicas;
+        if !self.replica_sets.borrow().contains_me(replicas) {
+            return ReadPath::Remote;
+        }
+        // A sloppy read also goes to the fallbacks of unreachable replicas.
+        let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
+        let is_enough =
+            request.quorum.count_awaited(nodes.len(), nodes.len()) == Some(1) && is_complete;
+        match is_enough && (!request.monotonic || nodes.len() == 1) {
+            true => ReadPath::Alone,
+            false => ReadPath::First,
+        }
+    }
+
+    pub fn choose_write_path(&self, options: &PutOptions, replicas: &ReplicaSet) -> WritePath {
+        let sets = self.replica_sets.borrow();
+        if !sets.contains_me(replicas) || !PutCoordinator::can_succeed(options, replicas) {
+            return WritePath::Remote;
+        }
+        match replicas.replicas.len() {
+            1 if replicas.moving.is_empty() => WritePath::Alone,
+            // Once this core has applied a write, the overloaded control core could no longer
+            // refuse it.
+            _ if sets.view().is_overloaded => WritePath::Remote,
+            _ => WritePath::First,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_majority_tolerates_a_failure_with_fewer_nodes_than_replicas() {
+        let of_three_nodes =
+            |default| to_quorum_size(Quorum::DEFAULT, Some(default), 5).count_required(3);
+        assert_eq!([1, 3, 5].map(of_three_nodes), [Some(1), Some(2), Some(3)]);
+    }
+}

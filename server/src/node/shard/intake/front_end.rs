@@ -1,0 +1,75 @@
+//! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
+
+use coronet_lsm::env::Nanos;
+use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
+
+use super::Intake;
+use crate::node::shard::connections::Connection;
+use crate::node::{ConnId, NodeEnv};
+
+impl<E: NodeEnv> Intake<E> {
+    pub(super) fn new_front_end(&self, protocol: FrontEndProtocol) -> FrontEnd {
+        let partitions = self.context.partition_map().partitions();
+        let config = FrontEndConfig { limits: *self.context.wire_limits(), partitions };
+        FrontEnd::new(protocol, config, [self.context.env().random(), self.context.env().random()])
+    }
+
+    /// Executes whole requests from the front of `bytes`, and requests triggered by earlier
+    /// replies. Returns how many bytes were used.
+    pub(super) fn execute_translated(
+        &self,
+        conn: &mut Connection,
+        id: ConnId,
+        bytes: &[u8],
+        now: Nanos,
+    ) -> usize {
+        let mut at = 0;
+        while conn.can_accept_translated(self.connections.table().current_limits()) {
+            let can_accept_input = conn.can_accept_input(self.connections.table().current_limits());
+            let Some(front_end) = &mut conn.front_end else { break };
+            if !front_end.has_frames() {
+                if !can_accept_input {
+                    break;
+                }
+                let context = ReadContext {
+                    now: self.engine.wall_micros(),
+                    writes_are_ordered: self.context.replica_sets().member_count() == 1,
+                };
+                let used = front_end.read_requests(&bytes[at..], context);
+                at += used;
+                if used == 0 && !front_end.has_frames() {
+                    break;
+                }
+            }
+            let frames = front_end.take_frames();
+            if front_end.is_streaming() {
+                conn.restart_deadlines(now);
+            }
+            // One buffer for all connections stays in the processor's cache.
+            let shares_buffer = conn.output.is_empty();
+            if shares_buffer {
+                std::mem::swap(&mut conn.output, &mut self.replies.borrow_mut());
+            }
+            let used = self.execute_frames(conn, id, &frames, now);
+            let is_stuck = used == 0 && !frames.is_empty();
+            if let Some(front_end) = &mut conn.front_end {
+                front_end.return_frames(frames, used);
+            }
+            // A request may wait for one of these replies.
+            conn.translate_replies(self.engine.wall_micros_at(now));
+            if shares_buffer {
+                std::mem::swap(&mut conn.output, &mut self.replies.borrow_mut());
+            }
+            if is_stuck {
+                break;
+            }
+        }
+        if let Some(front_end) = &conn.front_end {
+            let is_partial = front_end.has_partial_request();
+            let is_closed = front_end.is_closed();
+            conn.has_ended |= is_closed;
+            conn.record_partial_frame(is_partial, at > 0, now);
+        }
+        at
+    }
+}

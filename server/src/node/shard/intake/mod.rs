@@ -1,0 +1,211 @@
+//! From the bytes of a connection to executed requests, and from its output to the shell.
+//!
+//! [`Intake`] cuts `frames` from the input, through a `front_end` for HTTP and Redis clients,
+//! replies to HELLO and passes the other requests on. It owns the policy for old clients and two
+//! reused buffers. After a start, [`Startup`] holds requests back until the node can serve them.
+//!
+//! Invariant: the requests of a connection start in the order of their arrival, and none starts
+//! while the connection is at one of its limits.
+
+mod frames;
+mod front_end;
+mod startup;
+
+pub(super) use startup::Startup;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::front_end::FrontEndProtocol;
+use coronet_ring::CoreId;
+
+use crate::node::access::ClientOrigin;
+use crate::node::counters::{add, count};
+use crate::node::legacy::ClientPolicy;
+use crate::node::shard::connections::{Connection, Connections};
+use crate::node::shard::context::Context;
+use crate::node::shard::requests::Requests;
+use crate::node::shard::store::EngineReader;
+use crate::node::{ConnId, NodeEnv};
+
+/// What the shell must do with a connection after it has taken the output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OutputState {
+    /// Close the connection once the output is sent.
+    pub close_after: bool,
+    /// Read no more from the socket until a later state allows it.
+    pub paused: bool,
+    /// Move the connection to this core: stop reading, pass what still arrives to
+    /// `Shard::receive`, then move the socket together with the bytes of `Shard::release`. The
+    /// new core gets them through `connect` and `receive`.
+    pub hand_over: Option<CoreId>,
+}
+
+pub(super) struct Intake<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    engine: EngineReader<E>,
+    connections: Rc<Connections<E>>,
+    requests: Rc<Requests<E>>,
+    startup: Rc<Startup<E>>,
+    client_policy: RefCell<ClientPolicy>,
+    /// The engine keys of a group of requests; reused, so that a prefetch does not allocate.
+    prefetch_keys: RefCell<Vec<u8>>,
+    /// Holds replies that a front end translates at once; otherwise empty.
+    replies: RefCell<Vec<u8>>,
+}
+
+impl<E: NodeEnv> Intake<E> {
+    pub fn new(
+        context: &Rc<Context<E>>,
+        engine: &EngineReader<E>,
+        connections: &Rc<Connections<E>>,
+        requests: &Rc<Requests<E>>,
+        startup: &Rc<Startup<E>>,
+    ) -> Self {
+        Intake {
+            context: Rc::clone(context),
+            engine: engine.clone(),
+            connections: Rc::clone(connections),
+            requests: Rc::clone(requests),
+            startup: Rc::clone(startup),
+            client_policy: RefCell::default(),
+            prefetch_keys: RefCell::default(),
+            replies: RefCell::default(),
+        }
+    }
+
+    pub fn set_client_policy(&self, policy: ClientPolicy) {
+        self.client_policy.replace(policy);
+    }
+
+    pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
+        let Some(mut conn) = self.connections.table().get(conn) else { return };
+        let find_host = || Some(origin().address?.ip());
+        conn.is_excepted_host = self.client_policy.borrow().is_excepted_host(find_host);
+        self.connections.open_session(&mut conn, origin);
+    }
+
+    pub fn connect(&self, conn: ConnId) {
+        count(&self.context.counters().connections_opened);
+        self.connections.table().insert(conn, Connection::new(self.context.env().now()));
+    }
+
+    pub fn connect_front_end(&self, conn: ConnId, protocol: FrontEndProtocol) {
+        count(&self.context.counters().connections_opened);
+        let now = self.context.env().now();
+        let front_end = self.new_front_end(protocol);
+        self.connections.table().insert(conn, Connection::with_front_end(now, front_end));
+    }
+
+    pub fn refuse_pipeline(&self, id: ConnId) {
+        let Some(mut conn) = self.connections.table().get(id) else { return };
+        conn.refuse_pipeline();
+        self.connections.table().mark_dirty(&mut conn, id);
+        self.context.env().output_ready();
+    }
+
+    pub fn announce_stop(&self) {
+        self.connections.table().for_each(|_, conn| {
+            conn.front_end.iter_mut().for_each(|front_end| front_end.announce_stop());
+        });
+    }
+
+    pub fn receive_input(&self, id: ConnId, bytes: &[u8]) {
+        let Some(mut conn) = self.connections.table().get(id) else { return };
+        let now = self.context.env().now();
+        add(&self.context.counters().bytes_received, bytes.len() as u64);
+        conn.record_arrival(now);
+        conn.is_held = !self.startup.is_over();
+        if !conn.read_ahead.is_off() {
+            conn.read_ahead.push(bytes);
+        } else if conn.has_input()
+            || !conn.can_accept_requests(self.connections.table().current_limits())
+        {
+            conn.buffer_input(bytes);
+            self.execute_buffered(&mut conn, id, now);
+        } else {
+            // Fast path: whole frames, executed without a copy to the buffer.
+            let used = self.execute_input(&mut conn, id, bytes, now);
+            conn.buffer_input(&bytes[used..]);
+        }
+        self.connections.table().count_buffers(&mut conn);
+        if conn.has_output() || conn.has_pause_changed(self.connections.table().current_limits()) {
+            self.connections.table().mark_dirty(&mut conn, id);
+        }
+    }
+
+    fn execute_buffered(&self, conn: &mut Connection, id: ConnId, now: Nanos) {
+        if conn.has_input() && conn.can_accept_requests(self.connections.table().current_limits()) {
+            let input = conn.take_input();
+            let used = self.execute_input(conn, id, &input, now);
+            conn.return_input(input, used, now);
+        }
+    }
+
+    /// Continues a pipeline that was read ahead, with at most one further chunk.
+    #[cold]
+    fn execute_read_ahead(&self, conn: &mut Connection, id: ConnId, now: Nanos) {
+        conn.restart_deadlines(now);
+        conn.record_partial_frame(false, false, now);
+        self.execute_buffered(conn, id, now);
+        if conn.can_execute_input(self.connections.table().current_limits()) {
+            let chunk = conn.read_ahead.take_chunk();
+            conn.buffer_input(&chunk);
+            self.execute_buffered(conn, id, now);
+            // The chunk may hold no whole request, whose reply would bring the next turn.
+            self.connections.table().mark_dirty(conn, id);
+            self.context.env().output_ready();
+        }
+    }
+
+    /// Executes whole requests from the front of `bytes`. Returns how many bytes were used.
+    fn execute_input(&self, conn: &mut Connection, id: ConnId, bytes: &[u8], now: Nanos) -> usize {
+        match conn.front_end {
+            None => self.execute_frames(conn, id, bytes, now),
+            Some(_) => self.execute_translated(conn, id, bytes, now),
+        }
+    }
+
+    pub fn on_end_of_input(&self, id: ConnId) {
+        if let Some(mut conn) = self.connections.table().get(id) {
+            conn.has_ended = true;
+            self.connections.table().mark_dirty(&mut conn, id);
+        }
+    }
+
+    pub fn take_output(&self, id: ConnId, into: &mut Vec<u8>) -> OutputState {
+        let Some(mut conn) = self.connections.table().get(id) else {
+            return OutputState { close_after: true, ..OutputState::default() };
+        };
+        let before = into.len();
+        let now = self.context.env().now();
+        conn.translate_replies(self.engine.wall_micros_at(now));
+        conn.drain_output(into);
+        conn.sending_bytes = into.len() - before;
+        self.connections.table().count_buffers(&mut conn);
+        add(&self.context.counters().bytes_sent, conn.sending_bytes as u64);
+        self.connections.record_sent_replies(&mut conn, now);
+        // There is room again: execute buffered requests. Their replies go out next time.
+        if conn.read_ahead.is_buffering() {
+            self.execute_read_ahead(&mut conn, id, now);
+        } else {
+            self.execute_buffered(&mut conn, id, now);
+        }
+        self.connections.table().count_buffers(&mut conn);
+        if conn.has_output() {
+            self.connections.table().mark_dirty(&mut conn, id);
+            self.context.env().output_ready();
+        }
+        let limits = self.connections.table().current_limits();
+        let is_done = conn.has_ended
+            && conn.in_flight() == 0
+            && !conn.read_ahead.is_buffering()
+            && conn.can_accept_requests(limits);
+        OutputState {
+            close_after: !conn.has_output() && (conn.is_closing || is_done),
+            paused: conn.report_pause(limits),
+            hand_over: conn.hand_over,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Skips cycles that the cluster has run without this node.
+//!
+//! A node that is behind without being stale is new, or its disk went back in time. In the second
+//! case it may hold values whose tombstones are gone.
+
+use coronet_lsm::{Result, ScanRange, SyncMode};
+use coronet_ring::{Cycle, Hlc, Horizon, ObjectRef, PartitionId};
+
+use super::Collector;
+use crate::node::NodeEnv;
+use crate::node::shard::store::{Marker, SuspectScope, build_cycle_range, decode_hint};
+
+impl<E: NodeEnv> Collector<E> {
+    /// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
+    pub(super) async fn skip_cycles(&self, horizon: Horizon) -> Result<()> {
+        let has_objects = self.store.keyspaces().has_objects().await?;
+        let topology = self.context.topology();
+        let is_serving = topology
+            .as_ref()
+            .is_some_and(|known| known.table().node(self.context.config().node_id).is_some());
+        if !has_objects && !is_serving {
+            self.store.garbage().set_horizon(horizon);
+            return Ok(());
+        }
+        let partitions = self.context.own_partitions();
+        // The feed logs of an empty disk show their loss by their stamps.
+        let is_replaced =
+            self.store.garbage().horizon().cycle == Cycle(0) && self.store.incomplete().len() > 0;
+        if !is_replaced {
+            self.store.keyspaces().interrupt_feeds()?;
+        }
+        let marked_at = topology.and_then(|known| known.marked_at(self.context.config().node_id));
+        let suspects = self.store.incomplete().restored_scope(marked_at);
+        let marker = Marker::for_partition(suspects);
+        self.store
+            .incomplete()
+            .insert(partitions.map(PartitionId), &marker, self.context.cluster_version())
+            .await?;
+        self.delete_hints_before(horizon.stable_point, suspects).await?;
+        self.resume_cycles(horizon).await?;
+        if has_objects {
+            self.context.env().log(
+                "the data of this node is older than its last contact with the cluster, as after a \
+         restore; it is rebuilt from the other replicas, and keys deleted since stay deleted; \
+         coronet status shows the progress",
+            );
+        }
+        self.store.incomplete().request_rebuild(&self.context);
+        Ok(())
+    }
+
+    /// Enters the cycle of the cluster under new actors, and moves this core's candidates to that
+    /// cycle.
+    pub(super) async fn resume_cycles(&self, horizon: Horizon) -> Result<()> {
+        self.store.dots().retire_actors();
+        self.store.garbage().set_horizon(horizon);
+        for partition in self.store.garbage().list_partitions().await? {
+            self.store
+                .garbage()
+                .renew_candidates(build_cycle_range(partition, 0..horizon.cycle.0))
+                .await?;
+        }
+        let first = PartitionId(self.context.own_partitions().start);
+        self.store.garbage().commit(first, SyncMode::Durable).await
+    }
+
+    /// Refuses the requests of other stale nodes from now on: they could bring dropped ghosts back.
+    /// Retires the actors, whose next dots would cover the dropped ones.
+    pub(super) fn raise_fence(&self, cycle: Cycle) {
+        self.store.garbage().set_fence(cycle);
+        self.store.dots().retire_actors();
+    }
+
+    /// Deletes the hints of suspects that are older than the stable point. On a restored disk they
+    /// were delivered long ago, and may be ghosts.
+    async fn delete_hints_before(&self, stable_point: Hlc, suspects: SuspectScope) -> Result<()> {
+        let mut scan = self.store.hints().scan(ScanRange::default()).await?;
+        while let Some((hint_key, value)) = scan.next().await? {
+            let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
+            let Some(keyspace) = self.store.keyspaces().get(id) else { continue };
+            let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
+                Err(coronet_lsm::Error::Corruption { .. }) => true,
+                stored => stored?.is_some_and(|bytes| can_be_ghost(&bytes, stable_point, suspects)),
+            };
+            if is_obsolete {
+                self.store.hints().delete_obsolete(&hint_key)?;
+            }
+            self.context.env().coop().await;
+        }
+        Ok(())
+    }
+}
+
+fn can_be_ghost(object: &[u8], stable_point: Hlc, suspects: SuspectScope) -> bool {
+    ObjectRef::decode(object).is_ok_and(|object| {
+        object.latest_hlc() <= stable_point
+            && object.siblings().any(|sibling| suspects.contains(&sibling))
+    })
+}

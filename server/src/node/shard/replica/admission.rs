@@ -1,0 +1,160 @@
+//! Decides whether a replica request is executed.
+//!
+//! Hints beyond `cluster.max_hint_bytes` are refused, or replaced by a hint for their whole
+//! partition.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::CachedRead;
+use coronet_ring::NodeId;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
+use coronet_ring::region::message::RelayRequest;
+
+use super::Replica;
+use super::fence::fence_request;
+use crate::node::counters::count;
+use crate::node::shard::engine_key::write_engine_key;
+use crate::node::shard::error::to_replica_error;
+use crate::node::shard::store::OpenKeyspace;
+use crate::node::{ControlMessage, NodeEnv, PartitionHint, ShardRequest};
+
+/// A core logs an overflow at most once in 10 minutes.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+impl<E: NodeEnv> Replica<E> {
+    /// Executes a request whose sender relies on the response, unless the sender is fenced or this
+    /// node is a fallback replica without room for the hint.
+    pub fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
+        // A relay requests a hint only from a replica that has stored the object.
+        let is_hint_only = matches!(request.request, ReplicaRequest::Relay(_))
+            && find_hint_target(&request).is_some();
+        let sets = self.context.replica_sets();
+        if let Some(keyspace) = self.store.keyspaces().get(request.keyspace)
+            && let Err(error) = fence_request(&sets, &mut request, keyspace.replication())
+        {
+            return self.context.refuse_rpc(request.rpc_id, error);
+        }
+        drop(sets);
+        if is_hint_only {
+            return self.store_own_hint(request);
+        }
+        if let Some(target) = find_hint_target(&request)
+            && self.store.hint_counts().is_at_hint_limit(target)
+            && let Some(keyspace) = self.store.keyspaces().get(request.keyspace)
+            && !self.context.is_write_target(request.subpartition(), keyspace.replication())
+        {
+            self.log_hint_overflow(target);
+            count(&self.context.counters().fallback_writes_refused);
+            return self.context.refuse_rpc(request.rpc_id, ReplicaError::DiskFull);
+        }
+        self.execute_replica_request(request);
+    }
+
+    /// Stores the hint of a relay or of a coordinator of this node, or a partition hint in its place.
+    pub fn store_own_hint(self: &Rc<Self>, request: ShardRequest) {
+        let Some(hint) = self.choose_partition_hint(&request) else {
+            return self.execute_replica_request(request);
+        };
+        if self.store.hint_counts().is_at_hint_limit(hint.target) {
+            self.log_hint_overflow(hint.target);
+        }
+        match self.store.put_partition_hint(request.rpc_id, hint) {
+            Ok(()) => count(&self.context.counters().hint_overflows),
+            Err(error) => self.context.refuse_rpc(request.rpc_id, to_replica_error(&error)),
+        }
+    }
+
+    fn choose_partition_hint(&self, request: &ShardRequest) -> Option<PartitionHint> {
+        let target = find_hint_target(request)?;
+        let keyspace = self.store.keyspaces().get(request.keyspace)?;
+        let set = self.context.replicas(request.subpartition(), keyspace.replication());
+        // A sloppy quorum counts a new replica that is unreachable, because its hint will reach it.
+        let is_serving = set.replicas.iter().any(|peer| peer.node == target);
+        let is_replaced = request.key.is_empty()
+            || (is_serving && self.store.hint_counts().is_at_hint_limit(target));
+        is_replaced.then_some(PartitionHint {
+            target,
+            keyspace: keyspace.id,
+            partition: request.partition,
+        })
+    }
+
+    fn log_hint_overflow(&self, target: NodeId) {
+        let now = self.context.env().now();
+        if now >= self.next_overflow_log.get() {
+            self.next_overflow_log.set(now.after(LOG_INTERVAL));
+            self.context.env().log(&format!(
+                "the hints for node {target} have reached cluster.max_hint_bytes ({}); this node \
+                 refuses to be its fallback replica and will repair whole partitions when it is \
+                 back; restore or remove that node, or raise the limit",
+                self.context.config().max_hint_bytes
+            ));
+        }
+    }
+
+    /// Executes a replica request; its responses go to the control core.
+    fn execute_replica_request(self: &Rc<Self>, request: ShardRequest) {
+        let ShardRequest { rpc_id, partition, cycle, .. } = request;
+        if request.deadline.is_some_and(|deadline| deadline <= self.context.env().now()) {
+            return self.context.send_to_control(ControlMessage::ResponseLost { rpc_id });
+        }
+        // A draining core still stores hints, because no other node has them.
+        let is_hint = matches!(request.request, ReplicaRequest::Merge { hint_for: Some(_), .. });
+        if self.context.is_draining() && !is_hint {
+            return self.context.refuse_rpc(rpc_id, ReplicaError::ShuttingDown);
+        }
+        if self.context.partition_map().core_of(partition) != self.context.me() {
+            return self.context.refuse_rpc(rpc_id, ReplicaError::NotReplica);
+        }
+        let Some(keyspace) = self.store.keyspaces().get(request.keyspace) else {
+            return self.context.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
+        };
+        if request.request.is_refused_if_incomplete()
+            && self.store.is_incomplete(partition, &keyspace)
+            && (!matches!(request.request, ReplicaRequest::Read { .. })
+                || self.store.incomplete().is_lost(partition, &request.key))
+        {
+            return self.context.refuse_rpc(rpc_id, ReplicaError::Incomplete);
+        }
+        if let Err(error) = self.store.check_cycle(cycle) {
+            return self.context.refuse_rpc(rpc_id, error);
+        }
+        if self.can_reveal_ghost(&request, &keyspace) {
+            self.store.garbage().record_disturbance();
+        }
+        self.start_replica_request(request, keyspace);
+    }
+
+    /// Whether this node is a fallback, and its response may contain a copy whose tombstone it has
+    /// missed.
+    fn can_reveal_ghost(&self, request: &ShardRequest, keyspace: &OpenKeyspace<E>) -> bool {
+        let partition = request.partition;
+        let is_fallback = || {
+            let leaf = request.subpartition();
+            !self.context.is_replica(leaf, keyspace.replication())
+                && !self.context.replica_sets().is_unattended(leaf, keyspace.replication())
+        };
+        match request.request {
+            // A merge that waits for the lock of the key may bring a copy first.
+            ReplicaRequest::Apply { .. } => is_fallback(),
+            ReplicaRequest::Read { .. } if is_fallback() => {
+                let mut key = Vec::new();
+                write_engine_key(partition, &request.key, &mut key);
+                let has_copy = keyspace.tree.get_cached(&key, |stored| stored.is_some());
+                !matches!(has_copy, Ok(CachedRead::Done(false)))
+            }
+            _ => false,
+        }
+    }
+}
+
+fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
+    match request.request {
+        ReplicaRequest::Apply { hint_for, .. }
+        | ReplicaRequest::Merge { hint_for, .. }
+        | ReplicaRequest::MergeDelta { hint_for, .. }
+        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
+        _ => None,
+    }
+}

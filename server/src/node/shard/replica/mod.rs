@@ -1,0 +1,165 @@
+//! The replica side of coordinated requests.
+//!
+//! A replica applies client writes, merges objects and returns copies of its data. It never waits
+//! for other replicas: the coordinator, on the control core of some node, does.
+//!
+//! A request passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
+//! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
+//! queue of recounts (`recount`); all data is in the store.
+//!
+//! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
+//! key.
+
+mod admission;
+mod feed;
+mod fence;
+mod leaf_listing;
+mod read;
+mod recount;
+mod relay;
+mod write;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_ring::coordinate::message::{
+    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
+};
+
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::write_engine_key;
+use crate::node::shard::store::{
+    FORGOTTEN_CYCLE, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
+};
+use crate::node::{ControlMessage, NodeEnv, ShardRequest};
+use feed::FeedReader;
+use leaf_listing::LeafListing;
+use read::PrefixListing;
+use recount::Recounts;
+use relay::RelayRequests;
+use write::{WriteOptions, start_take_over, update_replica};
+
+pub(super) struct Replica<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    recounts: Rc<Recounts<E>>,
+    feed: Rc<FeedReader<E>>,
+    relay: Rc<RelayRequests<E>>,
+    next_overflow_log: Cell<Nanos>,
+}
+
+impl<E: NodeEnv> Replica<E> {
+    pub fn new(context: &Rc<Context<E>>, store: &Rc<Store<E>>) -> Self {
+        Replica {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            recounts: Rc::new(Recounts::new(context, store)),
+            feed: Rc::new(FeedReader::new(context, store.engine())),
+            relay: Rc::new(RelayRequests::new(context, store)),
+            next_overflow_log: Cell::default(),
+        }
+    }
+
+    fn start_replica_request(
+        self: &Rc<Self>,
+        request: ShardRequest,
+        keyspace: Rc<OpenKeyspace<E>>,
+    ) {
+        let ShardRequest { rpc_id, partition, cycle, .. } = request;
+        let mut engine_key = Vec::with_capacity(request.key.len() + 2);
+        write_engine_key(partition, &request.key, &mut engine_key);
+        // Hints and read repairs have no deadline.
+        let is_reported = request.deadline.is_some();
+        let build_options = |keyspace, durability, hint_for| WriteOptions {
+            is_reported,
+            rpc_id,
+            cycle,
+            keyspace,
+            durability,
+            hint_for,
+        };
+        match request.request {
+            ReplicaRequest::Apply { write, durability, hint_for } => {
+                let options = build_options(keyspace, durability, hint_for);
+                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
+                    writer.apply_write(key, stored, &write)
+                });
+            }
+            ReplicaRequest::Merge { object, durability, hint_for } => {
+                let options = build_options(keyspace, durability, hint_for);
+                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
+                    writer.merge_object(key, stored, &object)
+                });
+            }
+            ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
+                let options = build_options(keyspace, durability, hint_for);
+                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
+                    writer.merge_delta(key, stored, &delta)
+                });
+            }
+            ReplicaRequest::TakeOver { copy } if self.store.is_incomplete(partition, &keyspace) => {
+                let options = build_options(keyspace, Durability::Durable, None);
+                start_take_over(&self.store, options, engine_key, copy);
+            }
+            ReplicaRequest::TakeOver { .. } => {
+                self.context.refuse_rpc(rpc_id, ReplicaError::Invalid)
+            }
+            ReplicaRequest::DropGhosts { dots } => {
+                let options = build_options(keyspace, Durability::Durable, None);
+                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
+                    let left = writer.remove_ghosts(stored, &dots)?;
+                    writer.store_copy(ObjectWrite::new(key, &left, stored), Logging::Skipped)?;
+                    Ok(left)
+                });
+            }
+            ReplicaRequest::ListGarbage { cycle, ref after } => {
+                self.send_candidates(&request, cycle, after.clone())
+            }
+            ReplicaRequest::ListForgotten { ref after } => {
+                self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone())
+            }
+            ReplicaRequest::Read { max_inline_bytes } => {
+                self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);
+            }
+            ReplicaRequest::Relay(_) => self.relay.execute_request(request, keyspace, engine_key),
+            ReplicaRequest::Fetch => self.read_copy(rpc_id, &keyspace, engine_key, u32::MAX),
+            ReplicaRequest::SumLeaves { known_total } => {
+                self.context
+                    .send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
+            }
+            ReplicaRequest::ReadFeed(read) => self.feed.send_chunk(rpc_id, &keyspace, read),
+            ReplicaRequest::RecountLeaves => {
+                self.recounts.recount_leaves(rpc_id, keyspace.id, partition)
+            }
+            ReplicaRequest::ListLeaves { leaves, after, known, .. } => {
+                let listing = LeafListing { partition, leaves, after, known };
+                listing.start(&self.store, rpc_id, keyspace);
+            }
+            ReplicaRequest::List { prefix, after, limit } => {
+                let replica = Rc::clone(self);
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    let listing = PrefixListing { partition, prefix, after, limit };
+                    let keys = replica.list_partition(&keyspace, &listing).await;
+                    replica
+                        .context
+                        .send_response(rpc_id, keys.unwrap_or_else(ReplicaResponse::Refused));
+                });
+            }
+        }
+    }
+
+    /// A write was committed, or failed, or timed out. After a failure it may or may not survive,
+    /// so the coordinator gets no response and times out.
+    pub fn complete_replica_write(&self, write: &ReplicaWrite, committed: bool) {
+        let rpc_id = write.rpc_id;
+        if let Some(location) = write.hint {
+            self.store.hints().mark_location(location);
+        }
+        if committed {
+            self.context.send_response(rpc_id, ReplicaResponse::Stored);
+        } else {
+            self.context.send_to_control(ControlMessage::ResponseLost { rpc_id });
+        }
+    }
+}

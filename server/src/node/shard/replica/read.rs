@@ -1,0 +1,137 @@
+//! Returns copies, listings, sums and candidates to coordinators.
+
+use std::rc::Rc;
+
+use coronet_lsm::env::TaskClass;
+use coronet_lsm::{CachedRead, ScanRange};
+use coronet_ring::causality::object::ObjectRef;
+use coronet_ring::causality::resolve::summarize;
+use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
+use coronet_ring::coordinate::message::{KeySummary, ReplicaError, ReplicaResponse, hash_object};
+use coronet_ring::{Cycle, PartitionId};
+
+use super::Replica;
+use crate::node::shard::engine_key::{to_user_key, write_engine_key};
+use crate::node::shard::error::to_replica_error;
+use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, build_scan_options};
+use crate::node::{ControlId, NodeEnv, ShardRequest, transit};
+
+/// Selects one page of the keys with a prefix.
+pub(super) struct PrefixListing {
+    pub partition: PartitionId,
+    pub prefix: Vec<u8>,
+    /// Exclusive lower bound of the keys.
+    pub after: Option<Vec<u8>>,
+    pub limit: u32,
+}
+
+impl<E: NodeEnv> Replica<E> {
+    pub(super) fn sum_leaves(
+        keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
+        known_total: Option<u64>,
+    ) -> ReplicaResponse {
+        let is_known = known_total == Some(keyspace.tree.total(partition.0));
+        ReplicaResponse::LeafSums((!is_known).then(|| keyspace.leaf_sums(partition)))
+    }
+
+    /// Responds to a request with a page of the candidates of a cycle.
+    pub(super) fn send_candidates(
+        self: &Rc<Self>,
+        request: &ShardRequest,
+        cycle: Cycle,
+        after: Option<Vec<u8>>,
+    ) {
+        let ShardRequest { rpc_id, keyspace, partition, .. } = *request;
+        let replica = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Background, async move {
+            match replica.store.garbage().list_candidates(keyspace, partition, cycle, after).await {
+                Ok(page) => replica.context.send_response(rpc_id, ReplicaResponse::LeafKeys(page)),
+                Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
+            }
+        });
+    }
+
+    pub(super) fn read_copy(
+        self: &Rc<Self>,
+        rpc_id: u64,
+        keyspace: &OpenKeyspace<E>,
+        key: Vec<u8>,
+        max_inline_bytes: u32,
+    ) {
+        let to_response = move |stored: Option<&[u8]>| match stored {
+            Some(object) if object.len() > max_inline_bytes as usize => {
+                ReplicaResponse::Digest(hash_object(object))
+            }
+            stored => ReplicaResponse::Copy(stored.map(<[u8]>::to_vec)),
+        };
+        let find_control =
+            || self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
+        let read = keyspace.tree.get_cached(&key, |stored| {
+            transit::has_room(self.context.env(), stored, find_control).then(|| to_response(stored))
+        });
+        match read {
+            Ok(CachedRead::Done(Some(response))) => self.context.send_response(rpc_id, response),
+            Ok(CachedRead::Done(None) | CachedRead::NeedsIo(_)) => {
+                let control = find_control();
+                let replica = Rc::clone(self);
+                let tree = keyspace.tree.clone();
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    match replica.store.read_for_core(&tree, &key, control).await {
+                        Ok(stored) => {
+                            replica.context.send_response(rpc_id, to_response(stored.as_deref()))
+                        }
+                        Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
+                    }
+                });
+            }
+            Err(error) => self.context.refuse_rpc(rpc_id, to_replica_error(&error)),
+        }
+    }
+
+    /// Summaries of up to `listing.limit` keys with a prefix, deleted ones included.
+    pub(super) async fn list_partition(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        listing: &PrefixListing,
+    ) -> Result<ReplicaResponse, ReplicaError> {
+        let partition = listing.partition;
+        let prefix = listing.prefix.as_slice();
+        let after = listing.after.as_deref();
+        let mut start = partition.0.to_be_bytes().to_vec();
+        start.extend_from_slice(after.unwrap_or(prefix));
+        if after.is_some() {
+            start.push(0); // the smallest greater key
+        }
+        // The range ends with the prefix: filters exclude SSTables only if all keys of the range
+        // share it.
+        let mut engine_prefix = Vec::new();
+        write_engine_key(partition, prefix, &mut engine_prefix);
+        let range = ScanRange { start, ..ScanRange::prefix(&engine_prefix) };
+        let scan = keyspace.tree.scan(build_scan_options(range)).await;
+        let mut scan = scan.map_err(|error| to_replica_error(&error))?;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut entries_read = 0_u32;
+        let complete = loop {
+            if entries.len() >= listing.limit as usize || bytes >= MAX_CHUNK_BYTES {
+                break false;
+            }
+            entries_read = entries_read.wrapping_add(1);
+            if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
+                self.context.env().coop().await;
+            }
+            let next = scan.next().await.map_err(|error| to_replica_error(&error))?;
+            let Some((engine_key, stored)) = next else { break true };
+            let key = to_user_key(&engine_key);
+            if !key.starts_with(prefix) {
+                break true;
+            }
+            let object = ObjectRef::decode(&stored).map_err(|_| ReplicaError::Corrupt)?;
+            let summary = summarize(&object).map_err(|_| ReplicaError::Corrupt)?;
+            bytes += key.len() + summary.len();
+            entries.push(KeySummary { key: key.to_vec(), object: summary });
+        };
+        Ok(ReplicaResponse::Keys { entries, complete })
+    }
+}

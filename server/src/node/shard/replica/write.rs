@@ -1,0 +1,212 @@
+//! Applies client writes and merges objects into this replica's copy.
+
+mod take_over;
+
+pub(super) use take_over::start_take_over;
+
+use std::rc::Rc;
+
+use coronet_probe::{Bug, seeded};
+use coronet_ring::collection::garbage::drop_ghosts;
+use coronet_ring::coordinate::delta::apply_delta;
+use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
+use coronet_ring::coordinate::preface::build_report;
+use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, merge};
+
+use crate::node::counters::{Counters, count};
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
+use crate::node::shard::error::to_replica_error;
+use crate::node::shard::store::{
+    BatchOptions, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, Store, WornKey, is_worn,
+};
+use crate::node::{ControlId, NodeEnv, transit};
+
+/// How the object of a replica request is stored.
+pub(super) struct WriteOptions<E: NodeEnv> {
+    pub rpc_id: u64,
+    pub cycle: Cycle,
+    pub keyspace: Rc<OpenKeyspace<E>>,
+    pub durability: Durability,
+    /// The replica that missed the write.
+    pub hint_for: Option<NodeId>,
+    /// The coordinator wants to know if this replica has more than the merged object.
+    pub is_reported: bool,
+}
+
+/// Changes the copy of one key for a replica request, under the lock of that key.
+pub(super) struct CopyWriter<'a, E: NodeEnv> {
+    context: &'a Context<E>,
+    store: &'a Store<E>,
+    options: &'a WriteOptions<E>,
+}
+
+impl<E: NodeEnv> CopyWriter<'_, E> {
+    /// Applies a client write. Responds before the commit, so that the other replicas need not wait
+    /// for this disk; a second response follows at the commit.
+    pub(super) fn apply_write(
+        &self,
+        key: &[u8],
+        stored: Option<&[u8]>,
+        write: &ClientWrite,
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let mut object = Vec::new();
+        let entry = StoredEntry { key, stored };
+        let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &self.options.keyspace, entry };
+        let applied = issuer.apply_request(write, &mut object)?;
+        self.store_copy(ObjectWrite::new(key, &object, stored), Logging::Logged)?;
+        self.context.send_response(self.options.rpc_id, applied);
+        Ok(object)
+    }
+
+    /// Shows the coordinator the merged copy if it has siblings that `incoming` has not seen.
+    fn report_copy(
+        &self,
+        key: &[u8],
+        incoming: &ObjectRef<'_>,
+        merged: &[u8],
+    ) -> Result<(), ReplicaError> {
+        let seen = incoming.context();
+        let copy = ObjectRef::decode(merged).map_err(|_| ReplicaError::Corrupt)?;
+        // A removal from a typed value would spread the ghosts that it leaves.
+        let can_spread_ghosts = incoming.siblings().any(|sibling| sibling.typed)
+            && self.store.is_incomplete(to_partition(key), &self.options.keyspace);
+        if can_spread_ghosts || copy.siblings().all(|sibling| seen.contains(sibling.dot)) {
+            return Ok(());
+        }
+        let control = self
+            .context
+            .config()
+            .control_layout()
+            .address_of(ControlId::of_rpc(self.options.rpc_id));
+        if !transit::has_room(self.context.env(), Some(merged), || control) {
+            return Err(ReplicaError::Busy);
+        }
+        if !self.context.is_replica(to_leaf(key), self.options.keyspace.replication()) {
+            self.store.garbage().record_disturbance();
+        }
+        self.context.send_response(self.options.rpc_id, build_report(merged.to_vec()));
+        Ok(())
+    }
+
+    /// Merges an object into this replica's copy. Writes the copy even if nothing changed, because
+    /// the earlier write may not be durable.
+    pub(super) fn merge_object(
+        &self,
+        key: &[u8],
+        stored: Option<&[u8]>,
+        incoming: &[u8],
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let incoming_object = ObjectRef::decode(incoming).map_err(|_| ReplicaError::Invalid)?;
+        let latest = incoming_object.latest_hlc();
+        self.store.dots().observe_timestamp(latest);
+        let mut object = Vec::new();
+        let merged = merge(stored, incoming, &mut object).map_err(|_| ReplicaError::Corrupt)?;
+        if seeded(Bug::MergeOverwrites) {
+            object.clear();
+            object.extend_from_slice(incoming);
+        } else if merged == MergeOutcome::Unchanged {
+            object.extend_from_slice(stored.unwrap_or_default());
+        } else {
+            let keyspace = &self.options.keyspace;
+            let seen = incoming_object.context();
+            let entry = StoredEntry { key, stored };
+            self.store.dots().detect_lost_writes(keyspace, entry, &seen, Some(&incoming_object));
+        }
+        if is_worn(&object) {
+            let worn_key =
+                WornKey { dots: self.store.dots(), keyspace: self.options.keyspace.id, key };
+            worn_key.trim_object(&mut object).map_err(|_| ReplicaError::Corrupt)?;
+        }
+        let max_value_bytes = self.context.limits().max_value_bytes;
+        if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
+            return Err(ReplicaError::Invalid);
+        }
+        if merged != MergeOutcome::Replaced && self.options.is_reported {
+            self.report_copy(key, &incoming_object, &object)?;
+        }
+        let is_forgotten = seeded(Bug::SumsIgnoreMerges);
+        let replaced = if is_forgotten { Some(&object[..]) } else { stored };
+        let logging = match merged == MergeOutcome::Unchanged {
+            true => Logging::Skipped,
+            // Nothing tells the time of a touch.
+            false if is_touched(&incoming_object) => Logging::Logged,
+            false => self.store.choose_logging(&self.options.keyspace, key, latest),
+        };
+        self.store_copy(ObjectWrite::new(key, &object, replaced), logging)?;
+        Ok(object)
+    }
+
+    pub(super) fn store_copy(
+        &self,
+        write: ObjectWrite<'_>,
+        logging: Logging,
+    ) -> Result<(), ReplicaError> {
+        let WriteOptions { rpc_id, ref keyspace, hint_for, durability, .. } = *self.options;
+        let written = self.store.write_object(
+            keyspace,
+            write,
+            BatchOptions { logging, hint_for, durability },
+        );
+        self.store.queue_response(written.map_err(|error| to_replica_error(&error))?, rpc_id);
+        Ok(())
+    }
+
+    pub(super) fn merge_delta(
+        &self,
+        key: &[u8],
+        stored: Option<&[u8]>,
+        delta: &[u8],
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let object = expand_delta(self.context.counters(), stored, delta)?;
+        self.merge_object(key, stored, &object)
+    }
+
+    /// The stored object of a returning node without its ghosts; empty if nothing is left.
+    pub(super) fn remove_ghosts(
+        &self,
+        stored: Option<&[u8]>,
+        ghosts: &[Dot],
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let sets = self.context.replica_sets();
+        if sets.topology().is_none_or(|known| !known.is_stale(self.context.config().node_id)) {
+            return Err(ReplicaError::Invalid);
+        }
+        let Some(stored) = stored else { return Ok(Vec::new()) };
+        count(&self.context.counters().ghosts_dropped);
+        let left = ObjectRef::decode(stored).and_then(|object| drop_ghosts(&object, ghosts));
+        left.map(Option::unwrap_or_default).map_err(|_| ReplicaError::Corrupt)
+    }
+}
+
+/// Runs `update` on the stored object under the lock of its key; refuses the request if it
+/// fails.
+pub(super) fn update_replica<E: NodeEnv>(
+    store: &Rc<Store<E>>,
+    engine_key: Vec<u8>,
+    options: WriteOptions<E>,
+    update: impl FnOnce(&CopyWriter<'_, E>, &[u8], Option<&[u8]>) -> Result<Vec<u8>, ReplicaError>
+    + 'static,
+) {
+    store.update_key(&Rc::clone(&options.keyspace), &engine_key, move |store, key, stored| {
+        // Cycles may have passed while the object was read.
+        let stored = store.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
+        let writer = CopyWriter { context: store.context(), store, options: &options };
+        let written = stored.and_then(|stored| update(&writer, key, stored));
+        written.map_err(|error| store.context().refuse_rpc(options.rpc_id, error)).ok()
+    });
+}
+
+fn is_touched(object: &ObjectRef<'_>) -> bool {
+    object.len() > 1 && object.siblings().any(|sibling| sibling.is_touch_marker())
+}
+
+fn expand_delta(
+    counters: &Counters,
+    stored: Option<&[u8]>,
+    delta: &[u8],
+) -> Result<Vec<u8>, ReplicaError> {
+    let object = stored.and_then(|base| apply_delta(base, delta));
+    count(if object.is_some() { &counters.deltas_merged } else { &counters.deltas_refused });
+    object.ok_or(ReplicaError::MissingBase)
+}

@@ -1,0 +1,71 @@
+//! An incomplete replica merges the copy of a complete one, and drops its ghosts.
+
+use std::rc::Rc;
+
+use coronet_lsm::env::TaskClass;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::collection::garbage::{
+    find_possible_ghosts, forget_siblings, has_only_extra_ghosts,
+};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::merge_all;
+
+use super::{CopyWriter, WriteOptions, update_replica};
+use crate::node::NodeEnv;
+use crate::node::counters::count;
+use crate::node::object_view::decode_object;
+use crate::node::shard::engine_key::StoredEntry;
+use crate::node::shard::error::to_replica_error;
+use crate::node::shard::store::{KeySuspects, Logging, ObjectWrite, Store};
+
+pub(in crate::node::shard::replica) fn start_take_over<E: NodeEnv>(
+    store: &Rc<Store<E>>,
+    options: WriteOptions<E>,
+    engine_key: Vec<u8>,
+    copy: Option<Vec<u8>>,
+) {
+    let env = store.context().env();
+    let store = Rc::clone(store);
+    env.spawn(TaskClass::Background, async move {
+        let loaded = store.load_suspects(options.keyspace.id, &engine_key).await;
+        update_replica(&store, engine_key, options, move |writer, key, stored| {
+            let suspects = loaded.map_err(|error| to_replica_error(&error))?;
+            writer.take_over_copy(StoredEntry { key, stored }, copy.as_deref(), &suspects)
+        });
+    });
+}
+
+impl<E: NodeEnv> CopyWriter<'_, E> {
+    fn take_over_copy(
+        &self,
+        StoredEntry { key, stored }: StoredEntry<'_>,
+        copy: Option<&[u8]>,
+        suspects: &KeySuspects,
+    ) -> Result<Vec<u8>, ReplicaError> {
+        let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
+        let complete = decode_object(copy).map_err(|_| ReplicaError::Invalid)?;
+        let mut ghosts = find_possible_ghosts(&own, &complete, self.store.garbage().stable_point());
+        let is_suspect = |dot| own.siblings().any(|it| it.dot == dot && suspects.contains(&it));
+        ghosts.retain(|dot| is_suspect(*dot) && !seeded(Bug::GhostsKept));
+        if !ghosts.is_empty() {
+            count(&self.context.counters().ghosts_dropped);
+        } else if let Some(incoming) = copy.or(stored) {
+            return self.merge_object(key, stored, incoming);
+        }
+        let seen = complete.context();
+        let is_replaced =
+            has_only_extra_ghosts(&own, &complete, self.store.garbage().stable_point())
+                && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(&it));
+        let left = if is_replaced { Ok(None) } else { forget_siblings(&own, &ghosts) };
+        let merged = left.and_then(|left| merge_all(left.as_deref().into_iter().chain(copy)));
+        let object = merged.map_err(|_| ReplicaError::Corrupt)?.unwrap_or_default();
+        let logging = match copy {
+            None => Logging::Skipped,
+            Some(_) => {
+                self.store.choose_logging(&self.options.keyspace, key, complete.latest_hlc())
+            }
+        };
+        self.store_copy(ObjectWrite::new(key, &object, stored), logging)?;
+        Ok(object)
+    }
+}

@@ -1,0 +1,80 @@
+//! Executes the requests of clients.
+//!
+//! [`Requests`] admits a request and selects its handler (`dispatch`). Each handler is a struct
+//! with its own buffers: `read`, `write`, `multi`, `list`, `watch`, `checkpoint_files` and `trace`.
+//! The `router` passes on what this core cannot finish, to the core that owns the key or to a
+//! coordinator. The result of a coordinator or of a commit becomes a reply in `outcome`.
+//!
+//! Invariants: a request that was accepted gets exactly one reply, unless its connection closes. A
+//! write whose commit fails or takes too long is reported "in doubt", never "failed".
+
+mod checkpoint_files;
+mod dispatch;
+mod list;
+mod multi;
+mod outcome;
+mod parsed_write;
+mod read;
+mod router;
+mod trace;
+mod watch;
+mod write;
+
+use std::rc::Rc;
+
+use crate::node::NodeEnv;
+use crate::node::message::KeyReads;
+use crate::node::shard::connections::Connections;
+use crate::node::shard::context::Context;
+use crate::node::shard::store::Store;
+use checkpoint_files::CheckpointFiles;
+use list::Lists;
+use multi::MultiGets;
+use read::Reads;
+use router::Router;
+use trace::Tracer;
+use watch::Watches;
+use write::Writes;
+
+pub(super) struct Requests<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    connections: Rc<Connections<E>>,
+    router: Rc<Router<E>>,
+    reads: Rc<Reads<E>>,
+    writes: Writes<E>,
+    multi_gets: Rc<MultiGets<E>>,
+    lists: Rc<Lists<E>>,
+    watches: Watches<E>,
+    checkpoint_files: Rc<CheckpointFiles<E>>,
+    tracer: Tracer,
+}
+
+impl<E: NodeEnv> Requests<E> {
+    pub fn new(
+        context: &Rc<Context<E>>,
+        store: &Rc<Store<E>>,
+        connections: &Rc<Connections<E>>,
+    ) -> Self {
+        let router = Rc::new(Router::new(context, store, connections));
+        let reads = Rc::new(Reads::new(context, store, connections, &router));
+        Requests {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            connections: Rc::clone(connections),
+            writes: Writes::new(context, store, connections, &router),
+            multi_gets: Rc::new(MultiGets::new(context, store, connections, &router, &reads)),
+            lists: Rc::new(Lists::new(context, store.engine(), connections, &router)),
+            watches: Watches::new(context, store, &router, &reads),
+            checkpoint_files: Rc::new(CheckpointFiles::new(context, store, connections)),
+            tracer: Tracer::default(),
+            router,
+            reads,
+        }
+    }
+
+    /// Reads keys of a MULTI_GET that this core owns, for the core of the connection.
+    pub fn read_own_keys(&self, reads: KeyReads) {
+        self.multi_gets.read_own_keys(reads);
+    }
+}

@@ -1,0 +1,375 @@
+//! MULTI_GET: many keys, read as single keys are, with one reply of several frames.
+//!
+//! The core of the connection reads [`MAX_BATCH_KEYS`] keys at a time. It sends each key to the
+//! core that owns it, which reads it alone or passes it to a coordinator. Once a batch has
+//! [`MAX_BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
+//! largest object of the previous one, and waits until the client has read most of the reply.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use coronet_lsm::env::TaskClass;
+use coronet_net::codec::{KeyList, MultiGetWriter};
+use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
+use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
+use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
+
+use super::read::Reads;
+use super::router::{HashedKey, Router};
+use crate::node::counters::count;
+use crate::node::message::{KeyReads, Operation, ReplyTo};
+use crate::node::object_view::resolve_conflict_policy;
+use crate::node::shard::connections::{
+    Connections, KeyBatch, KeyResult, MAX_BATCH_BYTES, MAX_EXPLAINED_KEYS, combine_acks,
+};
+use crate::node::shard::context::{
+    Context, DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath,
+};
+use crate::node::shard::engine_key::write_engine_key;
+use crate::node::shard::error::{RequestError, to_replica_error};
+use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::{CoreMessage, NodeEnv, PendingReply, to_micros, to_nanos, transit};
+
+/// A frame ends once its body reaches 256 KiB.
+const MAX_FRAME_BODY_BYTES: usize = 256 << 10;
+const MAX_BATCH_KEYS: usize = 256;
+/// Keys that are read from disk at the same time.
+const MAX_DISK_READ_KEYS: usize = 32;
+
+/// A MULTI_GET in progress.
+struct MultiGet<E: NodeEnv> {
+    reply: PendingReply,
+    keyspace: Rc<OpenKeyspace<E>>,
+    request: GetRequest,
+    conflicts: Conflicts,
+    keys: Vec<Vec<u8>>,
+    /// Positions of the keys that have no result yet, ascending.
+    remaining: VecDeque<u16>,
+    /// Number of keys in the next batch.
+    batch_keys: usize,
+    acks: Option<AckSummary>,
+}
+
+pub(super) struct MultiGets<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    connections: Rc<Connections<E>>,
+    router: Rc<Router<E>>,
+    reads: Rc<Reads<E>>,
+}
+
+impl<E: NodeEnv> MultiGets<E> {
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        store: &Rc<Store<E>>,
+        connections: &Rc<Connections<E>>,
+        router: &Rc<Router<E>>,
+        reads: &Rc<Reads<E>>,
+    ) -> Self {
+        MultiGets {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            connections: Rc::clone(connections),
+            router: Rc::clone(router),
+            reads: Rc::clone(reads),
+        }
+    }
+
+    pub(super) fn execute_multi_get(
+        self: &Rc<Self>,
+        request: &DecodedRequest<'_>,
+        keyspace: Rc<OpenKeyspace<E>>,
+        keys: &KeyList<'_>,
+        reply: &PendingReply,
+    ) -> ReplyState {
+        count(&self.context.counters().multi_gets);
+        let header = request.header;
+        let arrived = reply.to.arrived;
+        let multi_get = MultiGet {
+            reply: reply.clone(),
+            request: self.context.build_get_request(
+                header,
+                keyspace.quorum_defaults(),
+                arrived,
+                request.now,
+            ),
+            conflicts: resolve_conflict_policy(header, keyspace.conflicts),
+            keyspace,
+            remaining: (0..keys.len() as u16).collect(), // the codec's limit fits a u16
+            batch_keys: MAX_BATCH_KEYS,
+            keys: keys.iter().map(<[u8]>::to_vec).collect(),
+            acks: None,
+        };
+        let multi_gets = Rc::clone(self);
+        self.context
+            .env()
+            .spawn(TaskClass::Foreground, async move { multi_gets.run_multi_get(multi_get).await });
+        ReplyState::Pending
+    }
+
+    async fn run_multi_get(self: &Rc<Self>, mut multi_get: MultiGet<E>) {
+        while !multi_get.remaining.is_empty() {
+            let Some(mut batch) = self.read_batch(&mut multi_get).await else { return };
+            multi_get.batch_keys =
+                (MAX_BATCH_BYTES / batch.largest.max(1)).clamp(1, MAX_BATCH_KEYS);
+            multi_get.postpone_busy_keys(&mut batch);
+            let is_open = self.send_results(&multi_get, &batch);
+            // No limit counts the objects of a finished batch.
+            drop(batch);
+            self.connections.evict_connections();
+            if !is_open || !self.connections.wait_for_room(&multi_get.reply).await {
+                return; // the connection has closed
+            }
+        }
+        let reply = &multi_get.reply;
+        let acks = multi_get.acks.unwrap_or_default();
+        let header = reply.build_quorum_header(Status::Ok, &acks, self.context.env().now());
+        self.connections.send_reply(reply, |out| {
+            let mut frame = FrameWriter::reply(out, &header);
+            MultiGetWriter::new(frame.body()).finish();
+            frame.finish();
+        });
+    }
+
+    /// Reads the next keys; a key that misses the deadline has no result. Returns `None` if the
+    /// connection has closed.
+    async fn read_batch(self: &Rc<Self>, multi_get: &mut MultiGet<E>) -> Option<KeyBatch> {
+        let count = multi_get.remaining.len().min(multi_get.batch_keys);
+        let indexes: Vec<u16> = multi_get.remaining.drain(..count).collect();
+        let now = self.context.env().now();
+        let request = GetRequest {
+            hedge_at: to_micros(now.after(HEDGE_DELAY)),
+            failover_at: to_micros(now.after(READ_FAILOVER_DELAY)),
+            deadline: match multi_get.reply.deadline {
+                Some(_) => multi_get.request.deadline,
+                // Each batch gets the full timeout: the client may read earlier ones slowly.
+                None => to_micros(now.after(DEFAULT_REQUEST_TIMEOUT)),
+            },
+            ..multi_get.request.clone()
+        };
+        let mut by_core: BTreeMap<CoreId, Vec<(u16, Vec<u8>)>> = BTreeMap::new();
+        for index in &indexes {
+            let key = &multi_get.keys[usize::from(*index)];
+            let core = self.context.partition_map().core_of_key(key);
+            by_core.entry(core).or_default().push((*index, key.clone()));
+        }
+        let deadline = to_nanos(request.deadline);
+        let id = self.connections.batches().start_batch(multi_get.reply.conn(), indexes, deadline);
+        for (core, keys) in by_core {
+            let keyspace = multi_get.keyspace.id;
+            let request = request.clone();
+            let to = &multi_get.reply.to;
+            let explained = to.tag.is_explained.then(|| Box::new(*to));
+            let reads = KeyReads {
+                reply_to: self.context.me(),
+                multi_get: id,
+                keyspace,
+                request,
+                keys,
+                explained,
+            };
+            match core == self.context.me() {
+                true => self.read_own_keys(reads),
+                false => self.context.env().send(core, CoreMessage::ReadKeys(reads)),
+            }
+        }
+        self.connections.batches().wait_for_batch(self.context.env(), id).await
+    }
+
+    /// Reads keys that this core owns, for the core of the connection.
+    pub(super) fn read_own_keys(self: &Rc<Self>, reads: KeyReads) {
+        let KeyReads { reply_to: core, multi_get, keyspace, request, keys, explained } = reads;
+        let address_key = |index| {
+            let explained = explained.clone().filter(|_| usize::from(index) < MAX_EXPLAINED_KEYS);
+            ReplyTo::MultiGet { core, multi_get, index, explained }
+        };
+        let Some(keyspace) = self.store.keyspaces().get(keyspace) else {
+            for (index, _) in keys {
+                self.refuse_key(address_key(index), ReplicaError::UnknownKeyspace);
+            }
+            return;
+        };
+        let mut bytes = 0;
+        let mut disk_reads = Vec::new();
+        for (index, key) in keys {
+            let reply_to = address_key(index);
+            if bytes >= MAX_BATCH_BYTES {
+                self.refuse_key(reply_to, ReplicaError::Busy);
+                continue;
+            }
+            let hash = key_hash(&key);
+            let partition = self.context.partition_map().partition_of_hash(hash);
+            let leaf = Subpartition::of_hash(partition, hash);
+            let replicas = self.context.replicas(leaf, keyspace.replication());
+            let path = match self.store.is_incomplete(partition, &keyspace) {
+                true => ReadPath::Remote,
+                false => self.context.choose_read_path(&request, &replicas),
+            };
+            let hashed = HashedKey { key: &key, hash, leaf };
+            let own_copy = match path {
+                ReadPath::Remote => Ok(None),
+                ReadPath::Alone => self.reads.read_cached_copy(&keyspace, hashed, || core),
+                ReadPath::First => self
+                    .reads
+                    .read_cached_copy(&keyspace, hashed, || self.router.find_coordinator(hashed)),
+            };
+            let Ok(own_copy) = own_copy else {
+                self.refuse_key(reply_to, ReplicaError::Busy);
+                continue;
+            };
+            bytes += own_copy.iter().flatten().map(Vec::len).sum::<usize>();
+            match (path, own_copy) {
+                (ReadPath::Alone, Some(object)) => self.send_own_copy(reply_to, object),
+                (ReadPath::Alone, None) if replicas.replicas.len() == 1 => {
+                    let mut engine_key = Vec::new();
+                    write_engine_key(partition, &key, &mut engine_key);
+                    disk_reads.push((reply_to, engine_key));
+                }
+                (_, own_copy) => {
+                    let operation = Operation::Get { request: request.clone(), own_copy };
+                    self.router.start_coordinator(reply_to, &keyspace, hashed, operation);
+                }
+            }
+        }
+        if !disk_reads.is_empty() {
+            let multi_gets = Rc::clone(self);
+            self.context.env().spawn(TaskClass::Foreground, async move {
+                multi_gets.read_keys_from_disk(&keyspace, disk_reads, bytes).await;
+            });
+        }
+    }
+
+    /// Reads the only copies of some keys. `bytes`: already read for the batch.
+    async fn read_keys_from_disk(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        mut reads: Vec<(ReplyTo, Vec<u8>)>,
+        mut bytes: usize,
+    ) {
+        let mut count = 4; // until the size of the objects is known
+        while !reads.is_empty() && bytes < MAX_BATCH_BYTES {
+            let group = reads.drain(..count.min(reads.len())).map(|(to, key)| (Some(to), key));
+            let (mut waiting, keys): (Vec<_>, Vec<_>) = group.unzip();
+            let mut largest = 1;
+            let read = keyspace.tree.multi_get_each(&keys, |at, object| {
+                let Some(reply_to) = waiting[at].take() else { return };
+                let len = object.as_ref().map_or(0, Vec::len);
+                bytes += len;
+                largest = largest.max(len);
+                if transit::has_room(self.context.env(), object.as_deref(), || reply_to.core()) {
+                    self.send_own_copy(reply_to, object);
+                } else {
+                    self.refuse_key(reply_to, ReplicaError::Busy);
+                }
+            });
+            if let Err(error) = read.await {
+                let error = to_replica_error(&error);
+                waiting.into_iter().flatten().for_each(|to| self.refuse_key(to, error));
+            }
+            count = (MAX_BATCH_BYTES / largest).clamp(1, MAX_DISK_READ_KEYS);
+        }
+        reads.into_iter().for_each(|(to, _)| self.refuse_key(to, ReplicaError::Busy));
+    }
+
+    fn send_own_copy(&self, reply_to: ReplyTo, object: Option<Vec<u8>>) {
+        self.connections.explain_own_copy(&reply_to, object.as_deref());
+        let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
+        self.send_outcome(reply_to, RequestOutcome::Read { object, acks });
+    }
+
+    fn refuse_key(&self, reply_to: ReplyTo, error: ReplicaError) {
+        let error = CoordinationError::Refused(error);
+        self.send_outcome(reply_to, RequestOutcome::Failed(error));
+    }
+
+    fn send_outcome(&self, reply_to: ReplyTo, outcome: RequestOutcome) {
+        match reply_to {
+            ReplyTo::MultiGet { core, multi_get, index, .. } if core == self.context.me() => {
+                self.on_key_read(multi_get, index, outcome);
+            }
+            reply_to => {
+                self.context
+                    .env()
+                    .send(reply_to.core(), CoreMessage::Outcome { reply_to, outcome });
+            }
+        }
+    }
+
+    pub(super) fn on_key_read(&self, multi_get: u64, index: u16, outcome: RequestOutcome) {
+        let (result, acks) = match outcome {
+            RequestOutcome::Read { object, acks } => (Ok(object), Some(acks)),
+            RequestOutcome::Failed(error) => (Err(RequestError::from(&error).code), None),
+            RequestOutcome::Written { .. }
+            | RequestOutcome::Page(_)
+            | RequestOutcome::Changes(_) => (Err(ErrorCode::Internal), None),
+        };
+        self.connections.batches().finish_key(multi_get, index, result, acks);
+    }
+
+    /// Writes frames flagged MORE; false if the connection has closed.
+    fn send_results(&self, multi_get: &MultiGet<E>, batch: &KeyBatch) -> bool {
+        let conn_id = multi_get.reply.conn();
+        let Some(mut conn) = self.connections.table().get(conn_id) else { return false };
+        let acks = batch.acks.unwrap_or_default();
+        let mut header =
+            multi_get.reply.build_quorum_header(Status::Ok, &acks, self.context.env().now());
+        header.flags = header.flags | ReplyFlags::MORE;
+        let mut results = batch.indexes.iter().zip(&batch.results).peekable();
+        while results.peek().is_some() {
+            let mut frame = FrameWriter::reply(&mut conn.output, &header);
+            let mut writer = MultiGetWriter::new(frame.body());
+            while writer.len() < MAX_FRAME_BODY_BYTES
+                && let Some((index, result)) = results.next()
+            {
+                match result {
+                    Some(Ok(object)) => {
+                        let key = &multi_get.keys[usize::from(*index)];
+                        let hash = multi_get.keyspace.id.bind_hash(key_hash(key));
+                        let view = self.reads.build_object_view(
+                            &multi_get.reply,
+                            hash,
+                            multi_get.conflicts,
+                            self.context.env().now(),
+                        );
+                        view.write_result(&mut writer, *index, object.as_deref());
+                    }
+                    Some(Err(code)) => writer.push_error(*index, *code),
+                    None => writer.push_error(*index, ErrorCode::DeadlineExceeded),
+                }
+            }
+            writer.finish();
+            frame.finish();
+        }
+        self.connections.table().mark_dirty(&mut conn, conn_id);
+        self.context.env().output_ready();
+        true
+    }
+}
+
+impl<E: NodeEnv> MultiGet<E> {
+    /// Moves keys that were refused as busy to the next batch, as long as others get results.
+    fn postpone_busy_keys(&mut self, batch: &mut KeyBatch) {
+        self.acks = match (self.acks, batch.acks) {
+            (Some(all), Some(acks)) => Some(combine_acks(all, acks)),
+            (all, acks) => all.or(acks),
+        };
+        if batch.results.iter().all(is_busy) {
+            return;
+        }
+        let results = std::mem::take(&mut batch.results);
+        let (busy, finished): (Vec<_>, Vec<_>) = std::mem::take(&mut batch.indexes)
+            .into_iter()
+            .zip(results)
+            .partition(|(_, result)| is_busy(result));
+        (batch.indexes, batch.results) = finished.into_iter().unzip();
+        busy.into_iter().rev().for_each(|(index, _)| self.remaining.push_front(index));
+    }
+}
+
+fn is_busy(result: &Option<KeyResult>) -> bool {
+    matches!(result, Some(Err(ErrorCode::Busy)))
+}

@@ -1,0 +1,231 @@
+//! GET. A value in memory goes from the engine's bytes to the reply without an intermediate copy.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use coronet_lsm::CachedRead;
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_net::codec::GetReplyWriter;
+use coronet_net::{FrameWriter, Status};
+use coronet_ring::Conflicts;
+use coronet_ring::coordinate::get::GetRequest;
+use futures_util::future::{Either, select};
+
+use super::router::{HashedKey, RoutedRequest, Router};
+use crate::node::counters::count;
+use crate::node::message::{ClientReply, Operation};
+use crate::node::object_view::{ObjectView, resolve_conflict_policy};
+use crate::node::shard::connections::Connections;
+use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath};
+use crate::node::shard::engine_key::{to_leaf, to_user_key, write_engine_key};
+use crate::node::shard::error::RequestError;
+use crate::node::shard::request::ReplyState;
+use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos, transit};
+
+/// A read that this core can serve alone, once the disk has delivered the object.
+struct DiskRead<E: NodeEnv> {
+    keyspace: Rc<OpenKeyspace<E>>,
+    engine_key: Vec<u8>,
+    client: ClientReply,
+    /// Goes to a coordinator if the disk is too slow; `None` if there is no other replica.
+    request: Option<GetRequest>,
+}
+
+pub(super) struct Reads<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    connections: Rc<Connections<E>>,
+    router: Rc<Router<E>>,
+    /// Reused, so that a read from memory does not allocate.
+    engine_key: RefCell<Vec<u8>>,
+}
+
+impl<E: NodeEnv> Reads<E> {
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        store: &Rc<Store<E>>,
+        connections: &Rc<Connections<E>>,
+        router: &Rc<Router<E>>,
+    ) -> Self {
+        Reads {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            connections: Rc::clone(connections),
+            router: Rc::clone(router),
+            engine_key: RefCell::default(),
+        }
+    }
+
+    /// `hash` covers key and keyspace.
+    pub(super) fn build_object_view(
+        &self,
+        reply: &PendingReply,
+        hash: u64,
+        conflicts: Conflicts,
+        now: Nanos,
+    ) -> ObjectView {
+        let now = self.store.engine().wall_micros_at(now) / 1000;
+        ObjectView {
+            hash,
+            context_secret: self.context.config().context_secret,
+            conflicts,
+            now,
+            has_expiry: !reply.to.tag.is_old_client,
+            has_peers: self.context.has_peers(),
+        }
+    }
+
+    pub(super) fn execute_get(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        reply: &PendingReply,
+        out: &mut Vec<u8>,
+    ) -> Result<ReplyState, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
+        count(&self.context.counters().gets);
+        let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
+        let get = self.context.build_get_request(
+            request.header,
+            keyspace.quorum_defaults(),
+            reply.to.arrived,
+            request.now,
+        );
+        let path = match self.store.is_incomplete(key.leaf.partition, keyspace) {
+            true => ReadPath::Remote,
+            false => self.context.choose_read_path(&get, &replicas),
+        };
+        if path != ReadPath::Alone {
+            let own_copy = match path {
+                ReadPath::First => {
+                    self.read_cached_copy(keyspace, key, || self.router.find_coordinator(key))?
+                }
+                ReadPath::Alone | ReadPath::Remote => None,
+            };
+            let operation = Operation::Get { request: get, own_copy };
+            let client = request.build_client_reply(keyspace, key.hash, reply);
+            self.router.start_coordinator(client.into(), keyspace, key, operation);
+            return Ok(ReplyState::Pending);
+        }
+        let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
+        let view = self.build_object_view(reply, key.hash, conflicts, request.now);
+        let engine_key = &mut *self.engine_key.borrow_mut();
+        engine_key.clear();
+        write_engine_key(key.leaf.partition, key.key, engine_key);
+        let read = keyspace.tree.get_cached(engine_key, |stored| {
+            let has_room = !reply.is_forwarded
+                || transit::has_room(self.context.env(), stored, || reply.to.core);
+            has_room.then(|| write_reply(reply, view, stored, out))
+        });
+        let has_others = replicas.replicas.len() > 1;
+        match read {
+            Ok(CachedRead::Done(Some(Ok(())))) => Ok(ReplyState::Written),
+            Ok(CachedRead::Done(Some(Err(error)))) if !has_others => Err(error),
+            Err(error) if !has_others => Err(error.into()),
+            Ok(_) | Err(_) => {
+                count(&self.context.counters().gets_from_disk);
+                let read = DiskRead {
+                    keyspace: Rc::clone(keyspace),
+                    engine_key: std::mem::take(engine_key),
+                    client: request.build_client_reply(keyspace, key.hash, reply),
+                    request: has_others.then_some(get),
+                };
+                let reads = Rc::clone(self);
+                self.context.env().spawn(TaskClass::Foreground, async move {
+                    reads.get_from_disk(read).await;
+                });
+                Ok(ReplyState::Pending)
+            }
+        }
+    }
+
+    /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.
+    pub(super) fn read_cached_copy(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: HashedKey<'_>,
+        to: impl FnOnce() -> CoreId,
+    ) -> Result<Option<Option<Vec<u8>>>, RequestError> {
+        let engine_key = &mut *self.engine_key.borrow_mut();
+        engine_key.clear();
+        write_engine_key(key.leaf.partition, key.key, engine_key);
+        let copy = keyspace.tree.get_cached(engine_key, |stored| {
+            transit::has_room(self.context.env(), stored, to).then(|| stored.map(<[u8]>::to_vec))
+        });
+        match copy {
+            Ok(CachedRead::Done(copy)) => copy.map(Some).ok_or_else(RequestError::overloaded),
+            // The coordinator repeats the read with a deadline, and can fail over.
+            Ok(CachedRead::NeedsIo(_)) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Other replicas take over if the disk is stuck or the copy is damaged.
+    async fn get_from_disk(&self, read: DiskRead<E>) {
+        let DiskRead { keyspace, engine_key, client, request } = read;
+        let reply = &client.reply;
+        let to = reply.to.core;
+        let stored = match request {
+            None => self.store.read_for_core(&keyspace.tree, &engine_key, to).await,
+            Some(request) => {
+                let from_disk =
+                    std::pin::pin!(self.store.read_for_core(&keyspace.tree, &engine_key, to));
+                let time_left = to_nanos(request.deadline).since(self.context.env().now());
+                let delay = READ_FAILOVER_DELAY.min(time_left / 4);
+                let timeout = std::pin::pin!(self.context.env().sleep(delay));
+                match select(from_disk, timeout).await {
+                    Either::Left((Ok(stored), _))
+                        if !self.store.is_incomplete(reply.partition, &keyspace) =>
+                    {
+                        Ok(stored)
+                    }
+                    Either::Left(_) | Either::Right(_) => {
+                        let key = HashedKey {
+                            key: to_user_key(&engine_key),
+                            hash: client.hash,
+                            leaf: to_leaf(&engine_key),
+                        };
+                        let get = Operation::Get { request, own_copy: None };
+                        return self.router.start_coordinator(client.into(), &keyspace, key, get);
+                    }
+                }
+            }
+        };
+        if reply.is_expired(self.context.env().now()) {
+            count(&self.context.counters().deadline_exceeded);
+            return self.connections.send_error(reply, &RequestError::deadline_exceeded());
+        }
+        let view =
+            self.build_object_view(reply, client.hash, client.conflicts, self.context.env().now());
+        self.connections.send_reply(reply, |out| {
+            let written = stored
+                .map_err(RequestError::from)
+                .and_then(|stored| write_reply(reply, view, stored.as_deref(), out));
+            if let Err(error) = written {
+                reply.write_error(&error, out);
+            }
+        });
+    }
+}
+
+/// Writes nothing if the stored object is damaged.
+fn write_reply(
+    reply: &PendingReply,
+    view: ObjectView,
+    stored: Option<&[u8]>,
+    out: &mut Vec<u8>,
+) -> Result<(), RequestError> {
+    let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
+    match view.write_get_reply(stored, GetReplyWriter::new(frame.body())) {
+        Ok(status) => {
+            if status != Status::Ok {
+                frame.set_reply_header(&reply.build_header(status));
+            }
+            match reply.is_translated() {
+                true => frame.finish_without_checksum(),
+                false => frame.finish(),
+            };
+            Ok(())
+        }
+        Err(error) => Err(RequestError::from_damaged_object(&error)),
+    }
+}

@@ -1,0 +1,148 @@
+//! Finds the owner of a key, and passes requests on to other data cores and to coordinators.
+
+use std::rc::Rc;
+
+use coronet_net::ErrorCode;
+use coronet_net::codec::{ChangeFormat, Request};
+use coronet_ring::{PartitionId, Subpartition, key_hash};
+
+use crate::node::counters::count;
+use crate::node::message::{ClientReply, CoordinatedRequest, Operation, ReplyTo};
+use crate::node::object_view::resolve_conflict_policy;
+use crate::node::shard::connections::Connections;
+use crate::node::shard::context::Context;
+use crate::node::shard::error::RequestError;
+use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::{ControlMessage, CoreId, CoreMessage, NodeEnv, PendingReply};
+
+/// A user key with its hash and leaf.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HashedKey<'a> {
+    pub key: &'a [u8],
+    /// Hash of key and keyspace: binds causal contexts to both.
+    pub hash: u64,
+    pub leaf: Subpartition,
+}
+
+impl HashedKey<'_> {
+    /// For listings and watches.
+    pub(super) fn none(hash: u64) -> Self {
+        HashedKey { key: &[], hash, leaf: Subpartition::whole(PartitionId::NONE) }
+    }
+}
+
+/// A request for one key, on the core that owns the key.
+pub(super) struct RoutedRequest<'a, E: NodeEnv> {
+    pub request: &'a DecodedRequest<'a>,
+    pub keyspace: &'a Rc<OpenKeyspace<E>>,
+    pub key: HashedKey<'a>,
+}
+
+pub(super) struct Router<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    connections: Rc<Connections<E>>,
+}
+
+impl<E: NodeEnv> Router<E> {
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        store: &Rc<Store<E>>,
+        connections: &Rc<Connections<E>>,
+    ) -> Self {
+        Router {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            connections: Rc::clone(connections),
+        }
+    }
+
+    /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.
+    pub(super) fn route_key<'a>(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: &'a [u8],
+        reply: &mut PendingReply,
+    ) -> Option<HashedKey<'a>> {
+        let key_hash = key_hash(key);
+        let partition = self.context.partition_map().partition_of_hash(key_hash);
+        reply.partition = partition;
+        reply.owner = self.context.partition_map().core_of(partition);
+        if reply.owner != self.context.me() {
+            return None;
+        }
+        let hash = keyspace.id.bind_hash(key_hash);
+        Some(HashedKey { key, hash, leaf: Subpartition::of_hash(partition, key_hash) })
+    }
+
+    /// Sends a request to the core `reply.owner`.
+    pub(super) fn forward_request(
+        &self,
+        request: &DecodedRequest<'_>,
+        reply: &PendingReply,
+    ) -> Result<ReplyState, RequestError> {
+        if reply.is_forwarded {
+            // A second hop is impossible while all cores have the same partition map.
+            let text = "the request was forwarded to a core that does not own its key: report \
+                        this as a bug";
+            return Err(RequestError::new(ErrorCode::Internal, text));
+        }
+        count(&self.context.counters().forwarded);
+        let frame = request.frame.to_vec();
+        self.context.env().send(reply.owner, CoreMessage::Request { reply_to: reply.to, frame });
+        Ok(ReplyState::Pending)
+    }
+
+    /// Passes a client request, local or forwarded, to the control core.
+    pub(super) fn start_coordinator(
+        &self,
+        reply_to: ReplyTo,
+        keyspace: &OpenKeyspace<E>,
+        key: HashedKey<'_>,
+        operation: Operation,
+    ) {
+        if let ReplyTo::Client(client) = &reply_to
+            && client.reply.is_forwarded
+        {
+            // The outcome goes straight to the core that holds the connection.
+            self.connections.finish_forwarded();
+        }
+        self.context.send_to_control(ControlMessage::Coordinate(Box::new(CoordinatedRequest {
+            cycle: self.store.garbage().horizon().cycle,
+            reply_to,
+            keyspace: keyspace.id,
+            n: keyspace.n,
+            leaf: key.leaf,
+            key: key.key.to_vec(),
+            operation,
+        })));
+    }
+
+    pub(super) fn find_coordinator(&self, key: HashedKey<'_>) -> CoreId {
+        let layout = self.context.config().control_layout();
+        layout.address_of(layout.choose_control_core(key.leaf.partition, self.context.me()))
+    }
+}
+
+impl DecodedRequest<'_> {
+    /// `hash` covers key and keyspace.
+    pub(super) fn build_client_reply<E: NodeEnv>(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        hash: u64,
+        reply: &PendingReply,
+    ) -> ClientReply {
+        ClientReply {
+            reply: reply.clone(),
+            keyspace: keyspace.id,
+            hash,
+            conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),
+            change_format: ChangeFormat::default(),
+            prefix: match &self.body {
+                Request::List(list) => list.prefix.to_vec(),
+                _ => Vec::new(),
+            },
+        }
+    }
+}

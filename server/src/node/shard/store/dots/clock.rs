@@ -1,0 +1,65 @@
+//! The hybrid clock of a data core, and how the core follows the cluster time.
+
+use std::time::Duration;
+
+use coronet_lsm::Engine;
+use coronet_lsm::env::Nanos;
+use coronet_ring::time::TimeBase;
+use coronet_ring::{Hlc, HybridClock};
+
+use crate::node::message::ClusterTime;
+use crate::node::{NodeEnv, to_micros};
+
+/// How long expired values stay on disk after a start while no majority confirms the time. Without
+/// a limit, the disk of a node that stays alone would fill.
+pub(in crate::node::shard::store) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct ShardClock {
+    hybrid: HybridClock,
+    next_warning: Nanos,
+}
+
+impl ShardClock {
+    #[inline]
+    pub(super) fn tick(&mut self, wall_micros: u64) -> Hlc {
+        self.hybrid.tick(wall_micros)
+    }
+
+    /// An object from the future is stored all the same, because its write may be acknowledged.
+    #[inline]
+    pub(super) fn observe(&mut self, env: &impl NodeEnv, stamp: Hlc, wall_micros: u64) {
+        if self.hybrid.observe(stamp, wall_micros).is_err() {
+            self.warn_of_future(env, stamp.micros().saturating_sub(wall_micros) / 1_000_000);
+        }
+    }
+
+    #[cold]
+    fn warn_of_future(&mut self, env: &impl NodeEnv, seconds: u64) {
+        if env.now() >= self.next_warning {
+            self.next_warning = env.now().after(WARNING_INTERVAL);
+            env.log(&format!(
+                "received a write with a timestamp {seconds} s ahead of the cluster time; it is \
+                 stored, and counts as newer than concurrent writes; a clock is or was ahead: run \
+                 `coronet status` in every region"
+            ));
+        }
+    }
+
+    pub(super) fn adopt_time<E: NodeEnv>(
+        &mut self,
+        engine: &Engine<E>,
+        time: ClusterTime,
+        now: Nanos,
+    ) {
+        // The timestamps of a key still rise, because a write exceeds those of the stored object.
+        if !time.base.is_near(TimeBase::new(engine.wall_micros_at(now), to_micros(now))) {
+            self.hybrid = HybridClock::default();
+        }
+        engine.set_wall_micros(now, time.base.read(to_micros(now)));
+        if time.is_confirmed {
+            engine.keep_expired_for(Duration::ZERO);
+        }
+    }
+}

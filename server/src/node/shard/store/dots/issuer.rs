@@ -1,0 +1,164 @@
+//! Applies a write that a coordinator has sent: with the copies of other replicas, as a repetition,
+//! or as the second step of a blind write.
+
+use coronet_ring::causality::merge::merge_all;
+use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::second_step::{FirstStep, SecondStep};
+use coronet_ring::causality::touch;
+use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
+use coronet_ring::coordinate::delta::encode_delta;
+use coronet_ring::coordinate::message::{ClientWrite, ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{CausalContext, ObjectRef, key_hash};
+
+use super::Dots;
+use super::wear::WornKey;
+use crate::node::NodeEnv;
+use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
+use crate::node::shard::store::keyspaces::OpenKeyspace;
+
+/// This core as the issuing replica of one key.
+pub(in crate::node::shard) struct KeyIssuer<'a, E: NodeEnv> {
+    pub dots: &'a Dots<E>,
+    pub keyspace: &'a OpenKeyspace<E>,
+    pub entry: StoredEntry<'a>,
+}
+
+impl<E: NodeEnv> KeyIssuer<'_, E> {
+    /// Puts the new object into the empty buffer `object`; the caller stores it.
+    pub fn apply_request(
+        &self,
+        write: &ClientWrite,
+        object: &mut Vec<u8>,
+    ) -> Result<ReplicaResponse, ReplicaError> {
+        let hash = self.keyspace.id.bind_hash(key_hash(to_user_key(self.entry.key)));
+        let secret = self.dots.context.config().context_secret;
+        let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
+        let context = (!context.is_empty()).then(|| CausalContext::decode(context, hash, secret));
+        let context = context.transpose().map_err(|_| ReplicaError::BadContext)?;
+        let merged = self.merge_copies(&preface.copies)?;
+        let stored = merged.as_deref().or(self.entry.stored);
+        let informed = KeyIssuer { entry: StoredEntry { stored, ..self.entry }, ..*self };
+        let (applied, note) = if let Some(first) = preface.first_step {
+            let applied = informed.take_second_step(first, &preface, object)?;
+            (applied, Some(Note::after_second_step(first)))
+        } else {
+            let change = self.to_change(write, context.as_ref());
+            if !preface.is_informed && self.needs_lookup(&change) {
+                return Err(ReplicaError::MissingBase);
+            }
+            let applied = match informed.apply(&change, preface.repetition, object) {
+                // Another replica may have the value.
+                Err(ChangeError::Changed) if touch::is_touch(&change) && !write.is_last_resort => {
+                    return Err(ReplicaError::Incomplete);
+                }
+                applied => applied?,
+            };
+            let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
+            (applied, note)
+        };
+        let context = encode_noted_reply(note, &applied, hash, secret);
+        Ok(ReplicaResponse::Applied {
+            object: object.clone(),
+            delta: build_delta(write.kind, self.entry.stored, object),
+            context: context.map_err(|_| ReplicaError::TooManySiblings)?,
+            hlc: applied.hlc,
+            siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
+            stored: false,
+        })
+    }
+
+    #[inline]
+    pub fn apply(
+        &self,
+        change: &Change<'_>,
+        repetition: Option<Repetition>,
+        object: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let Some(repetition) = repetition else {
+            return self.dots.apply_change(self.keyspace, self.entry, change, object);
+        };
+        let applied = self.dots.apply_change(self.keyspace, self.entry, change, object)?;
+        let now = self.dots.engine.wall_micros();
+        repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
+        Ok(applied)
+    }
+
+    /// Whether the write needs the copies of other replicas, which may have extended a value that
+    /// has expired here. Coordinators of release 4d45d51d cannot fetch them.
+    pub fn needs_lookup(&self, change: &Change<'_>) -> bool {
+        let KeyIssuer { dots, keyspace, entry } = *self;
+        (keyspace.settings.ttl.is_some() || dots.expiring.contains(keyspace.id))
+            && dots.context.cluster_version() > ClusterVersion::FIRST
+            && touch::can_cover_extension(
+                entry.stored,
+                change,
+                dots.actors.get(to_partition(entry.key)),
+                dots.engine.wall_micros(),
+            )
+    }
+
+    fn to_change<'a>(
+        &self,
+        write: &'a ClientWrite,
+        context: Option<&'a CausalContext>,
+    ) -> Change<'a> {
+        Change {
+            kind: write.kind,
+            value: write.value.as_deref(),
+            context,
+            replace: write.replace,
+            token: write.token.as_ref(),
+            attempt: self.dots.build_attempt(write.first_attempt),
+            ttl: self.keyspace.settings.ttl,
+            expiry: write.expiry,
+            if_unchanged: write.if_unchanged,
+        }
+    }
+
+    /// `None` without copies.
+    fn merge_copies(&self, copies: &[&[u8]]) -> Result<Option<Vec<u8>>, ReplicaError> {
+        if copies.is_empty() {
+            return Ok(None);
+        }
+        for copy in copies {
+            let copy = ObjectRef::decode(copy).map_err(|_| ReplicaError::Invalid)?;
+            self.dots.detect_lost_writes(self.keyspace, self.entry, &copy.context(), Some(&copy));
+        }
+        let all = self.entry.stored.into_iter().chain(copies.iter().copied());
+        merge_all(all).map_err(|_| ReplicaError::Corrupt)
+    }
+
+    fn take_second_step(
+        &self,
+        first: FirstStep<'_>,
+        preface: &Preface<'_>,
+        object: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let StoredEntry { key, stored } = self.entry;
+        let now = self.dots.engine.wall_micros();
+        let step = SecondStep::new(first, &preface.copies, now)?;
+        if let Some(change) = step.to_typed_change()? {
+            return self.apply(&Change { ttl: self.keyspace.settings.ttl, ..change }, None, object);
+        }
+        let last_dot = self.dots.last_dot(to_partition(key));
+        let mut applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
+        WornKey { dots: self.dots, keyspace: self.keyspace.id, key }
+            .trim_write(object, &mut applied)?;
+        if let Some(repetition) = preface.repetition {
+            let change = Change { token: step.token(), ..Change::default() };
+            repetition.guard_write(stored, (&change, &applied), now, object)?;
+        }
+        Ok(applied)
+    }
+}
+
+/// Only a mutation is known to leave most of the stored object unchanged.
+pub(in crate::node::shard) fn build_delta(
+    kind: WriteKind,
+    stored: Option<&[u8]>,
+    object: &[u8],
+) -> Option<Vec<u8>> {
+    encode_delta(stored.filter(|_| kind.is_mutation())?, object)
+}

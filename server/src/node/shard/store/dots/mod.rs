@@ -1,0 +1,160 @@
+//! Gives every write of this core its dot and its timestamp.
+//!
+//! [`Dots`] owns the `actors` and the hybrid `clock`. A [`KeyIssuer`] applies a write with them,
+//! whether a client of this core or the coordinator of another node has sent it. The caller stores
+//! the object.
+//!
+//! Invariant: a dot is never issued twice, even after this node has lost writes (`incarnation`).
+
+mod actors;
+mod clock;
+mod incarnation;
+mod issuer;
+mod wear;
+
+pub(super) use actors::{ACTORS, Actors};
+pub(super) use clock::CONFIRMATION_TIMEOUT;
+pub(in crate::node::shard) use issuer::{KeyIssuer, build_delta};
+pub(in crate::node::shard) use wear::{WornKey, is_worn};
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use coronet_lsm::Engine;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::update::{
+    self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
+};
+use coronet_ring::causality::{restore, touch};
+use coronet_ring::data_types::{self, Issuer};
+use coronet_ring::{Dot, Hlc, PartitionId};
+
+use super::expiring::ExpiringKeyspaces;
+use super::garbage::GarbageIndex;
+use super::keyspaces::OpenKeyspace;
+use crate::node::NodeEnv;
+use crate::node::counters::count;
+use crate::node::message::ClusterTime;
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::{StoredEntry, to_partition};
+use clock::ShardClock;
+
+pub(in crate::node::shard) struct Dots<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    engine: Engine<E>,
+    garbage: Rc<GarbageIndex<E>>,
+    expiring: Rc<ExpiringKeyspaces>,
+    actors: Actors<E>,
+    clock: RefCell<ShardClock>,
+}
+
+impl<E: NodeEnv> Dots<E> {
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        engine: &Engine<E>,
+        garbage: &Rc<GarbageIndex<E>>,
+        expiring: &Rc<ExpiringKeyspaces>,
+        actors: Actors<E>,
+    ) -> Self {
+        Dots {
+            context: Rc::clone(context),
+            engine: engine.clone(),
+            garbage: Rc::clone(garbage),
+            expiring: Rc::clone(expiring),
+            clock: RefCell::default(),
+            actors,
+        }
+    }
+
+    pub(super) fn actors(&self) -> &Actors<E> {
+        &self.actors
+    }
+
+    /// Issues all further dots under actors that no object has yet.
+    pub fn retire_actors(&self) {
+        self.actors.retire_all();
+    }
+
+    pub fn can_retain_incarnation(&self) -> bool {
+        self.actors.can_retain_incarnation()
+    }
+
+    /// Advances the clock to the timestamp of another replica's write.
+    #[inline]
+    pub fn observe_timestamp(&self, stamp: Hlc) {
+        self.clock.borrow_mut().observe(self.context.env(), stamp, self.engine.wall_micros());
+    }
+
+    pub fn adopt_time(&self, time: ClusterTime) {
+        self.clock.borrow_mut().adopt_time(&self.engine, time, self.context.env().now());
+    }
+
+    /// The actor of the partition and the engine's last sequence number, which is at least as high
+    /// as the counter of any dot issued so far: each dot uses up a sequence number, and the engine
+    /// never reuses one. So a new dot is new even if the object of an earlier one has expired.
+    fn last_dot(&self, partition: PartitionId) -> Dot {
+        let is_reissued = seeded(Bug::OldIncarnation) || seeded(Bug::DotsReissuedAfterExpiry);
+        let counter = if is_reissued { 0 } else { self.engine.last_seq().0 };
+        Dot { actor: self.actors.get(partition), counter }
+    }
+
+    /// The age of a write, if its client has sent the time of its first attempt.
+    pub fn build_attempt(&self, first: Option<u64>) -> Option<Attempt> {
+        let stable_point = self.garbage.stable_point().micros();
+        first.map(|first| Attempt { first, now: self.engine.wall_micros(), stable_point })
+    }
+
+    /// Applies a client write to this node's copy, which gives it its dot. Appends the new object
+    /// to `into`; the caller stores it.
+    fn apply_change(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        entry: StoredEntry<'_>,
+        change: &Change<'_>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let StoredEntry { key, stored } = entry;
+        if let Some(context) = change.context {
+            self.detect_lost_writes(keyspace, entry, context, None);
+        }
+        let worn_key = || WornKey { dots: self, keyspace: keyspace.id, key };
+        if change.kind == WriteKind::Restore {
+            let applied = restore::apply(stored, change, into)?;
+            worn_key().trim_object(into)?;
+            return Ok(applied);
+        }
+        let wall_micros = self.engine.wall_micros();
+        let now = self.clock.borrow_mut().tick(wall_micros);
+        // Under a slow clock, a rebuild would otherwise mistake the write for a ghost.
+        let now = now.max(Hlc(self.garbage.stable_point().0.saturating_add(1)));
+        let last_dot = self.last_dot(to_partition(key));
+        let max_value_bytes = self.context.limits().max_value_bytes;
+        let mut applied = match data_types::is_typed_write(stored, change) {
+            true if touch::is_touch(change) => {
+                touch::apply(stored, change, last_dot, wall_micros, into)?
+            }
+            true => {
+                let can_have_imports = self.context.can_have_imports();
+                let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
+                let surroundings = self.describe_surroundings(keyspace.id, wall_micros);
+                let trimmed = change.context.and_then(|seen| worn_key().trim_context(stored, seen));
+                let change = Change { context: trimmed.as_ref().or(change.context), ..*change };
+                data_types::apply_in(stored, &change, issuer, surroundings, into)?
+            }
+            false => {
+                update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
+            }
+        };
+        if is_worn(into) {
+            worn_key().trim_write(into, &mut applied)?;
+        }
+        applied.check_size(change, into.len(), max_value_bytes)?;
+        if applied.is_retry {
+            count(&self.context.counters().retries_deduplicated);
+        }
+        if applied.siblings > 1 {
+            count(&self.context.counters().siblings_left);
+        }
+        Ok(applied)
+    }
+}

@@ -1,0 +1,73 @@
+//! Decides how much of an object goes when its candidate is due.
+
+use coronet_lsm::WriteBatch;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::ObjectRef;
+use coronet_ring::collection::garbage::strip_garbage;
+use coronet_ring::coordinate::message::hash_object;
+
+use super::index::{Candidate, GarbageIndex, ObjectStamp};
+use crate::node::NodeEnv;
+
+/// The stored object of a candidate that is due.
+pub(in crate::node::shard::store) struct DueObject<'a> {
+    pub candidate: &'a Candidate,
+    pub engine_key: &'a [u8],
+    pub bytes: &'a [u8],
+    pub object: ObjectRef<'a>,
+}
+
+impl DueObject<'_> {
+    /// Records the object as a candidate of the current cycle.
+    fn renew_candidate<E: NodeEnv>(&self, index: &GarbageIndex<E>, batch: &mut WriteBatch) {
+        let stamp =
+            ObjectStamp { digest: hash_object(self.bytes), written: self.object.latest_hlc() };
+        index.record_candidate(batch, self.candidate.keyspace, self.engine_key, stamp);
+    }
+
+    /// The object to store instead, empty if nothing is left; `None` if it stays as it is.
+    pub fn strip<E: NodeEnv>(
+        &self,
+        index: &GarbageIndex<E>,
+        batch: &mut WriteBatch,
+        has_stale_nodes: bool,
+        wall_micros: u64,
+    ) -> Option<Vec<u8>> {
+        if seeded(Bug::RewrittenKeyCollected) {
+            return Some(Vec::new());
+        }
+        let is_unchanged = hash_object(self.bytes) == self.candidate.digest;
+        // A stale node may mutate its old state, which then has a dot that is no ghost.
+        if has_stale_nodes && self.object.siblings().any(|sibling| sibling.typed) {
+            if is_unchanged {
+                self.renew_candidate(index, batch);
+            }
+            return None;
+        }
+        match is_unchanged {
+            // Short cycles end before an application's last repetition.
+            true if self.object.superseded().can_be_repeated(wall_micros) => {
+                self.renew_candidate(index, batch);
+                None
+            }
+            true => strip_garbage(&self.object).ok().map(Option::unwrap_or_default),
+            false => self.strip_retired_actors(index, batch),
+        }
+    }
+
+    /// Advances the observation of a key that has changed. Returns its object without the retired
+    /// actors, if an observation has ended.
+    fn strip_retired_actors<E: NodeEnv>(
+        &self,
+        index: &GarbageIndex<E>,
+        batch: &mut WriteBatch,
+    ) -> Option<Vec<u8>> {
+        let Candidate { keyspace, cycle, .. } = *self.candidate;
+        let mut worn_keys = index.worn_keys.borrow_mut();
+        if !worn_keys.observe_key(keyspace, self.engine_key, &self.object, cycle) {
+            return None;
+        }
+        self.renew_candidate(index, batch);
+        worn_keys.find_settled(keyspace, self.engine_key)?.strip_object(&self.object).ok()
+    }
+}

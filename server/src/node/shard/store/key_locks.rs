@@ -1,0 +1,185 @@
+//! Serializes updates of one key.
+//!
+//! An update reads the stored object and writes the new one; no other update of the key may run in
+//! between. If the object is in memory, both happen without a pause and no lock is needed. If it
+//! is on disk, the key is locked during the read and further updates queue. An
+//! [`ingestion`](super::ingestion) locks its keys, too.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::TaskClass;
+use coronet_lsm::{CachedRead, Error};
+use coronet_probe::{Mark, mark};
+use coronet_ring::{KeyspaceId, PartitionId};
+
+use super::Store;
+use super::keyspaces::OpenKeyspace;
+use crate::node::NodeEnv;
+use crate::node::map::{Map, new_map};
+
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The stored object of a key, or why it cannot be read.
+type ObjectRead<'a> = Result<Option<&'a [u8]>, &'a Error>;
+
+/// Receives the engine key and the stored object. Returns the object that it wrote, or `None` if it
+/// wrote nothing. An empty object means that it deleted the key.
+///
+/// The store holds the updates that wait, so one that owned the store would keep it alive.
+pub(in crate::node::shard) type KeyUpdate<E> =
+    Box<dyn FnOnce(&Store<E>, &[u8], ObjectRead<'_>) -> Option<Vec<u8>>>;
+
+/// Keyspace and engine key.
+type LockKey = (KeyspaceId, Vec<u8>);
+
+/// The locked keys, with the updates that wait for the object.
+pub(super) struct KeyLocks<E: NodeEnv> {
+    queues: RefCell<Map<LockKey, VecDeque<KeyUpdate<E>>>>,
+    /// Reused for the stored object, which an update cannot borrow from the engine that it writes.
+    stored_copy: Cell<Vec<u8>>,
+}
+
+impl<E: NodeEnv> KeyLocks<E> {
+    pub(super) fn new() -> Self {
+        KeyLocks { queues: RefCell::new(new_map()), stored_copy: Cell::default() }
+    }
+
+    fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        let queues = self.queues.borrow();
+        !queues.is_empty() && queues.contains_key(&(keyspace, key.to_vec()))
+    }
+
+    /// Waits for the updates of a partition that are queued now.
+    async fn wait_for_updates(&self, env: &E, partition: PartitionId) {
+        let prefix = partition.0.to_be_bytes();
+        let mut locked: Vec<LockKey> = self
+            .queues
+            .borrow()
+            .keys()
+            .filter(|(_, key)| key.starts_with(&prefix))
+            .cloned()
+            .collect();
+        while !locked.is_empty() {
+            env.sleep(UNLOCK_POLL_INTERVAL).await;
+            locked.retain(|(keyspace, key)| self.is_locked(*keyspace, key));
+        }
+    }
+
+    /// Queues an update of a locked key; returns it if the key is not locked.
+    fn enqueue_update(
+        &self,
+        keyspace: KeyspaceId,
+        key: &[u8],
+        update: KeyUpdate<E>,
+    ) -> Result<(), KeyUpdate<E>> {
+        let mut queues = self.queues.borrow_mut();
+        if queues.is_empty() {
+            return Err(update);
+        }
+        match queues.get_mut(&(keyspace, key.to_vec())) {
+            Some(queue) => {
+                mark(Mark::KeyLocked);
+                queue.push_back(update);
+                Ok(())
+            }
+            None => Err(update),
+        }
+    }
+
+    fn lock_key(&self, key: LockKey, first: KeyUpdate<E>) {
+        self.queues.borrow_mut().insert(key, VecDeque::from([first]));
+    }
+
+    fn unlock_key(&self, key: &LockKey) -> VecDeque<KeyUpdate<E>> {
+        self.queues.borrow_mut().remove(key).unwrap_or_default()
+    }
+}
+
+impl<E: NodeEnv> Store<E> {
+    pub fn is_key_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.key_locks.is_locked(keyspace, key)
+            || self.ingestions.find_owner(keyspace, key).is_some()
+    }
+
+    /// Runs a [`KeyUpdate`] at once if the key is not locked and its object is in memory, else
+    /// later.
+    pub fn update_key(
+        self: &Rc<Self>,
+        keyspace: &OpenKeyspace<E>,
+        key: &[u8],
+        update: impl FnOnce(&Self, &[u8], ObjectRead<'_>) -> Option<Vec<u8>> + 'static,
+    ) {
+        if self.is_key_locked(keyspace.id, key) {
+            return self.update_after_read(keyspace, key, Box::new(update));
+        }
+        let mut copy = self.key_locks.stored_copy.take();
+        let read = keyspace
+            .tree
+            .get_latest_cached(key, |stored| stored.map(|object| object.clone_into(&mut copy)))
+            .map(|read| match read {
+                CachedRead::Done(stored) => Some(stored.is_some()),
+                CachedRead::NeedsIo(_) => None,
+            });
+        match read {
+            Ok(Some(is_stored)) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
+            Ok(None) => self.update_after_read(keyspace, key, Box::new(update)),
+            Err(error) => drop(update(self, key, Err(&error))),
+        }
+        self.key_locks.stored_copy.set(copy);
+    }
+
+    /// Runs an update once its object, which is locked or not in memory, was read.
+    pub fn update_after_read(
+        self: &Rc<Self>,
+        keyspace: &OpenKeyspace<E>,
+        key: &[u8],
+        update: KeyUpdate<E>,
+    ) {
+        if let Some(ingestion) = self.ingestions.find_owner(keyspace.id, key) {
+            ingestion.update_after_commit(self, key, update);
+        } else if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
+            self.lock_and_read(keyspace, key.to_vec(), update);
+        }
+    }
+
+    /// Locks a key, reads its object from disk and runs the updates queued during the read.
+    fn lock_and_read(
+        self: &Rc<Self>,
+        keyspace: &OpenKeyspace<E>,
+        key: Vec<u8>,
+        first: KeyUpdate<E>,
+    ) {
+        let lock_key = (keyspace.id, key);
+        self.key_locks.lock_key(lock_key.clone(), first);
+        let store = Rc::clone(self);
+        let tree = keyspace.tree.clone();
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            let read = tree.get_latest(&lock_key.1).await;
+            // The rest of the task does not await, so nothing else can write the key while the
+            // queue runs.
+            let queue = store.key_locks.unlock_key(&lock_key);
+            let (_, key) = lock_key;
+            match read {
+                Ok(mut stored) => {
+                    for update in queue {
+                        let written = update(&store, &key, Ok(stored.as_deref()));
+                        stored = written.or(stored).filter(|object| !object.is_empty());
+                    }
+                }
+                Err(error) => {
+                    for update in queue {
+                        update(&store, &key, Err(&error));
+                    }
+                }
+            }
+        });
+    }
+
+    /// Waits for the updates of a partition that are queued now.
+    pub async fn wait_for_updates(&self, partition: PartitionId) {
+        self.key_locks.wait_for_updates(self.context.env(), partition).await;
+    }
+}

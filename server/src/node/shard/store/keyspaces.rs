@@ -1,0 +1,307 @@
+//! The keyspaces that this core serves.
+//!
+//! Definitions come from the control core. Until a definition has arrived, the core refuses
+//! requests for the keyspace, because it cannot determine whether a key exists.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use coronet_lsm::env::TaskClass;
+use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, ScanOptions};
+use coronet_net::ErrorCode;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::resolve::Conflicts;
+use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::{Expiry, KeyspaceId, Replication};
+
+use super::feed::{FeedLogs, interrupt_feed, switch_off_feed};
+use super::incomplete::IncompletePartitions;
+use super::reader::TreeReader;
+use crate::node::keyspaces::{EngineSettings, read_quorums};
+use crate::node::map::{Map, new_map};
+use crate::node::message::DefinitionResult;
+use crate::node::shard::context::{Context, QuorumDefaults};
+use crate::node::shard::error::RequestError;
+use crate::node::{ControlMessage, NodeEnv};
+
+/// A keyspace and the LSM tree with its objects.
+pub(in crate::node::shard) struct OpenKeyspace<E: NodeEnv> {
+    pub id: KeyspaceId,
+    pub name: String,
+    pub tree: TreeReader<E>,
+    /// N of the definition; the topology may override it.
+    pub n: u8,
+    /// Default R and W; `None`: a majority of the replicas.
+    pub quorums: Option<(u8, u8)>,
+    pub conflicts: Conflicts,
+    pub settings: EngineSettings,
+    pub feed: Option<Rc<FeedLogs<E>>>,
+}
+
+impl<E: NodeEnv> OpenKeyspace<E> {
+    pub fn replication(&self) -> Replication {
+        Replication::new(self.id, self.n)
+    }
+
+    /// Whether the engine may have dropped an object because of its age or the size of the
+    /// keyspace. `expiry` is the expiry of a sibling of the object, if known.
+    pub(super) fn can_have_dropped(&self, expiry: Option<Expiry>, now: Millis) -> bool {
+        matches!(self.tree.policy(), CompactionPolicy::Fifo(_)) && !seeded(Bug::DropTakenForLoss)
+            || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))
+    }
+
+    pub fn quorum_defaults(&self) -> QuorumDefaults {
+        QuorumDefaults { n: self.n, quorums: self.quorums }
+    }
+}
+
+fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
+    coronet_lsm::KeyspaceId(id.0)
+}
+
+pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    engine: Engine<E>,
+    incomplete: Rc<IncompletePartitions<E>>,
+    /// The default keyspace is always open, and its requests need no hash lookup.
+    default: RefCell<Rc<OpenKeyspace<E>>>,
+    others: RefCell<Map<u32, Rc<OpenKeyspace<E>>>>,
+    dropped: RefCell<BTreeSet<KeyspaceId>>,
+    /// Definitions to apply, in the order of arrival.
+    queue: RefCell<VecDeque<KeyspaceDefinition>>,
+    is_applying: Cell<bool>,
+}
+
+impl<E: NodeEnv> Keyspaces<E> {
+    /// Opens the default keyspace, which has the configured N until it is defined; the others
+    /// follow with their definitions.
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        engine: Engine<E>,
+        incomplete: &Rc<IncompletePartitions<E>>,
+    ) -> coronet_lsm::Result<Self> {
+        let id = KeyspaceId::DEFAULT;
+        let tree = TreeReader::new(engine.keyspace(to_engine_id(id))?);
+        let n = context.config().replicas;
+        let conflicts = Conflicts::default();
+        let settings = EngineSettings::default();
+        let name = DEFAULT_NAME.to_owned();
+        let default =
+            OpenKeyspace { id, name, tree, n, quorums: None, conflicts, settings, feed: None };
+        Ok(Keyspaces {
+            context: Rc::clone(context),
+            engine,
+            incomplete: Rc::clone(incomplete),
+            default: RefCell::new(Rc::new(default)),
+            others: RefCell::new(new_map()),
+            dropped: RefCell::default(),
+            queue: RefCell::default(),
+            is_applying: Cell::new(false),
+        })
+    }
+
+    fn enqueue_definition(&self, definition: KeyspaceDefinition) {
+        self.update_default_keyspace(&definition);
+        self.queue.borrow_mut().push_back(definition);
+    }
+
+    fn pop_definition(&self) -> Option<KeyspaceDefinition> {
+        self.queue.borrow_mut().pop_front()
+    }
+
+    /// Applies N, quorums, conflict policy, time to live and feed of the default keyspace at once:
+    /// it is open from the start, and requests that arrive after the definition must follow it.
+    fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
+        if definition.id() != KeyspaceId::DEFAULT {
+            return;
+        }
+        let Ok(EngineSettings { ttl, feed_bytes, .. }) = EngineSettings::parse(&definition.options)
+        else {
+            return; // `apply_definition` reports the error
+        };
+        let mut default = self.default.borrow_mut();
+        *default = Rc::new(OpenKeyspace {
+            id: default.id,
+            name: default.name.clone(),
+            tree: default.tree.clone(),
+            n: definition.n,
+            quorums: Some(read_quorums(definition)),
+            conflicts: definition.conflicts,
+            settings: EngineSettings { ttl, feed_bytes, ..default.settings.clone() },
+            feed: default.feed.clone(),
+        });
+    }
+
+    pub fn get(&self, id: KeyspaceId) -> Option<Rc<OpenKeyspace<E>>> {
+        match id {
+            KeyspaceId::DEFAULT => Some(Rc::clone(&self.default.borrow())),
+            id => self.others.borrow().get(&id.0).map(Rc::clone),
+        }
+    }
+
+    /// Whether some definitions are not served yet.
+    pub fn is_applying(&self) -> bool {
+        self.is_applying.get()
+    }
+
+    pub fn all(&self) -> Vec<Rc<OpenKeyspace<E>>> {
+        let mut all = vec![Rc::clone(&self.default.borrow())];
+        all.extend(self.others.borrow().values().map(Rc::clone));
+        all
+    }
+
+    pub fn require_keyspace(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
+        self.get(id).ok_or_else(|| {
+            let text = match self.is_dropped(id) {
+                true => format!("the keyspace was dropped (id {id}): use another keyspace"),
+                false => format!(
+                    "this node has no keyspace with id {id}: create it, or retry if it is new"
+                ),
+            };
+            RequestError::new(ErrorCode::UnknownKeyspace, text)
+        })
+    }
+
+    pub fn is_dropped(&self, id: KeyspaceId) -> bool {
+        self.dropped.borrow().contains(&id)
+    }
+
+    /// Stops serving the keyspace, then deletes its data.
+    async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
+        self.others.borrow_mut().remove(&id.0);
+        self.dropped.borrow_mut().insert(id);
+        for tree in [id.feed_id(), id].map(to_engine_id) {
+            if self.engine.keyspaces().await.iter().any(|(known, _)| *known == tree) {
+                self.engine.drop_keyspace(tree).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates or alters the tree of a keyspace's objects.
+    async fn open_tree(
+        &self,
+        id: KeyspaceId,
+        settings: &EngineSettings,
+    ) -> coronet_lsm::Result<Keyspace<E>> {
+        let id = to_engine_id(id);
+        let present = self.engine.keyspaces().await.into_iter().find(|(known, _)| *known == id);
+        let with_settings = |options: KeyspaceOptions| KeyspaceOptions {
+            max_memtable_bytes: settings.memtable_bytes,
+            filter_bits_per_key: settings.filter_bits,
+            compression: settings.compression,
+            blob_threshold: settings.blob_threshold,
+            filter_prefix_bytes: settings.filter_prefix_bytes(),
+            ..options
+        };
+        match present {
+            None => {
+                let options = with_settings(KeyspaceOptions::default());
+                self.engine.create_keyspace(id, options).await?;
+            }
+            Some((_, options)) => {
+                let new_options = with_settings(options.clone());
+                if new_options != options {
+                    self.engine.alter_keyspace(id, new_options).await?;
+                }
+            }
+        }
+        let tree = self.engine.keyspace(id)?;
+        if let Some(policy) = &settings.policy
+            && tree.policy() != *policy
+        {
+            tree.set_policy(policy.clone()).await?;
+        }
+        Ok(tree)
+    }
+
+    /// Creates or alters the keyspace in the engine and serves it, or drops it. Idempotent.
+    async fn apply_definition(&self, definition: &KeyspaceDefinition) -> Result<(), String> {
+        let id = definition.id();
+        let to_text = |error: coronet_lsm::Error| error.to_string();
+        if definition.dropped {
+            return self.remove(id).await.map_err(to_text);
+        }
+        let settings = EngineSettings::parse(&definition.options)?;
+        let tree = self.open_tree(id, &settings).await.map_err(to_text)?;
+        let feed = match settings.feed_bytes {
+            Some(bytes) => {
+                let logs = FeedLogs::open(&self.context, &self.engine, &self.incomplete, id, bytes);
+                Some(Rc::new(logs.await.map_err(to_text)?))
+            }
+            None => None,
+        };
+        let has_feed = feed.is_some();
+        let keyspace = Rc::new(OpenKeyspace {
+            id,
+            name: definition.name.clone(),
+            tree: TreeReader::new(tree),
+            n: definition.n,
+            quorums: Some(read_quorums(definition)),
+            conflicts: definition.conflicts,
+            settings,
+            feed,
+        });
+        match keyspace.id {
+            KeyspaceId::DEFAULT => *self.default.borrow_mut() = keyspace,
+            id => drop(self.others.borrow_mut().insert(id.0, keyspace)),
+        }
+        if has_feed {
+            Ok(())
+        } else {
+            switch_off_feed(&self.context, &self.engine, id).await.map_err(to_text)
+        }
+    }
+
+    /// Applies a definition after those that arrived earlier, and reports the result. If none is
+    /// being applied, starts a task that calls `on_idle` when no definition is left.
+    pub fn define_keyspace(
+        self: &Rc<Self>,
+        definition: KeyspaceDefinition,
+        on_idle: impl FnOnce() + 'static,
+    ) {
+        self.enqueue_definition(definition);
+        if self.is_applying() {
+            return;
+        }
+        self.is_applying.set(true);
+        let keyspaces = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Background, async move {
+            while let Some(definition) = keyspaces.pop_definition() {
+                let error = keyspaces.apply_definition(&definition).await.err();
+                keyspaces.context.send_to_control(ControlMessage::KeyspaceDefined(
+                    DefinitionResult {
+                        core: keyspaces.context.me(),
+                        keyspace: definition.id(),
+                        version: definition.version,
+                        error,
+                    },
+                ));
+            }
+            keyspaces.is_applying.set(false);
+            on_idle();
+        });
+    }
+
+    /// Makes all positions in the feeds of all keyspaces too old.
+    pub fn interrupt_feeds(&self) -> coronet_lsm::Result<()> {
+        self.all()
+            .iter()
+            .try_for_each(|keyspace| interrupt_feed(&self.context, &self.engine, keyspace.id))
+    }
+
+    pub async fn has_objects(&self) -> coronet_lsm::Result<bool> {
+        let trees = self.engine.keyspaces().await;
+        let feeds: Vec<_> = trees.iter().map(|(id, _)| KeyspaceId(id.0).feed_id().0).collect();
+        for (id, _) in trees {
+            let is_internal =
+                (1..KeyspaceId::FIRST_NAMED.0).contains(&id.0) || feeds.contains(&id.0);
+            let all = ScanOptions { include_quarantined: true, ..ScanOptions::default() };
+            if !is_internal && self.engine.keyspace(id)?.scan(all).await?.entry().is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,325 @@
+//! The engine of a data core, and everything that changes together with an object.
+//!
+//! [`Store::write_object`] stores every object of a client or a replica. Its batch also has the sum
+//! of the leaf (`sums`), the entry of the `feed`, the candidate for collection (`garbage`), the
+//! hint (`hints`) and the expiry marker (`expiring`). The same step updates the `journal` for
+//! relays and the record of fallback copies (`leftovers`). The write then waits for its group
+//! commit (`commits`). Only the pages of transfers and rebuilds take another way (`ingestion`).
+//!
+//! Invariants: only this module writes to the engine; other components get the views of `reader`.
+//! Updates of one key run one after the other (`key_locks`). A dot is never issued twice (`dots`).
+//! A partition is marked `incomplete` before its damaged keys are dropped (`quarantine`).
+
+mod commits;
+mod dots;
+mod expiring;
+mod feed;
+mod garbage;
+mod hints;
+mod incomplete;
+mod ingestion;
+mod journal;
+mod key_locks;
+mod keyspaces;
+mod leftovers;
+pub(crate) mod legacy;
+mod quarantine;
+mod reader;
+mod sums;
+mod write;
+
+pub(super) use commits::{ClientAck, CommitWaiter, ReplicaWrite};
+pub(super) use dots::{KeyIssuer, WornKey, build_delta, is_worn};
+pub(super) use feed::{FeedLogs, Logging, decode_entry_key, encode_entry_key};
+pub(super) use garbage::{Candidate, FORGOTTEN_CYCLE, ForgottenRecords, build_cycle_range};
+pub(super) use hints::{HintLocation, decode_hint, encode_hint_key};
+pub(super) use incomplete::{KeySuspects, Marker, SuspectScope};
+pub(super) use key_locks::KeyUpdate;
+pub(super) use keyspaces::{Keyspaces, OpenKeyspace};
+pub(super) use leftovers::PartitionSet;
+pub(super) use reader::{
+    ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
+};
+pub(super) use sums::{ObjectWrite, compute_stored_sum};
+pub(super) use write::{BatchOptions, UncommittedWrite};
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_lsm::{Engine, WriteBatch};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::anti_entropy::leaves::LeafSums;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::region::message::KeyPage;
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{CoreId, Cycle, KeyspaceId, PartitionId};
+
+use crate::node::NodeEnv;
+use crate::node::monitor::CoreCondition;
+use crate::node::shard::context::Context;
+use crate::node::shard::engine_key::to_partition;
+use crate::node::transit::WaitingReads;
+use commits::CommitQueue;
+use dots::{Actors, CONFIRMATION_TIMEOUT, Dots};
+use expiring::ExpiringKeyspaces;
+use garbage::GarbageIndex;
+use hints::{HINTS, HintCounts, HintStore};
+use incomplete::{IncompletePartitions, delete_suspects};
+use ingestion::Ingestions;
+use journal::Journal;
+use key_locks::KeyLocks;
+use leftovers::Leftovers;
+use quarantine::Quarantine;
+
+/// Pause between two checks whether the writes in flight have become visible.
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A partition that is written without a pause for 5,000 polls (at least 5 s), or whose writes do
+/// not commit, is left for the next round.
+const MAX_COMMIT_POLLS: usize = 5000;
+
+pub(super) struct Store<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    engine: Engine<E>,
+    reader: EngineReader<E>,
+    engine_dir: PathBuf,
+    dots: Rc<Dots<E>>,
+    waiting_reads: WaitingReads<E>,
+    /// Reused, so that a write does not allocate.
+    batch: RefCell<WriteBatch>,
+    durable_commits: CommitQueue<CommitWaiter>,
+    buffered_commits: CommitQueue<CommitWaiter>,
+    key_locks: KeyLocks<E>,
+    ingestions: Ingestions<E>,
+    keyspaces: Rc<Keyspaces<E>>,
+    journal: Journal,
+    leftovers: Leftovers,
+    incomplete: Rc<IncompletePartitions<E>>,
+    quarantine: Quarantine<E>,
+    hints: HintStore<E>,
+    hint_counts: Rc<HintCounts<E>>,
+    garbage: Rc<GarbageIndex<E>>,
+    expiring: Rc<ExpiringKeyspaces>,
+}
+
+impl<E: NodeEnv> Store<E> {
+    /// Opens the engine in `dir`, which is created if it does not exist.
+    pub async fn open(context: &Rc<Context<E>>, dir: &Path) -> coronet_lsm::Result<Self> {
+        let env = context.env();
+        let config = context.config();
+        let engine = Engine::open(env.clone(), dir, config.engine.clone()).await?;
+        engine.keep_expired_for(CONFIRMATION_TIMEOUT);
+        // The keyspace of the hints is created last, so it shows that the engine has been in use.
+        let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
+        let own = context.own_partitions();
+        let actors = Actors::open(env.clone(), engine.clone(), config.incarnation, own.clone());
+        let actors = actors.await?;
+        let incomplete = IncompletePartitions::open(
+            engine.clone(),
+            own,
+            is_engine_lost,
+            config.incarnation.into(),
+        )
+        .await?;
+        let incomplete = Rc::new(incomplete);
+        let garbage = Rc::new(GarbageIndex::open(&engine).await?);
+        let expiring = Rc::new(ExpiringKeyspaces::default());
+        let hints = HintStore::open(engine.clone(), &expiring).await?;
+        let dots = Rc::new(Dots::new(context, &engine, &garbage, &expiring, actors));
+        let keyspaces = Rc::new(Keyspaces::new(context, engine.clone(), &incomplete)?);
+        let cores = usize::from(config.cores) + usize::from(config.control_cores);
+        Ok(Store {
+            context: Rc::clone(context),
+            reader: EngineReader::new(engine.clone()),
+            engine_dir: dir.to_owned(),
+            waiting_reads: WaitingReads::new(env.clone(), cores),
+            batch: RefCell::default(),
+            durable_commits: CommitQueue::default(),
+            buffered_commits: CommitQueue::default(),
+            key_locks: KeyLocks::new(),
+            ingestions: Ingestions::new(),
+            journal: Journal::default(),
+            leftovers: Leftovers::default(),
+            quarantine: Quarantine::new(context, &engine, &keyspaces, &incomplete, &garbage, &dots),
+            hint_counts: Rc::new(HintCounts::new(context, &engine)),
+            engine,
+            dots,
+            keyspaces,
+            incomplete,
+            hints,
+            garbage,
+            expiring,
+        })
+    }
+
+    /// Syncs the WAL and closes the engine.
+    pub async fn close(&self) -> coronet_lsm::Result<()> {
+        // A copy of the stopped node would issue the dots of the next start again. Version 1 takes
+        // that risk, because it limits a key to 256 actors.
+        if self.context.cluster_version() > ClusterVersion::FIRST {
+            self.dots.actors().give_up_incarnation();
+        }
+        let result = self.dots.actors().close_engine().await;
+        self.durable_commits.close();
+        self.buffered_commits.close();
+        result
+    }
+
+    /// `on_timeout` receives each waiter whose deadline has passed, and returns what still waits.
+    pub fn tick(&self, now: Nanos, on_timeout: impl Fn(CommitWaiter) -> Option<CommitWaiter>) {
+        for line in self.engine.take_incidents() {
+            self.context.env().log(&line);
+        }
+        for queue in [&self.durable_commits, &self.buffered_commits] {
+            queue.expire_waiters(now, &on_timeout);
+        }
+    }
+
+    pub fn context(&self) -> &Context<E> {
+        &self.context
+    }
+
+    pub fn engine(&self) -> &EngineReader<E> {
+        &self.reader
+    }
+
+    pub fn engine_dir(&self) -> &Path {
+        &self.engine_dir
+    }
+
+    pub fn keyspaces(&self) -> &Rc<Keyspaces<E>> {
+        &self.keyspaces
+    }
+
+    pub fn dots(&self) -> &Dots<E> {
+        &self.dots
+    }
+
+    pub fn garbage(&self) -> &GarbageIndex<E> {
+        &self.garbage
+    }
+
+    pub fn incomplete(&self) -> &IncompletePartitions<E> {
+        &self.incomplete
+    }
+
+    pub fn quarantine(&self) -> &Quarantine<E> {
+        &self.quarantine
+    }
+
+    pub fn hints(&self) -> &HintStore<E> {
+        &self.hints
+    }
+
+    pub fn hint_counts(&self) -> &Rc<HintCounts<E>> {
+        &self.hint_counts
+    }
+
+    pub fn leftovers(&self) -> &Leftovers {
+        &self.leftovers
+    }
+
+    /// Returns a stored object once it may be sent to the core `to`.
+    pub fn read_for_core(
+        &self,
+        tree: &TreeReader<E>,
+        key: &[u8],
+        to: CoreId,
+    ) -> impl Future<Output = coronet_lsm::Result<Option<Vec<u8>>>> {
+        self.waiting_reads.read(tree.writable(), key, to)
+    }
+
+    pub async fn load_suspects(
+        &self,
+        keyspace: KeyspaceId,
+        engine_key: &[u8],
+    ) -> coronet_lsm::Result<KeySuspects> {
+        let scope = self.incomplete.find_suspects(to_partition(engine_key));
+        KeySuspects::load(&self.engine, scope, keyspace, engine_key).await
+    }
+
+    /// Deletes the records of suspects while no partition is incomplete.
+    pub async fn delete_suspects(&self) -> coronet_lsm::Result<()> {
+        delete_suspects(self.context.env(), &self.engine, &self.incomplete).await
+    }
+
+    pub fn stop_journal(&self) {
+        self.journal.stop_recording();
+    }
+
+    /// Whether other replicas must serve reads in place of this one.
+    pub fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
+        self.incomplete.contains(partition)
+            && self.context.replica_sets().has_other_copies(partition, keyspace.replication())
+            && !seeded(Bug::EmptyReplicaAnswers)
+    }
+
+    pub fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {
+        match self.garbage.is_outdated(cycle) {
+            true => Err(ReplicaError::Outdated),
+            false => Ok(()),
+        }
+    }
+
+    pub fn read_journal(&self, cursor: &[u8]) -> Result<KeyPage, ReplicaError> {
+        let mut page = self.journal.read_page(self.context.env(), &self.engine, cursor)?;
+        for keyspace in self.keyspaces.all() {
+            if keyspace.settings.ttl.is_some() || self.expiring.contains(keyspace.id) {
+                page.expiring.push(keyspace.id);
+            }
+        }
+        Ok(page)
+    }
+
+    /// Waits until reads see all writes so far. Returns false after about 5 s.
+    pub async fn wait_for_commits(&self) -> bool {
+        let written = self.engine.last_seq();
+        for _ in 0..MAX_COMMIT_POLLS {
+            if self.engine.visible_seq() >= written || self.engine.check_writable().is_err() {
+                break;
+            }
+            self.context.env().sleep(COMMIT_POLL_INTERVAL).await;
+        }
+        self.engine.visible_seq() >= written
+    }
+
+    /// The sums at a moment at which all writes that they include are visible to scans. `None` if
+    /// there is no such moment within about 5 s.
+    pub async fn wait_for_settled_sums(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
+    ) -> Option<Box<LeafSums>> {
+        let mut sums = keyspace.leaf_sums(partition);
+        let mut written = self.engine.last_seq();
+        for _ in 0..MAX_COMMIT_POLLS {
+            if self.engine.visible_seq() >= written {
+                let now = keyspace.leaf_sums(partition);
+                if now == sums {
+                    return Some(sums);
+                }
+                sums = now;
+                written = self.engine.last_seq();
+            }
+            if self.context.is_draining() {
+                return None;
+            }
+            self.context.env().sleep(COMMIT_POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    pub fn assess_condition(&self) -> CoreCondition {
+        match self.engine.check_writable() {
+            Err(error) if error.is_disk_full() => CoreCondition::DiskFull,
+            Err(_) => CoreCondition::Failed,
+            Ok(()) if !self.context.has_placement() || self.keyspaces.is_applying() => {
+                CoreCondition::Starting
+            }
+            Ok(()) => CoreCondition::Serving,
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Writes and deletes objects, together with the records that depend on them.
+
+use std::rc::Rc;
+
+use coronet_lsm::env::Nanos;
+use coronet_lsm::{Commit, Millis, Result, Seq, SyncMode, WriteBatch};
+use coronet_net::Durability;
+use coronet_probe::{Bug, Mark, mark, seeded};
+use coronet_ring::anti_entropy::leaves::{LeafSums, leaf_of};
+use coronet_ring::collection::garbage::has_garbage;
+use coronet_ring::coordinate::message;
+use coronet_ring::feed::is_copy_logged;
+use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId, key_hash};
+
+use super::Store;
+use super::commits::{ClientAck, CommitQueue, CommitWaiter, ReplicaWrite};
+use super::feed::{Logging, stage_change};
+use super::garbage::{
+    CANDIDATES, Candidate, DueObject, ForgottenRecords, ObjectStamp, build_candidate_deletion,
+    build_record_range,
+};
+use super::hints::{HintLocation, HintValue, encode_hint_key};
+use super::keyspaces::OpenKeyspace;
+use super::sums::{ObjectWrite, compute_stored_sum};
+use crate::node::counters::count;
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_user_key};
+use crate::node::{NodeEnv, PartitionHint};
+
+/// What accompanies an object in its batch, and how the batch commits.
+#[derive(Clone, Copy)]
+pub(in crate::node::shard) struct BatchOptions {
+    pub logging: Logging,
+    /// The replica that missed the write.
+    pub hint_for: Option<NodeId>,
+    pub durability: Durability,
+}
+
+/// A write that the engine has applied. Queue its waiter before the next write.
+#[must_use]
+pub(in crate::node::shard) struct UncommittedWrite {
+    commit: Commit,
+    sync_mode: SyncMode,
+    hint: Option<HintLocation>,
+}
+
+impl<E: NodeEnv> Store<E> {
+    /// Stores an object and its records in one batch. The caller has read the replaced object
+    /// without an await since, or runs as an update of [`Store::update_key`].
+    #[inline]
+    pub fn write_object(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        write: ObjectWrite<'_>,
+        options: BatchOptions,
+    ) -> Result<UncommittedWrite> {
+        let ObjectWrite { key, bytes: object, .. } = write;
+        let batch = &mut *self.batch.borrow_mut();
+        batch.clear();
+        if options.logging == Logging::Logged {
+            stage_change(batch, keyspace, key, object)?;
+        }
+        let expiry = self.stage_object(batch, keyspace, write);
+        let hint = options.hint_for.and_then(|target| {
+            let value = self.hint_counts.charge_hint(target, keyspace, key, object);
+            self.hints.put(batch, &encode_hint_key(target, keyspace.id, key), value, expiry)
+        });
+        if hint.is_some() {
+            self.leftovers.spare_object(keyspace.id, key);
+        }
+        let sync_mode = to_sync_mode(options.durability);
+        let commit = keyspace.tree.writable().write(batch, sync_mode)?;
+        Ok(UncommittedWrite { commit, sync_mode, hint })
+    }
+
+    /// Queues the reply to a client for the commit of its write.
+    #[inline]
+    pub fn queue_client_ack(&self, write: UncommittedWrite, deadline: Nanos, ack: ClientAck) {
+        self.commit_queue(write.sync_mode).push(write.commit, deadline, CommitWaiter::Client(ack));
+    }
+
+    /// Queues the response to a coordinator for the commit of its write.
+    #[inline]
+    pub fn queue_response(&self, write: UncommittedWrite, rpc_id: u64) {
+        let deadline = self.compute_commit_deadline();
+        let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: write.hint });
+        self.commit_queue(write.sync_mode).push(write.commit, deadline, waiter);
+    }
+
+    /// Reports the commits of one sync mode in order, until the store is closed.
+    pub async fn run_commits(
+        &self,
+        sync_mode: SyncMode,
+        on_commit: impl FnMut(CommitWaiter, Result<Seq>),
+    ) {
+        self.commit_queue(sync_mode).run(on_commit).await;
+    }
+
+    fn compute_commit_deadline(&self) -> Nanos {
+        self.context.env().now().after(self.context.live().commit_timeout)
+    }
+
+    fn commit_queue(&self, sync_mode: SyncMode) -> &CommitQueue<CommitWaiter> {
+        match sync_mode {
+            SyncMode::Durable => &self.durable_commits,
+            SyncMode::Buffered => &self.buffered_commits,
+        }
+    }
+
+    /// Adds an object to a batch, with its part of the sums and its candidate for collection.
+    ///
+    /// Returns the expiry. It depends on the object, not on this node's clock or settings, so all
+    /// replicas drop the object at the same time, and none restores it on another one.
+    fn stage_object(
+        &self,
+        batch: &mut WriteBatch,
+        keyspace: &OpenKeyspace<E>,
+        write: ObjectWrite<'_>,
+    ) -> Option<Millis> {
+        let ObjectWrite { key, bytes, .. } = write;
+        let object = ObjectRef::decode(bytes).unwrap_or_default();
+        let expiry = keyspace.stage_entry(batch, write, &object);
+        if self.needs_expiry_marker(keyspace, &object) {
+            self.expiring.record_write(batch, keyspace.id, key);
+        }
+        if !bytes.is_empty() && has_garbage(&object) {
+            let stamp =
+                ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
+            self.garbage.record_candidate(batch, keyspace.id, key, stamp);
+        }
+        self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
+        self.record_fallback_copy(keyspace, key);
+        if object.is_deleted() {
+            batch.accept_when_full();
+        }
+        expiry
+    }
+
+    /// A value that expires is in no sum, even if its object lasts.
+    pub(super) fn needs_expiry_marker(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        object: &ObjectRef<'_>,
+    ) -> bool {
+        object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER)
+            && keyspace.settings.ttl.is_none()
+            && !self.expiring.contains(keyspace.id)
+    }
+
+    /// Decides whether a merge that changes this node's copy appears in the feed. `written` is the
+    /// newest write of the incoming copy.
+    pub fn choose_logging(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        engine_key: &[u8],
+        written: Hlc,
+    ) -> Logging {
+        if keyspace.settings.feed_bytes.is_none() || seeded(Bug::FeedOmitsMerges) {
+            return Logging::Skipped;
+        }
+        let leaf = to_leaf(engine_key);
+        let is_logged = is_copy_logged(written, self.garbage.horizon().stable_point)
+            || self.context.is_replica(leaf, keyspace.replication())
+                && !self.is_incomplete(leaf.partition, keyspace);
+        if is_logged { Logging::Logged } else { Logging::Skipped }
+    }
+
+    pub async fn delete_forgotten_records(&self, partition: PartitionId) -> Result<()> {
+        self.garbage.reset_forgotten_count(partition);
+        let mut range = build_record_range(partition);
+        while let Some(page) = self.garbage.read_page(&mut range).await? {
+            let mut batch = WriteBatch::new();
+            batch.in_keyspace(CANDIDATES);
+            batch.accept_when_full();
+            page.iter().for_each(|record| batch.delete(&record.encode_index_key()));
+            self.engine.write(&batch, SyncMode::Buffered)?.await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the written object, as a key update does. After an error the candidate stays.
+    pub fn collect_object(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        candidate: &Candidate,
+        entry: StoredEntry<'_>,
+        records: Option<&mut ForgottenRecords>,
+    ) -> Option<Vec<u8>> {
+        let StoredEntry { key, stored } = entry;
+        let mut batch = build_candidate_deletion(candidate);
+        let due = stored.and_then(|bytes| {
+            Some(DueObject {
+                candidate,
+                engine_key: key,
+                bytes,
+                object: ObjectRef::decode(bytes).ok()?,
+            })
+        });
+        let stripped = due.as_ref().and_then(|due| {
+            due.strip(&self.garbage, &mut batch, records.is_some(), self.engine.wall_micros())
+        });
+        let Some((DueObject { bytes: stored, object, .. }, stripped)) = due.zip(stripped) else {
+            self.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
+            return None;
+        };
+        if let Some(records) = records {
+            records.record_object(&mut batch, candidate, &object);
+        }
+        let stored_sum = compute_stored_sum(key, Some(stored));
+        self.stage_object(&mut batch, keyspace, ObjectWrite { key, bytes: &stripped, stored_sum });
+        keyspace.tree.writable().write(&batch, SyncMode::Buffered).map(drop).ok()?;
+        self.garbage
+            .forget_dots(object.context().highest(self.dots.actors().get(candidate.partition)));
+        mark(Mark::GarbageCollected);
+        count(&self.context.counters().keys_collected);
+        Some(stripped)
+    }
+
+    /// Leaves the object of the candidate as it is.
+    pub fn delete_candidate(&self, candidate: &Candidate) -> Result<()> {
+        self.engine.write(&build_candidate_deletion(candidate), SyncMode::Buffered).map(drop)
+    }
+
+    pub fn put_partition_hint(&self, rpc_id: u64, hint: PartitionHint) -> Result<()> {
+        let engine_key = hint.partition.0.to_be_bytes();
+        let value = HintValue::new(&engine_key, 0, self.engine.wall_micros());
+        let mut batch = WriteBatch::new();
+        let key = encode_hint_key(hint.target, hint.keyspace, &engine_key);
+        let location = self.hints.put(&mut batch, &key, value, None);
+        let commit = self.engine.write(&batch, SyncMode::Durable)?;
+        self.hints.partition_hints().record_write(hint, self.engine.last_seq());
+        let write = UncommittedWrite { commit, sync_mode: SyncMode::Durable, hint: location };
+        self.queue_response(write, rpc_id);
+        Ok(())
+    }
+
+    /// Called for every object that is written.
+    pub(super) fn record_fallback_copy(&self, keyspace: &OpenKeyspace<E>, engine_key: &[u8]) {
+        if self.context.replica_sets().splits() == 0 {
+            return;
+        }
+        let leaf = to_leaf(engine_key);
+        if !self.context.is_replica(leaf, keyspace.replication()) {
+            self.leftovers.record_copy(keyspace.id, leaf.partition);
+        }
+    }
+
+    /// Deletes a leftover under its lock, and adds the result to the page.
+    pub fn delete_leftover(self: &Rc<Self>, keyspace: &Rc<OpenKeyspace<E>>, key: Vec<u8>) {
+        let tree = keyspace.tree.writable().clone();
+        self.update_key(keyspace, &key, move |store, key, stored| {
+            let mut page = store.leftovers.borrow_page();
+            let page = page.as_mut()?;
+            let result = match stored {
+                Ok(Some(object)) if !page.spared.contains(key) => {
+                    store.delete_object(&tree, page.partition, key, object).map(Some)
+                }
+                Ok(_) => Ok(None),
+                Err(error) => Err(error.clone()),
+            };
+            let is_deleted = matches!(result, Ok(Some(_)));
+            page.results.push(result);
+            is_deleted.then(Vec::new)
+        });
+    }
+
+    fn delete_object(
+        &self,
+        tree: &coronet_lsm::Keyspace<E>,
+        partition: PartitionId,
+        key: &[u8],
+        object: &[u8],
+    ) -> Result<Commit> {
+        // The next dot of an actor covers its earlier ones, so it would replace the forgotten
+        // writes.
+        if has_dot_of(object, self.dots.actors().get(partition)) {
+            self.dots.actors().retire(partition);
+        }
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(tree.id());
+        batch.accept_when_full();
+        batch.delete(key);
+        let leaf = leaf_of(key_hash(to_user_key(key)));
+        batch.add(partition.0, leaf, compute_stored_sum(key, Some(object)).wrapping_neg());
+        let commit = tree.write(&batch, SyncMode::Durable)?;
+        mark(Mark::LeftoverDeleted);
+        count(&self.context.counters().leftovers_deleted);
+        Ok(commit)
+    }
+
+    /// Adds the difference between `counted` and `stored` to the sums of a partition.
+    pub fn adjust_sums(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
+        stored: &LeafSums,
+        counted: &LeafSums,
+    ) -> Result<Commit> {
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(keyspace.tree.id());
+        for (leaf, (counted, stored)) in (0..=u8::MAX).zip(counted.iter().zip(stored.iter())) {
+            if counted != stored {
+                batch.add(partition.0, leaf, counted.wrapping_sub(*stored));
+            }
+        }
+        keyspace.tree.writable().write(&batch, SyncMode::Buffered)
+    }
+}
+
+fn has_dot_of(object: &[u8], actor: Actor) -> bool {
+    ObjectRef::decode(object).is_ok_and(|object| object.context().highest(actor) > 0)
+}
+
+fn to_sync_mode(durability: Durability) -> SyncMode {
+    match durability {
+        Durability::Durable => SyncMode::Durable,
+        Durability::Buffered => SyncMode::Buffered,
+    }
+}
