@@ -42,3 +42,7 @@ mod sums_crash;
 mod table;
 mod tree_size;
 mod ttl;
+
+/// That of the programs: simulated disks and networks allocate for every operation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

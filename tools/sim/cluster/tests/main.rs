@@ -12,3 +12,7 @@ mod losses;
 mod node;
 mod parallel;
 mod seeded;
+
+/// That of the programs: simulated disks and networks allocate for every operation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
