@@ -26,6 +26,19 @@ impl ConnKind {
     }
 }
 
+/// What the shell must do with a connection after it has taken the output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OutputState {
+    /// Close the connection once the output is sent.
+    pub close_after: bool,
+    /// Read no more from the socket until a later state allows it.
+    pub paused: bool,
+    /// Move the connection to this core: stop reading, pass what still arrives to
+    /// `Shard::receive`, then move the socket together with the bytes of `Shard::release`. The
+    /// new core gets them through `connect` and `receive`.
+    pub hand_over: Option<CoreId>,
+}
+
 /// The environment of one core of a node. All cores of a node share the origin of [`Env::now`], so
 /// that deadlines can travel between them.
 pub trait NodeEnv: Env {

@@ -47,7 +47,7 @@ pub use control::Control;
 pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
-pub use env::{ConnKind, NodeEnv};
+pub use env::{ConnKind, NodeEnv, OutputState};
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,
@@ -58,7 +58,7 @@ pub use message::{
 use monitor::CpuSample;
 pub use monitor::{CoreCondition, CoreReport, RequestTag};
 pub use replica_sets::{MemberView, PlacementView};
-pub use shard::{Limits, OpenError, OutputState, Shard, ShardConfig};
+pub use shard::{Limits, OpenError, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;
 

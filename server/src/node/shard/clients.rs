@@ -3,7 +3,7 @@
 use coronet_net::front_end::FrontEndProtocol;
 
 use super::Shard;
-use super::intake::OutputState;
+use crate::node::OutputState;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, NodeEnv};
 

@@ -54,8 +54,8 @@ mod request;
 mod requests;
 mod store;
 
+pub use crate::node::OutputState;
 pub use config::{Limits, ShardConfig};
-pub use intake::OutputState;
 pub(crate) use store::legacy;
 
 pub use crate::legacy::paths::node_shard::*;

@@ -18,7 +18,6 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::FrontEndProtocol;
-use coronet_ring::CoreId;
 
 use crate::node::access::ClientOrigin;
 use crate::node::counters::{add, count};
@@ -27,20 +26,7 @@ use crate::node::shard::connections::{Connection, Connections};
 use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
-use crate::node::{ConnId, NodeEnv};
-
-/// What the shell must do with a connection after it has taken the output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct OutputState {
-    /// Close the connection once the output is sent.
-    pub close_after: bool,
-    /// Read no more from the socket until a later state allows it.
-    pub paused: bool,
-    /// Move the connection to this core: stop reading, pass what still arrives to
-    /// `Shard::receive`, then move the socket together with the bytes of `Shard::release`. The
-    /// new core gets them through `connect` and `receive`.
-    pub hand_over: Option<CoreId>,
-}
+use crate::node::{ConnId, NodeEnv, OutputState};
 
 pub(super) struct Intake<E: NodeEnv> {
     context: Rc<Context<E>>,

@@ -1,7 +1,7 @@
 //! Deletes leftovers: objects of partitions that this node does not serve.
 //!
 //! An object with a hint stays, because it may be the only copy of a write. The control core
-//! decides when to delete, and remembers that it was done (`cluster::cleanup`).
+//! decides when to delete, and remembers that it was done (`cluster::repair::cleanup`).
 //!
 //! In a split partition, leftovers lie between the keys that this node serves, and finding them
 //! reads all leaf maps. So a cycle of garbage collection searches such a partition only if a
