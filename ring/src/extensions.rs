@@ -25,6 +25,7 @@ pub enum ExtensionError {
 }
 
 /// Passes each of `count` extensions to `read`, which returns whether it knows the type.
+#[inline]
 pub fn read<'a>(
     reader: &mut Reader<'a>,
     count: u8,
@@ -61,9 +62,8 @@ impl<'a> ExtensionWriter<'a> {
 
     pub fn push(&mut self, kind: u8, write_body: impl FnOnce(&mut Vec<u8>)) {
         self.into[self.count_at] += 1;
-        self.into.push(kind);
-        let start = self.into.len();
-        self.into.extend_from_slice(&[0; 4]);
+        self.into.extend_from_slice(&[kind, 0, 0, 0, 0]);
+        let start = self.into.len() - 4;
         write_body(self.into);
         let len = (self.into.len() - start - 4) as u32; // objects and messages are far below 4 GiB
         self.into[start..start + 4].copy_from_slice(&len.to_le_bytes());

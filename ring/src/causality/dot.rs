@@ -18,13 +18,20 @@ impl Dot {
         Self { actor: actor.into(), counter }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(Self { actor: Actor(reader.u64()?), counter: reader.u64()? })
+    #[inline]
+    pub(crate) fn from_bytes(bytes: &[u8; DOT_BYTES]) -> Self {
+        let both = u128::from_le_bytes(*bytes);
+        Self { actor: Actor(both as u64), counter: (both >> 64) as u64 }
     }
 
+    #[inline]
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        reader.array().map(|bytes| Self::from_bytes(&bytes))
+    }
+
+    #[inline]
     pub(crate) fn write(self, into: &mut Vec<u8>) {
-        into.extend_from_slice(&self.actor.0.to_le_bytes());
-        into.extend_from_slice(&self.counter.to_le_bytes());
+        into.extend_from_slice([self.actor.0, self.counter].map(u64::to_le_bytes).as_flattened());
     }
 }
 

@@ -34,17 +34,26 @@ pub fn merge(
     into: &mut Vec<u8>,
 ) -> Result<MergeOutcome, ObjectError> {
     let theirs = ObjectRef::decode(incoming)?;
-    let Some(local) = local else {
+    merge_decoded(local.map(ObjectRef::decode).transpose()?.as_ref(), &theirs, into)
+}
+
+/// [`merge`] for a caller that needs the decoded objects, too.
+pub fn merge_decoded(
+    ours: Option<&ObjectRef<'_>>,
+    theirs: &ObjectRef<'_>,
+    into: &mut Vec<u8>,
+) -> Result<MergeOutcome, ObjectError> {
+    let incoming = theirs.as_bytes();
+    let Some(ours) = ours else {
         into.extend_from_slice(incoming);
         return Ok(MergeOutcome::Replaced);
     };
+    let local = ours.as_bytes();
     if local == incoming {
         return Ok(MergeOutcome::Unchanged);
     }
-    let ours = ObjectRef::decode(local)?;
     let start = into.len();
-    into.reserve(incoming.len());
-    merge_objects(&ours, &theirs, into)?;
+    merge_objects(ours, theirs, into)?;
     if into[start..] == *local {
         into.truncate(start);
         return Ok(MergeOutcome::Unchanged);

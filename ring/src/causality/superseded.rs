@@ -59,6 +59,8 @@ const EXTENSION_DROPPED: u8 = 5;
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
 const FLAG_LATER: u8 = 1;
+/// The headers of four extensions, two times and the mask.
+const MAX_FIXED_BYTES: usize = 4 * 5 + 2 * 8 + 1;
 
 /// A write of which no sibling is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -276,6 +278,7 @@ impl SupersededWrites {
     }
 
     /// Validates an extension of an object; `false` if its type is unknown.
+    #[inline]
     pub(super) fn validate(kind: u8, body: &[u8]) -> Result<bool, ExtensionError> {
         let is_valid = match kind {
             EXTENSION_TOKENS => {
@@ -311,13 +314,16 @@ impl SupersededWrites {
         }
     }
 
+    /// Enough for the extensions of most objects: they have no pinned tokens.
+    pub(super) fn estimate_bytes(&self) -> usize {
+        self.tokens.len() * ENTRY_BYTES + MAX_FIXED_BYTES
+    }
+
     pub(super) fn write(&self, mut extensions: ExtensionWriter<'_>) {
         if !self.tokens.is_empty() {
             extensions.push(EXTENSION_TOKENS, |into| {
                 for token in &self.tokens {
-                    into.extend_from_slice(&token.written.0.to_le_bytes());
-                    into.extend_from_slice(&token.hash.to_le_bytes());
-                    into.push(if token.end == End::ByLater { FLAG_LATER } else { 0 });
+                    into.extend_from_slice(&encode_token(token));
                 }
             });
         }
@@ -340,6 +346,14 @@ fn write_nonzero(extensions: &mut ExtensionWriter<'_>, kind: u8, number: u64) {
 }
 
 #[inline]
+fn encode_token(token: &SupersededToken) -> [u8; ENTRY_BYTES] {
+    let mut entry = [0; ENTRY_BYTES];
+    entry[..8].copy_from_slice(&token.written.0.to_le_bytes());
+    entry[8..16].copy_from_slice(&token.hash.to_le_bytes());
+    entry[16] = if token.end == End::ByLater { FLAG_LATER } else { 0 };
+    entry
+}
+
 fn read_token(entry: &[u8; ENTRY_BYTES]) -> SupersededToken {
     let (numbers, flags) = entry.as_chunks::<8>();
     SupersededToken {

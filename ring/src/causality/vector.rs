@@ -56,8 +56,14 @@ impl VersionVector {
     }
 
     pub fn merge(&mut self, other: &VersionVector) {
-        for entry in &other.entries {
-            self.observe(*entry);
+        for (at, entry) in other.entries.iter().enumerate() {
+            // Most copies of a key have the same actors, which saves the search.
+            match self.entries.get_mut(at) {
+                Some(own) if own.actor == entry.actor => {
+                    own.counter = own.counter.max(entry.counter)
+                }
+                _ => self.observe(*entry),
+            }
         }
     }
 

@@ -82,6 +82,9 @@ impl<'a> Preface<'a> {
         }
         write_string(&note, &mut bytes);
         let count = u8::try_from(self.copies.len()).unwrap_or(u8::MAX);
+        bytes.reserve(
+            1 + self.copies.iter().map(|copy| 4 + copy.len()).sum::<usize>() + context.len(),
+        );
         bytes.push(count);
         self.copies.iter().take(count.into()).for_each(|copy| write_string(copy, &mut bytes));
         bytes.extend_from_slice(context);

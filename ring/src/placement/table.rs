@@ -1,7 +1,6 @@
 //! The placement table: for each partition its nodes, in order of preference.
 
-use std::collections::BTreeSet;
-
+use smallvec::SmallVec;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -176,9 +175,8 @@ impl PlacementTable {
     /// preference list, then every other node with a weight, those on racks without a replica
     /// before the others. A split does not change them, so reads still find the hinted copies.
     pub fn rank_fallbacks(&self, subpartition: Subpartition, n: u8) -> Vec<NodeId> {
-        let listed: Vec<_> = self.list(subpartition).collect();
+        let listed: SmallVec<[_; 8]> = self.list(subpartition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
-        let racks: BTreeSet<&str> = replicas.iter().map(|node| node.rack.as_str()).collect();
         let mut others: Vec<_> = self
             .nodes
             .iter()
@@ -188,7 +186,7 @@ impl PlacementTable {
                 let rest = listed_at.unwrap_or(usize::MAX);
                 (
                     rest,
-                    racks.contains(node.rack.as_str()),
+                    replicas.iter().any(|replica| replica.rack == node.rack),
                     hash_tie_breaker(subpartition.partition.0, node.id),
                     node.id,
                 )

@@ -41,6 +41,7 @@ use super::superseded::SupersededWrites;
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
+use crate::ids::Actor;
 use crate::legacy::describe_version;
 
 const VERSION: u8 = 3;
@@ -118,12 +119,14 @@ pub struct SiblingRef<'a> {
 pub(super) type SiblingList<'a> = SmallVec<[SiblingRef<'a>; 2]>;
 
 impl<'a> SiblingRef<'a> {
-    #[inline]
+    // Most callers use two or three fields.
+    #[inline(always)]
     fn read(reader: &mut Reader<'a>) -> Option<Self> {
-        let dot = Dot::read(reader)?;
-        let hlc = Hlc(reader.u64()?);
-        let flags = reader.u8()?;
-        let len = usize::try_from(reader.u32()?).ok()?;
+        let mut header = Reader::new(reader.take(SIBLING_HEADER_BYTES)?);
+        let dot = Dot::read(&mut header)?;
+        let hlc = Hlc(header.u64()?);
+        let flags = header.u8()?;
+        let len = usize::try_from(header.u32()?).ok()?;
         let token = match flags & FLAG_TOKEN {
             0 => None,
             _ => reader.take(16)?.first_chunk::<16>(),
@@ -195,6 +198,7 @@ impl<'a> SiblingRef<'a> {
 /// never written.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ObjectRef<'a> {
+    bytes: &'a [u8],
     vector: &'a [u8],
     dots: &'a [u8],
     siblings: &'a [u8],
@@ -234,7 +238,12 @@ impl<'a> ObjectRef<'a> {
         if !reader.is_empty() {
             return Err(ObjectError::Length);
         }
-        Ok(Self { vector, dots, siblings, count, extensions, extension_count })
+        Ok(Self { bytes, vector, dots, siblings, count, extensions, extension_count })
+    }
+
+    /// The encoded object; empty for a key that was never written.
+    pub fn as_bytes(&self) -> &'a [u8] {
+        self.bytes
     }
 
     /// Number of siblings, tombstones included.
@@ -253,8 +262,10 @@ impl<'a> ObjectRef<'a> {
 
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
     /// repeated, and all are returned.
+    #[inline]
     pub fn current(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
-        let shows_repeated = self.siblings().all(|it| it.repeated || it.is_touch_marker());
+        let shows_repeated =
+            self.count == 1 || self.siblings().all(|it| it.repeated || it.is_touch_marker());
         self.siblings().filter(move |sibling| shows_repeated || !sibling.repeated)
     }
 
@@ -274,14 +285,18 @@ impl<'a> ObjectRef<'a> {
 
     /// The version vector's entries, ascending by actor.
     pub fn vector_entries(&self) -> impl Iterator<Item = Dot> + use<'a> {
-        let mut reader = Reader::new(self.vector);
-        std::iter::from_fn(move || Dot::read(&mut reader))
+        self.vector.as_chunks().0.iter().map(Dot::from_bytes)
     }
 
     /// The single dots beyond the vector, ascending.
     pub fn dot_entries(&self) -> impl Iterator<Item = Dot> + use<'a> {
-        let mut reader = Reader::new(self.dots);
-        std::iter::from_fn(move || Dot::read(&mut reader))
+        self.dots.as_chunks().0.iter().map(Dot::from_bytes)
+    }
+
+    /// Like [`CausalContext::highest`], without building the context.
+    pub fn highest(&self, actor: Actor) -> u64 {
+        let dots = self.vector_entries().chain(self.dot_entries());
+        dots.filter(|dot| dot.actor == actor).fold(0, |highest, dot| highest.max(dot.counter))
     }
 
     /// All writes that the object has seen, including those of its siblings.
@@ -434,13 +449,16 @@ pub fn encode(
         return Err(ObjectError::TooLarge { siblings, vector, dots, value });
     }
     let bytes = siblings.iter().map(SiblingRef::max_encoded_len).sum::<usize>();
-    into.reserve(HEADER_BYTES + (vector.len() + dots.len()) * DOT_BYTES + bytes);
+    into.reserve(
+        HEADER_BYTES
+            + (vector.len() + dots.len()) * DOT_BYTES
+            + bytes
+            + superseded.estimate_bytes(),
+    );
     let start = into.len();
-    into.extend_from_slice(&[VERSION, 0]);
     // The casts are safe: the counts are checked above.
-    into.extend_from_slice(&(siblings.len() as u16).to_le_bytes());
-    into.extend_from_slice(&(vector.len() as u16).to_le_bytes());
-    into.extend_from_slice(&(dots.len() as u16).to_le_bytes());
+    let header = [VERSION.into(), siblings.len() as u16, vector.len() as u16, dots.len() as u16];
+    into.extend_from_slice(header.map(u16::to_le_bytes).as_flattened());
     vector.iter().chain(dots).for_each(|entry| entry.write(into));
     siblings.iter().for_each(|sibling| sibling.write(into));
     superseded.write(ExtensionWriter::new(into, start + EXTENSIONS_AT));

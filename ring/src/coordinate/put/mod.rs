@@ -442,10 +442,10 @@ impl PutCoordinator {
     }
 
     fn is_quorum(&self, is_counted: impl Fn(SlotState) -> bool) -> bool {
-        let acks = self.slots.count_serving(&is_counted);
         let required = self.required - usize::from(seeded(Bug::AckOneShort));
-        usize::from(acks.acknowledgments) >= required
-            && acks.racks >= self.options.min_racks
+        let min_racks = self.options.min_racks;
+        self.slots.count_serving_nodes(&is_counted) >= required.max(min_racks.into())
+            && (min_racks <= 1 || self.slots.count_serving(&is_counted).racks >= min_racks)
             && self.is_moving_quorum(is_counted)
     }
 

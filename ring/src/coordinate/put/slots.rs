@@ -204,6 +204,16 @@ impl WriteSlots {
         AckSummary::count(slots.map(|slot| (slot.assigned, slot.hint_for().is_some())))
     }
 
+    /// The nodes of [`Self::count_serving`], without the cost of its racks.
+    pub(super) fn count_serving_nodes(&self, is_counted: impl Fn(SlotState) -> bool) -> usize {
+        let counts = |slot: &ReplicaSlot| slot.is_serving && is_counted(slot.state);
+        let counted = self.slots.iter().enumerate().filter(|(_, slot)| counts(slot));
+        let distinct = counted.filter(|(at, slot)| {
+            !self.slots[..*at].iter().any(|it| it.assigned.node == slot.assigned.node && counts(it))
+        });
+        distinct.count()
+    }
+
     /// Counts the second set of a partition that moves. In a sloppy quorum, an unreachable replica
     /// that has yet to fetch its data counts, too: a hint waits for it.
     pub(super) fn count_moving(&self, is_counted: impl Fn(SlotState) -> bool) -> usize {

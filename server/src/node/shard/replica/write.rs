@@ -7,11 +7,12 @@ pub(super) use take_over::start_take_over;
 use std::rc::Rc;
 
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::collection::garbage::drop_ghosts;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::coordinate::preface::build_report;
-use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, merge};
+use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef};
 
 use crate::node::counters::{Counters, count};
 use crate::node::shard::context::Context;
@@ -101,7 +102,9 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         let latest = incoming_object.latest_hlc();
         self.store.dots().observe_timestamp(latest);
         let mut object = Vec::new();
-        let merged = merge(stored, incoming, &mut object).map_err(|_| ReplicaError::Corrupt)?;
+        let own = stored.map(ObjectRef::decode).transpose().map_err(|_| ReplicaError::Corrupt)?;
+        let merged = merge_decoded(own.as_ref(), &incoming_object, &mut object)
+            .map_err(|_| ReplicaError::Corrupt)?;
         if seeded(Bug::MergeOverwrites) {
             object.clear();
             object.extend_from_slice(incoming);
@@ -109,9 +112,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             object.extend_from_slice(stored.unwrap_or_default());
         } else {
             let keyspace = &self.options.keyspace;
-            let seen = incoming_object.context();
-            let entry = StoredEntry { key, stored };
-            self.store.dots().detect_lost_writes(keyspace, entry, &seen, Some(&incoming_object));
+            self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &incoming_object);
         }
         if is_worn(&object) {
             let worn_key =
@@ -126,14 +127,18 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             self.report_copy(key, &incoming_object, &object)?;
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
-        let replaced = if is_forgotten { Some(&object[..]) } else { stored };
+        let replaced = if is_forgotten { ObjectRef::decode(&object).ok() } else { own };
+        let mut write = ObjectWrite::replace_decoded(key, &object, replaced.as_ref());
+        if merged == MergeOutcome::Replaced && !is_worn(incoming) {
+            write.decoded = Some(&incoming_object);
+        }
         let logging = match merged == MergeOutcome::Unchanged {
             true => Logging::Skipped,
             // Nothing tells the time of a touch.
             false if is_touched(&incoming_object) => Logging::Logged,
             false => self.store.choose_logging(&self.options.keyspace, key, latest),
         };
-        self.store_copy(ObjectWrite::new(key, &object, replaced), logging)?;
+        self.store_copy(write, logging)?;
         Ok(object)
     }
 

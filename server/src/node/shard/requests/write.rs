@@ -347,6 +347,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     #[inline]
     fn store_object(&self, scratch: &Scratch) -> coronet_lsm::Result<UncommittedWrite> {
         let write = ObjectWrite {
+            decoded: None,
             key: &scratch.key,
             bytes: &scratch.object,
             stored_sum: scratch.stored_sum,

@@ -19,6 +19,8 @@ pub(in crate::node::shard) struct ObjectWrite<'a> {
     pub bytes: &'a [u8],
     /// The result of [`compute_stored_sum`] for the replaced object.
     pub stored_sum: u64,
+    /// `bytes` decoded, if the caller has that.
+    pub decoded: Option<&'a ObjectRef<'a>>,
 }
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
@@ -40,7 +42,12 @@ fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &ObjectRef<'_>,
 impl<'a> ObjectWrite<'a> {
     /// `stored` is the object that `bytes` replace.
     pub fn new(key: &'a [u8], bytes: &'a [u8], stored: Option<&[u8]>) -> Self {
-        ObjectWrite { key, bytes, stored_sum: compute_stored_sum(key, stored) }
+        ObjectWrite { key, bytes, stored_sum: compute_stored_sum(key, stored), decoded: None }
+    }
+
+    pub fn replace_decoded(key: &'a [u8], bytes: &'a [u8], stored: Option<&ObjectRef<'_>>) -> Self {
+        let stored_sum = stored.map_or(0, |it| sum_lasting_dots(key_hash(to_user_key(key)), it));
+        ObjectWrite { key, bytes, stored_sum, decoded: None }
     }
 }
 
@@ -57,7 +64,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         write: ObjectWrite<'_>,
         object: &ObjectRef<'_>,
     ) -> Option<Millis> {
-        let ObjectWrite { key, bytes, stored_sum } = write;
+        let ObjectWrite { key, bytes, stored_sum, .. } = write;
         batch.in_keyspace(self.tree.id());
         update_sum(batch, key, object, stored_sum);
         let expiry = object.expiry();

@@ -117,7 +117,8 @@ impl<E: NodeEnv> Store<E> {
         write: ObjectWrite<'_>,
     ) -> Option<Millis> {
         let ObjectWrite { key, bytes, .. } = write;
-        let object = ObjectRef::decode(bytes).unwrap_or_default();
+        let object =
+            write.decoded.copied().unwrap_or_else(|| ObjectRef::decode(bytes).unwrap_or_default());
         let expiry = keyspace.stage_entry(batch, write, &object);
         if self.needs_expiry_marker(keyspace, &object) {
             self.expiring.record_write(batch, keyspace.id, key);
@@ -205,8 +206,7 @@ impl<E: NodeEnv> Store<E> {
         if let Some(records) = records {
             records.record_object(&mut batch, candidate, &object);
         }
-        let stored_sum = compute_stored_sum(key, Some(stored));
-        self.stage_object(&mut batch, keyspace, ObjectWrite { key, bytes: &stripped, stored_sum });
+        self.stage_object(&mut batch, keyspace, ObjectWrite::new(key, &stripped, Some(stored)));
         keyspace.tree.writable().write(&batch, SyncMode::Buffered).map(drop).ok()?;
         self.garbage
             .forget_dots(object.context().highest(self.dots.actors().get(candidate.partition)));

@@ -22,6 +22,22 @@ use crate::node::shard::store::keyspaces::OpenKeyspace;
 use crate::node::{CoreMessage, NodeEnv};
 
 impl<E: NodeEnv> Dots<E> {
+    /// [`Self::detect_lost_writes`] for a merge, which has decoded both copies.
+    pub fn compare_own_dots(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: &[u8],
+        stored: Option<&ObjectRef<'_>>,
+        incoming: &ObjectRef<'_>,
+    ) {
+        let me = self.actors.get(to_partition(key));
+        let known = stored.map_or(0, |stored| stored.highest(me)).min(self.engine.last_seq().0);
+        if incoming.highest(me) > known {
+            let entry = StoredEntry { key, stored: stored.map(ObjectRef::as_bytes) };
+            self.detect_lost_writes(keyspace, entry, &incoming.context(), Some(incoming));
+        }
+    }
+
     /// Checks what a client or replica has seen of a key against `entry`, the copy of this node.
     /// `incoming`: the object that a replica has sent. Call before the key is written.
     pub fn detect_lost_writes(
