@@ -141,6 +141,11 @@ impl PutCoordinator {
                     self.busy_retry_at = now.saturating_add(delay);
                 }
             }
+            ReplicaResponse::Refused(ReplicaError::Busy) if self.needs_busy_issuer(at) => {
+                self.was_busy = true;
+                self.send_apply(now, effects);
+                self.slots[at].state = SlotState::Unsent;
+            }
             ReplicaResponse::Refused(ReplicaError::Incomplete) if !self.slots[at].is_incomplete => {
                 self.slots[at].is_incomplete = true;
                 // An incomplete replica counts toward W once another has applied the write.
@@ -226,6 +231,21 @@ impl PutCoordinator {
 
     fn can_retry_apply(&self) -> bool {
         self.applied.is_none() && self.has_token() && !matches!(self.round, Round::Lookup { .. })
+    }
+
+    /// Whether the quorum needs a replica that was too busy to apply the write, and another one can
+    /// apply it. Two busy replicas mean overload, and the write is refused.
+    fn needs_busy_issuer(&self, at: usize) -> bool {
+        let slot = &self.slots[at];
+        if self.applied.is_some() || self.was_busy || !slot.state.is_pending() || slot.is_reading {
+            return false;
+        }
+        let mut others = self.slots.clone();
+        others.assign_fallback(at);
+        self.is_quorum(SlotState::is_usable)
+            && self.slots.find_unsent().is_some()
+            && (others.count_serving_nodes(SlotState::is_usable) < self.required
+                || others.count_moving(SlotState::is_usable) < self.required_moving)
     }
 
     fn is_mutation_pending_beside(&self, at: usize) -> bool {

@@ -206,6 +206,26 @@ fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
 }
 
 #[test]
+fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
+    let mut replicas = build_replica_set(3, 0);
+    replicas.replicas[2].alive = false;
+    let mut effects = Vec::new();
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Sloppy);
+    let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
+    let busy = || ReplicaResponse::Refused(ReplicaError::Busy);
+    put.on_response(NodeId(1), busy(), 1, &mut effects);
+    assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
+    put.clone().on_response(NodeId(2), busy(), 2, &mut effects);
+    let refusal = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+    assert_eq!(take_sent(&mut effects), (vec![], Some(refusal)), "both are busy");
+    put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
+    assert_eq!(take_sent(&mut effects), (vec![1], None));
+    put.on_response(NodeId(1), ReplicaResponse::Stored, 3, &mut effects);
+    let (_, reply) = take_sent(&mut effects);
+    assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
+}
+
+#[test]
 fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);

@@ -236,6 +236,12 @@ fn node_known_through_others_is_not_suspected() {
     assert_eq!(run(8_112_000_061, &Options::default()).violations, Vec::<String>::new());
 }
 
+/// Regression: with one replica cut off, a DEL was refused because the first of the others was busy.
+#[test]
+fn write_succeeds_beside_one_busy_and_one_unreachable_replica() {
+    check_seed(8_000_611);
+}
+
 /// Regression: the other nodes dialed a restarted node only after their backoff; until then it
 /// waited for responses that they could not send.
 #[test]
