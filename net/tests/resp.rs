@@ -421,6 +421,23 @@ fn set_stays_in_doubt_if_its_repetition_fails() {
 }
 
 #[test]
+fn touch_in_doubt_is_repeated_once_and_never_reported_as_failed() {
+    let touches =
+        [("EXPIRE a 10", ":1\r\n"), ("PERSIST a", ":1\r\n"), ("GETEX a EX 10", "$1\r\n1\r\n")];
+    for (command, reply) in touches {
+        let mut node = Node::new();
+        node.run_command("SET a 1 EX 100");
+        for second in [ErrorCode::InDoubt, ErrorCode::NotEnoughReplicas, ErrorCode::Busy] {
+            node.failures = vec![second, ErrorCode::InDoubt];
+            assert!(node.run_command(command).starts_with("-ERR in doubt"), "{command}");
+            assert_eq!(node.failures, []);
+        }
+        node.failures = vec![ErrorCode::InDoubt];
+        assert_eq!(node.run_command(command), reply);
+    }
+}
+
+#[test]
 fn http_request_of_a_browser_closes_the_connection() {
     let mut node = Node::new();
     let reply = node.send_bytes("POST / HTTP/1.1\r\nHost: localhost:6379\r\n\r\nSET a 1\r\n");

@@ -52,6 +52,10 @@ pub(super) struct UpdateTask {
     old: Option<Vec<u8>>,
     attempts: u32,
     sent_set: Option<SentSet>,
+    /// When the last write was sent, in microseconds since the Unix epoch.
+    sent_at: u64,
+    /// The error of a touch that may have been applied: the reply, unless another one succeeds.
+    doubt: Option<String>,
     /// False once a replica of release 4d45d51d has refused a touch.
     can_touch: bool,
     result: Option<Result<bool, String>>,
@@ -67,6 +71,8 @@ impl UpdateTask {
             old: None,
             attempts: 0,
             sent_set: None,
+            sent_at: 0,
+            doubt: None,
             can_touch: true,
             result: None,
         }
@@ -76,6 +82,7 @@ impl UpdateTask {
     pub(super) fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
         let id = reply.header.request_id;
         let can_retry = self.attempts < MAX_ATTEMPTS;
+        let can_repeat = requests.now.saturating_sub(self.sent_at) < MAX_REPEAT_AGE_MICROS;
         let is_missed = || MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 0);
         match (self.step, reply.header.status) {
             (Step::Wait, _) | (Step::RepairingRead, Status::Error(_)) => {
@@ -86,8 +93,17 @@ impl UpdateTask {
                 let put = PutBody { key: &self.key, context: &[], value: &[] };
                 requests.send_put(id, put, WriteOptions { is_touch: true, ..Default::default() });
             }
-            (Step::Write, Status::Error(ErrorCode::InDoubt)) if self.can_repeat(requests.now) => {
+            (Step::Write, Status::Error(ErrorCode::InDoubt))
+                if can_repeat && self.sent_set.is_some() =>
+            {
                 self.repeat_set(id, requests);
+            }
+            // The first replica is silent, and another touch has overtaken this one on the others.
+            (Step::Touch, Status::Error(ErrorCode::InDoubt))
+                if can_repeat && self.doubt.is_none() =>
+            {
+                self.doubt = Some(format_error(ErrorCode::InDoubt, reply.body));
+                self.read_key(id, requests);
             }
             (Step::Repeat, Status::Error(_)) => {
                 self.result = Some(Err(format_error(ErrorCode::InDoubt, reply.body)));
@@ -125,12 +141,10 @@ impl UpdateTask {
                 self.result = Some(Ok(true));
             }
         }
+        if matches!(self.result, Some(Ok(false) | Err(_))) && self.doubt.is_some() {
+            self.result = self.doubt.take().map(Err);
+        }
         self.result.is_some()
-    }
-
-    fn can_repeat(&self, now: u64) -> bool {
-        let age = self.sent_set.as_ref().map(|sent| now.saturating_sub(sent.write.at));
-        age.is_some_and(|age| age < MAX_REPEAT_AGE_MICROS)
     }
 
     fn repeat_set(&mut self, id: u64, requests: &mut Requests<'_>) {
@@ -153,7 +167,13 @@ impl UpdateTask {
 
     fn on_read(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) {
         let newest = find_newest_sibling(found);
-        self.old = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+        let value = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+        // One command must not change the expiry of two values.
+        if self.doubt.is_some() && value != self.old {
+            self.result = self.doubt.take().map(Err);
+            return;
+        }
+        self.old = value;
         let expiry = match self.update.expiry {
             NewExpiry::Default => None,
             NewExpiry::Keep => newest.map(|sibling| sibling.expiry),
@@ -200,6 +220,7 @@ impl UpdateTask {
             ..WriteOptions::default()
         };
         let write = requests.send_put(id, PutBody { key, context, value }, options);
+        self.sent_at = write.at;
         if self.update.value.is_some() {
             self.sent_set = Some(SentSet { write, context: context.to_vec(), expiry });
         }

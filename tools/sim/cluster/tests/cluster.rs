@@ -242,6 +242,13 @@ fn write_succeeds_beside_one_busy_and_one_unreachable_replica() {
     check_seed(8_000_611);
 }
 
+/// Regression: an EXPIRE ended in doubt after its first replica had stopped, because another one had
+/// overtaken it.
+#[test]
+fn overtaken_change_of_expiry_succeeds_without_its_first_replica() {
+    check_seed(8_001_407);
+}
+
 /// Regression: the other nodes dialed a restarted node only after their backoff; until then it
 /// waited for responses that they could not send.
 #[test]
