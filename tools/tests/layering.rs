@@ -2,6 +2,9 @@
 //! in the documentation.
 #![allow(clippy::expect_used)] // a test helper that cannot read the tree has nothing to test
 
+#[path = "layering/components.rs"]
+mod components;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
