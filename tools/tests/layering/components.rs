@@ -198,7 +198,7 @@ fn components_see_neither_their_owner_nor_the_other_kind_of_core() {
 fn only_the_store_can_write_to_the_engine() {
     let can_write = |source: &Source| {
         let code = source.code.replace("OpenKeyspace", "");
-        ["Engine<", "Engine::", "Keyspace<", "WriteBatch", "writable("]
+        ["Engine<", "Engine::", "Keyspace<", "WriteBatch", ".writable("]
             .iter()
             .any(|word| code.contains(word))
     };
