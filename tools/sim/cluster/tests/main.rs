@@ -11,6 +11,8 @@ mod linear_peer;
 mod losses;
 mod node;
 mod parallel;
+mod restores;
+mod script;
 mod seeded;
 
 /// That of the programs: simulated disks and networks allocate for every operation.

@@ -25,6 +25,7 @@ mod leftovers;
 pub(crate) mod legacy;
 mod quarantine;
 mod reader;
+mod successors;
 mod sums;
 mod write;
 
@@ -56,7 +57,7 @@ use coronet_ring::anti_entropy::leaves::LeafSums;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{CoreId, Cycle, KeyspaceId, PartitionId};
+use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;
 use crate::node::monitor::CoreCondition;
@@ -230,6 +231,12 @@ impl<E: NodeEnv> Store<E> {
         to: CoreId,
     ) -> impl Future<Output = coronet_lsm::Result<Option<Vec<u8>>>> {
         self.waiting_reads.read(tree.writable(), key, to)
+    }
+
+    /// The suspects if this process has started on an older copy of its disk.
+    pub fn restored_scope(&self, marked_at: Option<Hlc>) -> SuspectScope {
+        let successors = Some(self.dots.actors().successor_range());
+        SuspectScope::Restored { last: self.incomplete.started_after(), successors, marked_at }
     }
 
     pub async fn load_suspects(

@@ -30,7 +30,7 @@ impl<E: NodeEnv> Collector<E> {
             self.store.keyspaces().interrupt_feeds()?;
         }
         let marked_at = topology.and_then(|known| known.marked_at(self.context.config().node_id));
-        let suspects = self.store.incomplete().restored_scope(marked_at);
+        let suspects = self.store.restored_scope(marked_at);
         let marker = Marker::for_partition(suspects);
         self.store
             .incomplete()

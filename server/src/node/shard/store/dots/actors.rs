@@ -20,6 +20,7 @@ use futures_util::future::{Either, join, select};
 
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_partition;
+use crate::node::shard::store::successors::{SuccessorRange, Successors};
 
 /// Created when the first successor is stored. The key is the partition, so a record follows it
 /// when the number of cores changes.
@@ -36,6 +37,7 @@ pub(in crate::node::shard::store) struct Actors<E: NodeEnv> {
     partitions: Range<u16>,
     /// One per partition of this core.
     current: Vec<Cell<Actor>>,
+    successors: Successors,
     has_unsaved_actors: Cell<bool>,
     has_given_up_incarnation: Cell<bool>,
 }
@@ -54,6 +56,7 @@ impl<E: NodeEnv> Actors<E> {
             incarnation,
             current: vec![Cell::new(incarnation.into()); partitions.len()],
             partitions,
+            successors: Successors::default(),
             has_unsaved_actors: Cell::new(false),
             has_given_up_incarnation: Cell::new(false),
         };
@@ -96,7 +99,11 @@ impl<E: NodeEnv> Actors<E> {
     }
 
     fn draw_actor(&self) -> Actor {
-        Actor(self.env.random().max(1))
+        self.successors.draw_actor(&self.env)
+    }
+
+    pub fn successor_range(&self) -> SuccessorRange {
+        self.successors.range(&self.env)
     }
 
     /// Issues the further dots of a partition under an actor that no object has yet.

@@ -22,7 +22,7 @@ use std::ops::Range;
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Actor, Dot, Hlc, PartitionId};
+use coronet_ring::{Actor, Dot, PartitionId};
 
 use crate::node::message::Loss;
 use crate::node::shard::context::Context;
@@ -132,9 +132,8 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         self.losses.borrow().get(&partition).is_some_and(|(_, it)| it.lost.contains(&engine_key))
     }
 
-    /// The suspects if this process has started on an older copy of its disk.
-    pub fn restored_scope(&self, marked_at: Option<Hlc>) -> SuspectScope {
-        SuspectScope::Restored { last: self.started_after, marked_at }
+    pub(super) fn started_after(&self) -> Dot {
+        self.started_after
     }
 
     fn list_losses(&self) -> Vec<Loss> {

@@ -16,6 +16,7 @@ use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, SiblingRef};
 use super::{IncompletePartitions, MARKER_KEYSPACE};
 use crate::node::NodeEnv;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
+use crate::node::shard::store::successors::SuccessorRange;
 
 /// Which values of a partition are suspects; the start of its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub(in crate::node::shard) enum SuspectScope {
     Restored {
         /// The later dots of this actor follow the restore.
         last: Dot,
+        /// All dots of these actors follow the restore.
+        successors: Option<SuccessorRange>,
         /// For a stale node, the stable point of its mark: its return drops the newer ghosts.
         marked_at: Option<Hlc>,
     },
@@ -41,8 +44,9 @@ impl SuspectScope {
     pub fn contains(self, value: &SiblingRef<'_>) -> bool {
         match self {
             SuspectScope::Recorded => false,
-            SuspectScope::Restored { last, marked_at } => {
+            SuspectScope::Restored { last, successors, marked_at } => {
                 (value.dot.actor != last.actor || value.dot.counter <= last.counter)
+                    && successors.is_none_or(|range| !range.contains(value.dot.actor))
                     && marked_at.is_none_or(|stable_point| value.hlc <= stable_point)
             }
             SuspectScope::All => true,
@@ -52,9 +56,12 @@ impl SuspectScope {
     pub(super) fn encode(self) -> Vec<u8> {
         match self {
             SuspectScope::Recorded => vec![1],
-            SuspectScope::Restored { last, marked_at } => {
+            SuspectScope::Restored { last, successors, marked_at } => {
                 let marked_at = marked_at.iter().flat_map(|at| at.0.to_le_bytes()).collect();
-                [vec![2], encode_dots(&[last]), marked_at].concat()
+                let kind = if successors.is_some() { 3 } else { 2 };
+                let successors =
+                    successors.iter().flat_map(|it| it.first.0.to_le_bytes()).collect();
+                [vec![kind], encode_dots(&[last]), successors, marked_at].concat()
             }
             SuspectScope::All => Vec::new(),
         }
@@ -63,10 +70,12 @@ impl SuspectScope {
     pub(super) fn decode(bytes: &[u8]) -> SuspectScope {
         match bytes {
             [1, ..] => SuspectScope::Recorded,
-            [2, rest @ ..] => {
+            [kind @ (2 | 3), rest @ ..] => {
                 let mut reader = Reader::new(rest);
                 let Some(last) = read_dot(&mut reader) else { return SuspectScope::All };
-                SuspectScope::Restored { last, marked_at: reader.u64().map(Hlc) }
+                let first = if *kind == 3 { reader.u64().map(Actor) } else { None };
+                let successors = first.map(|first| SuccessorRange { first });
+                SuspectScope::Restored { last, successors, marked_at: reader.u64().map(Hlc) }
             }
             _ => SuspectScope::All,
         }
@@ -189,10 +198,14 @@ mod tests {
         let dot = Dot::new(Actor(3), 4);
         pin_bytes("suspect.key", &encode_record_key(KeyspaceId(2), b"\0\x01k"));
         assert_eq!(decode_dots(&pin_bytes("suspect.value", &encode_dots(&[dot]))), [dot]);
+        let restored =
+            |successors, marked_at| SuspectScope::Restored { last: dot, successors, marked_at };
+        let successors = SuccessorRange { first: Actor(6) };
         for (name, scope) in [
             ("suspect.scope.recorded", SuspectScope::Recorded),
-            ("suspect.scope.restored", SuspectScope::Restored { last: dot, marked_at: None }),
-            ("suspect.scope.stale", SuspectScope::Restored { last: dot, marked_at: Some(Hlc(5)) }),
+            ("suspect.scope.restored", restored(None, None)),
+            ("suspect.scope.stale", restored(None, Some(Hlc(5)))),
+            ("suspect.scope.successors", restored(Some(successors), Some(Hlc(5)))),
         ] {
             assert_eq!(SuspectScope::decode(&pin_bytes(name, &scope.encode())), scope);
         }

@@ -1,0 +1,217 @@
+//! Three simulated nodes that a test takes through a history, step by step.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{ClusterRequest, DeleteBody, PutBody, PutReply, Request, StatsReply};
+use coronet_net::{Quorum, RequestHeader, Status};
+use coronet_ring::gossip::snapshot;
+use coronet_ring::{Expiry, NodeId, PartitionId, PartitionMap, Topology};
+use coronet_sim::{DiskImage, Rng};
+use coronet_sim_cluster::Reply;
+use coronet_sim_cluster::cluster::Options;
+use coronet_sim_cluster::cluster::requests::connect;
+use coronet_sim_cluster::cluster::world::{PARTITIONS, World};
+
+/// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
+const SETTLE_TIME: Duration = Duration::from_secs(30);
+pub const START_TIME: Duration = Duration::from_secs(3);
+
+pub type Keys = Vec<Vec<u8>>;
+
+/// All keys are in one partition.
+pub fn build_keys(prefix: &str, count: usize) -> Keys {
+    let map = PartitionMap::new(PARTITIONS, 1).unwrap();
+    let keys = (0..u32::MAX).map(|n| format!("{prefix}/{n}").into_bytes());
+    keys.filter(|key| map.partition_of(key) == PartitionId(0)).take(count).collect()
+}
+
+/// Three nodes. Clients write with W = 1.
+pub struct Script {
+    pub world: World,
+    rng: Rng,
+}
+
+impl Script {
+    pub fn start() -> Script {
+        Script::start_with("N=3")
+    }
+
+    /// `setting`: part of the description of the cluster.
+    pub fn start_with(setting: &str) -> Script {
+        Script::start_world(setting, 10)
+    }
+
+    pub fn start_without_stale_nodes() -> Script {
+        Script::start_world("N=3", 3600)
+    }
+
+    fn start_world(setting: &str, stale_after: u64) -> Script {
+        let options = Options {
+            nodes: Some(3),
+            faults: Some(Vec::new()),
+            repair_interval: Some(3),
+            stale_after: Some(stale_after),
+            ..Options::default()
+        };
+        let mut worlds = (0..400).step_by(4).map(|seed| World::new(seed, &options));
+        let mut world =
+            worlds.find(|world| world.build_report().setting.contains(setting)).unwrap();
+        for host in 0..3 {
+            let env = world.hosts[host].env.clone();
+            world.sim.block_on(env.create_dir_all(Path::new("/var"))).unwrap();
+            world.sim.block_on(env.sync_dir(Path::new("/"))).unwrap();
+            world.start_process(host);
+        }
+        world.run_for(START_TIME * 3);
+        Script { rng: world.rng.fork(), world }
+    }
+
+    pub fn settle(&mut self) {
+        self.world.run_for(SETTLE_TIME);
+    }
+
+    pub fn call(&self, host: usize, request: &Request<'_>, header: &RequestHeader) -> Reply {
+        let env = self.world.sim.node_env("clients");
+        let node = self.world.directory.borrow()[host].clone().unwrap();
+        self.world.sim.block_on(async {
+            let client = connect(&env, &node).await.unwrap();
+            let reply = client.call(request, header, None).await.unwrap();
+            client.disconnect();
+            reply
+        })
+    }
+
+    /// Returns the body of the reply.
+    pub fn operate(&self, host: usize, request: &Request<'_>) -> Vec<u8> {
+        let reply = self.call(host, request, &RequestHeader::new(request.op(), 0));
+        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+        reply.body.clone()
+    }
+
+    pub fn find_node(&self, host: usize) -> NodeId {
+        self.world.directory.borrow()[host].as_ref().unwrap().node_id().unwrap()
+    }
+
+    pub fn fetch_topology(&self, host: usize) -> Topology {
+        let view = self.operate(host, &Request::Cluster(ClusterRequest::View));
+        Topology::decode(&snapshot::decode(&view).unwrap().delta.topology.unwrap()).unwrap()
+    }
+
+    /// Returns the context.
+    pub fn write(&self, host: usize, request: &Request<'_>, expiry: Option<Expiry>) -> Vec<u8> {
+        let header = RequestHeader { w: Quorum(1), expiry, ..RequestHeader::new(request.op(), 0) };
+        let reply = self.call(host, request, &header);
+        assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+        PutReply::decode(&reply.body).unwrap().context.to_vec()
+    }
+
+    pub fn put(&self, host: usize, key: &[u8], expiry: Option<Expiry>) -> Vec<u8> {
+        self.write(host, &Request::Put(PutBody { key, context: &[], value: b"v" }), expiry)
+    }
+
+    pub fn delete(&self, host: usize, key: &[u8], context: &[u8]) {
+        self.write(host, &Request::Delete(DeleteBody { key, context }), None);
+    }
+
+    pub fn read(&self, host: usize, key: &[u8], r: Quorum) -> Status {
+        let request = Request::Get { key };
+        let header = RequestHeader { r, ..RequestHeader::new(request.op(), 0) };
+        self.call(host, &request, &header).header.status
+    }
+
+    pub fn read_counter(&self, host: usize, name: &str) -> u64 {
+        StatsReply::decode(&self.operate(host, &Request::Stats)).unwrap().get(name).unwrap()
+    }
+
+    pub fn has_value(&self, key: &[u8]) -> bool {
+        let status = self.read(0, key, Quorum::ALL);
+        assert!(!matches!(status, Status::Error(_)), "{status:?}");
+        status == Status::Ok
+    }
+
+    pub fn cut_off(&self, host: usize) {
+        for other in (0..3).filter(|other| *other != host) {
+            self.world.peer_network.cut(host, other);
+            self.world.peer_network.cut(other, host);
+        }
+    }
+
+    pub fn heal(&mut self) {
+        self.world.peer_network.heal(self.world.normal_conditions);
+        self.settle();
+    }
+
+    pub fn while_stopped<T>(&mut self, hosts: &[usize], act: impl FnOnce(&World) -> T) -> T {
+        hosts.iter().for_each(|host| self.world.stop_process(*host, true));
+        self.world.sim.run_for(START_TIME);
+        let result = act(&self.world);
+        hosts.iter().for_each(|host| self.world.start_process(*host));
+        self.world.run_for(START_TIME);
+        result
+    }
+
+    pub fn copy_disk(&mut self, host: usize) -> DiskImage {
+        self.world.run_for(START_TIME);
+        self.while_stopped(&[host], |world| world.hosts[host].env.disk().image())
+    }
+
+    pub fn restore_disk(&mut self, host: usize, copy: &DiskImage) {
+        self.while_stopped(&[host], |world| world.hosts[host].env.disk().restore(copy));
+    }
+
+    /// The SSTables with values; those of the indexes are smaller.
+    pub fn list_tables(&self, host: usize) -> Vec<PathBuf> {
+        let disk = self.world.hosts[host].env.disk();
+        let mut files = disk.files();
+        files.retain(|path| disk.read_raw(path).unwrap().len() > 12 << 10);
+        files.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        files
+    }
+
+    /// Writes until host 0 flushes. Returns the keys and the new SSTables.
+    pub fn fill_table(&mut self, prefix: &str) -> (Keys, Vec<PathBuf>) {
+        let before = self.list_tables(0);
+        let mut keys = Vec::new();
+        for key in build_keys(prefix, 300) {
+            let value: Vec<_> = (0..2000).map(|_| self.rng.below(256) as u8).collect();
+            self.write(0, &Request::Put(PutBody { key: &key, context: &[], value: &value }), None);
+            self.world.run_for(Duration::from_millis(20));
+            keys.push(key);
+            if self.list_tables(0) != before {
+                break;
+            }
+        }
+        self.world.run_for(START_TIME);
+        (keys, self.list_tables(0).into_iter().filter(|table| !before.contains(table)).collect())
+    }
+
+    /// Damages the first block of SSTables of host 0, and lets reads find that.
+    pub fn damage(&mut self, (keys, tables): &(Keys, Vec<PathBuf>)) {
+        self.while_stopped(&[0], |world| {
+            tables.iter().for_each(|table| world.hosts[0].env.disk().flip(table, 20, 1).unwrap());
+        });
+        for key in keys {
+            self.read(0, key, Quorum(1));
+        }
+        self.world.run_for(START_TIME);
+        assert!(self.read_counter(0, "engine.damaged_blocks") > 0);
+    }
+}
+
+/// Leaves a deleted and collected value on host 0, below the first block of the returned SSTables.
+/// Also returns the keys that were written meanwhile.
+pub fn bury_value(script: &mut Script, key: &[u8]) -> (Keys, Vec<PathBuf>) {
+    let context = script.put(0, key, None);
+    // Enough data to move the value below level 0.
+    let fillers = (0..4).flat_map(|round| script.fill_table(&format!("filler{round}")).0).collect();
+    script.delete(0, key, &context);
+    script.settle();
+    (fillers, script.fill_table("last").1)
+}
+
+/// Keys of all partitions, with their contexts.
+pub fn put_scattered_keys(script: &Script) -> Vec<([u8; 1], Vec<u8>)> {
+    (0..40).map(|key| ([key], script.put(0, &[key], None))).collect()
+}
