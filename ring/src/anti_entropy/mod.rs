@@ -19,3 +19,4 @@ mod repair;
 pub mod round;
 pub mod session;
 pub mod throttle;
+mod witnesses;

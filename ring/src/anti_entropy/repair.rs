@@ -13,6 +13,7 @@ use super::forgotten::{ForgottenListing, omit_possible_ghosts};
 use super::leaves::LeafSet;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
+use super::witnesses::Witnesses;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
@@ -27,6 +28,7 @@ const MAX_COUNTED_BYTES: u64 = 64 << 20;
 const MAX_KEYS_IN_REPAIR: usize = 32;
 /// A page with more objects ends the session. The 64 KiB of keys in a page allow for 1,600.
 const MAX_PAGE_OBJECTS: usize = 2048;
+const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
 
 /// The keys of one replica, page by page.
 struct Listing {
@@ -79,6 +81,7 @@ struct KeyRepair {
     copies: [Option<Option<Vec<u8>>>; 2],
     /// The replica has refused to read the key, so its copy may lack values or have ghosts.
     is_lost: [bool; 2],
+    asked_witnesses: usize,
     pending_merges: u8,
 }
 
@@ -122,6 +125,7 @@ pub(super) struct Repair {
     /// `None` repairs both replicas.
     pub(super) pull: Option<Pull>,
     pub(super) trust: SourceTrust,
+    pub(super) witnesses: Witnesses,
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
     pub(super) report: SessionReport,
@@ -144,6 +148,7 @@ impl Repair {
             has_open_ingestion: false,
             pull: None,
             trust: SourceTrust::Full,
+            witnesses: Witnesses::default(),
             forgotten: ForgottenListing::new(),
             report,
         }
@@ -152,7 +157,6 @@ impl Repair {
     /// The requests for the local and the remote copy of a key. A replica refuses the read of a
     /// key that it may have lost; a rebuild or return then fetches the copy.
     fn build_copy_requests(&self) -> [ReplicaRequest; 2] {
-        const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
         match self.pull {
             // Without a complete source, it matters which keys each replica has lost.
             Some(Pull::Rebuild | Pull::TakeOver) if self.trust == SourceTrust::Full => [READ, READ],
@@ -285,6 +289,8 @@ impl Repair {
     /// The next key whose digests differ, and the size of its copies. `None` until further pages
     /// arrive.
     fn pop_difference(&mut self) -> Option<(Vec<u8>, u64)> {
+        // Equal copies may be the same ghost.
+        let checks_equal_keys = self.pull == Some(Pull::TakeOver) && !self.witnesses.is_empty();
         let [ours, theirs] = &mut self.listings;
         loop {
             let order = match (ours.entries.front(), theirs.entries.front()) {
@@ -301,7 +307,7 @@ impl Repair {
                 Some(Pull::Return { is_replica, .. }) => is_replica || our.is_some(),
                 Some(Pull::Transfer | Pull::Rebuild | Pull::Garbage(_)) => their.is_some(),
             };
-            if is_relevant && !is_equal {
+            if is_relevant && (!is_equal || checks_equal_keys) {
                 let bytes: u64 = our.iter().chain(&their).map(|entry| u64::from(entry.bytes)).sum();
                 return our.or(their).map(|entry| (entry.key, bytes.min(MAX_COUNTED_BYTES)));
             }
@@ -319,6 +325,7 @@ impl Repair {
         let SessionResponse { from, key, body } = response;
         let at = usize::from(from != self.me());
         match body {
+            body if self.witnesses.contains(from) => self.on_witness_response(key, body, effects),
             ReplicaResponse::Refused(ReplicaError::Incomplete)
                 if self.trust == SourceTrust::None =>
             {
@@ -382,12 +389,47 @@ impl Repair {
         copy: Option<Vec<u8>>,
         effects: &mut Vec<SessionEffect>,
     ) {
+        let Some(repair) = self.keys.get_mut(key) else { return };
+        repair.copies[at] = Some(copy);
+        self.repair_key(key, effects);
+    }
+
+    fn on_witness_response(
+        &mut self,
+        key: &[u8],
+        body: ReplicaResponse,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        let Some(repair) = self.keys.get_mut(key) else { return };
+        match (body, &mut repair.copies[1]) {
+            (ReplicaResponse::Copy(copy), Some(theirs)) => {
+                let Ok(merged) = self.witnesses.merge_copies(copy.as_deref(), theirs.as_deref())
+                else {
+                    return self.fail_key(key);
+                };
+                *theirs = merged;
+                repair.is_lost[1] = false;
+            }
+            (ReplicaResponse::Refused(ReplicaError::Incomplete), _) => {}
+            _ => return self.fail_key(key),
+        }
+        self.repair_key(key, effects);
+    }
+
+    /// Does nothing until both copies have arrived.
+    fn repair_key(&mut self, key: &[u8], effects: &mut Vec<SessionEffect>) {
         let is_return = self.is_return();
         let me = self.me();
         let Some(repair) = self.keys.get_mut(key) else { return };
-        repair.copies[at] = Some(copy);
         let [Some(ours), Some(theirs)] = &repair.copies else { return };
         let [is_ours_lost, is_theirs_lost] = repair.is_lost;
+        if is_ours_lost
+            && is_theirs_lost
+            && let Some(to) = self.witnesses.list_nodes(key).nth(repair.asked_witnesses)
+        {
+            repair.asked_witnesses += 1;
+            return effects.push(SessionEffect::Send { to, key: key.to_vec(), request: READ });
+        }
         // This replica has all that it has acknowledged of the key, and could gain only ghosts.
         if !is_return && self.trust == SourceTrust::Full && is_theirs_lost && !is_ours_lost {
             self.keys.remove(key);

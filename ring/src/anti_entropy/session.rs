@@ -6,6 +6,7 @@ use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
 pub use super::repair::Pull;
 use super::repair::Repair;
 use super::throttle::Throttle;
+pub use super::witnesses::Witnesses;
 use crate::causality::hlc::Hlc;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse};
@@ -68,7 +69,7 @@ pub enum SourceTrust {
     None,
     /// The values after this stable point: a complete source has supplied the others.
     After(Hlc),
-    /// Everything: no source is complete.
+    /// Everything that no [witness](Witnesses) contradicts: no source is complete.
     Full,
 }
 
@@ -180,6 +181,19 @@ impl Session {
             session.request_sums(scope.peer, Some(0), effects);
         }
         session
+    }
+
+    /// Call before the first tick of a rebuild. Has no effect if a source may be complete.
+    pub fn set_witnesses(&mut self, witnesses: Witnesses) {
+        if let Phase::Repair { repair, .. } = &mut self.phase
+            && repair.trust == SourceTrust::Full
+        {
+            repair.witnesses = witnesses;
+        }
+    }
+
+    pub fn has_witness(&self, node: NodeId) -> bool {
+        matches!(&self.phase, Phase::Repair { repair, .. } if repair.witnesses.contains(node))
     }
 
     /// Whether the peer has refused a request because it is incomplete.

@@ -31,18 +31,27 @@ impl<E: NodeEnv> Repair<E> {
         purpose: SessionPurpose,
         coordination: &mut Coordination<E>,
     ) {
+        let planned = self.plan_pull(to, batch, purpose);
+        self.run_session(planned, coordination);
+    }
+
+    pub(super) fn plan_pull(
+        &mut self,
+        to: NodeId,
+        batch: CopyBatch,
+        purpose: SessionPurpose,
+    ) -> PlannedSession {
         let scope = SessionScope { me: to, peer: batch.source, leaves: batch.leaves };
         let horizon = self.collection.newest_horizon();
         let trust = self.find_copies(batch.pull).choose_trust(batch, horizon.stable_point);
         let mut effects = Vec::new();
-        let planned = PlannedSession {
+        PlannedSession {
             session: Session::start_pull_with(scope, batch.pull, trust, &mut effects),
             keyspace: batch.keyspace,
             partition: batch.partition,
             purpose,
             effects,
-        };
-        self.run_session(planned, coordination);
+        }
     }
 
     pub(super) fn run_session(

@@ -49,7 +49,7 @@ use cleanup::Cleanup;
 use collection::{Collection, CycleConditions};
 use directed::DirectedRepairs;
 use handoff::Handoff;
-use rebuild::Rebuild;
+use rebuild::{Rebuild, find_witnesses};
 use rounds::{Rounds, find_shared_leaves};
 use runner::Runner;
 use session::SessionPurpose;
@@ -258,8 +258,13 @@ impl<E: NodeEnv> Repair<E> {
     }
 
     fn continue_rebuild(&mut self, context: &mut RepairContext<'_, E>) {
-        let batches = self.rebuild.continue_rebuild(context.membership.members());
-        self.copy_partitions(batches, context.coordination);
+        let members = context.membership.members();
+        for batch in self.rebuild.continue_rebuild(members) {
+            let stable_point = self.collection.newest_horizon().stable_point;
+            let mut planned = self.plan_pull(members.me(), batch, SessionPurpose::Pull(batch));
+            planned.session.set_witnesses(find_witnesses(members, batch, stable_point));
+            self.run_session(planned, context.coordination);
+        }
     }
 
     fn continue_collection(&mut self, context: &mut RepairContext<'_, E>) {

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::{PartitionId, PartitionMap, Subpartition};
+use coronet_ring::anti_entropy::session::{Pull, Witnesses};
+use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
 
 use super::copies::{Copies, CopyBatch, PartitionCopy};
 use crate::node::cluster::membership::{Members, is_comparable};
@@ -115,6 +115,27 @@ fn choose_pull(members: &Members, copy: PartitionCopy, remaining: &[PartitionCop
     let do_both_serve = serving.contains(&members.me()) && serving.contains(&copy.source);
     let has_same_keys = definition.is_none_or(is_comparable);
     if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
+}
+
+/// The other serving replicas of a batch; none if replicas drop keys on their own.
+pub(super) fn find_witnesses(members: &Members, batch: CopyBatch, stable_point: Hlc) -> Witnesses {
+    let has_same_keys = members.keyspace(batch.keyspace).is_none_or(is_comparable);
+    let Some(topology) = members.topology().filter(|_| has_same_keys) else {
+        return Witnesses::default();
+    };
+    let mut replicas = Vec::new();
+    for subpartition in topology.split_partition(batch.partition) {
+        let leaves = subpartition.leaves();
+        if batch.leaves.contains_all(leaves) {
+            let mut nodes =
+                topology.serving_replicas(subpartition, members.replication(batch.keyspace));
+            nodes.retain(|node| {
+                ![members.me(), batch.source].contains(node) && !topology.is_lost(*node)
+            });
+            replicas.extend(nodes.into_iter().map(|node| (node, leaves)));
+        }
+    }
+    Witnesses::new(replicas, stable_point)
 }
 
 /// While the partition moves, its old and new replicas are sources.

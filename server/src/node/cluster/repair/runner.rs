@@ -42,6 +42,7 @@ impl RunningSession {
 
     fn has_participant(&self, node: NodeId) -> bool {
         self.session.peer() == node
+            || self.session.has_witness(node)
             || matches!(self.purpose, SessionPurpose::Directed(hint, _) if hint.target == node)
     }
 }
