@@ -25,7 +25,7 @@ pub enum ExtensionError {
 }
 
 /// Passes each of `count` extensions to `read`, which returns whether it knows the type.
-#[inline]
+#[inline(always)] // a write reads the extensions of a dozen objects
 pub fn read<'a>(
     reader: &mut Reader<'a>,
     count: u8,

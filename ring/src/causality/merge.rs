@@ -44,7 +44,7 @@ pub fn merge_decoded(
     into: &mut Vec<u8>,
 ) -> Result<MergeOutcome, ObjectError> {
     let incoming = theirs.as_bytes();
-    let Some(ours) = ours else {
+    let Some(ours) = ours.filter(|ours| !is_replaced_by(ours, theirs)) else {
         into.extend_from_slice(incoming);
         return Ok(MergeOutcome::Replaced);
     };
@@ -77,6 +77,32 @@ pub fn merge_all<'a>(
         }
     }
     Ok(merged)
+}
+
+/// Whether `theirs` is one new write that knows all of `ours`, so that [`merge_objects`] would only
+/// encode it again. Most merges are of this kind.
+fn is_replaced_by(ours: &ObjectRef<'_>, theirs: &ObjectRef<'_>) -> bool {
+    let (1, Some(new)) = (theirs.len(), theirs.siblings().next()) else { return false };
+    let mut their_entries = theirs.vector_entries();
+    let is_covered = ours.vector_entries().all(|own| {
+        let other = their_entries.find(|other| other.actor == own.actor);
+        other.is_some_and(|other| other.counter >= own.counter)
+    });
+    if !is_covered
+        || ours.dot_entries().next().is_some()
+        || ours.highest(new.dot.actor) >= new.dot.counter
+        || seeded(Bug::MergeKeepsReplaced)
+    {
+        return false;
+    }
+    let known = theirs.superseded();
+    let mut superseded = ours.superseded();
+    superseded.merge(&known);
+    ours.siblings().for_each(|old| superseded.add_dropped(&old));
+    let mut siblings = [new];
+    superseded.mark_repeated(&mut siblings);
+    superseded.prune_tokens(&siblings);
+    siblings[0].repeated == new.repeated && superseded == known
 }
 
 /// Walks the siblings of both copies in the order of their dots and appends the merged object.
@@ -131,7 +157,45 @@ mod tests {
     use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;
     use crate::causality::object::{Object, Sibling};
+    use crate::causality::update::{Change, apply};
     use crate::ids::Actor;
+
+    /// Three replicas write, repeat tokens and merge at random.
+    #[test]
+    fn shortcut_is_taken_only_where_the_walk_yields_the_incoming_object() {
+        let mut copies: [Option<Vec<u8>>; 3] = Default::default();
+        let mut shortcuts = 0;
+        for step in 0..50_000_u64 {
+            let draws = crate::key_hash(&step.to_le_bytes()).to_le_bytes();
+            let [to, from] = [draws[0], draws[1]].map(|draw| usize::from(draw % 3));
+            let [ours, theirs] =
+                [to, from].map(|at| copies[at].as_ref().map(|it| ObjectRef::decode(it).unwrap()));
+            let mut next = Vec::new();
+            if let (Some(ours), Some(theirs), 80..) = (&ours, &theirs, draws[2]) {
+                merge_objects(ours, theirs, &mut next).unwrap();
+                if is_replaced_by(ours, theirs) {
+                    assert_eq!(next, theirs.as_bytes(), "step {step}");
+                    shortcuts += 1;
+                }
+            } else {
+                let context = theirs.map(|read| read.context()).filter(|_| draws[3] < 128);
+                let token = u128::from(step / 4).to_le_bytes();
+                let change = Change {
+                    value: (draws[4] < 200).then_some(b"v"),
+                    context: context.as_ref(),
+                    replace: context.is_none(),
+                    token: (draws[5] < 200).then_some(&token),
+                    expiry: (draws[6] < 100).then_some(Expiry(1000 + u64::from(draws[7]))),
+                    ..Change::default()
+                };
+                let last_dot = Dot::new(Actor(to as u64 + 1), step);
+                apply(copies[to].as_deref(), &change, last_dot, Hlc::from_micros(step), &mut next)
+                    .unwrap();
+            }
+            copies[to] = Some(next);
+        }
+        assert!(shortcuts > 1000, "{shortcuts}");
+    }
 
     /// An object with one sibling, written with `context`.
     fn build_object(mut context: CausalContext, actor: u64, value: &[u8]) -> Object {

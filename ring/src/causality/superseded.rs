@@ -286,7 +286,7 @@ impl SupersededWrites {
                 rest.is_empty()
                     && (1..=MAX_TOKENS).contains(&entries.len())
                     && entries.iter().all(|[.., flags]| *flags <= FLAG_LATER)
-                    && entries.iter().map(read_token).is_sorted_by(|a, b| a < b)
+                    && entries.is_sorted_by(|a, b| read_token(a) < read_token(b))
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
@@ -297,10 +297,13 @@ impl SupersededWrites {
     }
 
     /// Adds the content of a valid extension.
+    #[inline]
     pub(super) fn read(&mut self, kind: u8, body: &[u8]) {
         let number = || Reader::new(body).u64().unwrap_or_default();
         match kind {
-            EXTENSION_TOKENS => self.tokens = body.as_chunks().0.iter().map(read_token).collect(),
+            EXTENSION_TOKENS => {
+                body.as_chunks().0.iter().for_each(|entry| self.tokens.push(read_token(entry)))
+            }
             EXTENSION_FORGOTTEN => self.forgotten = Hlc(number()),
             EXTENSION_KEEP_UNTIL => self.keep_until = Expiry(number()),
             EXTENSION_PINNED => self.pinned = Some(Box::new(PinnedTokens::read(body))),

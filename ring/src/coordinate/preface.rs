@@ -133,6 +133,7 @@ impl<'a> Note<'a> {
         flags |= if first.is_deletion { FLAG_DELETION } else { 0 };
         flags |= if first.has_token { FLAG_TOKEN } else { 0 };
         flags |= if self.is_second_step { FLAG_SECOND_STEP } else { 0 };
+        into.reserve(NOTE_BYTES);
         into.extend_from_slice(&[TAG, flags]);
         first.dot.write(into);
         into.extend_from_slice(&first.hlc.0.to_le_bytes());

@@ -280,7 +280,7 @@ impl<'a> ObjectRef<'a> {
 
     /// Whether every current sibling is a tombstone; true for an empty object.
     pub fn is_deleted(&self) -> bool {
-        self.values().next().is_none()
+        self.current().all(|sibling| sibling.tombstone)
     }
 
     /// The version vector's entries, ascending by actor.
@@ -342,6 +342,7 @@ impl<'a> ObjectRef<'a> {
         self.siblings().map(|sibling| sibling.hlc).max().unwrap_or_default()
     }
 
+    #[inline]
     pub fn superseded(&self) -> SupersededWrites {
         let mut superseded = SupersededWrites::default();
         // Cannot fail: `decode` has validated the extensions.

@@ -247,13 +247,14 @@ impl Requests {
 
     /// The RPC of a response. It stays pending if the response is not the last one.
     pub(super) fn on_response(&mut self, rpc_id: u64, is_last: bool) -> Option<PendingRpc> {
+        if is_last {
+            return self.remove_rpc(rpc_id);
+        }
         let rpc = self.rpcs.get(&rpc_id)?;
         let purpose = match rpc.purpose {
-            RpcPurpose::Request { id, partition } if !is_last => {
-                RpcPurpose::Request { id, partition }
-            }
+            RpcPurpose::Request { id, partition } => RpcPurpose::Request { id, partition },
             // The credit is returned with the last response.
-            RpcPurpose::Inbound { lane, rpc_id, deadline, .. } if !is_last => {
+            RpcPurpose::Inbound { lane, rpc_id, deadline, .. } => {
                 RpcPurpose::Inbound { lane, rpc_id, bytes: 0, deadline }
             }
             _ => return self.remove_rpc(rpc_id),
