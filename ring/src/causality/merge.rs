@@ -34,10 +34,16 @@ pub fn merge(
     into: &mut Vec<u8>,
 ) -> Result<MergeOutcome, ObjectError> {
     let theirs = ObjectRef::decode(incoming)?;
-    merge_decoded(local.map(ObjectRef::decode).transpose()?.as_ref(), &theirs, into)
+    let ours = local.map(ObjectRef::decode).transpose()?;
+    let outcome = merge_decoded(ours.as_ref(), &theirs, into)?;
+    if outcome == MergeOutcome::Replaced {
+        into.extend_from_slice(incoming);
+    }
+    Ok(outcome)
 }
 
-/// [`merge`] for a caller that needs the decoded objects, too.
+/// Like [`merge`], but appends only a [combined](MergeOutcome::Combined) object: the caller has the
+/// other two.
 pub fn merge_decoded(
     ours: Option<&ObjectRef<'_>>,
     theirs: &ObjectRef<'_>,
@@ -45,7 +51,6 @@ pub fn merge_decoded(
 ) -> Result<MergeOutcome, ObjectError> {
     let incoming = theirs.as_bytes();
     let Some(ours) = ours.filter(|ours| !is_replaced_by(ours, theirs)) else {
-        into.extend_from_slice(incoming);
         return Ok(MergeOutcome::Replaced);
     };
     let local = ours.as_bytes();
@@ -59,6 +64,7 @@ pub fn merge_decoded(
         return Ok(MergeOutcome::Unchanged);
     }
     if into[start..] == *incoming {
+        into.truncate(start);
         return Ok(MergeOutcome::Replaced);
     }
     mark(Mark::CopiesMerged);

@@ -44,6 +44,10 @@ impl ObjectView {
     ) -> Result<Status, ObjectError> {
         let object = decode_object(stored)?;
         let mut status = Status::NotFound;
+        if object.is_empty() {
+            reply.finish(|into| self.write_context(&object, false, into));
+            return Ok(status);
+        }
         let mut is_typed = false;
         for sibling in select_visible(&object, self.conflicts, self.now) {
             is_typed |= sibling.typed;

@@ -9,6 +9,7 @@ pub(super) struct StoredEntry<'a> {
     pub stored: Option<&'a [u8]>,
 }
 
+#[inline]
 pub(super) fn write_engine_key(partition: PartitionId, key: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&partition.0.to_be_bytes());
     into.extend_from_slice(key);

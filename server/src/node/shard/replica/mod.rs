@@ -89,7 +89,7 @@ impl<E: NodeEnv> Replica<E> {
             ReplicaRequest::Merge { object, durability, hint_for } => {
                 let options = build_options(keyspace, durability, hint_for);
                 update_replica(&self.store, engine_key, options, move |writer, key, stored| {
-                    writer.merge_object(key, stored, &object)
+                    writer.merge_object(key, stored, object)
                 });
             }
             ReplicaRequest::MergeDelta { delta, durability, hint_for } => {

@@ -58,7 +58,7 @@ impl<E: NodeEnv> RelayRequests<E> {
                             relay.confirm_copy(rpc_id, partition);
                             Ok(stored.to_vec())
                         }
-                        None => writer.merge_object(key, stored, &object),
+                        None => writer.merge_object(key, stored, object),
                     }
                 });
             }

@@ -96,42 +96,44 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         &self,
         key: &[u8],
         stored: Option<&[u8]>,
-        incoming: &[u8],
+        incoming: Vec<u8>,
     ) -> Result<Vec<u8>, ReplicaError> {
-        let incoming_object = ObjectRef::decode(incoming).map_err(|_| ReplicaError::Invalid)?;
+        let incoming_object = ObjectRef::decode(&incoming).map_err(|_| ReplicaError::Invalid)?;
         let latest = incoming_object.latest_hlc();
         self.store.dots().observe_timestamp(latest);
+        // Stays empty if the incoming object is stored as it is.
         let mut object = Vec::new();
         let own = stored.map(ObjectRef::decode).transpose().map_err(|_| ReplicaError::Corrupt)?;
         let merged = merge_decoded(own.as_ref(), &incoming_object, &mut object)
             .map_err(|_| ReplicaError::Corrupt)?;
         if seeded(Bug::MergeOverwrites) {
             object.clear();
-            object.extend_from_slice(incoming);
         } else if merged == MergeOutcome::Unchanged {
             object.extend_from_slice(stored.unwrap_or_default());
         } else {
             let keyspace = &self.options.keyspace;
             self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &incoming_object);
         }
+        if object.is_empty() && is_worn(&incoming) {
+            object.clone_from(&incoming);
+        }
         if is_worn(&object) {
             let worn_key =
                 WornKey { dots: self.store.dots(), keyspace: self.options.keyspace.id, key };
             worn_key.trim_object(&mut object).map_err(|_| ReplicaError::Corrupt)?;
         }
+        let bytes = if object.is_empty() { &incoming } else { &object };
         let max_value_bytes = self.context.limits().max_value_bytes;
-        if object.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
+        if bytes.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
             return Err(ReplicaError::Invalid);
         }
         if merged != MergeOutcome::Replaced && self.options.is_reported {
-            self.report_copy(key, &incoming_object, &object)?;
+            self.report_copy(key, &incoming_object, bytes)?;
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
-        let replaced = if is_forgotten { ObjectRef::decode(&object).ok() } else { own };
-        let mut write = ObjectWrite::replace_decoded(key, &object, replaced.as_ref());
-        if merged == MergeOutcome::Replaced && !is_worn(incoming) {
-            write.decoded = Some(&incoming_object);
-        }
+        let replaced = if is_forgotten { ObjectRef::decode(bytes).ok() } else { own };
+        let mut write = ObjectWrite::replace_decoded(key, bytes, replaced.as_ref());
+        write.decoded = object.is_empty().then_some(&incoming_object);
         let logging = match merged == MergeOutcome::Unchanged {
             true => Logging::Skipped,
             // Nothing tells the time of a touch.
@@ -139,7 +141,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             false => self.store.choose_logging(&self.options.keyspace, key, latest),
         };
         self.store_copy(write, logging)?;
-        Ok(object)
+        Ok(if object.is_empty() { incoming } else { object })
     }
 
     pub(super) fn store_copy(
@@ -164,7 +166,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         delta: &[u8],
     ) -> Result<Vec<u8>, ReplicaError> {
         let object = expand_delta(self.context.counters(), stored, delta)?;
-        self.merge_object(key, stored, &object)
+        self.merge_object(key, stored, object)
     }
 
     /// The stored object of a returning node without its ghosts; empty if nothing is left.

@@ -50,7 +50,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         if !ghosts.is_empty() {
             count(&self.context.counters().ghosts_dropped);
         } else if let Some(incoming) = copy.or(stored) {
-            return self.merge_object(key, stored, incoming);
+            return self.merge_object(key, stored, incoming.to_vec());
         }
         let seen = complete.context();
         let is_replaced =
