@@ -11,6 +11,23 @@ use coronet_sim_cluster::cluster::{Options, run, upgrade};
 /// A bug that 300 seeds do not expose counts as missed.
 const MAX_SEEDS_PER_BUG: u64 = 300;
 
+/// Where the search for a rare bug begins: its seed in `coronet sim --all-bugs`. An outdated entry
+/// costs only time, because the search goes on through all other seeds.
+const FIRST_SEEDS: &[(Bug, u64)] = &[
+    (Bug::StuckReplicaAwaited, 21),
+    (Bug::RepairSkipped, 110),
+    (Bug::AbsentWithoutContext, 131),
+    (Bug::LastWriteIgnoresDelete, 52),
+    (Bug::SecondStepSkipped, 51),
+    (Bug::ClockSpikeTrusted, 33),
+    (Bug::ExpirySkipped, 114),
+    (Bug::DotsReissuedAfterExpiry, 45),
+    (Bug::HintNotStored, 30),
+    (Bug::HintsLostAtStart, 15),
+    (Bug::RepairOneWay, 76),
+    (Bug::WalChecksumIgnored, 159),
+];
+
 #[test]
 fn every_seeded_bug_is_found() {
     let next_bug = AtomicUsize::new(0);
@@ -24,7 +41,8 @@ fn every_seeded_bug_is_found() {
 fn search_remaining_bugs(next_bug: &AtomicUsize) {
     let mut missed = Vec::new();
     while let Some(bug) = list_cluster_bugs().nth(next_bug.fetch_add(1, Ordering::Relaxed)) {
-        match find_bug(bug, 0..MAX_SEEDS_PER_BUG) {
+        let first = FIRST_SEEDS.iter().find(|(rare, _)| *rare == bug).map_or(0, |(_, seed)| *seed);
+        match find_bug(bug, first..MAX_SEEDS_PER_BUG).or_else(|| find_bug(bug, 0..first)) {
             Some(report) => {
                 let line = &report.violations[0];
                 println!("{bug}: seed {}, {}: {line}", report.seed, find_checker(line));
