@@ -357,6 +357,7 @@ fn encode_token(token: &SupersededToken) -> [u8; ENTRY_BYTES] {
     entry
 }
 
+#[inline]
 fn read_token(entry: &[u8; ENTRY_BYTES]) -> SupersededToken {
     let (numbers, flags) = entry.as_chunks::<8>();
     SupersededToken {

@@ -242,10 +242,11 @@ impl PutCoordinator {
         }
         let mut others = self.slots.clone();
         others.assign_fallback(at);
-        self.is_quorum(SlotState::is_usable)
-            && self.slots.find_unsent().is_some()
-            && (others.count_serving_nodes(SlotState::is_usable) < self.required
-                || others.count_moving(SlotState::is_usable) < self.required_moving)
+        let left = others.count_serving(SlotState::is_usable);
+        let is_needed = usize::from(left.acknowledgments) < self.required
+            || left.racks < self.options.min_racks
+            || others.count_moving(SlotState::is_usable) < self.required_moving;
+        is_needed && self.is_quorum(SlotState::is_usable) && self.slots.find_unsent().is_some()
     }
 
     fn is_mutation_pending_beside(&self, at: usize) -> bool {

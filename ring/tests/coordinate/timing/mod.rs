@@ -226,6 +226,19 @@ fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
 }
 
 #[test]
+fn busy_first_replica_gets_the_object_if_the_quorum_needs_its_rack() {
+    let mut replicas = build_replica_set(3, 0);
+    replicas.replicas[2].rack = replicas.replicas[1].rack;
+    let mut effects = Vec::new();
+    let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    request.options.min_racks = 2;
+    let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
+    put.on_response(NodeId(1), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
+    put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
+    assert_eq!(take_sent(&mut effects), (vec![1, 2, 1, 3], None));
+}
+
+#[test]
 fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
