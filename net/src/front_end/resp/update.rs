@@ -50,6 +50,8 @@ pub(super) struct UpdateTask {
     step: Step,
     /// The value before the update.
     old: Option<Vec<u8>>,
+    /// When that value was written, in microseconds; a touch adds less than one.
+    written_at: Option<u64>,
     attempts: u32,
     sent_set: Option<SentSet>,
     /// When the last write was sent, in microseconds since the Unix epoch.
@@ -69,6 +71,7 @@ impl UpdateTask {
             update,
             step: Step::Read,
             old: None,
+            written_at: None,
             attempts: 0,
             sent_set: None,
             sent_at: 0,
@@ -141,7 +144,7 @@ impl UpdateTask {
                 self.result = Some(Ok(true));
             }
         }
-        if matches!(self.result, Some(Ok(false) | Err(_))) && self.doubt.is_some() {
+        if matches!(self.result, Some(Err(_))) && self.doubt.is_some() {
             self.result = self.doubt.take().map(Err);
         }
         self.result.is_some()
@@ -168,12 +171,14 @@ impl UpdateTask {
     fn on_read(&mut self, id: u64, found: &GetReply<'_>, requests: &mut Requests<'_>) {
         let newest = find_newest_sibling(found);
         let value = newest.as_ref().and_then(read_string).map(Cow::into_owned);
+        let written_at = newest.map(|sibling| sibling.hlc.micros());
         // One command must not change the expiry of two values.
-        if self.doubt.is_some() && value != self.old {
+        if self.doubt.is_some() && (value != self.old || written_at != self.written_at) {
             self.result = self.doubt.take().map(Err);
             return;
         }
         self.old = value;
+        self.written_at = written_at;
         let expiry = match self.update.expiry {
             NewExpiry::Default => None,
             NewExpiry::Keep => newest.map(|sibling| sibling.expiry),
@@ -184,7 +189,8 @@ impl UpdateTask {
         if newest.is_some() && self.old.is_none() && self.update.reply == UpdateReply::OldValue {
             self.result = Some(Err(WRONG_TYPE_ERROR.to_owned()));
         } else if is_noop && self.update.value.is_none() {
-            self.result = Some(Ok(false));
+            // After a touch in doubt, the value has what that asked for.
+            self.result = Some(Ok(self.doubt.is_some()));
         } else {
             self.attempts += 1;
             self.step = match newest {
