@@ -27,6 +27,10 @@ struct Node {
     conflicts: u32,
     /// Errors of the upcoming writes, the last one first.
     failures: Vec<ErrorCode>,
+    /// What another client does while a write fails.
+    meanwhile: fn(&mut Node),
+    /// The timestamp of all values.
+    hlc: Hlc,
     /// Token and flags of each PUT.
     puts: Vec<(Token, RequestFlags)>,
     writes_are_ordered: bool,
@@ -39,7 +43,17 @@ impl Node {
         let input = Vec::new();
         let stored = BTreeMap::new();
         let (failures, puts) = (Vec::new(), Vec::new());
-        Node { front_end, input, stored, conflicts: 0, failures, puts, writes_are_ordered: false }
+        Node {
+            front_end,
+            input,
+            stored,
+            conflicts: 0,
+            failures,
+            meanwhile: |_| {},
+            hlc: Hlc(1),
+            puts,
+            writes_are_ordered: false,
+        }
     }
 
     /// Returns the frames of new requests.
@@ -86,7 +100,10 @@ impl Node {
             self.puts.push((*frame.token.unwrap(), header.flags));
         }
         let status = match &request {
-            Request::Put(_) if !self.failures.is_empty() => self.failures.pop().unwrap().into(),
+            Request::Put(_) if !self.failures.is_empty() => {
+                (self.meanwhile)(self);
+                self.failures.pop().unwrap().into()
+            }
             Request::Get { key } if !self.stored.contains_key(*key) => Status::NotFound,
             Request::Put(_) if is_conditional && self.conflicts > 0 => {
                 self.conflicts -= 1;
@@ -105,7 +122,7 @@ impl Node {
             Request::Get { key } => {
                 let mut reply = GetReplyWriter::new(body);
                 if let Some((value, expiry)) = self.stored.get(key) {
-                    let hlc = Hlc(1);
+                    let hlc = self.hlc;
                     let expiry = *expiry;
                     reply.push(ReplySibling { hlc, tombstone: false, typed: false, expiry, value });
                 }
@@ -435,6 +452,23 @@ fn touch_in_doubt_is_repeated_once_and_never_reported_as_failed() {
         node.failures = vec![ErrorCode::InDoubt];
         assert_eq!(node.run_command(command), reply);
     }
+}
+
+#[test]
+fn touch_in_doubt_succeeds_only_on_the_same_write() {
+    let persist_beside = |meanwhile: fn(&mut Node)| {
+        let mut node = Node::new();
+        node.run_command("SET a 1 EX 100");
+        node.failures = vec![ErrorCode::InDoubt];
+        node.meanwhile = meanwhile;
+        let reply = node.run_command("PERSIST a");
+        assert_eq!(node.puts.len(), 2);
+        reply
+    };
+    assert!(persist_beside(|node| node.stored.clear()).starts_with("-ERR in doubt"));
+    assert!(persist_beside(|node| node.hlc = Hlc::from_micros(5)).starts_with("-ERR in doubt"));
+    let reply = persist_beside(|node| node.stored.values_mut().for_each(|it| it.1 = Expiry::NEVER));
+    assert_eq!(reply, ":1\r\n");
 }
 
 #[test]
