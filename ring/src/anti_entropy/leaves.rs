@@ -53,13 +53,18 @@ pub fn sum_lasting_dots(hash: u64, object: &ObjectRef<'_>) -> u64 {
     })
 }
 
-/// Identifies the siblings of an object that have not expired; 0 if there are none. `now`:
+/// Identifies the siblings of an object that have not expired; 0 once the object has. `now`:
 /// milliseconds since the Unix epoch.
 ///
 /// Includes tombstones: a new replica without them would accept deleted values from a late hint.
+/// An object that outlasts all its siblings counts as one, with their dots: it also has the tokens
+/// by which a repeated write is recognized.
 pub fn compute_digest(hash: u64, object: &[u8], now: u64) -> u64 {
     let Ok(object) = ObjectRef::decode(object) else { return 0 };
-    sum_dots(hash, &object, |sibling| !sibling.expiry.has_passed(now))
+    match sum_dots(hash, &object, |sibling| !sibling.expiry.has_passed(now)) {
+        0 if !object.expiry().has_passed(now) => sum_dots(hash, &object, |_| true),
+        digest => digest,
+    }
 }
 
 fn sum_dots(hash: u64, object: &ObjectRef<'_>, includes: impl Fn(&SiblingRef<'_>) -> bool) -> u64 {

@@ -321,3 +321,20 @@ fn twin_of_a_write_that_a_concurrent_one_has_replaced_is_hidden_after_a_later_on
         assert_eq!(a.read(Conflicts::Siblings), [3]);
     }
 }
+
+/// Transfers and rebuilds skip an object whose digest is 0.
+#[test]
+fn expired_object_has_a_digest_while_it_guards_against_older_writes() {
+    let expiring = Change { expiry: Some(Expiry(NOW / 1000 + 1)), ..build_blind(&[2; 16]) };
+    let [mut plain, mut pinned, mut replacing] = start_replicas();
+    plain.write(&expiring, None).unwrap();
+    pinned.write(&expiring, Some(Repetition::GivenToken)).unwrap();
+    replacing.put(1);
+    replacing.write(&expiring, None).unwrap();
+    let is_listed = |millis| {
+        [&plain, &pinned, &replacing]
+            .map(|it| compute_digest(0, it.bytes(), NOW / 1000 + millis) != 0)
+    };
+    assert_eq!(is_listed(60_000), [false, true, true]);
+    assert_eq!(is_listed(80_000), [false, false, true]);
+}

@@ -249,6 +249,12 @@ fn overtaken_change_of_expiry_succeeds_without_its_first_replica() {
     check_seed(8_001_407);
 }
 
+/// Regression: a transfer skipped a key whose values had expired, and with it a pinned token.
+#[test]
+fn repetition_is_recognized_after_an_expiry_and_a_move() {
+    check_seed(9_000_718);
+}
+
 /// Regression: the other nodes dialed a restarted node only after their backoff; until then it
 /// waited for responses that they could not send.
 #[test]
