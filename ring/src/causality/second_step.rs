@@ -149,6 +149,9 @@ impl<'a> SecondStep<'a> {
         let twin =
             SiblingRef { dot, hlc, token, repeated: current.is_none(), ..current.unwrap_or(own) };
         siblings.push(twin);
+        if own.token.is_some() {
+            superseded.link_twin(dot, own.dot);
+        }
         siblings.sort_unstable_by_key(|sibling| sibling.dot);
         superseded.mark_repeated(&mut siblings);
         superseded.prune_tokens(&siblings);

@@ -28,14 +28,16 @@
 //! | 3 | expiry u64 of the last superseded sibling, unless a present sibling expires later |
 //! | 4 | pinned tokens: timestamp u64 of the newest one that exceeded their limit; then up to 4096 times, ascending: XXH3-64 u64, timestamp u64, fate u8 (1: superseded, 2: by a later write) |
 //! | 5 | u8: bit n is set if only a merge has recorded token n of extension 1 |
+//! | 6 | for each twin of a second step that has a client's token, ascending: its dot, and that of the first step |
 
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::dot::{DOT_BYTES, Dot};
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::object::{SiblingRef, Token};
+use super::object::{MAX_SIBLINGS, SiblingRef, Token};
 use super::pinned::{Fate, PINNED_AGE_MICROS, PinnedToken, PinnedTokens};
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
@@ -55,12 +57,13 @@ const EXTENSION_FORGOTTEN: u8 = 2;
 const EXTENSION_KEEP_UNTIL: u8 = 3;
 const EXTENSION_PINNED: u8 = 4;
 const EXTENSION_DROPPED: u8 = 5;
+const EXTENSION_TWINS: u8 = 6;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
 const FLAG_LATER: u8 = 1;
-/// The headers of four extensions, two times and the mask.
-const MAX_FIXED_BYTES: usize = 4 * 5 + 2 * 8 + 1;
+/// The headers of five extensions, two times and the mask.
+const MAX_FIXED_BYTES: usize = 5 * 5 + 2 * 8 + 1;
 
 /// A write of which no sibling is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,6 +110,8 @@ pub struct SupersededWrites {
     keep_until: Expiry,
     /// Boxed, because few objects have any.
     pinned: Option<Box<PinnedTokens>>,
+    /// The dots of a twin and of its first step, ascending. A pair lasts as long as its twin.
+    twins: Vec<[Dot; 2]>,
 }
 
 impl Default for SupersededWrites {
@@ -116,6 +121,7 @@ impl Default for SupersededWrites {
             forgotten: Hlc(0),
             keep_until: Expiry(0),
             pinned: None,
+            twins: Vec::new(),
         }
     }
 }
@@ -150,6 +156,16 @@ impl SupersededWrites {
         if let Some(pinned) = &mut self.pinned {
             pinned.settle();
         }
+    }
+
+    pub(super) fn link_twin(&mut self, twin: Dot, first: Dot) {
+        if let Err(at) = self.twins.binary_search_by_key(&twin, |[dot, _]| *dot) {
+            self.twins.insert(at, [twin, first]);
+        }
+    }
+
+    pub(super) fn find_first_dot(&self, twin: Dot) -> Option<Dot> {
+        self.twins.iter().find(|[dot, _]| *dot == twin).map(|[_, first]| *first)
     }
 
     /// Remembers a sibling that a merge drops.
@@ -228,6 +244,7 @@ impl SupersededWrites {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.keep_until = self.keep_until.max(other.keep_until);
         other.tokens.iter().for_each(|token| self.insert(*token));
+        other.twins.iter().for_each(|[twin, first]| self.link_twin(*twin, *first));
         if let Some(pinned) = &other.pinned {
             self.pinned.get_or_insert_default().merge(pinned);
         }
@@ -247,6 +264,7 @@ impl SupersededWrites {
 
     /// Drops what no longer matters beside the object's siblings. To be called before encoding.
     pub(crate) fn prune_tokens(&mut self, siblings: &[SiblingRef<'_>]) {
+        self.twins.retain(|[twin, _]| siblings.iter().any(|sibling| sibling.dot == *twin));
         let last_expiry = siblings.iter().map(|sibling| sibling.expiry).max();
         if self.keep_until <= last_expiry.unwrap_or(Expiry::NEVER) {
             self.keep_until = Expiry(0);
@@ -291,6 +309,11 @@ impl SupersededWrites {
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
             EXTENSION_DROPPED => matches!(body, [mask] if (1..1 << MAX_TOKENS).contains(mask)),
+            EXTENSION_TWINS => {
+                (1..=MAX_SIBLINGS * 2 * DOT_BYTES).contains(&body.len())
+                    && body.len().is_multiple_of(2 * DOT_BYTES)
+                    && read_twins(body).is_sorted_by(|a, b| a[0] < b[0])
+            }
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -313,13 +336,14 @@ impl SupersededWrites {
                 let dropped = tokens.filter(|(at, _)| mask & (1 << at) != 0);
                 dropped.for_each(|(_, token)| token.end = End::Dropped);
             }
+            EXTENSION_TWINS => self.twins = read_twins(body).collect(),
             _ => {}
         }
     }
 
     /// Enough for the extensions of most objects: they have no pinned tokens.
     pub(super) fn estimate_bytes(&self) -> usize {
-        self.tokens.len() * ENTRY_BYTES + MAX_FIXED_BYTES
+        self.tokens.len() * ENTRY_BYTES + self.twins.len() * 2 * DOT_BYTES + MAX_FIXED_BYTES
     }
 
     pub(super) fn write(&self, mut extensions: ExtensionWriter<'_>) {
@@ -339,7 +363,17 @@ impl SupersededWrites {
         if let mask @ 1.. = dropped.fold(0, |mask, bit| mask << 1 | bit) {
             extensions.push(EXTENSION_DROPPED, |into| into.push(mask));
         }
+        if !self.twins.is_empty() {
+            extensions.push(EXTENSION_TWINS, |into| {
+                self.twins.as_flattened().iter().for_each(|dot| dot.write(into));
+            });
+        }
     }
+}
+
+fn read_twins(body: &[u8]) -> impl Iterator<Item = [Dot; 2]> {
+    let dots = body.as_chunks().0;
+    dots.as_chunks().0.iter().map(|[twin, first]| [Dot::from_bytes(twin), Dot::from_bytes(first)])
 }
 
 fn write_nonzero(extensions: &mut ExtensionWriter<'_>, kind: u8, number: u64) {

@@ -293,14 +293,16 @@ pub fn apply_at(
     let (mut context, dot) = issue_dot(stored.context(), change, last_dot)?;
     let mut siblings = SiblingList::with_capacity(stored.len() + 1);
     for old in stored.siblings() {
-        let is_later = change.is_later_than(&old);
+        let is_seen = change.has_seen_write(&old)
+            || superseded.find_first_dot(old.dot).is_some_and(|first| change.has_seen(first));
+        let is_later = is_seen || change.is_later_than(&old);
         // A later write removes a tombstone, whose dot stays in the context. An earlier write
         // leaves the tombstone, because that write may turn out to be a repeated one.
         let is_gone = (old.tombstone && is_later) || old.expiry.has_passed(now.micros() / 1000);
         // Without this sibling, what it has removed from a concurrent typed value would return.
         let is_needed =
             old.typed && stored.values().any(|value| value.typed && change.has_missed(&value, now));
-        if (is_gone && !is_needed) || change.can_replace_unseen() || change.has_seen_write(&old) {
+        if (is_gone && !is_needed) || change.can_replace_unseen() || is_seen {
             superseded.add(&old, is_later);
         } else {
             siblings.push(old);

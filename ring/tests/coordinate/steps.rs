@@ -290,19 +290,21 @@ fn context_from_between_the_steps_of_a_write_without_token_supersedes_its_twin()
 
 #[test]
 fn context_from_between_the_steps_supersedes_the_twin_after_the_first_dot_is_gone() {
-    let [mut issuer, mut other, mut deleter] = start_replicas();
-    other.put(1);
-    let change = Change { token: None, ..build_blind(&[2; 16]) };
-    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
-    let between = issuer.clone();
-    other.merge(&between);
-    deleter.merge(&between);
-    deleter.write(&Change::default(), None).unwrap();
-    issuer.take_second_step(first, [&between, &other]);
-    issuer.merge(&deleter);
-    let context = Some(&between.object().context());
-    issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
-    assert_eq!(issuer.read(Conflicts::Siblings), [3]);
+    for token in [None, Some(&[2; 16])] {
+        let [mut issuer, mut other, mut deleter] = start_replicas();
+        other.put(1);
+        let change = Change { token, ..build_blind(&[2; 16]) };
+        let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
+        let between = issuer.clone();
+        other.merge(&between);
+        deleter.merge(&between);
+        deleter.write(&Change::default(), None).unwrap();
+        issuer.take_second_step(first, [&between, &other]);
+        issuer.merge(&deleter);
+        let context = Some(&between.object().context());
+        issuer.write(&Change { context, replace: false, ..build_blind(&[3; 16]) }, None).unwrap();
+        assert_eq!(issuer.read(Conflicts::Siblings), [3]);
+    }
 }
 
 #[test]
@@ -337,4 +339,21 @@ fn expired_object_has_a_digest_while_it_guards_against_older_writes() {
     };
     assert_eq!(is_listed(60_000), [false, true, true]);
     assert_eq!(is_listed(80_000), [false, false, true]);
+}
+
+#[test]
+fn link_of_a_twin_has_fixed_bytes_and_ends_with_it() {
+    let [mut issuer, mut other, _] = start_replicas();
+    other.put(1);
+    let change = build_blind(&[2; 16]);
+    let first = FirstStep::describe(&change, &issuer.write(&change, None).unwrap()).unwrap();
+    let between = issuer.clone();
+    other.merge(&between);
+    issuer.take_second_step(first, [&between, &other]);
+    other.merge(&issuer);
+    let link = [&[6, 32, 0, 0, 0], [1, 2, 1, 1].map(u64::to_le_bytes).as_flattened()].concat();
+    assert!(other.bytes().ends_with(&link));
+    other.put(3);
+    issuer.merge(&other);
+    assert!(!issuer.bytes().ends_with(&link));
 }

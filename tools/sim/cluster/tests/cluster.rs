@@ -255,6 +255,12 @@ fn repetition_is_recognized_after_an_expiry_and_a_move() {
     check_seed(9_000_718);
 }
 
+/// Regression: a context from between the steps of a blind write with a token missed its twin.
+#[test]
+fn context_with_the_first_dot_covers_the_twin() {
+    check_seed(9_001_765);
+}
+
 /// Regression: the other nodes dialed a restarted node only after their backoff; until then it
 /// waited for responses that they could not send.
 #[test]
