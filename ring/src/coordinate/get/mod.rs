@@ -165,6 +165,11 @@ impl GetCoordinator {
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) {
+        if matches!(response, ReplicaResponse::Refused(ReplicaError::Busy))
+            && self.postpone_write_back(from, now)
+        {
+            return;
+        }
         if let Some(set) = &mut self.second_set
             && matches!(response, ReplicaResponse::Stored | ReplicaResponse::Refused(_))
             && set.finish_write_back(from, response == ReplicaResponse::Stored)
@@ -240,6 +245,9 @@ impl GetCoordinator {
         if self.phase.has_replied() {
             return;
         }
+        if let Some(write_back) = &mut self.write_back {
+            write_back.retry_busy_replicas(now, effects);
+        }
         if now >= self.request.hedge_at && !self.hedged {
             let has_unsent = self.slots.has_unsent_replica();
             // At most one hedge per read, so that hedges do not load a cluster that is slow as a
@@ -263,6 +271,8 @@ impl GetCoordinator {
         let mut next = self.request.deadline;
         if !self.phase.has_replied() {
             next = next.min(self.request.hedge_at);
+            next =
+                next.min(self.write_back.as_ref().and_then(WriteBack::next_retry).unwrap_or(next));
             if !self.failed_over {
                 next = next.min(self.request.failover_at);
             }

@@ -33,6 +33,12 @@ impl SecondSet {
         }
     }
 
+    pub(super) fn is_sent_to(&self, node: NodeId) -> bool {
+        self.replicas
+            .iter()
+            .any(|(it, state)| it.peer.node == node && *state == Some(WriteBackState::Sent))
+    }
+
     /// Returns whether a write-back to the node was pending.
     pub(super) fn finish_write_back(&mut self, node: NodeId, is_stored: bool) -> bool {
         let found = self.replicas.iter_mut().find(|(replica, _)| replica.peer.node == node);

@@ -6,9 +6,13 @@ use coronet_probe::{Mark, mark};
 
 use super::GetCoordinator;
 use super::slots::{SlotState, WriteBackState};
-use crate::coordinate::Effect;
 use crate::coordinate::message::{Durability, ReplicaRequest};
 use crate::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, saturate_to_u8};
+use crate::coordinate::{Effect, Micros};
+use crate::ids::NodeId;
+
+/// Twice the time after which a WAL without room asks for a retry.
+const BUSY_BACKOFF: Micros = 10_000;
 
 /// A monotonic read that waits for its write-back.
 #[derive(Debug, Clone)]
@@ -16,6 +20,28 @@ pub(super) struct WriteBack {
     pub merged: Option<Vec<u8>>,
     /// The nodes whose copies `merged` contains. Later responses are not part of the reply.
     pub acks: AckSummary,
+    /// The replicas that have refused the object as busy, and when they get it once more.
+    busy: Vec<(NodeId, Option<Micros>)>,
+}
+
+impl WriteBack {
+    pub(super) fn next_retry(&self) -> Option<Micros> {
+        self.busy.iter().filter_map(|(_, due)| *due).min()
+    }
+
+    pub(super) fn retry_busy_replicas(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        for (to, due) in &mut self.busy {
+            if due.take_if(|due| *due <= now).is_some() {
+                effects.extend(self.merged.as_deref().map(|object| build_merge(*to, object)));
+            }
+        }
+    }
+}
+
+fn build_merge(to: NodeId, object: &[u8]) -> Effect {
+    let durability = Durability::Durable;
+    let request = ReplicaRequest::Merge { object: object.to_vec(), durability, hint_for: None };
+    Effect::Send { to, request }
 }
 
 impl GetCoordinator {
@@ -26,14 +52,7 @@ impl GetCoordinator {
             Err(error) => return self.fail_request(CoordinationError::Unmergeable(error), effects),
         };
         if let Some(object) = &merged {
-            let mut send = |to| {
-                let request = ReplicaRequest::Merge {
-                    object: object.clone(),
-                    durability: Durability::Durable,
-                    hint_for: None,
-                };
-                effects.push(Effect::Send { to, request });
-            };
+            let mut send = |to| effects.push(build_merge(to, object));
             for at in 0..self.slots.replica_count() {
                 let slot = &self.slots[at];
                 if self.slots.has_object(slot, object) {
@@ -48,7 +67,23 @@ impl GetCoordinator {
                 set.start_write_back(send);
             }
         }
-        self.write_back = Some(WriteBack { merged, acks: self.count_acks() });
+        self.write_back = Some(WriteBack { merged, acks: self.count_acks(), busy: Vec::new() });
+    }
+
+    /// Whether a busy replica gets the object again. A second refusal means overload.
+    pub(super) fn postpone_write_back(&mut self, node: NodeId, now: Micros) -> bool {
+        let Some(write_back) = &mut self.write_back else { return false };
+        let slot = self.slots.find(node).map(|at| &self.slots[at]);
+        // With a pending read, the refusal may be that of the read.
+        let is_sent = slot.is_some_and(|slot| {
+            slot.write_back == WriteBackState::Sent && slot.state != SlotState::Pending
+        }) || self.second_set.as_ref().is_some_and(|set| set.is_sent_to(node));
+        let is_first = write_back.busy.iter().all(|(busy, _)| *busy != node);
+        let is_postponed = is_sent && is_first && !self.phase.has_replied();
+        if is_postponed {
+            write_back.busy.push((node, Some(now.saturating_add(BUSY_BACKOFF))));
+        }
+        is_postponed
     }
 
     /// Replies to a monotonic read once N + 1 - R replicas of each set have the merged object.

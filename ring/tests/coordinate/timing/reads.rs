@@ -157,7 +157,7 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
 }
 
 #[test]
-fn monotonic_read_whose_write_back_is_refused_as_busy_is_busy() {
+fn monotonic_read_whose_write_back_is_refused_twice_as_busy_is_busy() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(0);
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
@@ -167,7 +167,14 @@ fn monotonic_read_whose_write_back_is_refused_as_busy_is_busy() {
     get.on_response(NodeId(1), copy, 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
     let busy = ReplicaResponse::Refused(ReplicaError::Busy);
-    get.on_response(NodeId(2), busy, 2, &mut budgets, &mut effects);
+    get.on_response(NodeId(2), busy.clone(), 2, &mut budgets, &mut effects);
+    assert_eq!(take_sent(&mut effects), (vec![], None));
+    let now = 10_002;
+    get.tick(now, &mut budgets, &mut effects);
+    assert!(matches!(effects[0], Effect::Send { request: ReplicaRequest::Merge { .. }, .. }));
+    get.clone().on_response(NodeId(2), ReplicaResponse::Stored, now, &mut budgets, &mut effects);
+    assert!(!matches!(take_sent(&mut effects).1, None | Some(RequestOutcome::Failed(_))));
+    get.on_response(NodeId(2), busy, now, &mut budgets, &mut effects);
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)));
 }

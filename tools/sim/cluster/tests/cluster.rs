@@ -261,6 +261,13 @@ fn context_with_the_first_dot_covers_the_twin() {
     check_seed(9_001_765);
 }
 
+/// Regression: a monotonic read failed because the WAL of a replica had no room for a moment.
+#[test]
+fn monotonic_read_outlasts_a_briefly_busy_replica() {
+    check_seed(9_000_583);
+    check_seed(9_000_710);
+}
+
 /// Regression: the other nodes dialed a restarted node only after their backoff; until then it
 /// waited for responses that they could not send.
 #[test]
