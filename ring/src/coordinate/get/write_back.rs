@@ -74,10 +74,9 @@ impl GetCoordinator {
     pub(super) fn postpone_write_back(&mut self, node: NodeId, now: Micros) -> bool {
         let Some(write_back) = &mut self.write_back else { return false };
         let slot = self.slots.find(node).map(|at| &self.slots[at]);
-        // With a pending read, the refusal may be that of the read.
-        let is_sent = slot.is_some_and(|slot| {
-            slot.write_back == WriteBackState::Sent && slot.state != SlotState::Pending
-        }) || self.second_set.as_ref().is_some_and(|set| set.is_sent_to(node));
+        // If the replica has refused a hedge instead, it only gets the object twice.
+        let is_sent = slot.is_some_and(|slot| slot.write_back == WriteBackState::Sent)
+            || self.second_set.as_ref().is_some_and(|set| set.is_sent_to(node));
         let is_first = write_back.busy.iter().all(|(busy, _)| *busy != node);
         let is_postponed = is_sent && is_first && !self.phase.has_replied();
         if is_postponed {
