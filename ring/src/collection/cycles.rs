@@ -159,7 +159,11 @@ impl Cycles {
 
     /// Whether `peer` may have recorded garbage in the [fetchable](Self::fetchable_cycle) cycle.
     pub fn has_garbage_to_fetch(&self, peer: NodeId) -> bool {
-        let Some(due) = self.fetchable_cycle() else { return false };
+        self.fetchable_cycle().is_some_and(|due| self.has_garbage_of(peer, due))
+    }
+
+    /// Whether `peer` may have recorded garbage in the cycle `due`.
+    pub fn has_garbage_of(&self, peer: NodeId, due: Cycle) -> bool {
         let report =
             self.peers.get(&peer).filter(|report| report.has_reported_garbage(due, self.cycle()));
         report.is_none_or(|report| report.last_garbage >= due)

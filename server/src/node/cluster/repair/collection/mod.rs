@@ -32,6 +32,9 @@ use readmission::{ReturnPlan, ReturnStep};
 const CYCLES_PER_ROUND: u32 = 3;
 /// A node that is behind serves no other node, so it retries sooner than after a cycle.
 const CATCH_UP_BACKOFF: Duration = Duration::from_millis(500);
+/// The cluster can end 2 cycles on the reports of a process whose disk is then put back unnoticed.
+/// A process that has not finished the previous cycle itself repeats their fetches.
+const REPEATED_FETCHES: u64 = 2;
 
 enum Phase {
     /// The data cores prepare to skip cycles.
@@ -75,6 +78,8 @@ pub struct Collection<E: NodeEnv> {
     /// Data cores that have not completed the task of the phase yet.
     unfinished_cores: BTreeSet<CoreId>,
     running_tasks: usize,
+    /// The number of earlier cycles whose fetch comes before that of this cycle.
+    fetches_to_repeat: u64,
 }
 
 impl<E: NodeEnv> Collection<E> {
@@ -96,6 +101,7 @@ impl<E: NodeEnv> Collection<E> {
             next_save: Nanos(0),
             unfinished_cores: BTreeSet::new(),
             running_tasks: 0,
+            fetches_to_repeat: 0,
         };
         collection.enter_cycle(horizon);
         if horizon != config.stored.horizon {
@@ -145,6 +151,8 @@ impl<E: NodeEnv> Collection<E> {
     }
 
     fn enter_cycle(&mut self, horizon: Horizon) {
+        let has_finished = self.progress().finished_for != 0;
+        self.fetches_to_repeat = if has_finished { 0 } else { REPEATED_FETCHES };
         let has_skipped = self.cycle().is_outdated_in(horizon.cycle);
         self.cycles.enter_cycle(horizon);
         if has_skipped {
@@ -299,8 +307,15 @@ impl<E: NodeEnv> Collection<E> {
         Vec::new()
     }
 
+    /// The cycle whose garbage this node fetches now.
+    fn find_due_cycle(&self) -> Option<Cycle> {
+        let fetchable = self.cycles.fetchable_cycle()?;
+        fetchable.0.checked_sub(self.fetches_to_repeat).map(Cycle)
+    }
+
     fn fetch_garbage(&mut self, members: &Members) -> Vec<CopyBatch> {
         let keyspaces = members.list_keyspace_replicas();
+        let due = self.find_due_cycle();
         let Collection { phase, copies, cycles, .. } = self;
         let Phase::Fetching(unplanned) = phase else { return Vec::new() };
         copies.take_copied();
@@ -312,7 +327,9 @@ impl<E: NodeEnv> Collection<E> {
             for &replication in &keyspaces {
                 let keyspace = replication.keyspace;
                 for (subpartition, source) in members.list_peers(partition, replication) {
-                    if is_garbage_source(cycles, members, source) {
+                    if due.is_some_and(|due| cycles.has_garbage_of(source, due))
+                        && !is_ignored_source(members, source)
+                    {
                         planned.push(PartitionCopy { subpartition, keyspace, source });
                     }
                 }
@@ -321,7 +338,12 @@ impl<E: NodeEnv> Collection<E> {
                 copies.insert(partition, planned);
             }
         }
-        let Some(cycle) = cycles.fetchable_cycle().filter(|_| !copies.is_empty()) else {
+        let Some(cycle) = due.filter(|_| !copies.is_empty()) else {
+            if self.fetches_to_repeat > 0 {
+                self.fetches_to_repeat -= 1;
+                self.start_phase(Phase::Fetching(0..self.partitions), Duration::ZERO);
+                return self.fetch_garbage(members);
+            }
             self.start_phase(Phase::Collecting, Duration::ZERO);
             return Vec::new();
         };
@@ -329,9 +351,8 @@ impl<E: NodeEnv> Collection<E> {
     }
 }
 
-fn is_garbage_source(cycles: &Cycles, members: &Members, node: NodeId) -> bool {
-    let is_ignored = members.is_absent(node)
+fn is_ignored_source(members: &Members, node: NodeId) -> bool {
+    members.is_absent(node)
         || seeded(Bug::GarbageNotFetched)
-        || (seeded(Bug::AbsentNodeIgnored) && !members.is_reachable(node));
-    cycles.has_garbage_to_fetch(node) && !is_ignored
+        || (seeded(Bug::AbsentNodeIgnored) && !members.is_reachable(node))
 }
