@@ -1,8 +1,14 @@
 //! Histories in which a restored or damaged disk meets a wrong clock or further losses.
 
-use coronet_net::codec::{AdminRequest, Request};
+use std::time::Duration;
 
-use crate::script::{START_TIME, Script, build_keys};
+use coronet_lsm::env::Env;
+use coronet_net::codec::{AdminRequest, GetReply, PutBody, Request};
+use coronet_net::{Op, Quorum, RequestHeader, Status};
+use coronet_ring::Expiry;
+use coronet_sim::DiskImage;
+
+use crate::script::{START_TIME, Script, build_keys, bury_value};
 
 const HOUR_MICROS: i64 = 3_600_000_000;
 
@@ -57,4 +63,209 @@ fn deleted_values_stay_away_if_two_replicas_are_restored_and_the_third_has_other
     script.heal();
     assert_eq!([lasting, on_both, on_one].map(|key| script.has_value(key)), [true, false, false]);
     assert!(table.0.iter().all(|key| script.has_value(key)));
+}
+
+/// Returns once the stable point has followed the clocks.
+fn set_clocks(script: &mut Script, offset: i64) {
+    script.while_stopped(&[0, 1, 2], |world| {
+        (0..3).for_each(|host| world.hosts[host].env.set_wall_offset(offset));
+    });
+    script.settle();
+    let now = script.world.hosts[0].env.wall_micros() / 1_000_000;
+    assert!((now - 30..now).contains(&script.read_counter(0, "cluster.stable_point")));
+}
+
+/// Returns copies of all disks with a value that is dated an hour ahead, deleted and collected.
+fn copy_future_ghost(script: &mut Script, key: &[u8]) -> [DiskImage; 3] {
+    set_clocks(script, HOUR_MICROS);
+    script.put(0, b"lasting", None);
+    let context = script.put(0, key, None);
+    let copies = [0, 1, 2].map(|host| script.copy_disk(host));
+    script.delete(0, key, &context);
+    script.settle();
+    assert_eq!(script.read_counter(0, "node.keys_collected"), 1);
+    set_clocks(script, 0);
+    copies
+}
+
+fn restore_disks(script: &mut Script, hosts: &[usize], copies: &[DiskImage]) {
+    script.while_stopped(hosts, |world| {
+        hosts.iter().for_each(|host| world.hosts[*host].env.disk().restore(&copies[*host]));
+    });
+}
+
+#[test]
+fn restore_after_a_step_back_drops_the_ghost_and_retains_the_writes_of_each_later_process() {
+    for mut script in [Script::start_without_stale_nodes(), Script::start()] {
+        let keys = build_keys("key", 4);
+        let copies = copy_future_ghost(&mut script, &keys[0]);
+        script.cut_off(0);
+        script.restore_disk(0, &copies[0]);
+        for key in &keys[1..] {
+            script.put(0, key, None);
+            script.while_stopped(&[0], |_| {});
+        }
+        script.settle();
+        script.heal();
+        assert!(script.has_value(b"lasting") && keys[1..].iter().all(|key| script.has_value(key)));
+        assert!(!script.has_value(&keys[0]));
+    }
+}
+
+#[test]
+fn future_ghost_beside_a_later_write_is_dropped_alone() {
+    let mut script = Script::start_without_stale_nodes();
+    let key = b"key";
+    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
+    let absent = script.call(0, &Request::Get { key }, &header);
+    let copies = copy_future_ghost(&mut script, key);
+    script.cut_off(0);
+    script.restore_disk(0, &copies[0]);
+    let context = GetReply::decode(&absent.body).unwrap().context();
+    script.write(0, &Request::Put(PutBody { key, context, value: b"new" }), None);
+    script.heal();
+    let reply = script.call(0, &Request::Get { key }, &header);
+    assert!(GetReply::decode(&reply.body).unwrap().iter().map(|it| it.value).eq([b"new"]));
+}
+
+#[test]
+fn write_between_two_restored_replicas_outlasts_the_disk_of_its_issuer() {
+    let mut script = Script::start_without_stale_nodes();
+    let keys = build_keys("key", 2);
+    let copies = copy_future_ghost(&mut script, &keys[0]);
+    script.cut_off(2);
+    restore_disks(&mut script, &[0, 1], &copies);
+    script.put(1, &keys[1], None);
+    script.world.run_for(START_TIME);
+    script.cut_off(1);
+    script.while_stopped(&[0], |_| {});
+    script.restore_disk(1, &copies[1]);
+    script.heal();
+    assert!(script.has_value(&keys[1]));
+    assert!(!script.has_value(&keys[0]));
+}
+
+#[test]
+fn future_ghost_does_not_pass_from_an_incomplete_source() {
+    let mut script = Script::start_without_stale_nodes();
+    let keys = build_keys("key", 2);
+    let copies = copy_future_ghost(&mut script, &keys[0]);
+    // Host 1 learns of its restore from host 0, and reaches no complete replica.
+    script.cut_off(1);
+    restore_disks(&mut script, &[0, 1], &copies);
+    script.put(1, &keys[1], None);
+    script.world.run_for(START_TIME);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    script.world.peer_network.cut(1, 2);
+    script.world.peer_network.cut(2, 1);
+    script.settle();
+    assert_eq!(script.read(0, &keys[1], Quorum(2)), Status::Ok);
+    script.heal();
+    assert!(!script.has_value(&keys[0]));
+}
+
+#[test]
+fn write_during_a_rebuild_outlasts_a_restart() {
+    let mut script = Script::start_without_stale_nodes();
+    let keys = build_keys("key", 2);
+    let copies = copy_future_ghost(&mut script, &keys[0]);
+    script.cut_off(2);
+    script.restore_disk(0, &copies[0]);
+    script.cut_off(0);
+    script.settle();
+    assert!(script.read_counter(0, "node.incomplete_partitions") > 0);
+    script.put(0, &keys[1], None);
+    script.while_stopped(&[0], |_| {});
+    script.heal();
+    assert!(script.has_value(&keys[1]));
+    assert!(!script.has_value(&keys[0]));
+}
+
+#[test]
+fn writes_of_more_actors_than_a_partition_can_note_outlast_the_rebuild() {
+    let mut script = Script::start_without_stale_nodes();
+    script.settle();
+    let copy = script.copy_disk(0);
+    script.settle();
+    script.cut_off(0);
+    script.restore_disk(0, &copy);
+    let keys = build_keys("key", 130);
+    for key in &keys {
+        script.put(0, key, None);
+        script.while_stopped(&[0], |_| {});
+    }
+    script.heal();
+    assert!(keys.iter().all(|key| script.has_value(key)));
+}
+
+#[test]
+fn value_that_damage_uncovers_after_a_step_back_stays_deleted() {
+    let mut script = Script::start_without_stale_nodes();
+    set_clocks(&mut script, HOUR_MICROS);
+    let key = &build_keys("a", 1)[0];
+    let (_, tables) = bury_value(&mut script, key);
+    (0..3).for_each(|host| script.world.hosts[host].env.set_wall_offset(0));
+    (0..4).for_each(|_| script.settle());
+    script.damage(&(vec![key.clone()], tables));
+    script.settle();
+    assert!(!script.has_value(key));
+    assert_eq!(script.read_counter(0, "node.ghosts_dropped"), 1);
+}
+
+#[test]
+fn future_value_with_an_earlier_tombstone_stays_deleted_after_a_restore() {
+    let mut script = Script::start();
+    set_clocks(&mut script, HOUR_MICROS);
+    script.cut_off(0);
+    let context = script.put(0, b"key", None);
+    let copy = script.copy_disk(0);
+    script.while_stopped(&[0, 1, 2], |world| {
+        (0..3).for_each(|host| world.hosts[host].env.set_wall_offset(0));
+    });
+    // The stable point steps back without host 0, which is stale by then.
+    script.settle();
+    script.delete(1, b"key", &context);
+    script.heal();
+    script.settle();
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 1);
+    script.restore_disk(0, &copy);
+    script.settle();
+    assert!(!script.has_value(b"key"));
+}
+
+fn wait_for_cycle(script: &mut Script, host: usize, cycle: u64) {
+    for _ in 0..1000 {
+        if script.read_counter(host, "cluster.collection_cycle") >= cycle {
+            return;
+        }
+        script.world.run_for(Duration::from_millis(20));
+    }
+    panic!("host {host} does not reach cycle {cycle}");
+}
+
+#[test]
+fn node_on_an_unnoticed_copy_fetches_the_tombstones_of_its_last_cycle_again() {
+    let mut script = Script::start_without_stale_nodes();
+    // Anti-entropy does not compare a value that expires.
+    let context = script.put(0, b"key", Some(Expiry(u64::MAX / 2)));
+    script.world.run_for(START_TIME);
+    let deleted_in = script.read_counter(1, "cluster.collection_cycle") + 1;
+    (0..3).for_each(|host| wait_for_cycle(&mut script, host, deleted_in));
+    script.cut_off(0);
+    script.delete(1, b"key", &context);
+    script.world.run_for(Duration::from_millis(20));
+    // The power fails before the coordinator stores a hint.
+    script.while_stopped(&[0, 1], |_| {});
+    script.world.peer_network.heal(script.world.normal_conditions);
+    wait_for_cycle(&mut script, 0, deleted_in + 2);
+    let copy = script.while_stopped(&[0], |world| {
+        world.peer_network.cut(0, 1);
+        world.peer_network.cut(0, 2);
+        world.hosts[0].env.disk().image()
+    });
+    script.world.peer_network.heal(script.world.normal_conditions);
+    wait_for_cycle(&mut script, 1, deleted_in + 3);
+    script.restore_disk(0, &copy);
+    script.settle();
+    assert!(!script.has_value(b"key"));
 }

@@ -6,14 +6,17 @@
 //!
 //! The dots below damaged blocks are recorded beside the markers of `incomplete`, before the
 //! quarantine is lifted.
+//!
+//! A suspect is *proven* if it is known to precede the loss: it is recorded, or it is on a restored
+//! disk and no arrival. Any other suspect can be a ghost only if it is older than the stable point.
 
 use std::time::Duration;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
-use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, SiblingRef};
+use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, SiblingRef};
 
-use super::{IncompletePartitions, MARKER_KEYSPACE};
+use super::{Arrivals, IncompletePartitions, MARKER_KEYSPACE};
 use crate::node::NodeEnv;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
 use crate::node::shard::store::successors::SuccessorRange;
@@ -85,7 +88,7 @@ impl SuspectScope {
 /// The suspects among the values of one key.
 pub(in crate::node::shard) struct KeySuspects {
     scope: SuspectScope,
-    recorded: Vec<Dot>,
+    proven: Vec<Dot>,
 }
 
 impl KeySuspects {
@@ -97,16 +100,43 @@ impl KeySuspects {
     ) -> Result<Self> {
         let key = encode_record_key(keyspace, engine_key);
         match engine.keyspace(MARKER_KEYSPACE)?.get(&key).await {
-            Ok(record) => Ok(Self { scope, recorded: decode_dots(&record.unwrap_or_default()) }),
+            Ok(record) => Ok(Self { scope, proven: decode_dots(&record.unwrap_or_default()) }),
             Err(Error::Corruption { .. }) => {
-                Ok(Self { scope: SuspectScope::All, recorded: Vec::new() })
+                Ok(Self { scope: SuspectScope::All, proven: Vec::new() })
             }
             Err(error) => Err(error),
         }
     }
 
+    /// Proves the values of a committed object that the restored copy has brought.
+    pub(in crate::node::shard::store) async fn prove_restored<E: NodeEnv>(
+        &mut self,
+        arrivals: &Arrivals<E>,
+        partition: PartitionId,
+        object: &[u8],
+    ) -> Result<()> {
+        if matches!(self.scope, SuspectScope::Restored { .. }) && arrivals.is_restored(partition) {
+            for dot in list_dots(object) {
+                if !arrivals.contains(partition, dot).await? {
+                    self.proven.push(dot);
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub fn contains(&self, value: &SiblingRef<'_>) -> bool {
-        self.scope.contains(value) || self.recorded.contains(&value.dot)
+        self.scope.contains(value) || self.is_proven(value)
+    }
+
+    pub fn is_proven(&self, value: &SiblingRef<'_>) -> bool {
+        self.proven.contains(&value.dot)
+    }
+
+    /// Whether a value is a ghost if a complete replica has no trace of it.
+    pub fn can_be_ghost(&self, value: &SiblingRef<'_>, stable_point: Hlc) -> bool {
+        !value.tombstone
+            && (self.is_proven(value) || (self.contains(value) && value.hlc <= stable_point))
     }
 }
 
