@@ -18,6 +18,18 @@ impl Dot {
         Self { actor: actor.into(), counter }
     }
 
+    /// Names a write whose client has sent no token.
+    pub(super) fn to_token(self) -> [u8; 16] {
+        (u128::from(self.actor.0) << 64 | u128::from(self.counter)).to_le_bytes()
+    }
+
+    /// The inverse of [`Self::to_token`]. A token of a client yields the dot of no actor.
+    pub(super) fn from_token(token: &[u8; 16]) -> Option<Self> {
+        let number = u128::from_le_bytes(*token);
+        let dot = Dot { actor: Actor((number >> 64) as u64), counter: number as u64 };
+        (dot.counter > 0).then_some(dot)
+    }
+
     #[inline]
     pub(crate) fn from_bytes(bytes: &[u8; DOT_BYTES]) -> Self {
         let both = u128::from_le_bytes(*bytes);

@@ -28,6 +28,7 @@
 //! [1024](object::MAX_SIBLINGS); a context has [256 entries](context::MAX_VECTOR_ENTRIES).
 
 pub mod amnesia;
+mod ancestry;
 pub mod context;
 pub mod dot;
 pub mod expiry;

@@ -56,18 +56,6 @@ impl<'a> FirstStep<'a> {
     }
 }
 
-/// Names a write whose client has sent no token.
-fn derive_token(dot: Dot) -> Token {
-    (u128::from(dot.actor.0) << 64 | u128::from(dot.counter)).to_le_bytes()
-}
-
-/// The dot of the first step, if the token is derived from one.
-pub(super) fn find_first_dot(token: &Token) -> Option<Dot> {
-    let number = u128::from_le_bytes(*token);
-    let dot = Dot { actor: crate::Actor((number >> 64) as u64), counter: number as u64 };
-    (dot.counter > 0).then_some(dot)
-}
-
 #[derive(Debug)]
 pub struct SecondStep<'a> {
     first: FirstStep<'a>,
@@ -127,7 +115,7 @@ impl<'a> SecondStep<'a> {
     ) -> Result<AppliedChange, ChangeError> {
         let stored = ObjectRef::decode(merged)?;
         let targets = self.list_targets();
-        let derived_token = derive_token(self.first.dot);
+        let derived_token = self.first.dot.to_token();
         let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
             stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
         let newest = replaced.iter().map(|old| old.hlc).max();
@@ -153,6 +141,7 @@ impl<'a> SecondStep<'a> {
             superseded.link_twin(dot, own.dot);
         }
         siblings.sort_unstable_by_key(|sibling| sibling.dot);
+        superseded.ancestry.record_twin(dot, own.dot, &siblings);
         superseded.mark_repeated(&mut siblings);
         superseded.prune_tokens(&siblings);
         let start = into.len();
@@ -198,7 +187,10 @@ impl<'a> SecondStep<'a> {
             let bound = self.find_bound(copy, earlier);
             let others = copy.siblings().filter(|sibling| !self.is_own(sibling));
             let older = others.filter(|it| it.hlc < bound && !self.is_later(it, earlier));
-            targets.extend(older.map(|sibling| sibling.dot));
+            let ancestry = copy.superseded().ancestry;
+            let is_descendant =
+                |dot| ancestry.find_ancestors(dot).is_some_and(|it| it.contains(self.first.dot));
+            targets.extend(older.map(|sibling| sibling.dot).filter(|dot| !is_descendant(*dot)));
         }
         targets
     }
@@ -213,8 +205,8 @@ impl<'a> SecondStep<'a> {
         if is_one_write {
             return Hlc(0);
         }
-        // No clock can tell the successor from an earlier write. A write without other attempts has
-        // no reply yet, so it may replace both.
+        // No clock can tell a blind successor from an earlier write. A write without other attempts
+        // has no reply yet, so it may replace both.
         let superseded = copy.superseded();
         let is_repeated = earlier_attempt.is_some()
             || copy.siblings().any(|sibling| self.is_own(&sibling))

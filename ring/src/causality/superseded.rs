@@ -29,16 +29,19 @@
 //! | 4 | pinned tokens: timestamp u64 of the newest one that exceeded their limit; then up to 4096 times, ascending: XXH3-64 u64, timestamp u64, fate u8 (1: superseded, 2: by a later write) |
 //! | 5 | u8: bit n is set if only a merge has recorded token n of extension 1 |
 //! | 6 | for each twin of a second step that has a client's token, ascending: its dot, and that of the first step |
+//! | 7 | for each sibling with ancestors, ascending: its position u16, a count u16 and that many vector entries; none stand for the object's vector |
 
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::ancestry::Ancestry;
 use super::dot::{DOT_BYTES, Dot};
 use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::object::{MAX_SIBLINGS, SiblingRef, Token};
+use super::object::{MAX_SIBLINGS, ObjectRef, SiblingRef, Token};
 use super::pinned::{Fate, PINNED_AGE_MICROS, PinnedToken, PinnedTokens};
+use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
 
@@ -58,12 +61,13 @@ const EXTENSION_KEEP_UNTIL: u8 = 3;
 const EXTENSION_PINNED: u8 = 4;
 const EXTENSION_DROPPED: u8 = 5;
 const EXTENSION_TWINS: u8 = 6;
+const EXTENSION_ANCESTRY: u8 = 7;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
 const FLAG_LATER: u8 = 1;
-/// The headers of five extensions, two times and the mask.
-const MAX_FIXED_BYTES: usize = 5 * 5 + 2 * 8 + 1;
+/// The headers of six extensions, two times and the mask.
+const MAX_FIXED_BYTES: usize = 6 * 5 + 2 * 8 + 1;
 
 /// A write of which no sibling is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +116,7 @@ pub struct SupersededWrites {
     pinned: Option<Box<PinnedTokens>>,
     /// The dots of a twin and of its first step, ascending. A pair lasts as long as its twin.
     twins: Vec<[Dot; 2]>,
+    pub(crate) ancestry: Ancestry,
 }
 
 impl Default for SupersededWrites {
@@ -122,6 +127,7 @@ impl Default for SupersededWrites {
             keep_until: Expiry(0),
             pinned: None,
             twins: Vec::new(),
+            ancestry: Ancestry::default(),
         }
     }
 }
@@ -164,8 +170,10 @@ impl SupersededWrites {
         }
     }
 
-    pub(super) fn find_first_dot(&self, twin: Dot) -> Option<Dot> {
-        self.twins.iter().find(|[dot, _]| *dot == twin).map(|[_, first]| *first)
+    /// The dot of the first step, if the sibling is the twin of a second one.
+    pub(super) fn find_first_dot(&self, twin: &SiblingRef<'_>) -> Option<Dot> {
+        let link = self.twins.iter().find(|[dot, _]| *dot == twin.dot);
+        link.map(|[_, first]| *first).or_else(|| Dot::from_token(twin.token?))
     }
 
     /// Remembers a sibling that a merge drops.
@@ -245,6 +253,7 @@ impl SupersededWrites {
         self.keep_until = self.keep_until.max(other.keep_until);
         other.tokens.iter().for_each(|token| self.insert(*token));
         other.twins.iter().for_each(|[twin, first]| self.link_twin(*twin, *first));
+        self.ancestry.merge(&other.ancestry);
         if let Some(pinned) = &other.pinned {
             self.pinned.get_or_insert_default().merge(pinned);
         }
@@ -253,6 +262,12 @@ impl SupersededWrites {
     /// Marks siblings whose write a later one has superseded under another dot. The mark stays when
     /// the token is forgotten.
     pub(super) fn mark_repeated(&self, siblings: &mut [SiblingRef<'_>]) {
+        if !self.ancestry.is_empty() {
+            for sibling in siblings.iter_mut() {
+                let first = self.find_first_dot(sibling).filter(|first| *first != sibling.dot);
+                sibling.repeated |= first.is_some_and(|first| self.ancestry.has_descendant(first));
+            }
+        }
         if !self.tokens.iter().any(|token| token.end == End::ByLater) && self.pinned.is_none() {
             return;
         }
@@ -265,6 +280,7 @@ impl SupersededWrites {
     /// Drops what no longer matters beside the object's siblings. To be called before encoding.
     pub(crate) fn prune_tokens(&mut self, siblings: &[SiblingRef<'_>]) {
         self.twins.retain(|[twin, _]| siblings.iter().any(|sibling| sibling.dot == *twin));
+        self.ancestry.prune(siblings);
         let last_expiry = siblings.iter().map(|sibling| sibling.expiry).max();
         if self.keep_until <= last_expiry.unwrap_or(Expiry::NEVER) {
             self.keep_until = Expiry(0);
@@ -314,6 +330,7 @@ impl SupersededWrites {
                     && body.len().is_multiple_of(2 * DOT_BYTES)
                     && read_twins(body).is_sorted_by(|a, b| a[0] < b[0])
             }
+            EXTENSION_ANCESTRY => Ancestry::is_valid(body),
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -321,7 +338,7 @@ impl SupersededWrites {
 
     /// Adds the content of a valid extension.
     #[inline]
-    pub(super) fn read(&mut self, kind: u8, body: &[u8]) {
+    pub(super) fn read(&mut self, kind: u8, body: &[u8], object: &ObjectRef<'_>) {
         let number = || Reader::new(body).u64().unwrap_or_default();
         match kind {
             EXTENSION_TOKENS => {
@@ -337,16 +354,25 @@ impl SupersededWrites {
                 dropped.for_each(|(_, token)| token.end = End::Dropped);
             }
             EXTENSION_TWINS => self.twins = read_twins(body).collect(),
+            EXTENSION_ANCESTRY => self.ancestry = Ancestry::read(body, object),
             _ => {}
         }
     }
 
     /// Enough for the extensions of most objects: they have no pinned tokens.
     pub(super) fn estimate_bytes(&self) -> usize {
-        self.tokens.len() * ENTRY_BYTES + self.twins.len() * 2 * DOT_BYTES + MAX_FIXED_BYTES
+        self.tokens.len() * ENTRY_BYTES
+            + self.twins.len() * 2 * DOT_BYTES
+            + self.ancestry.estimate_bytes()
+            + MAX_FIXED_BYTES
     }
 
-    pub(super) fn write(&self, mut extensions: ExtensionWriter<'_>) {
+    pub(super) fn write(
+        &self,
+        vector: &VersionVector,
+        siblings: &[SiblingRef<'_>],
+        mut extensions: ExtensionWriter<'_>,
+    ) {
         if !self.tokens.is_empty() {
             extensions.push(EXTENSION_TOKENS, |into| {
                 for token in &self.tokens {
@@ -367,6 +393,11 @@ impl SupersededWrites {
             extensions.push(EXTENSION_TWINS, |into| {
                 self.twins.as_flattened().iter().for_each(|dot| dot.write(into));
             });
+        }
+        if !self.ancestry.is_empty()
+            && let body @ [_, ..] = &self.ancestry.encode(vector, siblings)[..]
+        {
+            extensions.push(EXTENSION_ANCESTRY, |into| into.extend_from_slice(body));
         }
     }
 }

@@ -22,7 +22,6 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
-use super::second_step::find_first_dot;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
 
@@ -130,7 +129,7 @@ impl Change<'_> {
     fn has_seen_write(&self, old: &SiblingRef<'_>) -> bool {
         self.context.is_some_and(|seen| {
             seen.contains(old.dot)
-                || old.token.and_then(find_first_dot).is_some_and(|first| seen.contains(first))
+                || old.token.and_then(Dot::from_token).is_some_and(|first| seen.contains(first))
         })
     }
 
@@ -293,8 +292,8 @@ pub fn apply_at(
     let (mut context, dot) = issue_dot(stored.context(), change, last_dot)?;
     let mut siblings = SiblingList::with_capacity(stored.len() + 1);
     for old in stored.siblings() {
-        let is_seen = change.has_seen_write(&old)
-            || superseded.find_first_dot(old.dot).is_some_and(|first| change.has_seen(first));
+        let is_seen = change.has_seen(old.dot)
+            || superseded.find_first_dot(&old).is_some_and(|first| change.has_seen(first));
         let is_later = is_seen || change.is_later_than(&old);
         // A later write removes a tombstone, whose dot stays in the context. An earlier write
         // leaves the tombstone, because that write may turn out to be a repeated one.
@@ -336,6 +335,7 @@ pub fn apply_at(
         return Err(ChangeError::TooManySiblings);
     }
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
+    superseded.ancestry.record_write(dot, change.context, &stored, &siblings);
     superseded.prune_tokens(&siblings);
     if seeded(Bug::VectorPruned) {
         context = prune_vector(&context, &siblings);

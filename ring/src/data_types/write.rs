@@ -425,6 +425,8 @@ impl<'a> TypedWrite<'a> {
             // expiry until collection has shown that all replicas have it.
             superseded.add(&SiblingRef { expiry: Expiry::NEVER, token: None, ..own }, false);
         }
+        let seen = self.change.context.filter(|_| self.mutation.is_none());
+        superseded.ancestry.record_write(self.dot, seen, &self.stored, &siblings);
         superseded.prune_tokens(&siblings);
         object::encode(&self.context, &siblings, &superseded, into)?;
         let context = match tombstone && siblings.len() == 1 {

@@ -350,7 +350,7 @@ impl<'a> ObjectRef<'a> {
             &mut Reader::new(self.extensions),
             self.extension_count,
             |kind, body| {
-                superseded.read(kind, body);
+                superseded.read(kind, body, self);
                 Ok(true)
             },
         );
@@ -462,7 +462,7 @@ pub fn encode(
     into.extend_from_slice(header.map(u16::to_le_bytes).as_flattened());
     vector.iter().chain(dots).for_each(|entry| entry.write(into));
     siblings.iter().for_each(|sibling| sibling.write(into));
-    superseded.write(ExtensionWriter::new(into, start + EXTENSIONS_AT));
+    superseded.write(context.vector(), siblings, ExtensionWriter::new(into, start + EXTENSIONS_AT));
     Ok(())
 }
 
