@@ -18,6 +18,7 @@
 //! A lost apply request may have been executed. It is retried on another replica only if the write
 //! has a token: then the write may get two dots, but readers see it once.
 
+mod probe;
 mod rounds;
 mod slots;
 mod start;
@@ -205,7 +206,9 @@ impl PutCoordinator {
             }
             return self.finish_request(effects);
         }
-        if self.can_retry_apply() && now >= self.apply_deadline {
+        if self.round == Round::Probe {
+            self.advance_probe(now, effects);
+        } else if self.can_retry_apply() && now >= self.apply_deadline {
             // The slow replica may still respond: its slot stays pending.
             self.maybe_applied = true;
             mark(Mark::ApplyRetried);
@@ -220,7 +223,7 @@ impl PutCoordinator {
 
     pub fn next_tick(&self) -> Option<Micros> {
         let mut next = self.options.deadline;
-        if self.can_retry_apply() {
+        if self.applied.is_none() && (self.round == Round::Probe || self.can_retry_apply()) {
             next = next.min(self.apply_deadline);
         }
         if self.slots.has_state(SlotState::is_busy) {
@@ -237,7 +240,8 @@ impl PutCoordinator {
     /// apply it. Two busy replicas mean overload, and the write is refused.
     fn needs_busy_issuer(&self, at: usize) -> bool {
         let slot = &self.slots[at];
-        if self.applied.is_some() || self.was_busy || !slot.state.is_pending() || slot.is_reading {
+        if self.applied.is_some() || self.was_busy || !slot.state.is_pending() || slot.is_reading()
+        {
             return false;
         }
         let mut others = self.slots.clone();
@@ -410,7 +414,11 @@ impl PutCoordinator {
             return;
         }
         if !self.phase.has_replied() {
-            self.advance_lookup(now, effects);
+            match self.round {
+                Round::Probe => self.advance_probe(now, effects),
+                Round::Lookup { missing } => self.advance_lookup(missing, now, effects),
+                Round::FirstStep | Round::SecondStep { .. } => {}
+            }
             self.ensure_lasting_copy(effects);
             let is_acknowledged = self.is_acknowledged() && !self.start_second_step(now, effects);
             let is_possible = is_acknowledged || self.is_quorum(SlotState::is_usable);

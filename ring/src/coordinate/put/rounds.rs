@@ -3,7 +3,7 @@
 
 use coronet_probe::{Bug, seeded};
 
-use super::slots::SlotState;
+use super::slots::{ReadState, Refusal, SlotState};
 use super::{AppliedWrite, PutCoordinator};
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectRef;
@@ -11,12 +11,15 @@ use crate::causality::repetition::Repetition;
 use crate::coordinate::message::{ClientWrite, ReplicaRequest, ReplicaResponse};
 use crate::coordinate::preface::{Note, Preface, is_report, strip_note};
 use crate::coordinate::{Effect, Micros};
+use crate::ids::NodeId;
 
 /// The objects of a second step must fit into one message between nodes.
 const MAX_STEP_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Round {
+    /// Waits for a response of the node that is to apply a mutation.
+    Probe,
     /// Reads W replicas, one of which knows any acknowledged attempt or extension.
     Lookup {
         missing: usize,
@@ -74,10 +77,24 @@ impl PutCoordinator {
         }
     }
 
-    pub(super) fn start_first_round(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+    pub(super) fn start_first_round(
+        &mut self,
+        is_responsive: impl Fn(NodeId) -> bool,
+        now: Micros,
+        effects: &mut Vec<Effect>,
+    ) {
         let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
         match preface.and_then(|(preface, _)| preface.repetition) {
             Some(_) => self.start_lookup(now, effects),
+            None if self.write.as_ref().is_some_and(|write| write.kind.is_mutation())
+                && self
+                    .slots
+                    .find_unsent()
+                    .is_some_and(|at| !is_responsive(self.slots[at].assigned.node)) =>
+            {
+                self.round = Round::Probe;
+                self.advance_probe(now, effects);
+            }
             None => self.send_apply(now, effects),
         }
     }
@@ -90,7 +107,7 @@ impl PutCoordinator {
         match self.round {
             Round::FirstStep if !is_informed => self.start_lookup(now, effects),
             Round::FirstStep if !self.is_apply_pending() => self.send_apply(now, effects),
-            Round::FirstStep | Round::Lookup { .. } | Round::SecondStep { .. } => {}
+            Round::Probe | Round::FirstStep | Round::Lookup { .. } | Round::SecondStep { .. } => {}
         }
     }
 
@@ -110,14 +127,34 @@ impl PutCoordinator {
     }
 
     /// Sends the write with the copies once W replicas have responded, or all that can.
-    pub(super) fn advance_lookup(&mut self, now: Micros, effects: &mut Vec<Effect>) {
-        let Round::Lookup { missing } = self.round else { return };
+    pub(super) fn advance_lookup(
+        &mut self,
+        missing: usize,
+        now: Micros,
+        effects: &mut Vec<Effect>,
+    ) {
         // A slow replica may have applied the write meanwhile.
         if self.applied.is_some() {
             self.round = Round::FirstStep;
             self.copies.clear();
         } else if missing == 0 || !self.slots.is_reading() {
+            if missing > 0 && !self.slots.has_read_all_complete() {
+                self.exclude_unread_nodes();
+            }
             self.finish_lookup(now, effects);
+        }
+    }
+
+    /// Counting a node that has refused the lookup would claim an overlap that the write lacks.
+    fn exclude_unread_nodes(&mut self) {
+        for at in 0..self.slots.len() {
+            if let ReadState::Refused(refusal) = self.slots[at].read
+                // At the level `available`, the last node takes the write.
+                && self.slots.count_serving_nodes(SlotState::is_usable) > 1
+            {
+                self.was_busy |= refusal == Refusal::Busy;
+                self.slots.assign_fallback(at);
+            }
         }
     }
 
@@ -142,7 +179,7 @@ impl PutCoordinator {
         self.applied.as_ref().is_some_and(|applied| Note::decode(&applied.context).is_some())
     }
 
-    /// Takes reports and the responses to a lookup; false for any other response.
+    /// Takes reports and the responses to reads; false for any other response.
     #[inline]
     pub(super) fn collect_copy(&mut self, at: usize, response: &mut ReplicaResponse) -> bool {
         let is_report = is_report(response);
@@ -154,19 +191,25 @@ impl PutCoordinator {
                     self.copies.push(std::mem::take(object));
                 }
             }
-            ReplicaResponse::Copy(copy) if slot.is_reading => {
-                slot.is_reading = false;
+            // A late response to a probe is none to a lookup.
+            ReplicaResponse::Digest(_) if matches!(self.round, Round::Lookup { .. }) => {}
+            ReplicaResponse::Digest(_) => slot.read = ReadState::Answered,
+            ReplicaResponse::Copy(copy) if slot.is_reading() => {
+                slot.read = ReadState::Answered;
                 if let Round::Lookup { missing } = &mut self.round {
                     *missing = missing.saturating_sub(1);
                     self.copies.extend(copy.take());
                 }
             }
-            ReplicaResponse::Refused(_) if slot.is_reading && slot.state.is_pending() => {
+            ReplicaResponse::Copy(_) => {}
+            ReplicaResponse::Refused(_) if slot.is_reading() && slot.state.is_pending() => {
                 // The node may have refused the read, and apply the write.
                 self.maybe_applied = true;
                 return false;
             }
-            ReplicaResponse::Refused(_) if slot.is_reading => slot.is_reading = false,
+            ReplicaResponse::Refused(error) if slot.is_reading() => {
+                slot.read = ReadState::Refused(Refusal::classify(error));
+            }
             _ => return false,
         }
         true

@@ -4,6 +4,7 @@ use std::ops::{Index, IndexMut};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::quorum::{
     AckSummary, Peer, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
 };
@@ -43,6 +44,32 @@ impl SlotState {
     }
 }
 
+/// The read of a lookup or a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadState {
+    Unsent,
+    Pending,
+    Answered,
+    Refused(Refusal),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Busy,
+    Incomplete,
+    Other,
+}
+
+impl Refusal {
+    pub(super) fn classify(error: &ReplicaError) -> Self {
+        match error {
+            ReplicaError::Busy => Refusal::Busy,
+            ReplicaError::Incomplete => Refusal::Incomplete,
+            _ => Refusal::Other,
+        }
+    }
+}
+
 /// One of the N copies of the write.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplicaSlot {
@@ -56,8 +83,7 @@ pub(super) struct ReplicaSlot {
     pub successor: Option<NodeId>,
     /// Requests to the assigned node without their last response; several after a retried apply.
     unanswered: u32,
-    /// The node has not responded to the read of a lookup.
-    pub is_reading: bool,
+    pub read: ReadState,
     /// The replica belongs to the set that serves reads.
     is_serving: bool,
     /// The replica belongs to the second set of a moving partition.
@@ -84,8 +110,13 @@ impl ReplicaSlot {
 
     /// Whether the node is to be read.
     pub(super) fn start_lookup(&mut self) -> bool {
-        self.is_reading = self.is_serving && self.state.is_usable();
-        self.is_reading
+        let is_read = self.is_serving && self.state.is_usable();
+        self.read = if is_read { ReadState::Pending } else { ReadState::Unsent };
+        is_read
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.read == ReadState::Pending
     }
 
     fn is_serving_replica(&self) -> bool {
@@ -131,7 +162,7 @@ impl WriteSlots {
             is_incomplete: false,
             successor: None,
             unanswered: 0,
-            is_reading: false,
+            read: ReadState::Unsent,
             is_serving,
             is_moving: replicas.is_moving(replica.node),
             is_filled,
@@ -169,7 +200,11 @@ impl WriteSlots {
         let unsent = (0..self.len()).filter(|at| self[*at].state == SlotState::Unsent);
         unsent.min_by_key(|at| {
             let slot = &self[*at];
-            (!slot.is_serving_replica(), slot.is_incomplete, slot.is_reading || slot.is_in_doubt())
+            (
+                !slot.is_serving_replica(),
+                slot.is_incomplete,
+                slot.is_reading() || slot.is_in_doubt(),
+            )
         })
     }
 
@@ -179,7 +214,18 @@ impl WriteSlots {
     }
 
     pub(super) fn is_reading(&self) -> bool {
-        self.slots.iter().any(|slot| slot.is_reading)
+        self.slots.iter().any(ReplicaSlot::is_reading)
+    }
+
+    /// Whether a lookup has read every replica that has not lost its data.
+    pub(super) fn has_read_all_complete(&self) -> bool {
+        self.slots.iter().filter(|slot| slot.is_serving).all(|slot| {
+            slot.hint_for().is_none()
+                && matches!(
+                    slot.read,
+                    ReadState::Answered | ReadState::Refused(Refusal::Incomplete)
+                )
+        })
     }
 
     /// Prepares all nodes that have not failed for another object.
@@ -265,7 +311,7 @@ impl WriteSlots {
         slot.state = SlotState::Failed;
         slot.successor = None;
         slot.unanswered = 0;
-        slot.is_reading = false;
+        slot.read = ReadState::Unsent;
         let is_sloppy = self.mode == QuorumMode::Sloppy || seeded(Bug::StrictCountsFallbacks);
         if is_sloppy && !self.fallbacks.is_empty() {
             mark(Mark::FallbackWrites);

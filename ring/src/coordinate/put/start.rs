@@ -62,6 +62,17 @@ impl PutCoordinator {
         now: Micros,
         effects: &mut Vec<Effect>,
     ) -> PutCoordinator {
+        Self::start_with_probe(request, replicas, |_| true, now, effects)
+    }
+
+    /// A mutation goes only to a node that `is_responsive`, or that has responded to a probe.
+    pub fn start_with_probe(
+        request: PutRequest,
+        replicas: &ReplicaSet,
+        is_responsive: impl Fn(NodeId) -> bool,
+        now: Micros,
+        effects: &mut Vec<Effect>,
+    ) -> PutCoordinator {
         let PutRequest { write, options } = request;
         let mut put = PutCoordinator::new(options, Some(write), replicas, now);
         let n = replicas.replicas.len();
@@ -76,7 +87,7 @@ impl PutCoordinator {
             put.finish_request(effects);
             return put;
         }
-        put.start_first_round(now, effects);
+        put.start_first_round(is_responsive, now, effects);
         put
     }
 
@@ -140,7 +151,7 @@ impl PutCoordinator {
     }
 
     /// Whether the nodes that have not failed can still form the quorum.
-    fn has_enough_nodes(&self) -> bool {
+    pub(super) fn has_enough_nodes(&self) -> bool {
         let usable = self.slots.count_serving(SlotState::is_usable);
         usize::from(usable.acknowledgments) >= self.required
             && usable.racks >= self.options.min_racks

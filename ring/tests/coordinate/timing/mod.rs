@@ -1,5 +1,6 @@
 //! When coordinators reply, retry, hedge and leave hints: driven step by step.
 
+mod first_round;
 mod reads;
 mod split_listing;
 

@@ -89,7 +89,15 @@ impl<E: NodeEnv> Coordination<E> {
                 Coordinator::Get(GetCoordinator::start(request, &replicas, &mut effects))
             }
             Operation::Put(put) => {
-                let mut put = PutCoordinator::start(put, &replicas, now, &mut effects);
+                let is_responsive =
+                    |node| node == self.me || self.latencies.is_responsive(node, self.env.now());
+                let mut put = PutCoordinator::start_with_probe(
+                    put,
+                    &replicas,
+                    is_responsive,
+                    now,
+                    &mut effects,
+                );
                 put.announce_failovers();
                 Coordinator::Put(put)
             }

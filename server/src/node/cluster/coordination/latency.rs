@@ -1,11 +1,16 @@
 //! Measured latency of the other nodes, by which coordinators rank replicas.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
 
 /// Weight of one measurement: 1/8.
 const SMOOTHING_DIVISOR: u64 = 8;
+
+/// A node gets mutations without a probe for this long after a response, so busy links need none.
+const RESPONSIVE_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Latencies(BTreeMap<NodeId, NodeLatency>);
@@ -15,6 +20,7 @@ struct NodeLatency {
     /// Moving average in microseconds.
     average: u64,
     class: u8,
+    responsive_until: Nanos,
 }
 
 impl NodeLatency {
@@ -34,13 +40,27 @@ fn classify_latency(micros: u64) -> u8 {
 }
 
 impl Latencies {
-    /// Records the time until a node responded, or for which the coordinator has waited in vain.
+    /// Records the time for which the coordinator has waited in vain.
     pub(super) fn record(&mut self, node: NodeId, micros: u64) {
-        let first = || NodeLatency { average: micros, class: 0 };
+        self.add_sample(node, micros);
+    }
+
+    pub(super) fn record_response(&mut self, node: NodeId, sent_at: Nanos, now: Nanos) {
+        let micros = now.0.saturating_sub(sent_at.0) / 1000;
+        self.add_sample(node, micros).responsive_until = now.after(RESPONSIVE_TIME);
+    }
+
+    pub(super) fn is_responsive(&self, node: NodeId, now: Nanos) -> bool {
+        self.0.get(&node).is_some_and(|latency| now < latency.responsive_until)
+    }
+
+    fn add_sample(&mut self, node: NodeId, micros: u64) -> &mut NodeLatency {
+        let first = || NodeLatency { average: micros, ..NodeLatency::default() };
         let latency = self.0.entry(node).or_insert_with(first);
         latency.set_average(
             latency.average - latency.average / SMOOTHING_DIVISOR + micros / SMOOTHING_DIVISOR,
         );
+        latency
     }
 
     /// Halves the averages, so that a node that was slow is eventually tried again. Call

@@ -210,8 +210,8 @@ impl<E: NodeEnv> Coordination<E> {
             }
             RpcPurpose::Request { id, partition } => {
                 // A feed read syncs and scans, so its latency does not predict that of a GET.
-                if !matches!(response, ReplicaResponse::FeedChunk(_)) {
-                    self.record_latency(from, rpc.sent_at);
+                if from != self.me && !matches!(response, ReplicaResponse::FeedChunk(_)) {
+                    self.latencies.record_response(from, rpc.sent_at, self.env.now());
                 }
                 self.handle_input(id, Input::Response { from, partition, response });
             }
@@ -238,7 +238,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    /// Records the time until a node responded, or for which the coordinator has waited in vain.
+    /// Records the time for which the coordinator has waited for a node in vain.
     pub(super) fn record_latency(&mut self, node: NodeId, sent_at: Nanos) {
         if node != self.me {
             let elapsed = self.env.now().since(sent_at).as_micros();
