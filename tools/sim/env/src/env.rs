@@ -115,6 +115,11 @@ impl SimEnv {
         self.node.drift.set((self.node.drift.get().0, self.executor.now()));
     }
 
+    /// How far the wall clock is from virtual time.
+    pub fn wall_error(&self) -> Duration {
+        Duration::from_micros(self.node.compute_clock_offset(self.executor.now()).unsigned_abs())
+    }
+
     /// Makes the node's wall clock run `ppm` parts per million fast, or slow if negative.
     pub fn set_wall_drift(&self, ppm: i64) {
         self.node.wall_offset.set(self.node.compute_clock_offset(self.executor.now()));

@@ -20,6 +20,7 @@ use coronet_sim::{Rng, SimEnv};
 use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::clients::Directory;
 use super::history::History;
+use super::reply_checks::resolve_quorum;
 use super::requests::{self, GetRequest, build_strict_consistency, connect, with_timeout};
 use super::world::World;
 use crate::Client;
@@ -38,7 +39,8 @@ enum MutationOutcome {
     #[default]
     NotApplied,
     InDoubt,
-    Acknowledged,
+    /// By at least this many nodes.
+    Acknowledged(u8),
 }
 
 #[derive(Debug, Default)]
@@ -55,8 +57,8 @@ pub(super) struct TypedClients {
     rng: RefCell<Rng>,
     regions: Vec<Directory>,
     history: Rc<RefCell<History>>,
-    /// If a disk may be lost, so may an acknowledged mutation.
-    has_stable_disks: bool,
+    /// Of all regions.
+    histories: Vec<Rc<RefCell<History>>>,
     steps: RefCell<Vec<Rc<StepOutcomes>>>,
     is_stopped: Cell<bool>,
 }
@@ -69,7 +71,7 @@ impl TypedClients {
             rng: RefCell::new(world.rng.fork()),
             regions: world.regions().map(|region| Rc::clone(&region.directory)).collect(),
             history: Rc::clone(&world.history),
-            has_stable_disks: world.has_stable_disks(),
+            histories: world.regions().map(|region| Rc::clone(&region.history)).collect(),
             steps: RefCell::default(),
             is_stopped: Cell::new(false),
         });
@@ -122,7 +124,7 @@ impl TypedClients {
         let addition = Mutation::add_members([format_member(digit)]).at(["members"]);
         step.addition.set(self.send_mutation(&key, addition, &[], self.draw_token()).await);
         if digit.is_multiple_of(2)
-            && step.addition.get() == MutationOutcome::Acknowledged
+            && matches!(step.addition.get(), MutationOutcome::Acknowledged(_))
             && let Some(context) = self.read_member(&key, digit).await
         {
             let removal = Mutation::remove_members([format_member(digit)]).at(["members"]);
@@ -202,7 +204,9 @@ impl TypedClients {
             match reply.flatten().map(|reply| reply.header.status) {
                 Some(Status::Ok) => {
                     self.history.borrow_mut().activity.mutations += 1;
-                    return MutationOutcome::Acknowledged;
+                    let replicas = self.histories.iter().map(|it| it.borrow().min_replicas()).min();
+                    let copies = resolve_quorum(header.w, replicas.unwrap_or(1));
+                    return MutationOutcome::Acknowledged(copies);
                 }
                 Some(Status::Error(code)) if !code.possibly_applied() => {}
                 _ => {
@@ -235,8 +239,11 @@ impl TypedClients {
         }
     }
 
+    /// Each disk that is lost or corrupt may have had one copy.
     fn is_certain(&self, outcome: &Cell<MutationOutcome>) -> bool {
-        outcome.get() == MutationOutcome::Acknowledged && self.has_stable_disks
+        let histories = self.histories.iter().map(|history| history.borrow());
+        let lost: usize = histories.map(|it| it.disk_losses.len() + it.corrupt_disks.len()).sum();
+        matches!(outcome.get(), MutationOutcome::Acknowledged(copies) if usize::from(copies) > lost)
     }
 
     fn check_hot_counter(

@@ -44,6 +44,7 @@ mod bulk;
 pub mod cart;
 pub mod check;
 pub mod clients;
+mod clocks;
 mod copy_count;
 mod data_types;
 mod delivery;

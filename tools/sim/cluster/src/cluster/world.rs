@@ -158,7 +158,10 @@ impl World {
     }
 
     fn observe_clocks(&self) {
-        self.applications.iter().for_each(|applications| applications.observe_clocks(&self.hosts));
+        // The clocks are right while the first nodes start.
+        if self.clients.is_some() || self.applications.is_some() {
+            self.history.borrow_mut().clock_errors.observe(&self.hosts, !self.has_applications);
+        }
     }
 
     pub(super) fn inject_fault(&mut self, planned: &PlannedFault) {

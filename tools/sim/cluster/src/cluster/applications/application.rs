@@ -203,7 +203,7 @@ impl Application {
         self.send(&first).await?;
         let found = self.send(&Command::new(Protocol::Library, key, Action::Get)).await?;
         let is_owed = copies + found.count_replicas() > self.judge.replicas();
-        let skew = self.judge.skew.get();
+        let skew = self.judge.skew();
         let is_safe = skew < lifetime / 2 && self.judge.count_lost_disks(start) == 0;
         if is_owed && is_safe && found.values != [2] {
             self.judge.report(key, &format!("counter: two increments yield {:?}", found.values));

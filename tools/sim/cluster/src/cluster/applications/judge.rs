@@ -25,8 +25,6 @@ struct KeyLedger {
 
 pub(super) struct Judge {
     pub env: SimEnv,
-    /// Upper bound of the difference between two cluster times so far.
-    pub skew: Cell<Duration>,
     pub is_repaired: Cell<bool>,
     history: Rc<RefCell<History>>,
     ledgers: RefCell<BTreeMap<String, KeyLedger>>,
@@ -37,7 +35,6 @@ impl Judge {
     pub fn new(env: SimEnv, history: Rc<RefCell<History>>) -> Self {
         Judge {
             env,
-            skew: Cell::default(),
             is_repaired: Cell::new(false),
             history,
             ledgers: RefCell::default(),
@@ -60,6 +57,10 @@ impl Judge {
         let history = self.history.borrow();
         let lost = history.disk_losses.iter().filter(|at| **at >= since).count();
         (lost + history.corrupt_disks.len()) as u8 // at most 4
+    }
+
+    pub fn skew(&self) -> Duration {
+        self.history.borrow().clock_errors.skew()
     }
 
     pub fn replicas(&self) -> u8 {
@@ -126,8 +127,12 @@ impl Judge {
         if let Ok(success) = &mut exchange.response {
             if exchange.command.protocol == Protocol::Resp {
                 success.acks = history.min_replicas() / 2 + 1;
-                success.is_sloppy =
-                    !history.is_strict && history.hosts > usize::from(history.min_replicas());
+                let culprits = history.disturbances.find_culprits(exchange.start, exchange.end);
+                let is_healthy =
+                    culprits.is_some_and(|hosts| hosts.is_empty()) && history.topology_changes == 0;
+                success.is_sloppy = !is_healthy
+                    && !history.is_strict
+                    && history.hosts > usize::from(history.min_replicas());
             }
             match exchange.command.action == Action::Get || success.is_void {
                 true => history.reads += 1,
@@ -150,7 +155,7 @@ impl Judge {
         let conditions = Conditions {
             replicas: self.replicas(),
             lost_disks: self.count_lost_disks(ledger.created),
-            skew: self.skew.get(),
+            skew: self.skew(),
             is_repaired: self.is_repaired.get(),
         };
         ReadCheck::new(&ledger.entries, read, conditions)?.find_violation()

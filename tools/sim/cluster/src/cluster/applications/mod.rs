@@ -28,7 +28,7 @@ use std::time::Duration;
 use application::{Application, CONSTANT_KEYS, Habits};
 use command::{Action, Command, Protocol};
 use connections::Connections;
-use coronet_lsm::env::{Env, Nanos, TaskClass};
+use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::Quorum;
 use coronet_sim::Rng;
 use judge::Judge;
@@ -36,15 +36,10 @@ use machine::Machine;
 
 use super::Options;
 use super::check::SERVE_TIMEOUT;
-use super::hosts::Host;
 use super::world::World;
 use crate::record::Lane;
 
 const APPLICATIONS: usize = 6;
-/// The cluster time may follow smaller errors, in several moves of up to a second.
-const MIN_CLOCK_STEP: Duration = Duration::from_secs(10);
-/// Longest time until a node that has started reaches the others: the duration of a fault.
-const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// Applications run in 6 of 13 seeds whose faults and clients are drawn, and in all seeds without
 /// other clients. Takes no draw, so the other seeds do not depend on it.
@@ -60,8 +55,6 @@ pub(super) struct Applications {
     /// Sends the first writes and the last reads; its connections do not break.
     machine: Rc<Machine>,
     first_lane: usize,
-    /// From then on all running nodes have a confirmed time.
-    settled_at: Cell<Nanos>,
     is_stopped: Cell<bool>,
 }
 
@@ -73,7 +66,6 @@ impl Applications {
             judge: Rc::new(Judge::new(env.clone(), Rc::clone(&world.history))),
             machine: Machine::new(env.clone(), Rc::clone(&world.directory), 0),
             first_lane: world.client_count as usize,
-            settled_at: Cell::default(),
             is_stopped: Cell::new(false),
         });
         for key in CONSTANT_KEYS {
@@ -96,22 +88,6 @@ impl Applications {
             });
         }
         this
-    }
-
-    /// A step lasts too briefly to change the cluster time, unless a node starts meanwhile.
-    pub fn observe_clocks(&self, hosts: &[Host]) {
-        let now = self.judge.env.wall_micros();
-        let is_starting =
-            hosts.iter().any(|host| host.is_running && host.start_result.borrow().is_none());
-        if is_starting {
-            self.settled_at.set(self.judge.env.now().after(CLOCK_SETTLE_TIME));
-        }
-        for host in hosts {
-            let error = Duration::from_micros(host.env.wall_micros().abs_diff(now));
-            if error < MIN_CLOCK_STEP || self.judge.env.now() < self.settled_at.get() {
-                self.judge.skew.set(self.judge.skew.get().max(error * 2));
-            }
-        }
     }
 
     pub fn stop(&self) {

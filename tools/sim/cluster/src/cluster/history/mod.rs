@@ -22,6 +22,7 @@ use coronet_sim::Rng;
 
 use super::activity::Activity;
 use super::availability::{Disturbances, Ending, MajorityRequest};
+use super::clocks::ClockErrors;
 use crate::checkers::Op;
 use crate::checkers::pbs::ReadAfterWrite;
 use crate::checkers::session::{KnownWrite, Session};
@@ -181,6 +182,7 @@ pub struct History {
     pub corrupt_disks: BTreeSet<usize>,
     /// All wall clocks follow virtual time in this run.
     pub has_exact_clocks: bool,
+    pub(super) clock_errors: ClockErrors,
     /// Every disk lasts for the whole run.
     pub has_stable_disks: bool,
     /// Keys of the feed and the queue; they count in the sums of the default keyspace.

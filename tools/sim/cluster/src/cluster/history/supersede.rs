@@ -111,9 +111,9 @@ impl History {
 
     /// Whether the time to live of a write may have ended.
     pub(super) fn is_possibly_expired(&self, write: &Write, now: Nanos) -> bool {
+        let skew = if self.has_exact_clocks { Duration::ZERO } else { self.clock_errors.skew() };
         self.rules(&write.key).time_to_live.is_some_and(|time_to_live| {
-            !self.has_exact_clocks
-                || write.start_time.after(time_to_live) <= now.after(EXPIRY_TOLERANCE)
+            write.start_time.after(time_to_live) <= now.after(EXPIRY_TOLERANCE + skew)
         })
     }
 
