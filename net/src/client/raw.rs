@@ -1,11 +1,12 @@
 //! Requests of operator tools for which the client has no dedicated method.
 
-use coronet_ring::CoreId;
+use coronet_ring::{CoreId, PartitionId};
 
 use super::call::Target;
+use super::node::build_hello;
 use super::{Client, ClientError, RequestOptions};
 use crate::ReplyFlags;
-use crate::codec::Request;
+use crate::codec::{HelloReply, Request};
 
 /// The last frame of a successful reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,5 +43,13 @@ impl Client {
         };
         let reply = self.inner.call(target, request, options).await?.last;
         Ok(RawReply { flags: reply.header.flags, body: reply.body })
+    }
+
+    /// Reads the cluster time from any reachable node, in microseconds since the Unix epoch.
+    pub async fn fetch_server_micros(&self) -> Result<u64, ClientError> {
+        let hello = Request::Hello(build_hello(self.inner.cluster().settings(), CoreId::ANY));
+        let target = Target::Partition(PartitionId(0));
+        let replies = self.inner.call(target, &hello, &RequestOptions::new()).await?;
+        Ok(HelloReply::decode(&replies.last.body)?.wall_micros)
     }
 }

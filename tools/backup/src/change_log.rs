@@ -14,6 +14,9 @@ use super::repository::to_file_name;
 use super::{BackupError, Repository, Result};
 
 const MAX_CONCURRENT_READS: usize = 8;
+/// A segment with this time voids the times of all earlier ones: the cluster time has stepped back,
+/// so further writes get timestamps that they claim to cover.
+pub(super) const RETRACTED: u64 = 0;
 
 /// Encoded objects by engine key: the partition, big endian, then the key.
 pub(super) type LoggedObjects = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -56,9 +59,16 @@ impl ChangeLog {
     }
 
     /// The log has all writes that were acknowledged before this time, in microseconds since the
-    /// Unix epoch; 0 if it is empty.
+    /// Unix epoch; 0 if it reaches no time yet.
     pub fn complete_until(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.complete_until).max().unwrap_or(0)
+        self.list_valid_times().map(|(_, time)| time).max().unwrap_or(0)
+    }
+
+    /// Index and time of each segment since the last retraction.
+    fn list_valid_times(&self) -> impl Iterator<Item = (usize, u64)> {
+        let first = self.segments.iter().rposition(|segment| segment.complete_until == RETRACTED);
+        let times = self.segments.iter().map(|segment| segment.complete_until);
+        times.enumerate().skip(first.unwrap_or(0))
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -68,7 +78,7 @@ impl ChangeLog {
     /// Ignores the segments after the one that completes `micros`. They may have objects with older
     /// timestamps, which a restore has written.
     pub(super) fn truncate_after(&mut self, micros: u64) -> Result<()> {
-        let Some(last) = self.segments.iter().position(|file| file.complete_until >= micros) else {
+        let Some((last, _)) = self.list_valid_times().find(|(_, time)| *time >= micros) else {
             let keyspace = self.keyspace.clone();
             return Err(match self.complete_until() {
                 0 => BackupError::NoLog(keyspace),

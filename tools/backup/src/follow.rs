@@ -10,13 +10,16 @@ use coronet_net::client::{Client, ClientError, FeedStart, Watch};
 use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
-use super::change_log::{ChangeLog, LogWriter};
+use super::change_log::{ChangeLog, LogWriter, RETRACTED};
 use super::repository::format_catalog_path;
 use super::{BackupError, Repository, Result};
 
 /// A segment ends with the batch that takes it beyond 16 MiB.
 const MAX_SEGMENT_BYTES: usize = 16 << 20;
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Least time between two readings of the cluster time. Healthy nodes differ by less, so a reading
+/// below an earlier one is a step.
+const READING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The current positions of all feeds, for [`Catalog::feed_positions`]. Call it before the backup.
 /// A feed that fails does not prevent the backup; `notify` receives its error.
@@ -44,6 +47,24 @@ fn to_feed_error(keyspace: &str, source: ClientError) -> BackupError {
         return BackupError::FeedLost(keyspace.to_owned());
     }
     BackupError::Request { action: format!("cannot read the feed of keyspace {keyspace}"), source }
+}
+
+/// The last reading of the cluster time. It is never extrapolated: a time that the cluster has not
+/// reached would make the log claim writes that it lacks.
+#[derive(Default)]
+struct TimeReading {
+    micros: u64,
+    taken_at: Option<Instant>,
+}
+
+impl TimeReading {
+    async fn refresh(&mut self, client: &Client) -> std::result::Result<(), ClientError> {
+        if self.taken_at.is_none_or(|at| at.elapsed() >= READING_INTERVAL) {
+            self.micros = client.fetch_server_micros().await?;
+            self.taken_at = Some(Instant::now());
+        }
+        Ok(())
+    }
 }
 
 pub struct Follower<'a> {
@@ -109,9 +130,10 @@ impl Follower<'_> {
         };
         let mut watch = self.client.keyspace(keyspace).watch(b"", FeedStart::At(position)).await?;
         let mut writer = log.into_writer();
+        let mut time = TimeReading::default();
         loop {
             let is_last = is_replaced.get();
-            let obstacle = self.fill_segment(&mut watch, &mut writer).await;
+            let obstacle = self.fill_segment(&mut watch, &mut writer, &mut time).await;
             let is_full = writer.pending_bytes() >= MAX_SEGMENT_BYTES;
             writer = writer.write_segment(watch.position()).await?;
             if let Some(reason) = obstacle.map_err(|source| to_feed_error(keyspace, source))? {
@@ -130,13 +152,18 @@ impl Follower<'_> {
         &self,
         watch: &mut Watch,
         writer: &mut LogWriter,
+        time: &mut TimeReading,
     ) -> std::result::Result<Option<String>, ClientError> {
         let started_at = Instant::now();
         loop {
-            // A restore compares this with the timestamps of the nodes. A clock that is ahead would
-            // make the log claim writes that it lacks.
+            let time_error = time.refresh(self.client).await.err();
+            if time_error.is_none() && time.micros < writer.complete_until {
+                writer.complete_until = RETRACTED;
+                return Ok(Some("the cluster time has stepped back".to_owned()));
+            }
+            // A node of release 0.1.0 reports its own clock, which may be ahead of the others.
             let own_time = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-            let requested_at = own_time.min(self.client.estimate_server_micros());
+            let requested_at = own_time.min(time.micros);
             let obstacle = match watch.next().await {
                 Ok(batch) => {
                     batch
@@ -145,7 +172,7 @@ impl Follower<'_> {
                         .for_each(|change| writer.add_change(&change.key, &change.object));
                     let is_missing_nodes = batch.missing_nodes > self.max_missing_nodes;
                     if batch.is_caught_up && !is_missing_nodes {
-                        writer.complete_until = requested_at;
+                        writer.complete_until = writer.complete_until.max(requested_at);
                     }
                     is_missing_nodes
                         .then(|| format!("{} nodes do not respond", batch.missing_nodes))
@@ -158,7 +185,7 @@ impl Follower<'_> {
             };
             if started_at.elapsed() >= self.interval || writer.pending_bytes() >= MAX_SEGMENT_BYTES
             {
-                return Ok(obstacle);
+                return Ok(obstacle.or_else(|| time_error.map(|error| error.to_string())));
             }
         }
     }

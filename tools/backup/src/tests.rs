@@ -7,7 +7,7 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStoreExt, PutMode};
 
 use super::catalog::{Catalog, ChunkId, KeyspaceSettings, NodeCopy, StoredFile};
-use super::change_log::ChangeLog;
+use super::change_log::{ChangeLog, RETRACTED};
 use super::reader::BackupReader;
 use super::remove::remove_backups;
 use super::repository::{HEADER_PATH, encode_json, format_chunk_path};
@@ -176,4 +176,20 @@ async fn change_log_of_a_newer_release_is_not_called_damaged() {
     let segments = repository.list_files("logs").await.unwrap();
     store_file(&repository, segments[0].location.as_ref(), b"another layout").await;
     assert_unjudged(&fail_verification(&repository, catalog).await, "a newer release");
+}
+
+#[tokio::test]
+async fn log_reaches_only_the_times_since_a_step_back() {
+    let (_, repository) = create_repository(None).await;
+    let catalog = store_backup(&repository, "first", b"content").await;
+    let mut writer = ChangeLog::open(&repository, &catalog, "carts").await.unwrap().into_writer();
+    for (position, time) in (0_u8..).zip([90, RETRACTED, 40, 50, 60]) {
+        writer.complete_until = time;
+        writer = writer.write_segment(&[position]).await.unwrap();
+    }
+    let mut log = ChangeLog::open(&repository, &catalog, "carts").await.unwrap();
+    assert_eq!(log.complete_until(), 60);
+    assert!(matches!(log.truncate_after(70), Err(BackupError::LogEnds { .. })));
+    log.truncate_after(45).unwrap();
+    assert_eq!(log.read_position().await.unwrap(), Some(vec![3]));
 }

@@ -170,8 +170,10 @@ async fn open_selection(args: &RestoreArgs) -> Result<BackupReader, CliError> {
     if let Some(until) = args.until {
         reader.include_logs(until.micros).await?;
         for (keyspace, log) in reader.logs().iter().filter(|_| until.micros.is_none()) {
-            let time = format_time(log.complete_until().max(reader.catalog.started_micros));
-            eprintln!("keyspace {keyspace} is complete up to {time}");
+            match log.complete_until() {
+                0 => eprintln!("keyspace {keyspace} is complete up to the start of the backup"),
+                time => eprintln!("keyspace {keyspace} is complete up to {}", format_time(time)),
+            }
         }
     }
     Ok(reader)

@@ -1,12 +1,32 @@
 //! The change log, and restores up to a point in time.
 
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use coronet_backup::change_log::ChangeLog;
+use coronet_backup::{Location, Repository};
 use coronet_net::Mutation;
+use object_store::local::LocalFileSystem;
 
 use super::{Contents, assert_same_contents, connect, read_samples, start_line, write_samples};
 use crate::cluster::wait_until;
 use crate::{expect_failure, run_line, start_node};
+
+const FUTURE_MICROS: u64 = 1 << 52;
+
+/// Appends the segment that a follower leaves while all clocks are ahead.
+#[tokio::main(flavor = "current_thread")]
+async fn log_future_time(path: &str) {
+    let store = Arc::new(LocalFileSystem::new_with_prefix(path).unwrap());
+    let location = Location { name: path.into(), store, secret: None };
+    let repository = Repository::open(&location).await.unwrap();
+    let backup = repository.read_catalog("first").await.unwrap();
+    let log = ChangeLog::open(&repository, &backup, "default").await.unwrap();
+    let position = log.read_position().await.unwrap().unwrap();
+    let mut writer = log.into_writer();
+    writer.complete_until = FUTURE_MICROS;
+    writer.write_segment(&position).await.unwrap();
+}
 
 /// Waits until the log of the newest backup reaches the present.
 fn wait_for_log(addr: &str, repository: &str) {
@@ -14,7 +34,8 @@ fn wait_for_log(addr: &str, repository: &str) {
     wait_until("the log is complete", || {
         let listing = run_line(addr, &format!("backup ls {repository} --json"));
         let newest: serde_json::Value = listing.lines().last().unwrap().parse().unwrap();
-        newest["logged_until_micros"]["default"].as_u64() >= Some(now)
+        let until = newest["logged_until_micros"]["default"].as_u64();
+        until.is_some_and(|until| (now..FUTURE_MICROS).contains(&until))
     });
 }
 
@@ -47,6 +68,7 @@ fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
     let follower = start_line(addr, &follow);
     wait_for_log(addr, &repository);
     drop(follower);
+    log_future_time(&repository);
     change_keys(3);
     let follower = start_line(addr, &follow);
     wait_for_log(addr, &repository);
