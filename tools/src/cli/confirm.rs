@@ -1,4 +1,4 @@
-//! Asks an operator before a command gives up writes. A script has confirmed by its options.
+//! Warns an operator before a command gives up writes. A script has confirmed by its options.
 
 use std::io::{BufRead, IsTerminal, stderr, stdin};
 
@@ -6,9 +6,19 @@ use anstream::eprintln;
 
 use crate::common::exit::CliError;
 
-/// Fails if an operator has typed the command and does not answer with yes.
-pub(super) fn confirm_loss(question: &str) -> Result<(), CliError> {
-    if !(stdin().is_terminal() && stderr().is_terminal() && is_job_of_shell()) {
+/// Names the loss: in a warning if `flag` is given, otherwise in the error.
+pub(super) fn require_flag(loss: &str, flag: &str, is_given: bool) -> Result<(), CliError> {
+    if !is_given {
+        return Err(CliError::usage(format!("{loss}: add {flag} to do it")));
+    }
+    eprintln!("warning: {loss}");
+    Ok(())
+}
+
+/// Always warns. Fails if an operator has typed the command without --yes and does not answer yes.
+pub(super) fn confirm_loss(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
+    eprintln!("warning: {loss}");
+    if has_yes || !(stdin().is_terminal() && stderr().is_terminal() && is_job_of_shell()) {
         return Ok(());
     }
     eprintln!("{question} [y/N]");

@@ -119,8 +119,32 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     }
 }
 
+/// Needs no connection, so a missing flag is a usage error even if the node is down.
+fn check_consent(command: &Command) -> Result<(), CliError> {
+    match command {
+        Command::AcceptLoss(args) => {
+            let loss = "this gives up the quarantined data of the node, so reads can return older \
+                        values, deleted ones or none";
+            confirm::require_flag(loss, "--yes", args.yes)
+        }
+        Command::Cluster(cluster_change::ClusterCommand::Finish { force }) => {
+            let loss = "this gives up the writes that only the leaving nodes have";
+            confirm::require_flag(loss, "--force", *force)
+        }
+        Command::Region(region::RegionAction::Remove { name, yes }) => {
+            let loss = format!(
+                "this gives up the writes of region {name} that have not arrived here, and the \
+                 region can never return"
+            );
+            confirm::require_flag(&loss, "--yes", *yes)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Runs the subcommands that use the client library.
 async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
+    check_consent(&options.command)?;
     let addr = &options.addr;
     let in_keyspace = async |request| {
         Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(&options.keyspace))

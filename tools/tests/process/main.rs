@@ -58,6 +58,10 @@ fn expect_failure(addr: &str, line: &str, code: i32, message: &str) {
     assert!(output.status.code() == Some(code) && stderr.contains(message), "{line}: {output:?}");
 }
 
+fn expect_warning(addr: &str, line: &str, message: &str) {
+    expect_failure(addr, line, 0, message);
+}
+
 fn start_node() -> (tempfile::TempDir, Server) {
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("data"));

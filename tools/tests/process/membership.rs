@@ -64,4 +64,10 @@ fn keys_stay_readable_and_listed_after_a_split_and_a_move() {
     let mut listed: Vec<_> = listing.lines().collect();
     listed.sort_unstable();
     assert_eq!(listed, keys);
+
+    let remove = ["cluster", "commit", "--remove", addresses[2].as_str(), "--yes", "--json"];
+    wait_until("a script is warned of a removal", || {
+        let output = run_coronet(addr, &remove);
+        String::from_utf8_lossy(&output.stderr).contains("warning: this gives up the writes")
+    });
 }

@@ -127,7 +127,13 @@ fn pair_regions(east: &Region, west: &Region) -> WideAreaNetwork {
     for (home, name, other) in [(east, "west", west), (west, "east", east)] {
         let addresses = network.expose_cluster(&other.cluster);
         let mut add = build_command(&home.addr, &["region", "add", name, &addresses]);
-        wait_until("the topology log has a leader", || add.output().unwrap().status.success());
+        let mut messages = String::new();
+        wait_until("the topology log has a leader", || {
+            let output = add.output().unwrap();
+            messages.push_str(&String::from_utf8_lossy(&output.stderr));
+            output.status.success()
+        });
+        assert!(messages.contains("warning: deleted keys return"), "{messages}");
     }
     network
 }

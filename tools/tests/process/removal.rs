@@ -68,3 +68,18 @@ fn checkpoints_are_listed_and_removed_without_following_links() {
     assert!(data.join("node").exists());
     assert_eq!(run_line(addr, "get k"), "v");
 }
+
+#[test]
+fn loss_is_named_with_and_without_consent_before_connecting() {
+    let (_scratch, server) = start_node();
+    let addr = &server.addr.clone();
+    server.kill9();
+    for (line, flag, loss) in [
+        ("accept-loss", "--yes", "the quarantined data"),
+        ("region remove west", "--yes", "the writes of region west"),
+        ("cluster finish", "--force", "the writes that only the leaving nodes have"),
+    ] {
+        expect_failure(addr, line, 2, loss);
+        expect_failure(addr, &format!("{line} {flag}"), 5, loss);
+    }
+}

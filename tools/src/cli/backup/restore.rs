@@ -42,7 +42,8 @@ pub struct RestoreArgs {
     /// Replace other values and deletions that the cluster has for a key of the backup.
     #[arg(long)]
     overwrite: bool,
-    /// Accept without a question that deleted keys return. Scripts are not asked.
+    /// Accept without a question that deleted keys return, and that counters in use can restart or
+    /// count twice. Scripts are warned, but not asked.
     #[arg(long)]
     yes: bool,
     /// Read and write a majority of the replicas instead of all, so that a node may be down.
@@ -104,10 +105,11 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     let reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
     let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
-    eprintln!("warning: keys that were deleted after the backup can return{replaced}");
-    if !args.yes {
-        confirm_loss("restore the backup?")?;
-    }
+    let warning = format!(
+        "keys that were deleted after the backup can return{replaced}; a counter that a client, a \
+         hint or another restore writes meanwhile can restart from 0 or count twice"
+    );
+    confirm_loss(&warning, "restore the backup?", args.yes)?;
     restore_definitions(&transport, &reader, args).await?;
     let options = RestoreOptions {
         run_id: draw_random()?,

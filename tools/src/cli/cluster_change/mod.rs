@@ -44,9 +44,10 @@ pub enum ClusterCommand {
     /// Cancel the change that is under way. Possible until the new nodes have all their data.
     Cancel,
     /// End a change whose data has moved, without waiting for nodes that are down or have hints.
+    #[command(override_usage = "coronet cluster finish [OPTIONS] --force")]
     Finish {
         /// Accept the loss of writes that only the leaving nodes have.
-        #[arg(long, required = true)]
+        #[arg(long)]
         force: bool,
     },
     /// End an upgrade: raise the cluster version, so that the nodes use the formats of their
@@ -92,7 +93,7 @@ pub struct CommitArgs {
     /// Wait until the data has moved.
     #[arg(long)]
     pub wait: bool,
-    /// Accept the losses of --remove without a question. Scripts are not asked.
+    /// Accept the losses of --remove without a question. Scripts are warned, but not asked.
     #[arg(long)]
     pub yes: bool,
 }
@@ -112,8 +113,9 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {
             if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
-                if !args.change.remove.is_empty() && !args.yes {
-                    confirm_loss("give up the writes that only the removed nodes have?")?;
+                if !args.change.remove.is_empty() {
+                    let loss = "this gives up the writes that only the removed nodes have";
+                    confirm_loss(loss, "remove the nodes?", args.yes)?;
                 }
                 client.change_topology(&plan.to_command()).await?;
                 if args.wait {
@@ -142,7 +144,6 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 let text = "no change is ready to finish: see `coronet cluster status`";
                 return Err(CliError::new(Exit::Usage, text));
             }
-            eprintln!("warning: --force gives up the writes that only the leaving nodes have");
             client
                 .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
                 .await?;

@@ -8,6 +8,7 @@ mod status;
 
 use std::hash::{BuildHasher, RandomState};
 
+use anstream::eprintln;
 use clap::Subcommand;
 use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
@@ -32,10 +33,11 @@ pub enum RegionAction {
         addresses: String,
     },
     /// Stop replicating with a region permanently, and collect tombstones without it.
+    #[command(override_usage = "coronet region remove [OPTIONS] --yes <NAME>")]
     Remove {
         name: String,
         /// Confirm that its writes that have not arrived are lost, and that it can never return.
-        #[arg(long, required = true)]
+        #[arg(long)]
         yes: bool,
     },
     /// Show how far this region is behind each other one. Exits with code 5 if no relay is active.
@@ -102,6 +104,13 @@ async fn add_region(
         )));
     }
     home.check_partitions(&partner)?;
+    if !home.regions().partners.contains_key(&partner.id()) {
+        eprintln!(
+            "warning: deleted keys return in all regions if one was filled from an old backup, \
+             starts on old copies of its data directories, or restores a node of a keyspace with \
+             N = 1; start such nodes empty instead"
+        );
+    }
     let command = partner.build_addition(name, addresses);
     if !home.regions().has_applied(&command) {
         client.change_topology(&Command::Region(command)).await?;

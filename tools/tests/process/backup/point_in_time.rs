@@ -10,7 +10,7 @@ use object_store::local::LocalFileSystem;
 
 use super::{Contents, assert_same_contents, connect, read_samples, start_line, write_samples};
 use crate::cluster::wait_until;
-use crate::{expect_failure, run_line, start_node};
+use crate::{expect_failure, expect_warning, run_line, start_node};
 
 const FUTURE_MICROS: u64 = 1 << 52;
 
@@ -81,7 +81,7 @@ fn each_time_is_restored_across_a_killed_follower_and_a_new_backup() {
     for (number, (time, expected)) in times.iter().enumerate() {
         // With 4 KiB of memory the log is read in several slices.
         let options = format!("--until {time} --only default --into at{number} --memory 4KiB");
-        run_line(addr, &format!("restore {repository} {options}"));
+        expect_warning(addr, &format!("restore {repository} {options}"), "count twice");
         assert_same_contents(&super::read_contents(addr, &format!("at{number}"), ""), expected);
     }
     expect_failure(
