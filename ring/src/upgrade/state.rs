@@ -21,6 +21,15 @@ pub enum RaiseError {
         .0.name, .0.supported
     )]
     Unsupported(Release),
+    #[error("is stale: wait until `coronet status` shows that it is back")]
+    Stale,
+}
+
+/// A node whose return may use the [floors](crate::collection::forgotten) of release 4d45d51d,
+/// which can cover writes that only it has. Such a return must end in the first version.
+fn find_stale_node(topology: &Topology) -> Option<NodeId> {
+    let is_first = topology.cluster_version() == ClusterVersion::FIRST;
+    topology.nodes().into_iter().find(|node| is_first && topology.is_stale(*node))
 }
 
 #[derive(Debug, Clone)]
@@ -108,6 +117,9 @@ impl Upgrade {
                 return Err((node, RaiseError::Unsupported(release.clone())));
             }
         }
+        if let Some(node) = find_stale_node(topology) {
+            return Err((node, RaiseError::Stale));
+        }
         self.raise_target(to);
         Ok(())
     }
@@ -115,7 +127,7 @@ impl Upgrade {
     /// The raise that all nodes with data have pledged, if one is due.
     pub fn find_raise(&self, topology: &Topology) -> Option<VersionRaise> {
         let current = topology.cluster_version();
-        if self.own.pledged <= current {
+        if self.own.pledged <= current || find_stale_node(topology).is_some() {
             return None;
         }
         let to = match seeded(Bug::PledgesNotAwaited) {

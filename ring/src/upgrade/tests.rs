@@ -1,7 +1,7 @@
 use super::*;
 use crate::gossip::message::Message;
-use crate::topology::{Command, ReplicaCounts};
-use crate::{Epoch, NodeId, PlacedNode, PlacementTable, Topology};
+use crate::topology::{Command, ReplicaCounts, StaleStep};
+use crate::{Cycle, Epoch, NodeId, PlacedNode, PlacementTable, Topology};
 
 const FIRST: ClusterVersion = ClusterVersion::FIRST;
 const NEWEST: ClusterVersion = ClusterVersion::NEWEST;
@@ -48,6 +48,16 @@ fn raise_waits_for_the_durable_pledge_of_every_node() {
     assert_eq!(node.find_raise(&topology), None);
     node.retain_nodes(|_| false);
     assert_eq!(node.find_raise(&topology), None);
+}
+
+#[test]
+fn reachable_stale_node_holds_up_a_raise() {
+    let (mut node, topology) = start_node(Some(NEWEST));
+    node.on_announcement(NodeId(2), announce(Some(NEWEST)));
+    let mark = Command::Stale { node: NodeId(2), step: StaleStep::MarkAbsent(Cycle(1)) };
+    let marked = topology.apply(&mark).unwrap();
+    assert_eq!(node.begin_raise(NEWEST, &marked, |_| true), Err((NodeId(2), RaiseError::Stale)));
+    assert_eq!(node.find_raise(&marked), None);
 }
 
 #[test]
