@@ -2,15 +2,20 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::process::Command;
 
 use coronet_net::RequestHeader;
 use coronet_net::codec::{Hello, Request};
 use coronet_ring::CoreId;
 
-use crate::support::{Node, PROCESS_TIMEOUT, build_command, create_dir, reserve_cluster_ports};
+use crate::support::{
+    Node, PROCESS_TIMEOUT, build_command, create_dir, reserve_cluster_ports, reserve_port,
+};
+use crate::topology::{connect_pinned, wait_until};
 
 /// Each request and each reply of a long pipeline has about this size.
 const PAYLOAD_BYTES: usize = 20_000;
+const KEYS: usize = 64;
 const MARKER: &str = "<reply>";
 
 /// The discriminant is the distance from the node's first port.
@@ -22,9 +27,17 @@ enum Protocol {
 }
 
 fn start_node(dir: &tempfile::TempDir, cores: &str, client_buffers: &str) -> Node {
+    start_node_with(build_command(), dir, cores, client_buffers)
+}
+
+fn start_node_with(
+    mut command: Command,
+    dir: &tempfile::TempDir,
+    cores: &str,
+    client_buffers: &str,
+) -> Node {
     let port = reserve_cluster_ports();
     let resp = (port + Protocol::Resp as u16).to_string();
-    let mut command = build_command();
     command.env("CORONET_MEMORY_CLIENT_BUFFERS", client_buffers);
     command.env("CORONET_MEMORY_BLOCK_CACHE", "16 MiB").env("CORONET_LIMITS_VALUE", "2 MiB");
     command.env("CORONET_MEMORY_MEMTABLE", "8 MiB");
@@ -119,7 +132,6 @@ fn assert_large_reads_are_bounded(node: &Node, keys: usize) {
 
 #[test]
 fn pipelined_reads_of_large_values_take_bounded_memory() {
-    const KEYS: usize = 64;
     let dir = create_dir();
     let node = start_node(&dir, "2", "64 MiB");
     let client = node.connect_client();
@@ -127,4 +139,25 @@ fn pipelined_reads_of_large_values_take_bounded_memory() {
         client.put(key.to_string().as_bytes(), &vec![7; 1_000_000]).unwrap();
     }
     assert_large_reads_are_bounded(&node, KEYS);
+}
+
+#[test]
+fn pipelined_reads_of_large_values_take_bounded_memory_in_a_cluster() {
+    let dirs = [create_dir(), create_dir()];
+    let peers = [reserve_port(), reserve_port()].map(|port| format!("127.0.0.1:{port}"));
+    let nodes = [0, 1].map(|at: usize| {
+        let mut command = build_command();
+        command.env("CORONET_LISTEN_PEERS", &peers[at]);
+        command.env("CORONET_CLUSTER_INITIAL_NODES", peers.join(","));
+        command.env("CORONET_CLUSTER_REPLICAS", "2").env("CORONET_PARTITIONS", "16");
+        start_node_with(command, &dirs[at], "1", "64 MiB")
+    });
+    let client = connect_pinned(&nodes[0]);
+    let value = vec![7; 1_000_000];
+    for key in 0..KEYS {
+        wait_until("the value is stored", || {
+            client.put(key.to_string().as_bytes(), &value).is_ok()
+        });
+    }
+    assert_large_reads_are_bounded(&nodes[0], KEYS);
 }
