@@ -1,6 +1,6 @@
 //! Requests of operator tools for which the client has no dedicated method.
 
-use coronet_ring::{CoreId, PartitionId};
+use coronet_ring::CoreId;
 
 use super::call::Target;
 use super::node::build_hello;
@@ -48,8 +48,7 @@ impl Client {
     /// Reads the cluster time from any reachable node, in microseconds since the Unix epoch.
     pub async fn fetch_server_micros(&self) -> Result<u64, ClientError> {
         let hello = Request::Hello(build_hello(self.inner.cluster().settings(), CoreId::ANY));
-        let target = Target::Partition(PartitionId(0));
-        let replies = self.inner.call(target, &hello, &RequestOptions::new()).await?;
+        let replies = self.inner.call(Target::AnyNode, &hello, &RequestOptions::new()).await?;
         Ok(HelloReply::decode(&replies.last.body)?.wall_micros)
     }
 }
