@@ -104,7 +104,7 @@ impl Releases {
         let (pledged, unpledged) = find_laggards(|node| node.pledged_version);
         let (newest, outdated) = find_laggards(|node| node.supported_version);
         let next = if pledged > current && unpledged.is_empty() {
-            format!("; the raise to {pledged} waits for the nodes that vote on changes")
+            format!("; the raise to {pledged} waits for stale nodes or those that vote on changes")
         } else if pledged > current {
             format!("; the raise to {pledged} waits for {unpledged}")
         } else if newest <= current {
@@ -170,7 +170,7 @@ mod tests {
         assert!(format_line(1, &[(2, 1), (1, 1)]).ends_with("on 10.0.0.2:4720, 10.0.0.3:4720\n"));
         assert!(format_line(1, &[(2, 1); 3]).contains("`coronet cluster upgrade`"));
         assert!(format_line(1, &[(2, 2), (1, 1), (2, 2)]).ends_with("waits for 10.0.0.2:4720\n"));
-        assert!(format_line(1, &[(2, 2); 3]).contains("nodes that vote"));
+        assert!(format_line(1, &[(2, 2); 3]).contains("those that vote"));
         assert_eq!(format_line(2, &[(2, 2); 3]), "cluster version: 2\n");
     }
 }
