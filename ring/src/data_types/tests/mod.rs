@@ -1,5 +1,6 @@
 //! Replicas of one key, for single cases and for random histories.
 
+mod apart;
 mod cases;
 mod exactness;
 mod histories;
