@@ -224,6 +224,7 @@ mod tests {
             shares: Shares {
                 borders: [dot(6)].into(),
                 deductions: [(EntryKey { path: b"path", dot: dot(7) }, deduction)].into(),
+                ..Shares::default()
             },
             consolidation: Some(Consolidation {
                 round: 11,
@@ -236,6 +237,15 @@ mod tests {
             ..TypedState::default()
         };
         let bytes = pin_bytes("typed.notes", &encode_state(&state));
+        assert_eq!(decode_state(&bytes), Ok(state));
+    }
+
+    #[test]
+    fn confirmation_has_fixed_bytes() {
+        let mut state = TypedState::default();
+        let key = EntryKey { path: b"path", dot: Dot::new(Actor(1), 2) };
+        state.shares.confirmations.insert(key, 3);
+        let bytes = pin_bytes("typed.notes.confirmation", &encode_state(&state));
         assert_eq!(decode_state(&bytes), Ok(state));
     }
 

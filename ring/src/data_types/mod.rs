@@ -39,6 +39,7 @@ mod tests;
 
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use receipts::MAX_RECEIPTS;
+pub use removal::can_lack_read_increments;
 pub use value::{DataType, TypedValue};
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
 

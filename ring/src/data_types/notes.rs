@@ -11,6 +11,7 @@
 //! | 3 deduction | last removed increment | since u64, sum i128, timestamp u64, path |
 //! | 4 consolidation | sealed writes | round u64, phase u8 |
 //! | 5, 6, 7 | its anchor, its step, the last combined anchor | |
+//! | 8 confirmation | that of its deduction | counter u64, path |
 
 use super::consolidation::{Consolidation, Phase};
 use super::lifetime::Lifetime;
@@ -26,6 +27,7 @@ const KIND_CONSOLIDATION: u8 = 4;
 const KIND_ANCHOR: u8 = 5;
 const KIND_STEP: u8 = 6;
 const KIND_COMBINED_AT: u8 = 7;
+const KIND_CONFIRMATION: u8 = 8;
 
 pub(super) struct Note {
     pub dots: VersionVector,
@@ -47,6 +49,9 @@ pub(super) fn list_notes(state: &TypedState<'_>) -> Vec<Note> {
     for (key, Deduction { since, sum, hlc }) in &state.shares.deductions {
         let fields = [&since.to_le_bytes()[..], &sum.to_le_bytes(), &hlc.0.to_le_bytes(), key.path];
         push(KIND_DEDUCTION, &[key.dot], &fields);
+    }
+    for (key, counter) in &state.shares.confirmations {
+        push(KIND_CONFIRMATION, &[key.dot], &[&counter.to_le_bytes(), key.path]);
     }
     if let Some(it) = &state.consolidation {
         push(
@@ -81,6 +86,11 @@ pub(super) fn read_notes<'a>(notes: Vec<Removal<'a>>, state: &mut TypedState<'a>
                 };
                 let key = EntryKey { path: fields.rest(), dot: dot? };
                 state.shares.deductions.insert(key, deduction);
+            }
+            KIND_CONFIRMATION => {
+                let counter = fields.u64()?;
+                let key = EntryKey { path: fields.rest(), dot: dot? };
+                state.shares.confirmations.insert(key, counter);
             }
             KIND_CONSOLIDATION => round = Some((fields.u64()?, to_phase(fields.u8()?)?, dots)),
             KIND_ANCHOR => anchor = dot,

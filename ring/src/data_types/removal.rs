@@ -1,9 +1,31 @@
 //! What a removal with a context may take: exactly what its client has read.
 
+use super::mutation::{Mutation, MutationOp};
 use super::path::Targets;
 use super::state::{Content, Entry, TypedState};
 use crate::causality::context::MAX_VECTOR_ENTRIES;
+use crate::causality::update::Change;
 use crate::{CausalContext, ObjectRef, VersionVector};
+
+/// Whether the write may remove increments that its client has read and this copy lacks. To deduct
+/// them from a share it needs their amounts, which other replicas have.
+#[inline]
+pub fn can_lack_read_increments(
+    stored: Option<&[u8]>,
+    change: &Change<'_>,
+    wall_micros: u64,
+) -> bool {
+    let Some(context) = change.context.filter(|context| context.is_typed()) else { return false };
+    let can_remove_counter = change.value.is_none_or(|bytes| {
+        change.kind.is_mutation()
+            && Mutation::decode(bytes).is_ok_and(|it| matches!(it.op, MutationOp::RemoveFields(_)))
+    });
+    can_remove_counter
+        && stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode).is_ok_and(|stored| {
+            !stored.vector().covers(context.vector())
+                || stored.values().any(|old| old.expiry.has_passed(wall_micros / 1000))
+        })
+}
 
 /// The writes that the client has read; `None` if the state cannot separate them from later ones.
 pub(super) fn find_read_writes<'a>(

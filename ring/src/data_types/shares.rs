@@ -7,8 +7,8 @@ use super::state::{Content, Entry, EntryKey, TypedState, sum_amounts};
 use crate::causality::superseded::TOKEN_AGE_MICROS;
 use crate::{Dot, Hlc};
 
-/// A replica that is cut off needs one deduction, because no more of its increments arrive.
-const MAX_DEDUCTIONS_PER_SHARE: usize = 8;
+/// A share gets confirmations, and sheds obsolete deductions, only beyond this number.
+const MIN_DEDUCTIONS_PER_SHARE: usize = 8;
 const MAX_DEDUCTION_BYTES: usize = 64 << 10;
 /// Encoded size of a deduction without its path.
 const DEDUCTION_OVERHEAD_BYTES: usize = 86;
@@ -27,12 +27,20 @@ pub(super) struct Shares<'a> {
     /// increments on both sides has the border.
     pub borders: BTreeSet<Dot>,
     pub deductions: BTreeMap<EntryKey<'a>, Deduction>,
+    /// For some deductions, the counter of a write by which their actor had them. Every state with
+    /// that write lacks the deducted increments.
+    pub confirmations: BTreeMap<EntryKey<'a>, u64>,
 }
 
 impl<'a> Shares<'a> {
     pub fn merge(&mut self, other: Shares<'a>) {
         self.borders.extend(other.borders);
         other.deductions.into_iter().for_each(|(key, new)| self.insert_deduction(key, new));
+        other.confirmations.into_iter().for_each(|(key, new)| self.confirm_deduction(key, new));
+    }
+
+    fn confirm_deduction(&mut self, key: EntryKey<'a>, counter: u64) {
+        self.confirmations.entry(key).and_modify(|old| *old = counter.min(*old)).or_insert(counter);
     }
 
     fn insert_deduction(&mut self, key: EntryKey<'a>, new: Deduction) {
@@ -74,26 +82,56 @@ impl<'a> Shares<'a> {
         Some((*end, sum.saturating_sub(before)))
     }
 
-    /// `stable_point`: microseconds since the Unix epoch.
-    pub fn evict_deductions(&mut self, stable_point: u64) {
-        let mut all = Vec::from_iter(std::mem::take(&mut self.deductions));
-        all.sort_by_key(|(_, deduction)| Reverse(deduction.hlc));
-        let mut ranks = BTreeMap::new();
-        let mut room = MAX_DEDUCTION_BYTES;
-        for (key, deduction) in all {
-            let rank = ranks.entry((key.path, key.dot.actor)).or_insert(0);
-            *rank += 1;
-            let bytes = DEDUCTION_OVERHEAD_BYTES + key.path.len();
-            let is_stable = deduction.hlc.micros().saturating_add(TOKEN_AGE_MICROS) < stable_point;
-            if *rank <= MAX_DEDUCTIONS_PER_SHARE && bytes <= room && !is_stable {
-                room -= bytes;
-                self.deductions.insert(key, deduction);
+    /// How many of the first deductions of one share no merge needs: all increments that their
+    /// actor has issued without them are removed, and no later deduction overlaps them.
+    fn count_obsolete(&self, run: &[(EntryKey<'a>, Deduction)]) -> usize {
+        let removed_until = run[run.len() - 1].0.dot.counter;
+        let mut is_confirmed = false;
+        let mut later_since = u64::MAX;
+        for (at, (key, deduction)) in run.iter().enumerate().rev() {
+            is_confirmed |= self.confirmations.get(key).is_some_and(|by| *by <= removed_until);
+            let is_surplus = run.len() - at > MIN_DEDUCTIONS_PER_SHARE;
+            if is_surplus && is_confirmed && key.dot.counter < later_since {
+                return at + 1;
             }
+            later_since = later_since.min(deduction.since);
         }
+        0
     }
 }
 
 impl TypedState<'_> {
+    /// `write`: the dot of the new state. `stable_point`: microseconds since the Unix epoch.
+    pub fn evict_deductions(&mut self, write: Dot, stable_point: u64) {
+        if self.shares.deductions.is_empty() {
+            return;
+        }
+        let mut all = Vec::from_iter(std::mem::take(&mut self.shares.deductions));
+        all.retain(|(_, it)| it.hlc.micros().saturating_add(TOKEN_AGE_MICROS) >= stable_point);
+        let mut ranked = Vec::with_capacity(all.len());
+        for run in all.chunk_by(|(a, _), (b, _)| a.path == b.path && a.dot.actor == b.dot.actor) {
+            let last = run[run.len() - 1].0;
+            let is_own = last.dot.actor == write.actor;
+            if is_own && run.len() > MIN_DEDUCTIONS_PER_SHARE {
+                self.shares.confirm_deduction(last, write.counter);
+            }
+            // The issuing replica has no increment left that another copy could have folded.
+            let is_spare =
+                is_own && self.list_entries(last.path).all(|(key, _)| key.dot.actor != write.actor);
+            let needed = &run[self.shares.count_obsolete(run)..];
+            ranked.extend(needed.iter().map(|(key, deduction)| (is_spare, *key, *deduction)));
+        }
+        ranked.sort_by_key(|(is_spare, _, deduction)| (*is_spare, Reverse(deduction.hlc)));
+        let mut room = MAX_DEDUCTION_BYTES;
+        for (_, key, deduction) in ranked {
+            if let Some(left) = room.checked_sub(DEDUCTION_OVERHEAD_BYTES + key.path.len()) {
+                room = left;
+                self.shares.deductions.insert(key, deduction);
+            }
+        }
+        self.shares.confirmations.retain(|key, _| self.shares.deductions.contains_key(key));
+    }
+
     /// Corrects the shares that a replica has folded before it received a removal.
     pub fn apply_deductions(&mut self) {
         for (key, content) in &mut self.entries {

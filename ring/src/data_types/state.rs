@@ -10,15 +10,16 @@ use super::consolidation::Consolidation;
 use super::lifetime::Lifetime;
 use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
-use super::receipts::{Receipts, collect_seen_twins};
+use super::receipts::{MAX_RECEIPTS, Receipts, collect_seen_twins};
 use super::shares::Shares;
 use super::value::{DataType, TypedValue};
 use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
 
-/// A removal waits one day for entries that only its client has seen; their node is stale by then.
+/// A removal waits for entries that only its client has seen, until all replicas are found equal
+/// this long after it.
 const MAX_REMOVAL_WAIT_MICROS: u64 = 86_400_000_000;
 
-/// Bounds the removals that stay only in case a twin arrives.
+/// Bounds the removals that stay only in case a twin or an extended copy arrives.
 const MAX_FINISHED_REMOVAL_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -254,29 +255,38 @@ impl<'a> TypedState<'a> {
         self.receipts.by_dot.contains_key(&dot)
     }
 
-    fn evict_removals(&mut self, now: Hlc) {
+    /// Takes the vector of a new object. No removal waits for the actors that it has shed.
+    pub fn replace_seen(&mut self, seen: VersionVector) {
+        for removal in self.removals.values_mut() {
+            removal.seen.retain(|dot| seen.get(dot.actor) > 0 || !self.seen.contains(dot));
+        }
+        self.seen = seen;
+    }
+
+    /// `complete_until`: the state has all writes before this time that any node has, in
+    /// microseconds since the Unix epoch.
+    pub fn evict_removals(&mut self, complete_until: u64) {
         let mut removals = Vec::from_iter(std::mem::take(&mut self.removals));
-        removals.sort_by_key(|(_, removal)| Reverse(removal.hlc));
+        removals.sort_by_key(|(dot, removal)| Reverse((self.has_receipt(*dot), removal.hlc)));
         let mut room = MAX_FINISHED_REMOVAL_BYTES;
+        let mut without_receipt = 0;
         for (dot, removal) in removals {
-            let age = now.micros().saturating_sub(removal.hlc.micros());
-            if !self.seen.covers(&removal.seen) && age < MAX_REMOVAL_WAIT_MICROS {
+            let can_wait =
+                complete_until.saturating_sub(removal.hlc.micros()) < MAX_REMOVAL_WAIT_MICROS;
+            if can_wait && !self.seen.covers(&removal.seen) {
                 self.removals.insert(dot, removal);
-            } else if self.has_receipt(dot) && removal.measure_size() <= room {
+                continue;
+            }
+            let awaits_extension = can_wait
+                && without_receipt < MAX_RECEIPTS
+                && !removal.seen.is_empty()
+                && self.lifetime.expired.covers(&removal.seen);
+            if (self.has_receipt(dot) || awaits_extension) && removal.measure_size() <= room {
+                without_receipt += usize::from(!self.has_receipt(dot));
                 room -= removal.measure_size();
                 self.removals.insert(dot, removal);
             }
         }
-    }
-
-    /// Evicts old receipts, with the removals and single increments that depend on them.
-    pub fn trim_history(&mut self, now: Hlc, stable_point: u64) {
-        self.receipts.evict_oldest(stable_point);
-        self.evict_removals(now);
-        if !self.shares.deductions.is_empty() {
-            self.shares.evict_deductions(stable_point);
-        }
-        self.fold_shares();
     }
 
     pub fn build_value(&self) -> Option<TypedValue> {

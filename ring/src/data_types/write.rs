@@ -119,7 +119,7 @@ pub fn apply_in(
     };
     write.check_order()?;
     write.check_type()?;
-    write.state.seen = write.context.vector().clone();
+    write.state.replace_seen(write.context.vector().clone());
     let old_size = write.state.measure_entries();
     write.update_lifetime();
     let result = write.change_entries()?;
@@ -131,7 +131,8 @@ pub fn apply_in(
         && !write.state.has_value(&[]);
     let written = if is_noop { stored.latest_hlc() } else { hlc };
     let expiry = write.update_expiry();
-    write.record_receipt(result, expiry);
+    write.record_receipt(result);
+    write.trim_history(expiry);
     write.check_limits(old_size)?;
     write.encode_object(result, written, expiry, into)
 }
@@ -333,13 +334,15 @@ impl<'a> TypedWrite<'a> {
                 .ok_or(ChangeError::Changed)?,
             None => self.stored.vector(),
         };
+        // What the client has read may have expired only in this copy.
+        let can_lack_entries = self.is_waiting()
+            || (self.change.context.is_some() && !self.state.lifetime.expired.is_empty());
         if self.mutation.is_none() {
             // A deletion also holds against a copy whose lifetime was extended.
             self.state.lifetime.expired.retain(|bound| !seen.contains(bound));
         }
-        let is_waiting = self.is_waiting();
         let mut prefixes: Vec<&[u8]> = self.targets.keys().map(Vec::as_slice).collect();
-        prefixes.retain(|prefix| is_waiting || self.state.has_value(prefix));
+        prefixes.retain(|prefix| can_lack_entries || self.state.has_value(prefix));
         if !prefixes.is_empty() {
             let removal = Removal { hlc: self.hlc, seen, prefixes };
             self.state.apply_removal(&removal, &self.state.receipts.list_twins());
@@ -348,7 +351,7 @@ impl<'a> TypedWrite<'a> {
         Ok(())
     }
 
-    fn record_receipt(&mut self, result: i64, expiry: Expiry) {
+    fn record_receipt(&mut self, result: i64) {
         let token_hash = match self.change.token {
             Some(token) => xxh3_64(token),
             None => xxh3_64_with_seed(&self.dot.counter.to_le_bytes(), self.dot.actor.0),
@@ -361,6 +364,10 @@ impl<'a> TypedWrite<'a> {
             is_retry: self.is_retry(),
         };
         self.state.receipts.by_dot.insert(self.dot, receipt);
+    }
+
+    /// Evicts old receipts, with the removals and single increments that depend on them.
+    fn trim_history(&mut self, expiry: Expiry) {
         // The stable point says nothing of twins in other regions, or of values that expire, which
         // anti-entropy skips.
         let is_covered = expiry == Expiry::NEVER
@@ -368,7 +375,11 @@ impl<'a> TypedWrite<'a> {
             && !self.surroundings.has_stale_nodes;
         let attempt = self.change.attempt.filter(|_| is_covered);
         let stable_point = attempt.map_or(0, |attempt| attempt.stable_point);
-        self.state.trim_history(self.hlc, stable_point);
+        let has_peers = self.surroundings.has_peers;
+        self.state.receipts.evict_oldest(stable_point);
+        self.state.evict_removals(if has_peers { stable_point } else { self.hlc.micros() });
+        self.state.evict_deductions(self.dot, stable_point);
+        self.state.fold_shares();
         if !self.surroundings.can_write_notes && self.state.consolidation.is_none() {
             self.state.shares = Shares::default();
         }
