@@ -9,6 +9,7 @@ use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteK
 use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::data_types::can_lack_read_increments;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
@@ -86,17 +87,22 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     }
 
     /// Whether the write needs the copies of other replicas, which may have extended a value that
-    /// has expired here. Coordinators of release 4d45d51d cannot fetch them.
+    /// has expired here, or have the increments that it removes. Coordinators of release 4d45d51d
+    /// cannot fetch them.
     pub fn needs_lookup(&self, change: &Change<'_>) -> bool {
         let KeyIssuer { dots, keyspace, entry } = *self;
-        (keyspace.settings.ttl.is_some() || dots.expiring.contains(keyspace.id))
-            && dots.context.cluster_version() > ClusterVersion::FIRST
-            && touch::can_cover_extension(
-                entry.stored,
-                change,
-                dots.actors.get(to_partition(entry.key)),
-                dots.engine.wall_micros(),
-            )
+        let can_expire = keyspace.settings.ttl.is_some() || dots.expiring.contains(keyspace.id);
+        let can_remove_read =
+            change.context.is_some() && (change.value.is_none() || change.kind.is_mutation());
+        if !(can_expire || can_remove_read)
+            || dots.context.cluster_version() <= ClusterVersion::FIRST
+        {
+            return false;
+        }
+        let now = dots.engine.wall_micros();
+        let actor = dots.actors.get(to_partition(entry.key));
+        (can_expire && touch::can_cover_extension(entry.stored, change, actor, now))
+            || can_lack_read_increments(entry.stored, change, now)
     }
 
     fn to_change<'a>(
