@@ -3,13 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::mutation::MAX_TYPED_BYTES;
 use super::state::{Content, Entry, EntryKey, TypedState, sum_amounts};
 use crate::causality::superseded::TOKEN_AGE_MICROS;
 use crate::{Dot, Hlc};
 
 /// A share gets confirmations, and sheds obsolete deductions, only beyond this number.
 const MIN_DEDUCTIONS_PER_SHARE: usize = 8;
-const MAX_DEDUCTION_BYTES: usize = 64 << 10;
+/// Beyond this size only the deductions stay that a merge may need.
+const SPARE_DEDUCTION_BYTES: usize = 64 << 10;
+/// Beyond this size increments are refused. The removal of a full map of counters takes half of it.
+pub(super) const MAX_DEDUCTION_BYTES: usize = 4 * MAX_TYPED_BYTES;
 /// Encoded size of a deduction without its path.
 const DEDUCTION_OVERHEAD_BYTES: usize = 86;
 
@@ -82,15 +86,19 @@ impl<'a> Shares<'a> {
         Some((*end, sum.saturating_sub(before)))
     }
 
+    pub fn measure_deductions(&self) -> usize {
+        self.deductions.keys().map(measure_deduction).sum()
+    }
+
     /// How many of the first deductions of one share no merge needs: all increments that their
     /// actor has issued without them are removed, and no later deduction overlaps them.
-    fn count_obsolete(&self, run: &[(EntryKey<'a>, Deduction)]) -> usize {
+    fn count_obsolete(&self, run: &[(EntryKey<'a>, Deduction)], retained: usize) -> usize {
         let removed_until = run[run.len() - 1].0.dot.counter;
         let mut is_confirmed = false;
         let mut later_since = u64::MAX;
         for (at, (key, deduction)) in run.iter().enumerate().rev() {
             is_confirmed |= self.confirmations.get(key).is_some_and(|by| *by <= removed_until);
-            let is_surplus = run.len() - at > MIN_DEDUCTIONS_PER_SHARE;
+            let is_surplus = run.len() - at > retained;
             if is_surplus && is_confirmed && key.dot.counter < later_since {
                 return at + 1;
             }
@@ -102,30 +110,35 @@ impl<'a> Shares<'a> {
 
 impl TypedState<'_> {
     /// `write`: the dot of the new state. `stable_point`: microseconds since the Unix epoch.
-    pub fn evict_deductions(&mut self, write: Dot, stable_point: u64) {
+    pub fn evict_deductions(&mut self, write: Dot, stable_point: u64, has_peers: bool) {
         if self.shares.deductions.is_empty() {
             return;
         }
+        let is_crowded = self.shares.measure_deductions() > SPARE_DEDUCTION_BYTES;
+        let retained = if is_crowded { 1 } else { MIN_DEDUCTIONS_PER_SHARE };
         let mut all = Vec::from_iter(std::mem::take(&mut self.shares.deductions));
         all.retain(|(_, it)| it.hlc.micros().saturating_add(TOKEN_AGE_MICROS) >= stable_point);
         let mut ranked = Vec::with_capacity(all.len());
         for run in all.chunk_by(|(a, _), (b, _)| a.path == b.path && a.dot.actor == b.dot.actor) {
             let last = run[run.len() - 1].0;
             let is_own = last.dot.actor == write.actor;
-            if is_own && run.len() > MIN_DEDUCTIONS_PER_SHARE {
+            if is_own && run.len() > retained {
                 self.shares.confirm_deduction(last, write.counter);
             }
-            // The issuing replica has no increment left that another copy could have folded.
-            let is_spare =
-                is_own && self.list_entries(last.path).all(|(key, _)| key.dot.actor != write.actor);
-            let needed = &run[self.shares.count_obsolete(run)..];
+            // No copy can have a share of these increments: their actor is collected, or is the
+            // issuing one and has no increment left.
+            let is_spare = !has_peers
+                || self.seen.get(last.dot.actor) == 0
+                || (is_own
+                    && self.list_entries(last.path).all(|(key, _)| key.dot.actor != write.actor));
+            let needed = &run[self.shares.count_obsolete(run, retained)..];
             ranked.extend(needed.iter().map(|(key, deduction)| (is_spare, *key, *deduction)));
         }
         ranked.sort_by_key(|(is_spare, _, deduction)| (*is_spare, Reverse(deduction.hlc)));
-        let mut room = MAX_DEDUCTION_BYTES;
-        for (_, key, deduction) in ranked {
-            if let Some(left) = room.checked_sub(DEDUCTION_OVERHEAD_BYTES + key.path.len()) {
-                room = left;
+        let mut bytes = 0;
+        for (is_spare, key, deduction) in ranked {
+            bytes += measure_deduction(&key);
+            if !is_spare || bytes <= SPARE_DEDUCTION_BYTES {
                 self.shares.deductions.insert(key, deduction);
             }
         }
@@ -160,6 +173,10 @@ impl TypedState<'_> {
             self.entries.insert(run[last].0, fold_increments(&run[..=last]));
         }
     }
+}
+
+fn measure_deduction(key: &EntryKey<'_>) -> usize {
+    DEDUCTION_OVERHEAD_BYTES + key.path.len()
 }
 
 /// The content that replaces the oldest entries of one actor in one counter.

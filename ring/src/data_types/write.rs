@@ -10,7 +10,7 @@ use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, Muta
 use super::path::{Targets, list_targets};
 use super::receipts::Receipt;
 use super::removal::find_read_writes;
-use super::shares::Shares;
+use super::shares::{MAX_DEDUCTION_BYTES, Shares};
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
 use crate::causality::object;
 use crate::causality::update::{
@@ -242,8 +242,11 @@ impl<'a> TypedWrite<'a> {
         let is_removal = self.mutation.is_none_or(Mutation::is_removal);
         let is_waiting =
             self.change.context.is_some_and(|seen| !self.state.seen.covers(seen.vector()));
+        let is_increment =
+            self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
         if size > MAX_TYPED_BYTES.min(self.issuer.max_value_bytes).max(old_size)
             || (is_removal && is_waiting && self.state.measure_waiting_removals() > MAX_TYPED_BYTES)
+            || (is_increment && self.state.shares.measure_deductions() > MAX_DEDUCTION_BYTES)
         {
             return Err(MutationError::TooLarge);
         }
@@ -378,7 +381,7 @@ impl<'a> TypedWrite<'a> {
         let has_peers = self.surroundings.has_peers;
         self.state.receipts.evict_oldest(stable_point);
         self.state.evict_removals(if has_peers { stable_point } else { self.hlc.micros() });
-        self.state.evict_deductions(self.dot, stable_point);
+        self.state.evict_deductions(self.dot, stable_point, has_peers);
         self.state.fold_shares();
         if !self.surroundings.can_write_notes && self.state.consolidation.is_none() {
             self.state.shares = Shares::default();

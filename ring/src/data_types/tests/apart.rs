@@ -189,3 +189,29 @@ fn counter_that_three_replicas_increment_and_delete_stays_small() {
     }
     assert!(most <= 48, "{most} deductions");
 }
+
+/// Each of the removed counters has an actor of its own, which never confirms the deduction.
+#[test]
+fn increments_are_refused_before_a_needed_deduction_is_dropped() {
+    let [mut absent, mut b] = create_peers();
+    let increment = |field: &str| Mutation::increment(1).at([field]);
+    absent.mutate(increment("x")).unwrap();
+    b.merge_copy(&absent);
+    b.mutate(Mutation::remove_fields(["x"])).unwrap();
+    let field = "f".repeat(19_000);
+    let refusal = (2..240).find_map(|number| {
+        let refusal = b.mutate(increment(&field)).err();
+        b.actor = Actor(number);
+        b.mutate(Mutation::remove_fields([&*field])).unwrap();
+        refusal
+    });
+    assert_eq!(refusal, Some(MutationError::TooLarge.into()));
+    for _ in 0..50 {
+        absent.mutate(increment("x")).unwrap();
+    }
+    b.merge_copy(&absent);
+    b.mutate(MutationOp::Touch.into()).unwrap();
+    b.copy = crate::collection::garbage::strip_garbage(&b.object()).unwrap();
+    assert_eq!(b.mutate(increment("x")), Ok(51));
+    assert!(b.copy.unwrap().len() < 100_000);
+}
