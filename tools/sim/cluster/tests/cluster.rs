@@ -261,6 +261,19 @@ fn context_with_the_first_dot_covers_the_twin() {
     check_seed(9_001_765);
 }
 
+/// Regression: a second step superseded the acknowledged replacement of its own write.
+#[test]
+fn second_step_spares_its_descendant() {
+    check_seed(9_001_791);
+}
+
+/// Regression: an increment went to a replica that had lost power, or whose data core was stuck.
+#[test]
+fn increment_avoids_a_replica_that_has_stopped() {
+    check_seed(9_000_233);
+    check_seed(8_002_448);
+}
+
 /// Regression: a monotonic read failed because the WAL of a replica had no room for a moment.
 #[test]
 fn monotonic_read_outlasts_a_briefly_busy_replica() {
