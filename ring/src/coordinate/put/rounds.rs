@@ -191,8 +191,10 @@ impl PutCoordinator {
                     self.copies.push(std::mem::take(object));
                 }
             }
-            // A late response to a probe is none to a lookup.
-            ReplicaResponse::Digest(_) if matches!(self.round, Round::Lookup { .. }) => {}
+            // The late response to a probe lacks the copy.
+            ReplicaResponse::Digest(_) if matches!(self.round, Round::Lookup { .. }) => {
+                slot.read = ReadState::Refused(Refusal::Other);
+            }
             ReplicaResponse::Digest(_) => slot.read = ReadState::Answered,
             ReplicaResponse::Copy(copy) if slot.is_reading() => {
                 slot.read = ReadState::Answered;

@@ -108,8 +108,12 @@ impl ReplicaSlot {
         self.unanswered > 0 || self.state.is_busy()
     }
 
-    /// Whether the node is to be read.
+    /// Whether the node is to be read. Responses do not name their request, so a pending probe
+    /// stands in for the read.
     pub(super) fn start_lookup(&mut self) -> bool {
+        if self.is_reading() {
+            return false;
+        }
         let is_read = self.is_serving && self.state.is_usable();
         self.read = if is_read { ReadState::Pending } else { ReadState::Unsent };
         is_read

@@ -125,3 +125,15 @@ fn incomplete_replica_counts_if_all_others_were_read() {
     run.respond(2, ReplicaResponse::Refused(ReplicaError::Incomplete));
     assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Plain 1"]);
 }
+
+#[test]
+fn lookup_sends_no_read_beside_a_pending_probe() {
+    let mut run = Run::start_write(WriteKind::Mutation, false);
+    run.tick();
+    run.respond(2, ReplicaResponse::Copy(None));
+    let refusal = ReplicaResponse::Refused(ReplicaError::MissingBase);
+    assert_eq!(run.respond(2, refusal), ["read 2", "read 3"]);
+    assert!(run.respond(1, ReplicaResponse::Digest(hash_object(&encode_object(1)))).is_empty());
+    assert!(run.respond(2, ReplicaResponse::Copy(None)).is_empty());
+    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Mutation 1"]);
+}
