@@ -59,6 +59,24 @@ fn only_copy_of_an_expiring_value_outlasts_damage_of_other_keys() {
 }
 
 #[test]
+fn recent_only_copy_outlasts_a_damaged_block_above_it() {
+    let mut script = Script::start_without_stale_nodes();
+    let [before, key, after] = ["a", "b", "c"].map(|prefix| build_keys(prefix, 1).remove(0));
+    script.cut_off(0);
+    script.put(0, &key, None);
+    for round in 0..4 {
+        script.fill_table(&format!("filler{round}"));
+    }
+    script.put(0, &before, None);
+    script.put(0, &after, None);
+    let tables = script.fill_table("last").1;
+    script.damage(&(vec![before], tables));
+    script.heal();
+    script.settle();
+    assert!(script.has_value(&key));
+}
+
+#[test]
 fn value_that_a_damaged_block_uncovers_stays_deleted() {
     let mut script = Script::start();
     let key = &build_keys("a", 1)[0];

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
+use coronet_ring::causality::hlc::MAX_AHEAD_MICROS;
 use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, SiblingRef};
 
 use super::{Arrivals, IncompletePartitions, MARKER_KEYSPACE};
@@ -88,7 +89,12 @@ impl SuspectScope {
 /// The suspects among the values of one key.
 pub(in crate::node::shard) struct KeySuspects {
     scope: SuspectScope,
-    proven: Vec<Dot>,
+    /// Found below a damaged block.
+    recorded: Vec<Dot>,
+    /// Brought by a restored copy.
+    restored: Vec<Dot>,
+    /// Only a wrong clock can have issued a later timestamp.
+    latest_time: Hlc,
 }
 
 impl KeySuspects {
@@ -99,13 +105,13 @@ impl KeySuspects {
         engine_key: &[u8],
     ) -> Result<Self> {
         let key = encode_record_key(keyspace, engine_key);
-        match engine.keyspace(MARKER_KEYSPACE)?.get(&key).await {
-            Ok(record) => Ok(Self { scope, proven: decode_dots(&record.unwrap_or_default()) }),
-            Err(Error::Corruption { .. }) => {
-                Ok(Self { scope: SuspectScope::All, proven: Vec::new() })
-            }
-            Err(error) => Err(error),
-        }
+        let (scope, recorded) = match engine.keyspace(MARKER_KEYSPACE)?.get(&key).await {
+            Ok(record) => (scope, decode_dots(&record.unwrap_or_default())),
+            Err(Error::Corruption { .. }) => (SuspectScope::All, Vec::new()),
+            Err(error) => return Err(error),
+        };
+        let latest_time = Hlc::from_micros(engine.wall_micros().saturating_add(MAX_AHEAD_MICROS));
+        Ok(Self { scope, recorded, restored: Vec::new(), latest_time })
     }
 
     /// Proves the values of a committed object that the restored copy has brought.
@@ -118,7 +124,7 @@ impl KeySuspects {
         if matches!(self.scope, SuspectScope::Restored { .. }) && arrivals.is_restored(partition) {
             for dot in list_dots(object) {
                 if !arrivals.contains(partition, dot).await? {
-                    self.proven.push(dot);
+                    self.restored.push(dot);
                 }
             }
         }
@@ -126,11 +132,13 @@ impl KeySuspects {
     }
 
     pub fn contains(&self, value: &SiblingRef<'_>) -> bool {
-        self.scope.contains(value) || self.is_proven(value)
+        self.scope.contains(value) || self.recorded.contains(&value.dot) || self.is_proven(value)
     }
 
+    /// Below a damaged block, a value with a recent date is more likely an only copy than a ghost.
     pub fn is_proven(&self, value: &SiblingRef<'_>) -> bool {
-        self.proven.contains(&value.dot)
+        self.restored.contains(&value.dot)
+            || (self.recorded.contains(&value.dot) && value.hlc > self.latest_time)
     }
 
     /// Whether a value is a ghost if a complete replica has no trace of it.
