@@ -21,7 +21,7 @@ pub(crate) struct Ancestry {
 }
 
 impl Ancestry {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 

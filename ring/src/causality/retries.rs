@@ -196,8 +196,8 @@ fn token_that_only_a_merge_has_recorded_has_fixed_bytes() {
     later.apply_write(12, &build_later_writes(&replica.context(), 12)[2]);
     replica.receive_copy(&later);
     let bytes = replica.stored.clone().unwrap();
-    // The flags of the token, then extension 5.
-    assert!(bytes.ends_with(&[0, 5, 1, 0, 0, 0, 1]), "{bytes:?}");
+    // The flags of the token, then extensions 5 and 7.
+    assert!(bytes.ends_with(&[0, 5, 1, 0, 0, 0, 1, 7, 4, 0, 0, 0, 0, 0, 0, 0]), "{bytes:?}");
     let mut encoded = Vec::new();
     replica.object().to_owned().encode(&mut encoded).unwrap();
     assert_eq!(encoded, bytes);

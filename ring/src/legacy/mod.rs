@@ -3,6 +3,7 @@
 //!
 //! `paths`, `methods` and `fields` have the Rust API of that release (`docs/using/RUST_API.md`).
 
+mod ancestors;
 mod fields;
 mod methods;
 mod object;
@@ -10,6 +11,7 @@ pub(crate) mod paths;
 mod view;
 mod wrappers;
 
+pub use ancestors::strip_ancestors;
 #[doc(hidden)]
 pub use coronet_probe::alias_fields;
 pub use object::convert_object;

@@ -27,7 +27,8 @@ use coronet_ring::causality::update::{
 };
 use coronet_ring::causality::{restore, touch};
 use coronet_ring::data_types::{self, Issuer};
-use coronet_ring::{Dot, Hlc, PartitionId};
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{Dot, Hlc, PartitionId, legacy};
 
 use super::expiring::ExpiringKeyspaces;
 use super::garbage::GarbageIndex;
@@ -145,6 +146,9 @@ impl<E: NodeEnv> Dots<E> {
                 update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
             }
         };
+        if change.context.is_some() && self.context.cluster_version() == ClusterVersion::FIRST {
+            legacy::strip_ancestors(into)?;
+        }
         if is_worn(into) {
             worn_key().trim_write(into, &mut applied)?;
         }
