@@ -29,10 +29,6 @@ const MAX_KEYS_IN_REPAIR: usize = 32;
 /// A page with more objects ends the session. The 64 KiB of keys in a page allow for 1,600.
 const MAX_PAGE_OBJECTS: usize = 2048;
 const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
-/// Asks an incomplete replica for its copy without the values that are known to precede its loss.
-/// Release 4d45d51d takes it for an ordinary read, and refuses it.
-pub const READ_WITHOUT_SUSPECTS: ReplicaRequest =
-    ReplicaRequest::Read { max_inline_bytes: u32::MAX - 2 };
 
 /// The keys of one replica, page by page.
 struct Listing {
@@ -85,8 +81,6 @@ struct KeyRepair {
     copies: [Option<Option<Vec<u8>>>; 2],
     /// The replica has refused to read the key, so its copy may lack values or have ghosts.
     is_lost: [bool; 2],
-    /// The source was last asked with [`READ_WITHOUT_SUSPECTS`].
-    omits_suspects: bool,
     asked_witnesses: usize,
     pending_merges: u8,
 }
@@ -381,22 +375,11 @@ impl Repair {
         true
     }
 
-    /// Omits the suspects of the source at first, if another replica may have the complete key.
     fn fetch_lost_key(&mut self, at: usize, key: &[u8], effects: &mut Vec<SessionEffect>) {
         let Some(repair) = self.keys.get_mut(key) else { return };
-        let has_other_source = matches!(self.trust, SourceTrust::After(_))
-            || self.witnesses.list_nodes(key).next().is_some();
-        let mut request = ReplicaRequest::Fetch;
-        if at == 1 {
-            repair.omits_suspects = has_other_source && !repair.is_lost[at];
-            if repair.omits_suspects {
-                request = READ_WITHOUT_SUSPECTS;
-            }
-        }
-        repair.copies[at] = None;
         repair.is_lost[at] = true;
         let to = self.listings[at].node;
-        effects.push(SessionEffect::Send { to, key: key.to_vec(), request });
+        effects.push(SessionEffect::Send { to, key: key.to_vec(), request: ReplicaRequest::Fetch });
     }
 
     fn on_copy(
@@ -446,10 +429,6 @@ impl Repair {
         {
             repair.asked_witnesses += 1;
             return effects.push(SessionEffect::Send { to, key: key.to_vec(), request: READ });
-        }
-        // All replicas have lost the key, so a suspect may be all that is left of it.
-        if is_ours_lost && is_theirs_lost && repair.omits_suspects {
-            return self.fetch_lost_key(1, key, effects);
         }
         // This replica has all that it has acknowledged of the key, and could gain only ghosts.
         if !is_return && self.trust == SourceTrust::Full && is_theirs_lost && !is_ours_lost {

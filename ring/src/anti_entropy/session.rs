@@ -3,8 +3,8 @@
 use coronet_probe::{Mark, mark};
 
 use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
+pub use super::repair::Pull;
 use super::repair::Repair;
-pub use super::repair::{Pull, READ_WITHOUT_SUSPECTS};
 use super::throttle::Throttle;
 pub use super::witnesses::Witnesses;
 use crate::causality::hlc::Hlc;
@@ -67,8 +67,7 @@ impl SessionReport {
 pub enum SourceTrust {
     /// Nothing: the session aborts, because another source may be complete.
     None,
-    /// The values after this stable point, unless the source knows that they precede its loss: a
-    /// complete source has supplied the others.
+    /// The values after this stable point: a complete source has supplied the others.
     After(Hlc),
     /// Everything that no [witness](Witnesses) contradicts: no source is complete.
     Full,

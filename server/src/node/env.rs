@@ -1,11 +1,17 @@
 //! What a node needs from its shell beyond the engine's environment.
 
+use std::time::Duration;
+
 use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_ring::CoreId;
 use coronet_ring::upgrade::Release;
 
 use super::message::CoreMessage;
+
+/// A shell gives up a dial after this time. Linux would wait for 2 minutes, with growing pauses, and
+/// a link must be back within 3 s after a network partition.
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a connection was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -47,7 +47,7 @@ pub use control::Control;
 pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
-pub use env::{ConnKind, NodeEnv, OutputState};
+pub use env::{ConnKind, DIAL_TIMEOUT, NodeEnv, OutputState};
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,

@@ -15,10 +15,8 @@ use super::core::{Core, Envelope};
 use super::listener::set_nodelay;
 use super::op::{Op, OpResources};
 use super::timers::Sleep;
-use crate::node::ConnKind;
+use crate::node::{ConnKind, DIAL_TIMEOUT};
 
-/// The connect timeout of Linux is about 2 minutes, too long for a peer link.
-pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RESOLVER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A socket address in the kernel's format.

@@ -16,9 +16,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::TlsSession;
 use crate::node::access::{Principal, RefusalLog, format_audit_line};
-use crate::node::{ConnKind, CoreId};
+use crate::node::{ConnKind, CoreId, DIAL_TIMEOUT};
 use crate::rt::core::{Envelope, ProcessState};
-use crate::rt::dial::DIAL_TIMEOUT;
 use crate::rt::listener::{configure_accepted, raise_backlog};
 use crate::rt::log_line;
 use crate::security::certificate::CertificateInfo;

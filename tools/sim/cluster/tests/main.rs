@@ -8,6 +8,7 @@ mod clocks;
 mod cluster;
 mod gossip_only;
 mod linear_peer;
+mod links;
 mod losses;
 mod node;
 mod parallel;

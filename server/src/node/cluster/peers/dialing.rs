@@ -10,7 +10,9 @@ use crate::node::ConnId;
 
 /// Pause between two attempts to dial an address. Doubles with each attempt.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
+/// With jitter 2.25 s, so that a link is back within 3 s after a network partition.
+const MAX_BACKOFF: Duration = Duration::from_millis(1500);
+const DUPLICATE_BACKOFF: Duration = Duration::from_secs(3);
 /// The node logs an address that it has not reached within 5 s of the first attempt.
 const UNREACHED_NOTICE_AFTER: Duration = Duration::from_secs(5);
 
@@ -161,7 +163,7 @@ impl Dialer {
     /// Pauses an address whose node also responds at another one. Returns true the first time.
     pub(super) fn record_duplicate(&mut self, address: &str, now: Nanos) -> bool {
         let Some(target) = self.targets.get_mut(address) else { return false };
-        target.next_attempt = now.after(MAX_BACKOFF);
+        target.next_attempt = now.after(DUPLICATE_BACKOFF);
         !std::mem::replace(&mut target.duplicate_reported, true)
     }
 

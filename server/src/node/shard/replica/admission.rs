@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_ring::NodeId;
-use coronet_ring::anti_entropy::session::READ_WITHOUT_SUSPECTS;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
 
@@ -112,7 +111,6 @@ impl<E: NodeEnv> Replica<E> {
             return self.context.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
         };
         if request.request.is_refused_if_incomplete()
-            && request.request != READ_WITHOUT_SUSPECTS
             && self.store.is_incomplete(partition, &keyspace)
             && (!matches!(request.request, ReplicaRequest::Read { .. })
                 || self.store.incomplete().is_lost(partition, &request.key))

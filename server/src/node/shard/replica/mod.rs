@@ -23,7 +23,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_ring::anti_entropy::session::READ_WITHOUT_SUSPECTS;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -119,9 +118,6 @@ impl<E: NodeEnv> Replica<E> {
             }
             ReplicaRequest::ListForgotten { ref after } => {
                 self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone())
-            }
-            READ_WITHOUT_SUSPECTS if self.store.is_incomplete(partition, &keyspace) => {
-                self.send_copy_without_suspects(rpc_id, keyspace, engine_key);
             }
             ReplicaRequest::Read { max_inline_bytes } => {
                 self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);

@@ -6,13 +6,12 @@ use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, ScanRange};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
-use coronet_ring::collection::garbage::forget_siblings;
 use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
 use coronet_ring::coordinate::message::{KeySummary, ReplicaError, ReplicaResponse, hash_object};
 use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
-use crate::node::shard::engine_key::{to_partition, to_user_key, write_engine_key};
+use crate::node::shard::engine_key::{to_user_key, write_engine_key};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, build_scan_options};
 use crate::node::{ControlId, NodeEnv, ShardRequest, transit};
@@ -88,48 +87,6 @@ impl<E: NodeEnv> Replica<E> {
             }
             Err(error) => self.context.refuse_rpc(rpc_id, to_replica_error(&error)),
         }
-    }
-
-    pub(super) fn send_copy_without_suspects(
-        self: &Rc<Self>,
-        rpc_id: u64,
-        keyspace: Rc<OpenKeyspace<E>>,
-        key: Vec<u8>,
-    ) {
-        let replica = Rc::clone(self);
-        self.context.env().spawn(TaskClass::Background, async move {
-            match replica.read_without_suspects(rpc_id, &keyspace, &key).await {
-                Ok(copy) => replica.context.send_response(rpc_id, ReplicaResponse::Copy(copy)),
-                Err(error) => replica.context.refuse_rpc(rpc_id, error),
-            }
-        });
-    }
-
-    /// Omits only the proven suspects; the receiver judges other values by their timestamps.
-    async fn read_without_suspects(
-        &self,
-        rpc_id: u64,
-        keyspace: &OpenKeyspace<E>,
-        key: &[u8],
-    ) -> Result<Option<Vec<u8>>, ReplicaError> {
-        let control = self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
-        let stored = self.store.read_for_core(&keyspace.tree, key, control).await;
-        let Some(stored) = stored.map_err(|error| to_replica_error(&error))? else {
-            return Ok(None);
-        };
-        // A rebuild that has ended during the read no longer knows the suspects of this copy.
-        if !self.store.is_incomplete(to_partition(key), keyspace) {
-            return Err(ReplicaError::Busy);
-        }
-        let suspects = self.store.load_suspects(keyspace.id, key, &stored).await;
-        let suspects = suspects.map_err(|error| to_replica_error(&error))?;
-        let object = ObjectRef::decode(&stored).map_err(|_| ReplicaError::Corrupt)?;
-        let proven = object.siblings().filter(|it| !it.tombstone && suspects.is_proven(it));
-        let dots: Vec<_> = proven.map(|sibling| sibling.dot).collect();
-        if dots.is_empty() {
-            return Ok(Some(stored));
-        }
-        forget_siblings(&object, &dots).map_err(|_| ReplicaError::Corrupt)
     }
 
     /// Summaries of up to `listing.limit` keys with a prefix, deleted ones included.

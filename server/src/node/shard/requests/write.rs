@@ -16,7 +16,7 @@ use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
 use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
 use coronet_ring::coordinate::put::PutRequest;
 use coronet_ring::data_types::MutationError;
-use coronet_ring::{CausalContext, Conflicts, Dot, PartitionId};
+use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
 use super::parsed_write::{ParsedWrite, classify_write, find_repetition, is_touch};
 use super::router::{RoutedRequest, Router};
@@ -29,8 +29,8 @@ use crate::node::shard::engine_key::{StoredEntry, write_engine_key};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{
-    BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Replaced,
-    Store, UncommittedWrite, build_delta, compute_stored_sum, list_stored_dots,
+    BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
+    UncommittedWrite, build_delta, compute_stored_sum,
 };
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
@@ -58,27 +58,8 @@ struct LocalWrite<'a, E: NodeEnv> {
 struct Scratch {
     key: Vec<u8>,
     object: Vec<u8>,
-    replaced: ReplacedObject,
-}
-
-/// What the store needs to know of the object that a write replaces.
-#[derive(Default)]
-struct ReplacedObject {
-    /// Contribution to the sum of its leaf.
-    sum: u64,
-    /// Valid only while the store records arrivals.
-    dots: Vec<Dot>,
-}
-
-impl ReplacedObject {
-    #[inline]
-    fn record<E: NodeEnv>(&mut self, store: &Store<E>, key: &[u8], stored: Option<&[u8]>) {
-        self.sum = compute_stored_sum(key, stored);
-        if store.arrivals().is_recording() {
-            self.dots.clear();
-            self.dots.extend(list_stored_dots(stored));
-        }
-    }
+    /// Contribution of the replaced object to the sum of its leaf.
+    stored_sum: u64,
 }
 
 pub(super) struct Writes<E: NodeEnv> {
@@ -326,7 +307,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     /// `compare` receives the issuer, which has the old object, and the new one.
     fn apply_to_cached_copy(
         &self,
-        Scratch { key, object, replaced }: &mut Scratch,
+        Scratch { key, object, stored_sum }: &mut Scratch,
         compare: impl FnOnce(&KeyIssuer<'_, E>, &[u8]),
     ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
         let LocalWrite { keyspace, write, value, .. } = *self;
@@ -335,7 +316,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         }
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
-            replaced.record(self.store, key, stored);
+            *stored_sum = compute_stored_sum(key, stored);
             let issuer =
                 KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
             let applied = issuer.apply(&write.to_change(value), write.repetition, object);
@@ -369,8 +350,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
             decoded: None,
             key: &scratch.key,
             bytes: &scratch.object,
-            stored_sum: scratch.replaced.sum,
-            replaced: Replaced::Dots(&scratch.replaced.dots),
+            stored_sum: scratch.stored_sum,
         };
         let durability = self.write.options.durability;
         let options = BatchOptions { logging: Logging::Logged, hint_for: None, durability };
@@ -404,7 +384,7 @@ impl<E: NodeEnv> QueuedWrite<E> {
         }
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.object.clear();
-        scratch.replaced.record(store, engine_key, stored);
+        scratch.stored_sum = compute_stored_sum(engine_key, stored);
         let entry = StoredEntry { key: engine_key, stored };
         let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
         let applied =

@@ -41,7 +41,7 @@ pub(super) use leftovers::PartitionSet;
 pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
 };
-pub(super) use sums::{ObjectWrite, Replaced, compute_stored_sum, list_stored_dots};
+pub(super) use sums::{ObjectWrite, compute_stored_sum};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 
 use std::cell::RefCell;
@@ -67,9 +67,9 @@ use crate::node::transit::WaitingReads;
 use commits::CommitQueue;
 use dots::{Actors, CONFIRMATION_TIMEOUT, Dots};
 use expiring::ExpiringKeyspaces;
-use garbage::{CANDIDATES, GarbageIndex};
+use garbage::GarbageIndex;
 use hints::{HINTS, HintCounts, HintStore};
-use incomplete::{Arrivals, IncompletePartitions, delete_suspects};
+use incomplete::{IncompletePartitions, delete_suspects};
 use ingestion::Ingestions;
 use journal::Journal;
 use key_locks::KeyLocks;
@@ -99,7 +99,6 @@ pub(super) struct Store<E: NodeEnv> {
     journal: Journal,
     leftovers: Leftovers,
     incomplete: Rc<IncompletePartitions<E>>,
-    arrivals: Arrivals<E>,
     quarantine: Quarantine<E>,
     hints: HintStore<E>,
     hint_counts: Rc<HintCounts<E>>,
@@ -128,8 +127,6 @@ impl<E: NodeEnv> Store<E> {
         .await?;
         let incomplete = Rc::new(incomplete);
         let garbage = Rc::new(GarbageIndex::open(&engine).await?);
-        let arrivals =
-            Arrivals::new(engine.clone(), engine.keyspace(CANDIDATES)?, context.own_partitions());
         let expiring = Rc::new(ExpiringKeyspaces::default());
         let hints = HintStore::open(engine.clone(), &expiring).await?;
         let dots = Rc::new(Dots::new(context, &engine, &garbage, &expiring, actors));
@@ -153,7 +150,6 @@ impl<E: NodeEnv> Store<E> {
             dots,
             keyspaces,
             incomplete,
-            arrivals,
             hints,
             garbage,
             expiring,
@@ -211,10 +207,6 @@ impl<E: NodeEnv> Store<E> {
         &self.incomplete
     }
 
-    pub fn arrivals(&self) -> &Arrivals<E> {
-        &self.arrivals
-    }
-
     pub fn quarantine(&self) -> &Quarantine<E> {
         &self.quarantine
     }
@@ -247,25 +239,17 @@ impl<E: NodeEnv> Store<E> {
         SuspectScope::Restored { last: self.incomplete.started_after(), successors, marked_at }
     }
 
-    /// `object`: a committed copy of the key. No value that has arrived since is proven.
     pub async fn load_suspects(
         &self,
         keyspace: KeyspaceId,
         engine_key: &[u8],
-        object: &[u8],
     ) -> coronet_lsm::Result<KeySuspects> {
-        let partition = to_partition(engine_key);
-        let scope = self.incomplete.find_suspects(partition);
-        let mut suspects = KeySuspects::load(&self.engine, scope, keyspace, engine_key).await?;
-        suspects.prove_restored(&self.arrivals, partition, object).await?;
-        Ok(suspects)
+        let scope = self.incomplete.find_suspects(to_partition(engine_key));
+        KeySuspects::load(&self.engine, scope, keyspace, engine_key).await
     }
 
-    /// Deletes the records of suspects and arrivals once no partition needs them.
+    /// Deletes the records of suspects while no partition is incomplete.
     pub async fn delete_suspects(&self) -> coronet_lsm::Result<()> {
-        if self.arrivals.has_restored_partition() {
-            return Ok(());
-        }
         delete_suspects(self.context.env(), &self.engine, &self.incomplete).await
     }
 

@@ -4,7 +4,7 @@ use coronet_lsm::{Millis, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{
     LEAVES, LeafSums, compute_contribution, leaf_of, sum_lasting_dots,
 };
-use coronet_ring::{Dot, Expiry, ObjectRef, PartitionId, key_hash};
+use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
@@ -21,28 +21,6 @@ pub(in crate::node::shard) struct ObjectWrite<'a> {
     pub stored_sum: u64,
     /// `bytes` decoded, if the caller has that.
     pub decoded: Option<&'a ObjectRef<'a>>,
-    pub replaced: Replaced<'a>,
-}
-
-/// The siblings that a key has had before a write. Read only while arrivals are recorded.
-#[derive(Clone, Copy)]
-pub(in crate::node::shard) enum Replaced<'a> {
-    Object(Option<&'a [u8]>),
-    Dots(&'a [Dot]),
-}
-
-impl Replaced<'_> {
-    pub(super) fn contains(self, dot: Dot) -> bool {
-        match self {
-            Replaced::Object(stored) => list_stored_dots(stored).any(|known| known == dot),
-            Replaced::Dots(dots) => dots.contains(&dot),
-        }
-    }
-}
-
-pub(in crate::node::shard) fn list_stored_dots(stored: Option<&[u8]>) -> impl Iterator<Item = Dot> {
-    let object = stored.and_then(|bytes| ObjectRef::decode(bytes).ok());
-    object.unwrap_or_default().siblings().map(|sibling| sibling.dot)
 }
 
 /// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
@@ -63,15 +41,13 @@ fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &ObjectRef<'_>,
 
 impl<'a> ObjectWrite<'a> {
     /// `stored` is the object that `bytes` replace.
-    pub fn new(key: &'a [u8], bytes: &'a [u8], stored: Option<&'a [u8]>) -> Self {
-        let stored_sum = compute_stored_sum(key, stored);
-        ObjectWrite { key, bytes, stored_sum, decoded: None, replaced: Replaced::Object(stored) }
+    pub fn new(key: &'a [u8], bytes: &'a [u8], stored: Option<&[u8]>) -> Self {
+        ObjectWrite { key, bytes, stored_sum: compute_stored_sum(key, stored), decoded: None }
     }
 
-    pub fn replace_decoded(key: &'a [u8], bytes: &'a [u8], stored: Option<&ObjectRef<'a>>) -> Self {
+    pub fn replace_decoded(key: &'a [u8], bytes: &'a [u8], stored: Option<&ObjectRef<'_>>) -> Self {
         let stored_sum = stored.map_or(0, |it| sum_lasting_dots(key_hash(to_user_key(key)), it));
-        let replaced = Replaced::Object(stored.map(ObjectRef::as_bytes));
-        ObjectWrite { key, bytes, stored_sum, decoded: None, replaced }
+        ObjectWrite { key, bytes, stored_sum, decoded: None }
     }
 }
 

@@ -23,7 +23,7 @@ use super::hints::{HintLocation, HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
 use super::sums::{ObjectWrite, compute_stored_sum};
 use crate::node::counters::count;
-use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_user_key};
 use crate::node::{NodeEnv, PartitionHint};
 
 /// What accompanies an object in its batch, and how the batch commits.
@@ -128,30 +128,12 @@ impl<E: NodeEnv> Store<E> {
                 ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
-        if self.arrivals.is_recording() {
-            self.stage_arrivals(batch, &write, &object);
-        }
         self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
         self.record_fallback_copy(keyspace, key);
         if object.is_deleted() {
             batch.accept_when_full();
         }
         expiry
-    }
-
-    #[cold]
-    fn stage_arrivals(
-        &self,
-        batch: &mut WriteBatch,
-        write: &ObjectWrite<'_>,
-        object: &ObjectRef<'_>,
-    ) {
-        let partition = to_partition(write.key);
-        let mut dots = self.arrivals.list_uncovered(partition, object);
-        dots.retain(|dot| !write.replaced.contains(*dot));
-        if !dots.is_empty() {
-            self.arrivals.stage_notes(batch, partition, dots);
-        }
     }
 
     /// A value that expires is in no sum, even if its object lasts.

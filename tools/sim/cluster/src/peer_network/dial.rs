@@ -3,17 +3,13 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_server::node::ConnKind;
+use coronet_server::node::{ConnKind, DIAL_TIMEOUT};
 
 use super::{Endpoint, PeerNetwork, Pipe, PipeEnd};
 use crate::node_transport::NodeTransport;
 use crate::peers::Dial;
-
-/// Time until a dial over a cut link fails.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl PeerNetwork {
     pub(crate) fn dial(

@@ -8,9 +8,7 @@ use coronet_ring::{Cycle, Hlc, Horizon, ObjectRef, PartitionId};
 
 use super::Collector;
 use crate::node::NodeEnv;
-use crate::node::shard::store::{
-    KeySuspects, Marker, SuspectScope, build_cycle_range, decode_hint,
-};
+use crate::node::shard::store::{Marker, SuspectScope, build_cycle_range, decode_hint};
 
 impl<E: NodeEnv> Collector<E> {
     /// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
@@ -31,19 +29,13 @@ impl<E: NodeEnv> Collector<E> {
         if !is_replaced {
             self.store.keyspaces().interrupt_feeds()?;
         }
-        let me = self.context.config().node_id;
-        let stale = topology.as_ref().and_then(|known| known.stale_node(me));
-        let marked_at = topology.and_then(|known| known.marked_at(me));
+        let marked_at = topology.and_then(|known| known.marked_at(self.context.config().node_id));
         let suspects = self.store.restored_scope(marked_at);
         let marker = Marker::for_partition(suspects);
         self.store
             .incomplete()
             .insert(partitions.map(PartitionId), &marker, self.context.cluster_version())
             .await?;
-        // The cycles do not wait for a member without data, so it can fall behind on its own disk.
-        if is_serving {
-            self.store.arrivals().record_restore(stale.map_or(horizon.cycle, |it| it.marked_in))?;
-        }
         self.delete_hints_before(horizon.stable_point, suspects).await?;
         self.resume_cycles(horizon).await?;
         if has_objects {
@@ -79,21 +71,16 @@ impl<E: NodeEnv> Collector<E> {
         self.store.dots().retire_actors();
     }
 
-    /// Deletes the hints of suspects that are proven or older than the stable point. On a restored
-    /// disk they were delivered long ago, and may be ghosts.
-    async fn delete_hints_before(&self, stable_point: Hlc, scope: SuspectScope) -> Result<()> {
+    /// Deletes the hints of suspects that are older than the stable point. On a restored disk they
+    /// were delivered long ago, and may be ghosts.
+    async fn delete_hints_before(&self, stable_point: Hlc, suspects: SuspectScope) -> Result<()> {
         let mut scan = self.store.hints().scan(ScanRange::default()).await?;
         while let Some((hint_key, value)) = scan.next().await? {
             let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
             let Some(keyspace) = self.store.keyspaces().get(id) else { continue };
-            let engine_key = [&hint_key[..2], key].concat();
-            let is_obsolete = match keyspace.tree.get(&engine_key).await {
+            let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
                 Err(coronet_lsm::Error::Corruption { .. }) => true,
-                stored => {
-                    let object = stored?.unwrap_or_default();
-                    let suspects = self.store.load_suspects(id, &engine_key, &object).await?;
-                    can_be_ghost(&object, stable_point, &suspects, scope)
-                }
+                stored => stored?.is_some_and(|bytes| can_be_ghost(&bytes, stable_point, suspects)),
             };
             if is_obsolete {
                 self.store.hints().delete_obsolete(&hint_key)?;
@@ -104,14 +91,9 @@ impl<E: NodeEnv> Collector<E> {
     }
 }
 
-fn can_be_ghost(
-    object: &[u8],
-    stable_point: Hlc,
-    suspects: &KeySuspects,
-    scope: SuspectScope,
-) -> bool {
+fn can_be_ghost(object: &[u8], stable_point: Hlc, suspects: SuspectScope) -> bool {
     ObjectRef::decode(object).is_ok_and(|object| {
-        object.siblings().all(|it| it.hlc <= stable_point || suspects.is_proven(&it))
-            && object.siblings().any(|it| scope.contains(&it) || suspects.is_proven(&it))
+        object.latest_hlc() <= stable_point
+            && object.siblings().any(|sibling| suspects.contains(&sibling))
     })
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use coronet_lsm::{Result, ScanRange, SyncMode};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Horizon, PartitionId, Subpartition};
 
 use super::Collector;
@@ -42,20 +41,12 @@ impl<E: NodeEnv> Collector<E> {
                 Err(error) => return Err(error),
             }
         }
-        // After an error the arrivals stay until the next cycle.
-        let _ = self.store.arrivals().finish_cycle(index.horizon().cycle, self.needs_arrivals());
         // The other replicas rely on the tombstones that this one has, buffered ones included.
         let first = PartitionId(self.context.own_partitions().start);
         match index.commit(first, SyncMode::Durable).await {
             Err(coronet_lsm::Error::Busy { .. }) => Ok(false),
             committed => committed.map(|()| true),
         }
-    }
-
-    /// A single node is never rebuilt, and release 4d45d51d would write without notes.
-    fn needs_arrivals(&self) -> bool {
-        self.context.cluster_version() > ClusterVersion::FIRST
-            && self.context.topology().is_some_and(|known| known.table().nodes().len() > 1)
     }
 
     /// Uses the topology of this core, by which it also refuses outdated imports.

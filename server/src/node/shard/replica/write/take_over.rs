@@ -4,7 +4,9 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::collection::garbage::{forget_siblings, has_only_extra_ghosts};
+use coronet_ring::collection::garbage::{
+    find_possible_ghosts, forget_siblings, has_only_extra_ghosts,
+};
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::merge_all;
 
@@ -25,14 +27,7 @@ pub(in crate::node::shard::replica) fn start_take_over<E: NodeEnv>(
     let env = store.context().env();
     let store = Rc::clone(store);
     env.spawn(TaskClass::Background, async move {
-        let loaded = match options.keyspace.tree.get(&engine_key).await {
-            Ok(own) => {
-                store
-                    .load_suspects(options.keyspace.id, &engine_key, &own.unwrap_or_default())
-                    .await
-            }
-            Err(error) => Err(error),
-        };
+        let loaded = store.load_suspects(options.keyspace.id, &engine_key).await;
         update_replica(&store, engine_key, options, move |writer, key, stored| {
             let suspects = loaded.map_err(|error| to_replica_error(&error))?;
             writer.take_over_copy(StoredEntry { key, stored }, copy.as_deref(), &suspects)
@@ -49,18 +44,18 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
     ) -> Result<Vec<u8>, ReplicaError> {
         let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
         let complete = decode_object(copy).map_err(|_| ReplicaError::Invalid)?;
-        let stable_point = self.store.garbage().stable_point();
-        let seen = complete.context();
-        let possible = own.siblings().filter(|it| suspects.can_be_ghost(it, stable_point));
-        let mut ghosts: Vec<_> = possible.map(|sibling| sibling.dot).collect();
-        ghosts.retain(|dot| !seen.contains(*dot) && !seeded(Bug::GhostsKept));
+        let mut ghosts = find_possible_ghosts(&own, &complete, self.store.garbage().stable_point());
+        let is_suspect = |dot| own.siblings().any(|it| it.dot == dot && suspects.contains(&it));
+        ghosts.retain(|dot| is_suspect(*dot) && !seeded(Bug::GhostsKept));
         if !ghosts.is_empty() {
             count(&self.context.counters().ghosts_dropped);
         } else if let Some(incoming) = copy.or(stored) {
             return self.merge_object(key, stored, incoming.to_vec());
         }
-        let is_replaced = has_only_extra_ghosts(&own, &complete, stable_point)
-            && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(&it));
+        let seen = complete.context();
+        let is_replaced =
+            has_only_extra_ghosts(&own, &complete, self.store.garbage().stable_point())
+                && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(&it));
         let left = if is_replaced { Ok(None) } else { forget_siblings(&own, &ghosts) };
         let merged = left.and_then(|left| merge_all(left.as_deref().into_iter().chain(copy)));
         let object = merged.map_err(|_| ReplicaError::Corrupt)?.unwrap_or_default();

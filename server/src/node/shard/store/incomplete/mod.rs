@@ -7,14 +7,11 @@
 //!
 //! Each incomplete partition has a marker in an engine keyspace that is created at the first loss.
 //! The key is the partition, so the marker follows it when the number of cores changes. The value
-//! says which values may be ghosts (`suspects`), and which keys are lost. On a restored disk,
-//! `arrivals` tells the values of the copy from later ones.
+//! says which values may be ghosts (`suspects`), and which keys are lost.
 
-mod arrivals;
 mod lost_keys;
 mod suspects;
 
-pub(super) use arrivals::Arrivals;
 pub(in crate::node::shard) use suspects::{KeySuspects, SuspectScope};
 pub(super) use suspects::{delete_suspects, record_suspects};
 

@@ -6,18 +6,14 @@
 //!
 //! The dots below damaged blocks are recorded beside the markers of `incomplete`, before the
 //! quarantine is lifted.
-//!
-//! A suspect is *proven* if it is known to precede the loss: it is recorded, or it is on a restored
-//! disk and no arrival. Any other suspect can be a ghost only if it is older than the stable point.
 
 use std::time::Duration;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
-use coronet_ring::causality::hlc::MAX_AHEAD_MICROS;
-use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, SiblingRef};
+use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, SiblingRef};
 
-use super::{Arrivals, IncompletePartitions, MARKER_KEYSPACE};
+use super::{IncompletePartitions, MARKER_KEYSPACE};
 use crate::node::NodeEnv;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
 use crate::node::shard::store::successors::SuccessorRange;
@@ -89,12 +85,7 @@ impl SuspectScope {
 /// The suspects among the values of one key.
 pub(in crate::node::shard) struct KeySuspects {
     scope: SuspectScope,
-    /// Found below a damaged block.
     recorded: Vec<Dot>,
-    /// Brought by a restored copy.
-    restored: Vec<Dot>,
-    /// Only a wrong clock can have issued a later timestamp.
-    latest_time: Hlc,
 }
 
 impl KeySuspects {
@@ -105,46 +96,17 @@ impl KeySuspects {
         engine_key: &[u8],
     ) -> Result<Self> {
         let key = encode_record_key(keyspace, engine_key);
-        let (scope, recorded) = match engine.keyspace(MARKER_KEYSPACE)?.get(&key).await {
-            Ok(record) => (scope, decode_dots(&record.unwrap_or_default())),
-            Err(Error::Corruption { .. }) => (SuspectScope::All, Vec::new()),
-            Err(error) => return Err(error),
-        };
-        let latest_time = Hlc::from_micros(engine.wall_micros().saturating_add(MAX_AHEAD_MICROS));
-        Ok(Self { scope, recorded, restored: Vec::new(), latest_time })
-    }
-
-    /// Proves the values of a committed object that the restored copy has brought.
-    pub(in crate::node::shard::store) async fn prove_restored<E: NodeEnv>(
-        &mut self,
-        arrivals: &Arrivals<E>,
-        partition: PartitionId,
-        object: &[u8],
-    ) -> Result<()> {
-        if matches!(self.scope, SuspectScope::Restored { .. }) && arrivals.is_restored(partition) {
-            for dot in list_dots(object) {
-                if !arrivals.contains(partition, dot).await? {
-                    self.restored.push(dot);
-                }
+        match engine.keyspace(MARKER_KEYSPACE)?.get(&key).await {
+            Ok(record) => Ok(Self { scope, recorded: decode_dots(&record.unwrap_or_default()) }),
+            Err(Error::Corruption { .. }) => {
+                Ok(Self { scope: SuspectScope::All, recorded: Vec::new() })
             }
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 
     pub fn contains(&self, value: &SiblingRef<'_>) -> bool {
-        self.scope.contains(value) || self.recorded.contains(&value.dot) || self.is_proven(value)
-    }
-
-    /// Below a damaged block, a value with a recent date is more likely an only copy than a ghost.
-    pub fn is_proven(&self, value: &SiblingRef<'_>) -> bool {
-        self.restored.contains(&value.dot)
-            || (self.recorded.contains(&value.dot) && value.hlc > self.latest_time)
-    }
-
-    /// Whether a value is a ghost if a complete replica has no trace of it.
-    pub fn can_be_ghost(&self, value: &SiblingRef<'_>, stable_point: Hlc) -> bool {
-        !value.tombstone
-            && (self.is_proven(value) || (self.contains(value) && value.hlc <= stable_point))
+        self.scope.contains(value) || self.recorded.contains(&value.dot)
     }
 }
 

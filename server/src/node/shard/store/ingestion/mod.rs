@@ -133,7 +133,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Does what a merge into an absent key would do. Returns false if the key may exist, or if the
-    /// write must be recorded elsewhere, too: as garbage or an arrival, for a feed or another region.
+    /// write must be recorded elsewhere, too: for garbage collection, a feed or another region.
     fn try_stage_copy(
         &self,
         keyspace: &OpenKeyspace<E>,
@@ -143,12 +143,7 @@ impl<E: NodeEnv> Store<E> {
     ) -> bool {
         let Ok(object) = ObjectRef::decode(bytes) else { return false };
         let latest = object.latest_hlc();
-        // A rebuild treats a value up to the stable point alike with and without a note.
-        let needs_note = self.arrivals.is_recording()
-            && latest > self.garbage.stable_point()
-            && !self.arrivals.list_uncovered(to_partition(key), &object).is_empty();
         if bytes.is_empty()
-            || needs_note
             || has_garbage(&object)
             || self.needs_expiry_marker(keyspace, &object)
             || self.choose_logging(keyspace, key, latest) == Logging::Logged
