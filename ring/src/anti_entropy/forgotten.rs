@@ -3,9 +3,8 @@
 use coronet_probe::{Bug, seeded};
 
 use crate::collection::forgotten::ForgottenDots;
-use crate::collection::garbage::{find_possible_ghosts, forget_siblings};
 use crate::coordinate::message::{LeafKeysPage, ReplicaRequest};
-use crate::{Dot, Hlc, ObjectError, ObjectRef};
+use crate::{Dot, ObjectError, ObjectRef};
 
 enum Phase {
     /// The next page begins after this key.
@@ -20,20 +19,8 @@ pub(super) struct ForgottenListing {
 }
 
 /// A missing copy counts as an empty object.
-fn decode_copy(copy: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
+pub(super) fn decode_copy(copy: Option<&[u8]>) -> Result<ObjectRef<'_>, ObjectError> {
     copy.map_or(Ok(ObjectRef::default()), ObjectRef::decode)
-}
-
-/// The copy of an incomplete source without the old values that `ours` has no trace of. Returns
-/// `None` if the copy stays as it is.
-pub(super) fn omit_possible_ghosts(
-    theirs: Option<&[u8]>,
-    ours: Option<&[u8]>,
-    stable_point: Hlc,
-) -> Option<Option<Vec<u8>>> {
-    let theirs = decode_copy(theirs).ok()?;
-    let ghosts = find_possible_ghosts(&theirs, &decode_copy(ours).ok()?, stable_point);
-    if ghosts.is_empty() { None } else { forget_siblings(&theirs, &ghosts).ok() }
 }
 
 impl ForgottenListing {

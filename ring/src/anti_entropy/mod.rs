@@ -14,7 +14,9 @@
 //! lists all leaves and repairs them, too.
 
 mod forgotten;
+mod ghosts;
 pub mod leaves;
+mod listing;
 mod repair;
 pub mod round;
 pub mod session;

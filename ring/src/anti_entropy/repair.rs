@@ -5,21 +5,23 @@
 //! (`docs/internals/REPAIR.md`).
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::forgotten::{ForgottenListing, omit_possible_ghosts};
+use super::forgotten::ForgottenListing;
+use super::ghosts::GhostFilter;
 use super::leaves::LeafSet;
+use super::listing::Listing;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
 use super::witnesses::Witnesses;
 use crate::causality::merge::merge_all;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
-    Durability, KeyDigest, KeyObject, KnownKeys, ReplicaError, ReplicaRequest, ReplicaResponse,
+    Durability, KeyObject, KnownKeys, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
-use crate::{Cycle, NodeId, key_hash};
+use crate::{Cycle, NodeId};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
 /// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.
@@ -29,50 +31,6 @@ const MAX_KEYS_IN_REPAIR: usize = 32;
 /// A page with more objects ends the session. The 64 KiB of keys in a page allow for 1,600.
 const MAX_PAGE_OBJECTS: usize = 2048;
 const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
-
-/// The keys of one replica, page by page.
-struct Listing {
-    node: NodeId,
-    entries: VecDeque<KeyDigest>,
-    /// Last key of the partition that the pages so far have covered.
-    position: Option<Vec<u8>>,
-    is_complete: bool,
-    is_pending: bool,
-}
-
-impl Listing {
-    fn new(node: NodeId) -> Self {
-        Listing {
-            node,
-            entries: VecDeque::new(),
-            position: None,
-            is_complete: false,
-            is_pending: false,
-        }
-    }
-
-    fn is_exhausted(&self) -> bool {
-        self.is_complete && self.entries.is_empty()
-    }
-
-    fn needs_page(&self) -> bool {
-        self.entries.is_empty() && !self.is_complete && !self.is_pending
-    }
-
-    fn is_ahead_of(&self, other: &Listing) -> bool {
-        self.is_complete || self.position > other.position
-    }
-
-    fn to_known_keys(&self) -> KnownKeys {
-        let hashes = self.entries.iter().map(|entry| key_hash(&entry.key)).collect();
-        KnownKeys { until: self.position.clone(), hashes }
-    }
-
-    /// Whether the pages received so far reach `key`, so that a missing entry means a missing key.
-    fn has_covered(&self, key: &[u8]) -> bool {
-        self.is_complete || self.position.as_deref().is_some_and(|position| position >= key)
-    }
-}
 
 /// A key whose copies differ. The local copy comes first.
 #[derive(Default)]
@@ -126,6 +84,9 @@ pub(super) struct Repair {
     pub(super) pull: Option<Pull>,
     pub(super) trust: SourceTrust,
     pub(super) witnesses: Witnesses,
+    pub(super) filter: GhostFilter,
+    /// This node is no replica, so only the keys of its fallback copies are compared.
+    pub(super) is_fallback: bool,
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
     pub(super) report: SessionReport,
@@ -149,6 +110,8 @@ impl Repair {
             pull: None,
             trust: SourceTrust::Full,
             witnesses: Witnesses::default(),
+            filter: GhostFilter::by_timestamps(),
+            is_fallback: false,
             forgotten: ForgottenListing::new(),
             report,
         }
@@ -178,8 +141,7 @@ impl Repair {
     }
 
     fn has_compared_fallback_copies(&self) -> bool {
-        matches!(self.pull, Some(Pull::Return { is_replica: false, .. }))
-            && self.listings[0].is_exhausted()
+        self.is_fallback && self.listings[0].is_exhausted()
     }
 
     /// Starts what the throttle allows. Returns whether everything is done.
@@ -189,6 +151,10 @@ impl Repair {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
+        if !self.filter.is_ready() {
+            effects.extend(self.filter.request_bound());
+            return false;
+        }
         if self.is_fetching_forgotten() {
             if let Some(request) = self.forgotten.request_page() {
                 let to = self.listings[1].node;
@@ -218,16 +184,15 @@ impl Repair {
 
     fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
         let [ours, theirs] = &self.listings;
-        let is_bulk = self.pull.is_some_and(Pull::is_bulk);
+        let is_bulk = self.pull.is_some_and(Pull::is_bulk) && !self.is_fallback;
         let is_source_due = theirs.needs_page()
-            && match self.pull {
-                Some(Pull::Return { is_replica: false, .. }) => !ours.entries.is_empty(),
-                _ if is_bulk => {
+            && match is_bulk {
+                true => {
                     ours.is_ahead_of(theirs)
                         && self.ingesting.is_none()
                         && self.keys.len() < MAX_KEYS_IN_REPAIR
                 }
-                _ => true,
+                false => !self.is_fallback || !ours.entries.is_empty(),
             };
         let known = (is_source_due && is_bulk).then(|| Box::new(ours.to_known_keys()));
         if ours.needs_page() {
@@ -303,8 +268,8 @@ impl Repair {
             let their = if order.is_ge() { theirs.entries.pop_front() } else { None };
             let is_equal = matches!((&our, &their), (Some(a), Some(b)) if a.digest == b.digest);
             let is_relevant = match self.pull {
-                None | Some(Pull::TakeOver) => true,
-                Some(Pull::Return { is_replica, .. }) => is_replica || our.is_some(),
+                _ if self.is_fallback => our.is_some(),
+                None | Some(Pull::TakeOver | Pull::Return { .. }) => true,
                 Some(Pull::Transfer | Pull::Rebuild | Pull::Garbage(_)) => their.is_some(),
             };
             if is_relevant && (!is_equal || checks_equal_keys) {
@@ -325,6 +290,7 @@ impl Repair {
         let SessionResponse { from, key, body } = response;
         let at = usize::from(from != self.me());
         match body {
+            body if !self.filter.is_ready() => return self.filter.on_response(&body),
             body if self.witnesses.contains(from) => self.on_witness_response(key, body, effects),
             ReplicaResponse::Refused(ReplicaError::Incomplete)
                 if self.trust == SourceTrust::None =>
@@ -403,7 +369,8 @@ impl Repair {
         let Some(repair) = self.keys.get_mut(key) else { return };
         match (body, &mut repair.copies[1]) {
             (ReplicaResponse::Copy(copy), Some(theirs)) => {
-                let Ok(merged) = self.witnesses.merge_copies(copy.as_deref(), theirs.as_deref())
+                let Ok(merged) =
+                    self.witnesses.merge_copies(&self.filter, copy.as_deref(), theirs.as_deref())
                 else {
                     return self.fail_key(key);
                 };
@@ -442,7 +409,7 @@ impl Repair {
         }
         let trusted = match self.trust {
             SourceTrust::After(stable_point) if is_theirs_lost => {
-                omit_possible_ghosts(theirs.as_deref(), ours.as_deref(), stable_point)
+                self.filter.omit_possible_ghosts(theirs.as_deref(), ours.as_deref(), stable_point)
             }
             _ => None,
         };

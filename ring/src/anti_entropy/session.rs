@@ -2,6 +2,7 @@
 
 use coronet_probe::{Mark, mark};
 
+use super::ghosts::GhostFilter;
 use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
 pub use super::repair::Pull;
 use super::repair::Repair;
@@ -67,7 +68,8 @@ impl SessionReport {
 pub enum SourceTrust {
     /// Nothing: the session aborts, because another source may be complete.
     None,
-    /// The values after this stable point: a complete source has supplied the others.
+    /// The values that cannot have been collected at this stable point: a complete source has
+    /// supplied the others.
     After(Hlc),
     /// Everything that no [witness](Witnesses) contradicts: no source is complete.
     Full,
@@ -169,6 +171,7 @@ impl Session {
         let mut repair = Box::new(Repair::new(scope));
         repair.pull = Some(pull);
         repair.trust = trust;
+        repair.is_fallback = matches!(pull, Pull::Return { is_replica: false, .. });
         let phase = match trust {
             SourceTrust::None => Phase::Probe(repair),
             SourceTrust::After(_) | SourceTrust::Full => {
@@ -189,6 +192,22 @@ impl Session {
             && repair.trust == SourceTrust::Full
         {
             repair.witnesses = witnesses;
+        }
+    }
+
+    /// Begins a pull by fetching the bounds of collected dots, which needs cluster version 2. Call
+    /// before the first tick, and after [`set_witnesses`](Self::set_witnesses).
+    pub fn fetch_collected_dots(&mut self) {
+        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+            let others = repair.witnesses.all_nodes().into_iter().chain([self.scope.peer]);
+            repair.filter = GhostFilter::by_dots(self.scope.me, others);
+        }
+    }
+
+    /// Limits a pull to the keys that this node has. Call before the first tick.
+    pub fn limit_to_fallback_copies(&mut self) {
+        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+            repair.is_fallback = true;
         }
     }
 

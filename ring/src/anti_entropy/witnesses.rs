@@ -1,6 +1,8 @@
 //! The further replicas that a rebuild asks for a key that both replicas of its session have lost.
 
-use super::forgotten::omit_possible_ghosts;
+use std::collections::BTreeSet;
+
+use super::ghosts::GhostFilter;
 use super::leaves::LeafSet;
 use crate::causality::merge::merge_all;
 use crate::{Hlc, NodeId, ObjectError};
@@ -26,6 +28,10 @@ impl Witnesses {
         self.replicas.iter().any(|(witness, _)| *witness == node)
     }
 
+    pub(super) fn all_nodes(&self) -> BTreeSet<NodeId> {
+        self.replicas.iter().map(|(node, _)| *node).collect()
+    }
+
     pub(super) fn list_nodes(&self, key: &[u8]) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().filter(|(_, leaves)| leaves.contains_key(key)).map(|(node, _)| *node)
     }
@@ -33,10 +39,11 @@ impl Witnesses {
     /// The copy of a witness, with those values of the source's copy that cannot be ghosts.
     pub(super) fn merge_copies(
         &self,
+        filter: &GhostFilter,
         witnessed: Option<&[u8]>,
         theirs: Option<&[u8]>,
     ) -> Result<Option<Vec<u8>>, ObjectError> {
-        let trusted = omit_possible_ghosts(theirs, witnessed, self.stable_point);
+        let trusted = filter.omit_possible_ghosts(theirs, witnessed, self.stable_point);
         merge_all(witnessed.into_iter().chain(trusted.as_ref().map_or(theirs, Option::as_deref)))
     }
 }

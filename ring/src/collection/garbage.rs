@@ -76,17 +76,6 @@ pub fn has_only_extra_ghosts(
         && unseen.all(|sibling| sibling.hlc <= stable_point)
 }
 
-/// The values of `object` up to the stable point of which `other` has no trace.
-pub fn find_possible_ghosts(
-    object: &ObjectRef<'_>,
-    other: &ObjectRef<'_>,
-    stable_point: Hlc,
-) -> Vec<Dot> {
-    let seen = other.context();
-    let old = object.siblings().filter(|sibling| !sibling.tombstone && sibling.hlc <= stable_point);
-    old.map(|sibling| sibling.dot).filter(|dot| !seen.contains(*dot)).collect()
-}
-
 /// Like [`drop_ghosts`], but the context no longer covers the dots either. So a merge deletes no
 /// such sibling on a replica that has it, and brings it back from there.
 pub fn forget_siblings(
@@ -194,7 +183,7 @@ mod tests {
             let mut both = Vec::new();
             let change = Change { replace: false, ..PUT };
             apply(Some(&first), &change, Dot::new(actor, 5), Hlc(2), &mut both).unwrap();
-            let old = find_possible_ghosts(&decode_object(&both), &ObjectRef::default(), Hlc(1));
+            let old = [decode_object(&first).siblings().next().unwrap().dot];
             let left = forget_siblings(&decode_object(&both), &old).unwrap().unwrap();
             assert!(decode_object(&left).siblings().map(|sibling| sibling.hlc).eq([Hlc(2)]));
             let merged = merge_all([&left[..], &first]).unwrap().unwrap();

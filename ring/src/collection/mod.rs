@@ -22,8 +22,8 @@
 //! a partition moves. Nothing is collected for six cycles after one.
 //!
 //! The *stable point* is a time at which anti-entropy found all replicas equal. Only garbage older
-//! than it is collected. A replica whose disk went back in time recognizes its ghosts by the stable
-//! point, among the values that its loss may have uncovered.
+//! than it is collected. A replica whose disk went back in time recognizes its ghosts by the dots
+//! that the others have [`collected`], among the values that its loss may have uncovered.
 //!
 //! The cycles continue without a *stale* node. Meanwhile each replica records the dots that it
 //! collects. When the node returns, the cycles pause until it has dropped the values whose
@@ -31,6 +31,7 @@
 //!
 //! Invariant: a complete replica never discards a value. A late message is refused, not dropped.
 
+pub mod collected;
 pub mod cycles;
 pub mod forgotten;
 pub mod garbage;

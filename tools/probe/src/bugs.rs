@@ -135,6 +135,8 @@ crate::named_enum! {
         RewrittenKeyCollected = "rewritten-key-collected",
         /// A node on a restored disk retains values whose tombstones were collected.
         GhostsKept = "ghosts-kept",
+        /// Replicas do not record the highest dots that they collect.
+        CollectedDotsNotRecorded = "collected-dots-not-recorded",
         /// Replicas do not record what they collect while a node is stale.
         ForgottenDotsNotRecorded = "forgotten-dots-not-recorded",
         /// A stale node drops every value that the other replicas lack.

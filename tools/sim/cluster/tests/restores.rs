@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{AdminRequest, GetReply, PutBody, Request};
-use coronet_net::{Op, Quorum, RequestHeader, Status};
+use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_ring::Expiry;
 use coronet_sim::DiskImage;
 
@@ -182,20 +182,168 @@ fn write_during_a_rebuild_outlasts_a_restart() {
 }
 
 #[test]
-fn writes_of_more_actors_than_a_partition_can_note_outlast_the_rebuild() {
-    let mut script = Script::start_without_stale_nodes();
-    script.settle();
+fn restored_node_with_a_slow_clock_retains_the_writes_of_its_earlier_processes() {
+    for mut script in [Script::start_without_stale_nodes(), Script::start()] {
+        let keys = build_keys("key", 3);
+        let context = script.put(0, &keys[0], None);
+        let copy = script.copy_disk(0);
+        script.delete(0, &keys[0], &context);
+        script.settle();
+        script.cut_off(0);
+        script.world.hosts[0].env.set_wall_offset(-HOUR_MICROS);
+        script.restore_disk(0, &copy);
+        script.put(0, &keys[1], None);
+        script.delete(1, &keys[2], &script.put(0, &keys[2], None));
+        script.while_stopped(&[0], |_| {});
+        script.settle();
+        script.heal();
+        assert!(keys.iter().map(|key| script.has_value(key)).eq([false, true, false]));
+    }
+}
+
+#[test]
+fn node_that_becomes_stale_during_its_rebuild_retains_the_writes_of_an_earlier_process() {
+    let mut script = Script::start();
+    let keys = build_keys("key", 2);
     let copy = script.copy_disk(0);
     script.settle();
+    script.while_stopped(&[0], |world| {
+        world.hosts[0].env.disk().restore(&copy);
+        world.peer_network.cut(0, 2);
+        world.peer_network.cut(2, 0);
+    });
+    assert!(script.read_counter(0, "node.incomplete_partitions") > 0);
     script.cut_off(0);
-    script.restore_disk(0, &copy);
-    let keys = build_keys("key", 130);
-    for key in &keys {
-        script.put(0, key, None);
-        script.while_stopped(&[0], |_| {});
-    }
+    script.while_stopped(&[0], |_| {});
+    script.put(0, &keys[0], None);
+    script.delete(1, &keys[1], &script.put(0, &keys[1], None));
+    script.while_stopped(&[0], |_| {});
+    script.settle();
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 1);
     script.heal();
-    assert!(keys.iter().all(|key| script.has_value(key)));
+    assert!(script.has_value(&keys[0]) && !script.has_value(&keys[1]));
+}
+
+#[test]
+fn future_ghost_that_was_copied_right_after_a_start_stays_deleted() {
+    let mut script = Script::start_without_stale_nodes();
+    set_clocks(&mut script, HOUR_MICROS);
+    script.cut_off(2);
+    script.while_stopped(&[0], |_| {});
+    let context = script.put(0, b"key", None);
+    let copy = script.copy_disk(0);
+    script.delete(0, b"key", &context);
+    script.heal();
+    assert_eq!(script.read_counter(0, "node.keys_collected"), 1);
+    set_clocks(&mut script, 0);
+    script.restore_disk(0, &copy);
+    script.settle();
+    assert!(!script.has_value(b"key"));
+}
+
+#[test]
+fn future_ghost_stays_deleted_if_each_replica_in_turn_is_restored() {
+    let mut script = Script::start_without_stale_nodes();
+    let copies = copy_future_ghost(&mut script, b"key");
+    for (host, copy) in copies.iter().enumerate() {
+        script.restore_disk(host, copy);
+        script.settle();
+        assert!(script.has_value(b"lasting") && !script.has_value(b"key"), "host {host}");
+    }
+}
+
+#[test]
+fn ghost_stays_deleted_after_more_actors_than_a_partition_records() {
+    let mut script = Script::start_without_stale_nodes();
+    let keys = build_keys("key", 70);
+    let context = script.put(0, &keys[0], None);
+    let copy = script.copy_disk(0);
+    script.delete(0, &keys[0], &context);
+    script.settle();
+    for key in &keys[1..] {
+        script.while_stopped(&[0], |_| {});
+        script.delete(0, key, &script.put(0, key, None));
+    }
+    script.settle();
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 70);
+    script.restore_disk(0, &copy);
+    script.settle();
+    assert!(!script.has_value(&keys[0]));
+}
+
+/// Returns the context and the values.
+fn read_all(script: &Script, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
+    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
+    let reply = script.call(0, &Request::Get { key }, &header);
+    let found = GetReply::decode(&reply.body).unwrap();
+    (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
+}
+
+#[test]
+fn restored_fallback_delivers_a_concurrent_write_without_its_ghost() {
+    for setting in ["N=1, Sloppy", "N=2, Sloppy"] {
+        let mut script = Script::start_world(setting, 3600);
+        let table = script.fetch_topology(0).table().clone();
+        let replicas = if setting.contains('1') { 1 } else { 2 };
+        let fallback = script.find_node(0);
+        let is_elsewhere = |key: &[u8; 1]| {
+            !table.preference_list(table.locate_key(key), replicas).contains(&fallback)
+        };
+        let key = &(0..=u8::MAX).map(|key| [key]).find(is_elsewhere).unwrap();
+        let (absent, _) = read_all(&script, key);
+        script.cut_off(0);
+        script.world.run_for(START_TIME);
+        let context = script.put(0, key, None);
+        let copy = script.copy_disk(0);
+        script.heal();
+        script.delete(1, key, &context);
+        script.settle();
+        script.cut_off(0);
+        script.restore_disk(0, &copy);
+        script.write(0, &Request::Put(PutBody { key, context: &absent, value: b"new" }), None);
+        script.heal();
+        assert_eq!(read_all(&script, key).1, [b"new"], "{setting}");
+    }
+}
+
+#[test]
+fn incomplete_issuer_refuses_a_write_that_would_retain_a_suspect() {
+    let mut script = Script::start_without_stale_nodes();
+    let key = b"key";
+    let (absent, _) = read_all(&script, key);
+    script.put(0, key, None);
+    let copy = script.copy_disk(0);
+    script.settle();
+    script.cut_off(2);
+    script.restore_disk(0, &copy);
+    script.cut_off(0);
+    script.world.run_for(START_TIME);
+    let concurrent = Request::Put(PutBody { key, context: &absent, value: b"concurrent" });
+    let header = RequestHeader { w: Quorum(1), ..RequestHeader::new(Op::Put, 0) };
+    let status = script.call(0, &concurrent, &header).header.status;
+    assert_eq!(status, Status::Error(ErrorCode::NotEnoughReplicas));
+    script.delete(0, key, &[]);
+    script.write(0, &concurrent, None);
+    script.heal();
+    assert_eq!(read_all(&script, key).1, [b"concurrent"]);
+}
+
+#[test]
+fn value_that_damage_uncovers_just_before_its_date_stays_deleted() {
+    let mut script = Script::start_without_stale_nodes();
+    set_clocks(&mut script, HOUR_MICROS);
+    let key = &build_keys("a", 1)[0];
+    let written = script.world.hosts[0].env.wall_micros();
+    let (_, tables) = bury_value(&mut script, key);
+    // The wait below ends 50 s before the date of the value.
+    let step = script.world.hosts[0].env.wall_micros() - written + 170_000_000;
+    (0..3).for_each(|host| script.world.hosts[host].env.set_wall_offset(HOUR_MICROS - step as i64));
+    (0..4).for_each(|_| script.settle());
+    script.damage(&(vec![key.clone()], tables));
+    script.settle();
+    assert!(script.read_counter(0, "cluster.stable_point") < written / 1_000_000);
+    assert!(!script.has_value(key));
+    assert_eq!(script.read_counter(0, "node.ghosts_dropped"), 1);
 }
 
 #[test]

@@ -47,7 +47,8 @@ impl Script {
         Script::start_world("N=3", 3600)
     }
 
-    fn start_world(setting: &str, stale_after: u64) -> Script {
+    /// `stale_after`: in seconds.
+    pub fn start_world(setting: &str, stale_after: u64) -> Script {
         let options = Options {
             nodes: Some(3),
             faults: Some(Vec::new()),

@@ -18,11 +18,20 @@ pub(super) struct PartitionCopy {
     pub subpartition: Subpartition,
     pub keyspace: KeyspaceId,
     pub source: NodeId,
+    /// This node is no replica. It only looks for ghosts in its fallback copies, for which one
+    /// source is enough.
+    pub is_fallback: bool,
 }
 
 impl PartitionCopy {
+    pub(super) fn new(subpartition: Subpartition, keyspace: KeyspaceId, source: NodeId) -> Self {
+        PartitionCopy { subpartition, keyspace, source, is_fallback: false }
+    }
+
     fn has_source_of(&self, other: &PartitionCopy) -> bool {
-        self.source == other.source && self.keyspace == other.keyspace
+        self.source == other.source
+            && self.keyspace == other.keyspace
+            && self.is_fallback == other.is_fallback
     }
 }
 
@@ -34,6 +43,7 @@ pub(super) struct CopyBatch {
     pub keyspace: KeyspaceId,
     pub source: NodeId,
     pub pull: Pull,
+    pub is_fallback: bool,
 }
 
 impl CopyBatch {
@@ -43,16 +53,16 @@ impl CopyBatch {
         copies: &[PartitionCopy],
         choose_pull: impl Fn(PartitionCopy) -> Pull,
     ) -> Self {
-        let PartitionCopy { subpartition, keyspace, source } = first;
+        let PartitionCopy { subpartition, keyspace, source, is_fallback } = first;
         let pull = choose_pull(first);
         let alike =
             copies.iter().filter(|it| it.has_source_of(&first) && choose_pull(**it) == pull);
         let leaves = alike.fold(subpartition.leaves(), |all, it| all | it.subpartition.leaves());
-        CopyBatch { partition: subpartition.partition, leaves, keyspace, source, pull }
+        CopyBatch { partition: subpartition.partition, leaves, keyspace, source, pull, is_fallback }
     }
 
     pub(super) fn contains(&self, copy: &PartitionCopy) -> bool {
-        self.source == copy.source
+        (self.source == copy.source || self.is_fallback)
             && self.keyspace == copy.keyspace
             && self.leaves.contains_all(copy.subpartition.leaves())
     }
@@ -210,11 +220,7 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(3);
 
     fn copy_from(source: u128) -> PartitionCopy {
-        PartitionCopy {
-            subpartition: Subpartition::whole(PARTITION),
-            keyspace: KeyspaceId::DEFAULT,
-            source: NodeId(source),
-        }
+        PartitionCopy::new(Subpartition::whole(PARTITION), KeyspaceId::DEFAULT, NodeId(source))
     }
 
     fn transfer(_: PartitionCopy, _: &[PartitionCopy]) -> Pull {

@@ -129,7 +129,7 @@ fn plan_directed_repair(members: &Members, hint: PartitionHint) -> Vec<Partition
     for subpartition in topology.split_partition(hint.partition) {
         let mut nodes = topology.surviving_replicas(subpartition, replication);
         if nodes.remove(&hint.target) {
-            let to_copy = |source| PartitionCopy { subpartition, keyspace, source };
+            let to_copy = |source| PartitionCopy::new(subpartition, keyspace, source);
             copies.extend(nodes.into_iter().map(to_copy));
         }
     }

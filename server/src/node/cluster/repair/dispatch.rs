@@ -4,11 +4,13 @@ use coronet_ring::NodeId;
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::upgrade::ClusterVersion;
 
-use super::Repair;
 use super::copies::{Copies, CopyBatch};
+use super::rebuild::find_witnesses;
 use super::runner::SessionTurn;
 use super::session::{PlannedSession, SessionPurpose};
+use super::{Repair, RepairContext};
 use crate::node::cluster::coordination::{Coordination, SessionRpc};
 use crate::node::{IngestionResult, NodeEnv};
 
@@ -17,10 +19,24 @@ impl<E: NodeEnv> Repair<E> {
     pub(super) fn copy_partitions(
         &mut self,
         batches: Vec<CopyBatch>,
-        coordination: &mut Coordination<E>,
+        context: &mut RepairContext<'_, E>,
     ) {
+        let members = context.membership.members();
+        let has_bounds =
+            members.topology().is_some_and(|it| it.cluster_version() > ClusterVersion::FIRST);
         for batch in batches {
-            self.start_pull(coordination.me(), batch, SessionPurpose::Pull(batch), coordination);
+            let mut planned = self.plan_pull(members.me(), batch, SessionPurpose::Pull(batch));
+            if matches!(batch.pull, Pull::Rebuild | Pull::TakeOver) {
+                let stable_point = self.collection.newest_horizon().stable_point;
+                planned.session.set_witnesses(find_witnesses(members, batch, stable_point));
+            }
+            if has_bounds && !matches!(batch.pull, Pull::Garbage(_)) {
+                planned.session.fetch_collected_dots();
+            }
+            if batch.is_fallback {
+                planned.session.limit_to_fallback_copies();
+            }
+            self.run_session(planned, context.coordination);
         }
     }
 
@@ -35,7 +51,7 @@ impl<E: NodeEnv> Repair<E> {
         self.run_session(planned, coordination);
     }
 
-    pub(super) fn plan_pull(
+    fn plan_pull(
         &mut self,
         to: NodeId,
         batch: CopyBatch,

@@ -49,7 +49,7 @@ use cleanup::Cleanup;
 use collection::{Collection, CycleConditions};
 use directed::DirectedRepairs;
 use handoff::Handoff;
-use rebuild::{Rebuild, find_witnesses};
+use rebuild::Rebuild;
 use rounds::{Rounds, find_shared_leaves};
 use runner::Runner;
 use session::SessionPurpose;
@@ -226,7 +226,7 @@ impl<E: NodeEnv> Repair<E> {
         let is_cleaned_up = members.topology().is_some_and(|known| self.cleanup.is_done(known));
         let links = context.coordination.links();
         let batches = self.transfer.tick(self.env.now(), members, links, is_cleaned_up);
-        self.copy_partitions(batches, context.coordination);
+        self.copy_partitions(batches, context);
     }
 
     /// Called about every 50 ms, after the ticks of cleanup and transfer.
@@ -250,7 +250,7 @@ impl<E: NodeEnv> Repair<E> {
 
     pub(super) fn start_sessions(&mut self, context: &mut RepairContext<'_, E>) {
         let batches = self.transfer.continue_transfer(self.env.now(), context.membership.members());
-        self.copy_partitions(batches, context.coordination);
+        self.copy_partitions(batches, context);
         self.continue_rebuild(context);
         self.continue_collection(context);
         self.continue_directed_repairs(context);
@@ -258,13 +258,8 @@ impl<E: NodeEnv> Repair<E> {
     }
 
     fn continue_rebuild(&mut self, context: &mut RepairContext<'_, E>) {
-        let members = context.membership.members();
-        for batch in self.rebuild.continue_rebuild(members) {
-            let stable_point = self.collection.newest_horizon().stable_point;
-            let mut planned = self.plan_pull(members.me(), batch, SessionPurpose::Pull(batch));
-            planned.session.set_witnesses(find_witnesses(members, batch, stable_point));
-            self.run_session(planned, context.coordination);
-        }
+        let batches = self.rebuild.continue_rebuild(context.membership.members());
+        self.copy_partitions(batches, context);
     }
 
     fn continue_collection(&mut self, context: &mut RepairContext<'_, E>) {
@@ -276,9 +271,11 @@ impl<E: NodeEnv> Repair<E> {
             equal_at: self.rounds.bound_stable_point(context.membership.clock().now_micros()),
         };
         let batches = self.collection.continue_collection(members, conditions);
-        self.copy_partitions(batches, context.coordination);
+        self.copy_partitions(batches, context);
         if self.collection.progress() != before {
-            for node in self.collection.cycles().find_recipients(members.gossip()) {
+            for node in
+                self.collection.cycles().find_recipients(context.membership.members().gossip())
+            {
                 self.send_progress(node, context.coordination.links_mut());
             }
         }

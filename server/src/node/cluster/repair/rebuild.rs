@@ -2,7 +2,8 @@
 //!
 //! This node compares each such partition with *every* other replica, key by key: a write that it
 //! has acknowledged with W = 2 may survive on any one of them. So the rebuild waits for a replica
-//! that is down, until the replica returns or the operator removes it.
+//! that is down, until the replica returns or the operator removes it. Fallback copies are compared
+//! with one replica.
 
 use std::collections::BTreeMap;
 
@@ -112,9 +113,9 @@ fn choose_pull(members: &Members, copy: PartitionCopy, remaining: &[PartitionCop
     let serving = topology.serving_replicas(copy.subpartition, replication);
     let mut sources = serving.iter().filter(|it| **it != members.me() && !topology.is_lost(**it));
     let is_first = sources.all(|&source| remaining.contains(&PartitionCopy { source, ..copy }));
-    let do_both_serve = serving.contains(&members.me()) && serving.contains(&copy.source);
     let has_same_keys = definition.is_none_or(is_comparable);
-    if is_first && do_both_serve && has_same_keys { Pull::TakeOver } else { Pull::Rebuild }
+    let reveals_ghosts = is_first && serving.contains(&copy.source) && has_same_keys;
+    if reveals_ghosts || copy.is_fallback { Pull::TakeOver } else { Pull::Rebuild }
 }
 
 /// The other serving replicas of a batch; none if replicas drop keys on their own.
@@ -146,12 +147,14 @@ fn plan_rebuild(members: &Members, subpartition: Subpartition) -> Vec<PartitionC
     for replication in members.list_keyspace_replicas() {
         let keyspace = replication.keyspace;
         let mut sources = topology.surviving_replicas(subpartition, replication);
-        if sources.remove(&me) && !seeded(Bug::RebuildCopiesNothing) {
-            copies.extend(sources.into_iter().map(|source| PartitionCopy {
-                subpartition,
-                keyspace,
-                source,
-            }));
+        let is_fallback = !sources.remove(&me);
+        if is_fallback {
+            let serving = topology.serving_replicas(subpartition, replication);
+            sources.retain(|source| serving.contains(source));
+        }
+        if !seeded(Bug::RebuildCopiesNothing) {
+            let to_copy = |source| PartitionCopy { subpartition, keyspace, source, is_fallback };
+            copies.extend(sources.into_iter().map(to_copy));
         }
     }
     copies

@@ -143,7 +143,7 @@ fn plan_copies(members: &Members, subpartition: Subpartition) -> Vec<PartitionCo
     for replication in members.list_keyspace_replicas() {
         let keyspace = replication.keyspace;
         for source in topology.find_transfer_sources(me, subpartition, replication) {
-            copies.push(PartitionCopy { subpartition, keyspace, source });
+            copies.push(PartitionCopy::new(subpartition, keyspace, source));
         }
     }
     copies

@@ -111,9 +111,14 @@ impl<E: NodeEnv> Replica<E> {
             return self.context.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
         };
         if request.request.is_refused_if_incomplete()
-            && self.store.is_incomplete(partition, &keyspace)
-            && (!matches!(request.request, ReplicaRequest::Read { .. })
-                || self.store.incomplete().is_lost(partition, &request.key))
+            && self.store.incomplete().len() > 0
+            && match request.request {
+                ReplicaRequest::Read { .. } => {
+                    self.store.is_incomplete_at(request.subpartition(), &keyspace)
+                        && self.store.incomplete().is_lost(partition, &request.key)
+                }
+                _ => self.store.is_incomplete(partition, &keyspace),
+            }
         {
             return self.context.refuse_rpc(rpc_id, ReplicaError::Incomplete);
         }

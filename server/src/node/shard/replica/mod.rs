@@ -23,12 +23,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 
 use crate::node::shard::context::Context;
-use crate::node::shard::engine_key::write_engine_key;
+use crate::node::shard::engine_key::{to_leaf, write_engine_key};
 use crate::node::shard::store::{
     FORGOTTEN_CYCLE, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
 };
@@ -98,7 +99,9 @@ impl<E: NodeEnv> Replica<E> {
                     writer.merge_delta(key, stored, &delta)
                 });
             }
-            ReplicaRequest::TakeOver { copy } if self.store.is_incomplete(partition, &keyspace) => {
+            ReplicaRequest::TakeOver { copy }
+                if self.store.is_incomplete_at(to_leaf(&engine_key), &keyspace) =>
+            {
                 let options = build_options(keyspace, Durability::Durable, None);
                 start_take_over(&self.store, options, engine_key, copy);
             }
@@ -117,7 +120,10 @@ impl<E: NodeEnv> Replica<E> {
                 self.send_candidates(&request, cycle, after.clone())
             }
             ReplicaRequest::ListForgotten { ref after } => {
-                self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone())
+                match CollectedDots::from_request(&request.request) {
+                    Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),
+                    None => self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone()),
+                }
             }
             ReplicaRequest::Read { max_inline_bytes } => {
                 self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);

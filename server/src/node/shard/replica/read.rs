@@ -6,6 +6,7 @@ use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, ScanRange};
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
+use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
 use coronet_ring::coordinate::message::{KeySummary, ReplicaError, ReplicaResponse, hash_object};
 use coronet_ring::{Cycle, PartitionId};
@@ -47,6 +48,23 @@ impl<E: NodeEnv> Replica<E> {
         self.context.env().spawn(TaskClass::Background, async move {
             match replica.store.garbage().list_candidates(keyspace, partition, cycle, after).await {
                 Ok(page) => replica.context.send_response(rpc_id, ReplicaResponse::LeafKeys(page)),
+                Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
+            }
+        });
+    }
+
+    /// Suspends the collection, so that the bound in the response holds for the sender's session.
+    pub(super) fn exchange_collected_dots(
+        self: &Rc<Self>,
+        rpc_id: u64,
+        partition: PartitionId,
+        bound: CollectedDots,
+    ) {
+        self.store.garbage().record_disturbance();
+        let replica = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Background, async move {
+            match replica.store.collected().merge(partition, &bound).await {
+                Ok(merged) => replica.context.send_response(rpc_id, merged.to_response()),
                 Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
         });

@@ -55,6 +55,9 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         let entry = StoredEntry { key, stored };
         let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &self.options.keyspace, entry };
         let applied = issuer.apply_request(write, &mut object)?;
+        if self.store.incomplete().len() > 0 && self.can_pass_on_ghost(entry, &object) {
+            return Err(ReplicaError::Incomplete);
+        }
         self.store_copy(ObjectWrite::new(key, &object, stored), Logging::Logged)?;
         self.context.send_response(self.options.rpc_id, applied);
         Ok(object)

@@ -57,7 +57,7 @@ use coronet_ring::anti_entropy::leaves::LeafSums;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId};
+use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::monitor::CoreCondition;
@@ -67,7 +67,7 @@ use crate::node::transit::WaitingReads;
 use commits::CommitQueue;
 use dots::{Actors, CONFIRMATION_TIMEOUT, Dots};
 use expiring::ExpiringKeyspaces;
-use garbage::GarbageIndex;
+use garbage::{CANDIDATES, CollectedBounds, GarbageIndex};
 use hints::{HINTS, HintCounts, HintStore};
 use incomplete::{IncompletePartitions, delete_suspects};
 use ingestion::Ingestions;
@@ -103,6 +103,7 @@ pub(super) struct Store<E: NodeEnv> {
     hints: HintStore<E>,
     hint_counts: Rc<HintCounts<E>>,
     garbage: Rc<GarbageIndex<E>>,
+    collected: CollectedBounds<E>,
     expiring: Rc<ExpiringKeyspaces>,
 }
 
@@ -145,6 +146,7 @@ impl<E: NodeEnv> Store<E> {
             journal: Journal::default(),
             leftovers: Leftovers::default(),
             quarantine: Quarantine::new(context, &engine, &keyspaces, &incomplete, &garbage, &dots),
+            collected: CollectedBounds::new(context, &garbage, engine.keyspace(CANDIDATES)?),
             hint_counts: Rc::new(HintCounts::new(context, &engine)),
             engine,
             dots,
@@ -201,6 +203,10 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn garbage(&self) -> &GarbageIndex<E> {
         &self.garbage
+    }
+
+    pub fn collected(&self) -> &CollectedBounds<E> {
+        &self.collected
     }
 
     pub fn incomplete(&self) -> &IncompletePartitions<E> {
@@ -262,6 +268,13 @@ impl<E: NodeEnv> Store<E> {
         self.incomplete.contains(partition)
             && self.context.replica_sets().has_other_copies(partition, keyspace.replication())
             && !seeded(Bug::EmptyReplicaAnswers)
+    }
+
+    /// Also for a fallback copy of a key that has a single replica.
+    pub fn is_incomplete_at(&self, leaf: Subpartition, keyspace: &OpenKeyspace<E>) -> bool {
+        self.incomplete.contains(leaf.partition)
+            && (self.is_incomplete(leaf.partition, keyspace)
+                || !self.context.is_replica(leaf, keyspace.replication()))
     }
 
     pub fn check_cycle(&self, cycle: Cycle) -> Result<(), ReplicaError> {

@@ -186,6 +186,10 @@ impl<E: NodeEnv> Store<E> {
         entry: StoredEntry<'_>,
         records: Option<&mut ForgottenRecords>,
     ) -> Option<Vec<u8>> {
+        // Another replica may rely on the bound of the collected dots that it has just fetched.
+        if self.garbage.is_disturbed() {
+            return None;
+        }
         let StoredEntry { key, stored } = entry;
         let mut batch = build_candidate_deletion(candidate);
         let due = stored.and_then(|bytes| {
@@ -199,10 +203,13 @@ impl<E: NodeEnv> Store<E> {
         let stripped = due.as_ref().and_then(|due| {
             due.strip(&self.garbage, &mut batch, records.is_some(), self.engine.wall_micros())
         });
-        let Some((DueObject { bytes: stored, object, .. }, stripped)) = due.zip(stripped) else {
+        let Some((due, stripped)) = due.zip(stripped) else {
             self.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;
             return None;
         };
+        let dots = due.list_collected_dots(&stripped);
+        self.collected.record_dots(&mut batch, candidate.partition, dots, records.is_some());
+        let DueObject { bytes: stored, object, .. } = due;
         if let Some(records) = records {
             records.record_object(&mut batch, candidate, &object);
         }

@@ -118,6 +118,7 @@ fn choose_options(bug: Bug) -> Options {
         | Bug::FallbackCopiesKept
         | Bug::GarbageKept
         | Bug::RewrittenKeyCollected
+        | Bug::CollectedDotsNotRecorded
         | Bug::GhostsKept => Options {
             nodes: Some(if bug == Bug::FallbackCopiesKept { 4 } else { 3 }),
             is_queue: true,

@@ -330,7 +330,7 @@ impl<E: NodeEnv> Collection<E> {
                     if due.is_some_and(|due| cycles.has_garbage_of(source, due))
                         && !is_ignored_source(members, source)
                     {
-                        planned.push(PartitionCopy { subpartition, keyspace, source });
+                        planned.push(PartitionCopy::new(subpartition, keyspace, source));
                     }
                 }
             }

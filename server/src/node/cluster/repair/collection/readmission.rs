@@ -133,7 +133,7 @@ impl<E: NodeEnv> Collection<E> {
                 for &replication in keyspaces {
                     let keyspace = replication.keyspace;
                     for source in topology.find_collectors(marked_in, subpartition, replication) {
-                        planned.push(PartitionCopy { subpartition, keyspace, source });
+                        planned.push(PartitionCopy::new(subpartition, keyspace, source));
                     }
                 }
             }

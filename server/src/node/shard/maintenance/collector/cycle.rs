@@ -28,6 +28,8 @@ impl<E: NodeEnv> Collector<E> {
             index.record_disturbance();
             return Ok(false);
         }
+        // After an error timestamps decide for one more cycle.
+        let _ = self.store.collected().update_recording();
         // After an error the records stay until the next cycle.
         let _ = self.store.delete_suspects().await;
         if !seeded(Bug::FallbackCopiesKept) && !self.cleanup.delete_fallback_copies().await {
@@ -64,6 +66,10 @@ impl<E: NodeEnv> Collector<E> {
         if end < start {
             return Ok(());
         }
+        if self.context.topology().is_some_and(|it| it.stale_version() > 0 && !it.has_stale_nodes())
+        {
+            self.store.collected().settle_all()?;
+        }
         for partition in index.list_partitions().await? {
             // A node that was standalone has candidates of cycles that its cluster has not reached.
             index
@@ -72,7 +78,9 @@ impl<E: NodeEnv> Collector<E> {
             self.collect_range(partition, build_cycle_range(partition, start..end)).await?;
             self.context.env().coop().await;
         }
-        self.collected.set(Horizon { cycle: Cycle(end), stable_point });
+        if !index.is_disturbed() {
+            self.collected.set(Horizon { cycle: Cycle(end), stable_point });
+        }
         Ok(())
     }
 
@@ -97,6 +105,7 @@ impl<E: NodeEnv> Collector<E> {
         let is_full = || records.borrow().as_ref().is_some_and(ForgottenRecords::is_full);
         while !self.context.is_draining()
             && !is_full()
+            && !self.store.garbage().is_disturbed()
             && let Some(mut page) = self.store.garbage().read_page(&mut range).await?
         {
             self.context.env().coop().await;

@@ -52,10 +52,7 @@ impl<E: NodeEnv> Collector<E> {
                 CollectionTask::CatchUp(horizon) => {
                     collector.skip_cycles(horizon).await.map(|()| true)
                 }
-                CollectionTask::Fence(cycle) => {
-                    collector.raise_fence(cycle);
-                    Ok(true)
-                }
+                CollectionTask::Fence(cycle) => collector.raise_fence(cycle).await.map(|()| true),
                 CollectionTask::Resume(horizon) => {
                     collector.resume_cycles(horizon).await.map(|()| true)
                 }

@@ -169,7 +169,7 @@ impl<E: NodeEnv> Handoff<E> {
             if self.context.replica_sets().is_unattended(leaf, keyspace.replication()) {
                 continue; // no replica can take the object
             }
-            if self.store.is_incomplete(partition, &keyspace) {
+            if self.store.is_incomplete_at(leaf, &keyspace) {
                 continue; // the object may hold a ghost
             }
             let mut engine_key = Vec::new();

@@ -4,9 +4,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::collection::garbage::{
-    find_possible_ghosts, forget_siblings, has_only_extra_ghosts,
-};
+use coronet_ring::collection::garbage::forget_siblings;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::merge_all;
 
@@ -14,7 +12,7 @@ use super::{CopyWriter, WriteOptions, update_replica};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::object_view::decode_object;
-use crate::node::shard::engine_key::StoredEntry;
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{KeySuspects, Logging, ObjectWrite, Store};
 
@@ -36,6 +34,19 @@ pub(in crate::node::shard::replica) fn start_take_over<E: NodeEnv>(
 }
 
 impl<E: NodeEnv> CopyWriter<'_, E> {
+    /// Whether the object of a write, which all replicas would merge, retains a stored suspect.
+    #[cold]
+    pub(super) fn can_pass_on_ghost(&self, entry: StoredEntry<'_>, object: &[u8]) -> bool {
+        let [stored, object] =
+            [entry.stored, Some(object)].map(|it| decode_object(it).unwrap_or_default());
+        let mut retained = stored.siblings().filter(|old| {
+            !old.tombstone
+                && object.siblings().any(|new| new.dot == old.dot || (new.typed && old.typed))
+        });
+        self.store.is_incomplete_at(to_leaf(entry.key), &self.options.keyspace)
+            && retained.any(|old| self.store.incomplete().can_be_suspect(entry.key, &old))
+    }
+
     fn take_over_copy(
         &self,
         StoredEntry { key, stored }: StoredEntry<'_>,
@@ -44,18 +55,19 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
     ) -> Result<Vec<u8>, ReplicaError> {
         let own = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
         let complete = decode_object(copy).map_err(|_| ReplicaError::Invalid)?;
-        let mut ghosts = find_possible_ghosts(&own, &complete, self.store.garbage().stable_point());
-        let is_suspect = |dot| own.siblings().any(|it| it.dot == dot && suspects.contains(&it));
-        ghosts.retain(|dot| is_suspect(*dot) && !seeded(Bug::GhostsKept));
+        let collected = self.store.collected().get(to_partition(key));
+        let collected = collected.limit_to(self.store.garbage().stable_point());
+        let seen = complete.context();
+        let mut unseen = own.siblings().filter(|it| !seen.contains(it.dot));
+        let values = unseen.clone().filter(|it| !it.tombstone && !seeded(Bug::GhostsKept));
+        let ghosts: Vec<_> =
+            values.filter(|it| suspects.can_be_ghost(it, &collected)).map(|it| it.dot).collect();
         if !ghosts.is_empty() {
             count(&self.context.counters().ghosts_dropped);
         } else if let Some(incoming) = copy.or(stored) {
             return self.merge_object(key, stored, incoming.to_vec());
         }
-        let seen = complete.context();
-        let is_replaced =
-            has_only_extra_ghosts(&own, &complete, self.store.garbage().stable_point())
-                && own.siblings().all(|it| seen.contains(it.dot) || suspects.contains(&it));
+        let is_replaced = unseen.all(|it| suspects.can_be_ghost(&it, &collected));
         let left = if is_replaced { Ok(None) } else { forget_siblings(&own, &ghosts) };
         let merged = left.and_then(|left| merge_all(left.as_deref().into_iter().chain(copy)));
         let object = merged.map_err(|_| ReplicaError::Corrupt)?.unwrap_or_default();

@@ -2,9 +2,9 @@
 
 use coronet_lsm::WriteBatch;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::ObjectRef;
 use coronet_ring::collection::garbage::strip_garbage;
 use coronet_ring::coordinate::message::hash_object;
+use coronet_ring::{Dot, ObjectRef};
 
 use super::index::{Candidate, GarbageIndex, ObjectStamp};
 use crate::node::NodeEnv;
@@ -53,6 +53,15 @@ impl DueObject<'_> {
             true => strip_garbage(&self.object).ok().map(Option::unwrap_or_default),
             false => self.strip_retired_actors(index, batch),
         }
+    }
+
+    /// The dots of which no trace may be left, now or once the values expire. The others of a
+    /// changed object can be recent.
+    pub fn list_collected_dots(&self, stripped: &[u8]) -> Vec<Dot> {
+        let is_unchanged = hash_object(self.bytes) == self.candidate.digest;
+        let left = ObjectRef::decode(stripped).unwrap_or_default().context();
+        let dots = self.object.vector_entries().chain(self.object.dot_entries());
+        dots.filter(|dot| is_unchanged || !left.contains(*dot)).collect()
     }
 
     /// Advances the observation of a key that has changed. Returns its object without the retired

@@ -162,6 +162,11 @@ impl<E: NodeEnv> GarbageIndex<E> {
         self.is_disturbed.set(true);
     }
 
+    /// Whether a disturbance has not been reported yet.
+    pub fn is_disturbed(&self) -> bool {
+        self.is_disturbed.get()
+    }
+
     pub fn take_disturbance(&self) -> bool {
         self.is_disturbed.take()
     }

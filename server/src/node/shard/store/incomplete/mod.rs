@@ -22,11 +22,11 @@ use std::ops::Range;
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Actor, Dot, PartitionId};
+use coronet_ring::{Actor, Dot, Hlc, PartitionId, SiblingRef};
 
 use crate::node::message::Loss;
 use crate::node::shard::context::Context;
-use crate::node::shard::engine_key::write_engine_key;
+use crate::node::shard::engine_key::{to_partition, write_engine_key};
 use crate::node::{ControlMessage, NodeEnv};
 use lost_keys::LostKeys;
 
@@ -132,6 +132,16 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         self.losses.borrow().get(&partition).is_some_and(|(_, it)| it.lost.contains(&engine_key))
     }
 
+    /// Reads no record, so each value of a lost key counts as recorded.
+    pub fn can_be_suspect(&self, engine_key: &[u8], value: &SiblingRef<'_>) -> bool {
+        self.losses.borrow().get(&to_partition(engine_key)).is_some_and(|(_, it)| {
+            match it.suspects {
+                SuspectScope::Recorded => it.lost.contains(engine_key),
+                scope => scope.contains(value),
+            }
+        })
+    }
+
     pub(super) fn started_after(&self) -> Dot {
         self.started_after
     }
@@ -174,6 +184,25 @@ impl<E: NodeEnv> IncompletePartitions<E> {
             losses.insert(partition, (self.last_loss.get(), marker));
         }
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
+    }
+
+    /// Limits the suspects of a node that has become stale during the rebuild of its restored disk.
+    pub async fn record_mark(&self, mark: Hlc, context: &Context<E>) -> Result<()> {
+        for Loss { partition, .. } in self.list_losses() {
+            if let SuspectScope::Restored { last, successors, marked_at: None } =
+                self.find_suspects(partition)
+            {
+                let scope = SuspectScope::Restored { last, successors, marked_at: Some(mark) };
+                self.insert(
+                    [partition].into_iter(),
+                    &Marker::for_partition(scope),
+                    context.cluster_version(),
+                )
+                .await?;
+            }
+        }
+        self.request_rebuild(context);
+        Ok(())
     }
 
     /// Completes a rebuilt partition, unless it has lost data again.

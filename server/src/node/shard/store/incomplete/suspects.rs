@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::bytes::Reader;
+use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::{Actor, Dot, Hlc, KeyspaceId, ObjectRef, SiblingRef};
 
 use super::{IncompletePartitions, MARKER_KEYSPACE};
@@ -44,10 +45,9 @@ impl SuspectScope {
     pub fn contains(self, value: &SiblingRef<'_>) -> bool {
         match self {
             SuspectScope::Recorded => false,
-            SuspectScope::Restored { last, successors, marked_at } => {
+            SuspectScope::Restored { last, successors, .. } => {
                 (value.dot.actor != last.actor || value.dot.counter <= last.counter)
                     && successors.is_none_or(|range| !range.contains(value.dot.actor))
-                    && marked_at.is_none_or(|stable_point| value.hlc <= stable_point)
             }
             SuspectScope::All => true,
         }
@@ -105,8 +105,15 @@ impl KeySuspects {
         }
     }
 
-    pub fn contains(&self, value: &SiblingRef<'_>) -> bool {
-        self.scope.contains(value) || self.recorded.contains(&value.dot)
+    /// Whether a value is a ghost if a complete replica has no trace of it.
+    pub fn can_be_ghost(&self, value: &SiblingRef<'_>, collected: &CollectedDots) -> bool {
+        match self.scope {
+            _ if self.recorded.contains(&value.dot) => collected.covers(value),
+            scope @ SuspectScope::Restored { marked_at: Some(mark), .. } => {
+                scope.contains(value) && collected.clone().before_mark(mark).covers(value)
+            }
+            scope => scope.contains(value) && collected.covers(value),
+        }
     }
 }
 
