@@ -128,6 +128,12 @@ impl Repair {
         }
     }
 
+    /// Reads these few keys singly, instead of listing the source.
+    pub(super) fn limit_to_fallback_copies(&mut self) {
+        self.is_fallback = true;
+        self.listings[1].is_complete = true;
+    }
+
     fn me(&self) -> NodeId {
         self.listings[0].node
     }
@@ -184,7 +190,7 @@ impl Repair {
 
     fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
         let [ours, theirs] = &self.listings;
-        let is_bulk = self.pull.is_some_and(Pull::is_bulk) && !self.is_fallback;
+        let is_bulk = self.pull.is_some_and(Pull::is_bulk);
         let is_source_due = theirs.needs_page()
             && match is_bulk {
                 true => {
@@ -303,6 +309,13 @@ impl Repair {
             ReplicaResponse::LeafKeys(page) if !self.can_ingest(from, &page.objects) => {
                 return false;
             }
+            ReplicaResponse::LeafKeys(page)
+                if self.is_fallback
+                    && self.listings[1].node == self.me()
+                    && !page.entries.is_empty() =>
+            {
+                return false;
+            }
             ReplicaResponse::LeafKeys(page) => {
                 let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;
                 throttle.spend(bytes, now);
@@ -336,6 +349,12 @@ impl Repair {
             }
             // A listing request failed, so the remaining keys cannot be compared.
             _ if key.is_empty() => return false,
+            // Another rebuild follows when the quarantine of this fallback copy is lifted.
+            ReplicaResponse::Refused(ReplicaError::Corrupt)
+                if self.is_fallback && at == 0 && !self.is_return() =>
+            {
+                self.keys.remove(key);
+            }
             _ => self.fail_key(key),
         }
         true

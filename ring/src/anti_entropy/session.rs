@@ -204,10 +204,11 @@ impl Session {
         }
     }
 
-    /// Limits a pull to the keys that this node has. Call before the first tick.
+    /// Limits a pull to the keys that this node has. With this node as the peer, it succeeds if
+    /// there are none. Call before the first tick.
     pub fn limit_to_fallback_copies(&mut self) {
         if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
-            repair.is_fallback = true;
+            repair.limit_to_fallback_copies();
         }
     }
 

@@ -17,7 +17,7 @@ struct Entry {
     highest: u64,
     /// Leaves out the dots that are [forgotten](super::forgotten) for nodes that are stale.
     settled: u64,
-    /// The stable point at which `highest` was collected.
+    /// The latest stable point at which a dot of the actor was collected.
     collected_at: Hlc,
 }
 
@@ -58,8 +58,9 @@ impl CollectedDots {
 
     fn merge_entry(&mut self, new: Entry) {
         if let Some(known) = self.entries.iter_mut().find(|it| it.actor == new.actor) {
-            let higher = if new.highest > known.highest { new } else { *known };
-            *known = Entry { settled: known.settled.max(new.settled), ..higher };
+            known.highest = known.highest.max(new.highest);
+            known.settled = known.settled.max(new.settled);
+            known.collected_at = known.collected_at.max(new.collected_at);
             return;
         }
         self.entries.push(new);
@@ -193,20 +194,19 @@ mod tests {
     }
 
     proptest! {
-        /// A value with the counter n is written at the time n, and collected some time later.
         #[test]
         fn merged_bound_covers_all_that_either_replica_has_collected(
             dots in prop::collection::vec((0..2_usize, 1..150_u64, 1..999_u64, 0..99_u64), 0..300),
         ) {
             let mut bounds = [CollectedDots::default(), CollectedDots::default()];
-            for &(replica, actor, counter, delay) in &dots {
-                bounds[replica].insert(Dot::new(Actor(actor), counter), Hlc(counter + delay));
+            for &(replica, actor, counter, time) in &dots {
+                bounds[replica].insert(Dot::new(Actor(actor), counter), Hlc(time));
             }
             let mut merged = CollectedDots::from_response(&bounds[0].to_response()).unwrap();
             merged.merge(&CollectedDots::from_request(&bounds[1].to_request()).unwrap());
             prop_assert!(merged.to_words().len() <= 256);
-            for (_, actor, counter, _) in dots {
-                prop_assert!(covers(&merged, actor, counter, counter));
+            for (_, actor, counter, time) in dots {
+                prop_assert!(covers(&merged, actor, counter, time));
             }
         }
     }

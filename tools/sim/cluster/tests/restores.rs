@@ -307,6 +307,19 @@ fn restored_fallback_delivers_a_concurrent_write_without_its_ghost() {
 }
 
 #[test]
+fn rebuild_without_fallback_copies_waits_for_no_unrelated_node() {
+    let mut script = Script::start_world("N=1", 3600);
+    let copy = script.copy_disk(0);
+    script.settle();
+    script.cut_off(2);
+    script.restore_disk(0, &copy);
+    script.settle();
+    let cycles = [0, 1].map(|host| script.read_counter(host, "cluster.collection_cycle"));
+    assert_eq!(cycles[0], cycles[1]);
+    assert_eq!(script.read_counter(0, "node.incomplete_partitions"), 0);
+}
+
+#[test]
 fn incomplete_issuer_refuses_a_write_that_would_retain_a_suspect() {
     let mut script = Script::start_without_stale_nodes();
     let key = b"key";

@@ -61,6 +61,11 @@ impl CopyBatch {
         CopyBatch { partition: subpartition.partition, leaves, keyspace, source, pull, is_fallback }
     }
 
+    /// Whether the session only looks for fallback copies on this node.
+    pub(super) fn is_local(&self) -> bool {
+        self.is_fallback && self.pull == Pull::Rebuild
+    }
+
     pub(super) fn contains(&self, copy: &PartitionCopy) -> bool {
         (self.source == copy.source || self.is_fallback)
             && self.keyspace == copy.keyspace
@@ -188,10 +193,17 @@ impl Copies {
             let supplied = sources.supplied.entry(batch.keyspace).or_default();
             *supplied = *supplied | batch.leaves;
         }
-        if !is_success {
+        if !is_success && !batch.is_local() {
             self.retry_at = now.after(RETRY_DELAY);
-        } else if let Some(copies) = self.remaining.get_mut(&batch.partition) {
+        }
+        let Some(copies) = self.remaining.get_mut(&batch.partition) else { return };
+        let was_tried = |copy: &PartitionCopy| batch.contains(copy) && copy.source == batch.source;
+        if is_success {
             copies.retain(|copy| !batch.contains(copy));
+        } else if batch.is_local() {
+            copies.retain(|copy| !was_tried(copy));
+        } else if batch.is_fallback {
+            copies.sort_by_key(was_tried);
         }
     }
 
@@ -297,6 +309,24 @@ mod tests {
             let last = CopyBatch { pull: Pull::TakeOver, ..batch_from(1) };
             assert_eq!(copies.choose_trust(last, Hlc(7)), trust);
         }
+    }
+
+    #[test]
+    fn fallback_tries_its_sources_in_turn_until_one_succeeds() {
+        let mut copies = Copies::default();
+        let plan = [0, 1, 2].map(|source| PartitionCopy { is_fallback: true, ..copy_from(source) });
+        copies.insert(PARTITION, plan.to_vec());
+        let choose_pull = |copy: PartitionCopy, _: &[PartitionCopy]| {
+            if copy.source == NodeId(0) { Pull::Rebuild } else { Pull::TakeOver }
+        };
+        let mut now = Nanos(0);
+        for (source, is_success) in [(0, false), (1, false), (2, false), (1, true)] {
+            let batch = copies.start_due_copies(now, |_| true, choose_pull)[0];
+            assert_eq!(batch.source, NodeId(source));
+            copies.finish_batch(batch, is_success, now);
+            now = now.after(RETRY_DELAY);
+        }
+        assert_eq!(copies.take_copied(), [PARTITION]);
     }
 
     #[test]

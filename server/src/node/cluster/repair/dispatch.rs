@@ -26,11 +26,11 @@ impl<E: NodeEnv> Repair<E> {
             members.topology().is_some_and(|it| it.cluster_version() > ClusterVersion::FIRST);
         for batch in batches {
             let mut planned = self.plan_pull(members.me(), batch, SessionPurpose::Pull(batch));
-            if matches!(batch.pull, Pull::Rebuild | Pull::TakeOver) {
+            if matches!(batch.pull, Pull::Rebuild | Pull::TakeOver) && !batch.is_local() {
                 let stable_point = self.collection.newest_horizon().stable_point;
                 planned.session.set_witnesses(find_witnesses(members, batch, stable_point));
             }
-            if has_bounds && !matches!(batch.pull, Pull::Garbage(_)) {
+            if has_bounds && !batch.is_local() && !matches!(batch.pull, Pull::Garbage(_)) {
                 planned.session.fetch_collected_dots();
             }
             if batch.is_fallback {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Witnesses};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
 
 use super::copies::{Copies, CopyBatch, PartitionCopy};
@@ -108,6 +109,9 @@ impl<E: NodeEnv> Rebuild<E> {
 /// lacks. `remaining` includes `copy`.
 fn choose_pull(members: &Members, copy: PartitionCopy, remaining: &[PartitionCopy]) -> Pull {
     let Some(topology) = members.topology() else { return Pull::Rebuild };
+    if copy.source == members.me() {
+        return Pull::Rebuild;
+    }
     let definition = members.keyspace(copy.keyspace);
     let replication = members.replication(copy.keyspace);
     let serving = topology.serving_replicas(copy.subpartition, replication);
@@ -146,11 +150,17 @@ fn plan_rebuild(members: &Members, subpartition: Subpartition) -> Vec<PartitionC
     let mut copies = Vec::new();
     for replication in members.list_keyspace_replicas() {
         let keyspace = replication.keyspace;
-        let mut sources = topology.surviving_replicas(subpartition, replication);
-        let is_fallback = !sources.remove(&me);
+        let mut others = topology.surviving_replicas(subpartition, replication);
+        let is_fallback = !others.remove(&me);
+        let mut sources = Vec::from_iter(others);
         if is_fallback {
             let serving = topology.serving_replicas(subpartition, replication);
             sources.retain(|source| serving.contains(source));
+            if sources.is_empty() || topology.cluster_version() == ClusterVersion::FIRST {
+                continue;
+            }
+            // Without fallback copies, this first session ends all others.
+            sources.insert(0, me);
         }
         if !seeded(Bug::RebuildCopiesNothing) {
             let to_copy = |source| PartitionCopy { subpartition, keyspace, source, is_fallback };

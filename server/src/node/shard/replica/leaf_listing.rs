@@ -75,7 +75,8 @@ impl LeafListing {
         let known = self.known.as_deref().filter(|_| has_sound_objects());
         // Damaged keys must not block the repair of other keys. But a partition's only replica must
         // not move without its damaged keys before the operator has accepted their loss.
-        let include_quarantined = store.context().count_replicas(keyspace.replication()) != 1;
+        let include_quarantined = store.context().count_replicas(keyspace.replication()) != 1
+            || self.has_only_fallback_copies(store, keyspace);
         let leaves = to_leaf_mask(&self.leaves);
         let options =
             ScanOptions { include_quarantined, leaves, ..build_scan_options(self.build_range()) };
@@ -87,6 +88,18 @@ impl LeafListing {
         }
         page.next = page.next.or_else(|| self.until().map(<[u8]>::to_vec));
         Ok(page)
+    }
+
+    fn has_only_fallback_copies<E: NodeEnv>(
+        &self,
+        store: &Store<E>,
+        keyspace: &OpenKeyspace<E>,
+    ) -> bool {
+        let sets = store.context().replica_sets();
+        let mut listed =
+            sets.split_partition(self.partition).filter(|it| self.leaves.contains_all(it.leaves()));
+        self.known.is_none()
+            && !listed.any(|it| sets.is_write_target(sets.me(), it, keyspace.replication()))
     }
 
     fn until(&self) -> Option<&[u8]> {

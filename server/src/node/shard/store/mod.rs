@@ -57,7 +57,7 @@ use coronet_ring::anti_entropy::leaves::LeafSums;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, Subpartition};
+use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, SiblingRef, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::monitor::CoreCondition;
@@ -257,6 +257,12 @@ impl<E: NodeEnv> Store<E> {
     /// Deletes the records of suspects while no partition is incomplete.
     pub async fn delete_suspects(&self) -> coronet_lsm::Result<()> {
         delete_suspects(self.context.env(), &self.engine, &self.incomplete).await
+    }
+
+    /// Every loss retires the actor of its partition, so the current one has issued no suspect.
+    pub fn can_be_suspect(&self, engine_key: &[u8], value: &SiblingRef<'_>) -> bool {
+        value.dot.actor != self.dots.actors().get(to_partition(engine_key))
+            && self.incomplete.can_be_suspect(engine_key, value)
     }
 
     pub fn stop_journal(&self) {

@@ -209,7 +209,7 @@ impl<'a> HealedCluster<'a> {
                 KeyStyle::Register => history.check_register(key),
                 KeyStyle::Siblings | KeyStyle::LastWriteWins => {}
             }
-            if rules.can_lose_values() && (rules.is_fifo || !history.has_exact_clocks) {
+            if rules.can_lose_values() && (rules.is_fifo || !history.has_exact_time()) {
                 continue;
             }
             let in_keyspace = live.entry(rules.keyspace).or_default();

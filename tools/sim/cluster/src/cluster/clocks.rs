@@ -24,6 +24,11 @@ impl ClockErrors {
         self.skew
     }
 
+    /// Whether the clocks are observed, and no error has reached the cluster time.
+    pub fn is_outvoted(&self) -> bool {
+        self.settled_at > Nanos(0) && self.skew.is_zero()
+    }
+
     /// A step changes the cluster time only if a node starts meanwhile, or if half of the clocks
     /// have one and `can_steps_last` for a minute.
     pub fn observe(&mut self, hosts: &[Host], can_steps_last: bool) {

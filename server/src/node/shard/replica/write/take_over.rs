@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::garbage::forget_siblings;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::merge_all;
 
 use super::{CopyWriter, WriteOptions, update_replica};
@@ -44,7 +44,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
                 && object.siblings().any(|new| new.dot == old.dot || (new.typed && old.typed))
         });
         self.store.is_incomplete_at(to_leaf(entry.key), &self.options.keyspace)
-            && retained.any(|old| self.store.incomplete().can_be_suspect(entry.key, &old))
+            && retained.any(|old| self.store.can_be_suspect(entry.key, &old))
     }
 
     fn take_over_copy(
@@ -64,6 +64,10 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             values.filter(|it| suspects.can_be_ghost(it, &collected)).map(|it| it.dot).collect();
         if !ghosts.is_empty() {
             count(&self.context.counters().ghosts_dropped);
+        } else if !self.context.is_write_target(to_leaf(key), self.options.keyspace.replication()) {
+            // A fallback on a full disk must get to deliver its copies.
+            self.context.send_response(self.options.rpc_id, ReplicaResponse::Stored);
+            return Ok(stored.unwrap_or_default().to_vec());
         } else if let Some(incoming) = copy.or(stored) {
             return self.merge_object(key, stored, incoming.to_vec());
         }

@@ -105,10 +105,9 @@ impl<E: NodeEnv> CollectedBounds<E> {
         partition: PartitionId,
         other: &CollectedDots,
     ) -> Result<CollectedDots> {
-        let known = self.get(partition);
-        let mut merged = known.clone();
+        let mut merged = self.get(partition);
         merged.merge(other);
-        if merged != known && self.can_record() {
+        if self.load(partition).as_ref() != Some(&merged) && self.can_record() {
             let mut batch = WriteBatch::new();
             batch.accept_when_full();
             self.stage_words(&mut batch, partition, &merged.to_words());

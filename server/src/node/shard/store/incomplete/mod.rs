@@ -133,7 +133,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
     }
 
     /// Reads no record, so each value of a lost key counts as recorded.
-    pub fn can_be_suspect(&self, engine_key: &[u8], value: &SiblingRef<'_>) -> bool {
+    pub(super) fn can_be_suspect(&self, engine_key: &[u8], value: &SiblingRef<'_>) -> bool {
         self.losses.borrow().get(&to_partition(engine_key)).is_some_and(|(_, it)| {
             match it.suspects {
                 SuspectScope::Recorded => it.lost.contains(engine_key),

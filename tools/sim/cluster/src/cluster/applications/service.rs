@@ -44,6 +44,8 @@ fn check_failure(
     let is_library = command.protocol == Protocol::Library;
     let can_store =
         command.mode == QuorumMode::Sloppy || history.hosts <= usize::from(history.min_replicas());
+    let is_healthy = disturbances.find_culprits(*start, *end).is_some_and(|hosts| hosts.is_empty());
+    let can_be_repetition = command.idempotency_key.is_some() || (is_library && !is_healthy);
     match failure.code {
         Some(ErrorCode::Changed) => return Some("lifetime: refused because the key is busy"),
         Some(ErrorCode::NotEnoughReplicas)
@@ -56,8 +58,7 @@ fn check_failure(
             return Some("always writable: refused by a node that could store the write");
         }
         Some(ErrorCode::Busy) if disturbances.may_be_busy => return None,
-        // The request may have been a repetition.
-        Some(ErrorCode::TooOld) if is_library || command.idempotency_key.is_some() => return None,
+        Some(ErrorCode::TooOld) if can_be_repetition => return None,
         // The connection broke.
         None if !is_library && end.since(*start) < RESPONSE_TIMEOUT => return None,
         _ => {}

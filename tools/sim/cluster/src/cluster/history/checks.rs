@@ -222,7 +222,7 @@ impl History {
     pub fn check_final(&mut self, key: &[u8], ids: &BTreeSet<WriteId>) {
         let rules = self.rules(key);
         let found = if rules.can_lose_values() {
-            let must_be_absent = rules.time_to_live.is_some() && self.has_exact_clocks;
+            let must_be_absent = rules.time_to_live.is_some() && self.has_exact_time();
             let is_visible = must_be_absent && !ids.is_empty();
             let what = || "expired: the time to live of all values has passed".to_owned();
             is_visible.then(what).into_iter().collect()

@@ -40,6 +40,11 @@ impl Write {
 }
 
 impl History {
+    /// A wrong clock that the other nodes outvote excuses nothing.
+    pub(in crate::cluster) fn has_exact_time(&self) -> bool {
+        self.has_exact_clocks || self.clock_errors.is_outvoted()
+    }
+
     /// Whether a later write may be the reason why this one is no longer visible.
     pub fn is_possibly_superseded(&self, id: WriteId) -> bool {
         self.find_covering_writes(id).any(|(_, later)| later.is_possibly_applied())
@@ -60,7 +65,7 @@ impl History {
     /// Whether `later` may have been applied after `earlier`. Writes with a token carry the time of
     /// their first attempt, so nodes refuse them if they arrive late.
     fn can_follow(&self, later: &Write, earlier: &Write) -> bool {
-        let is_refused_late = later.has_token && self.has_exact_clocks;
+        let is_refused_late = later.has_token && self.has_exact_time();
         !(earlier.replaces && self.is_known_to(later, earlier))
             && later.last_applied() >= earlier.start_time
             && (!is_refused_late || later.start_time.after(RETRY_TOLERANCE) >= earlier.start_time)
@@ -89,7 +94,7 @@ impl History {
     /// Between writes that may not know of each other, the clocks decide.
     fn can_hide(&self, shown: &Write, missing: &Write) -> bool {
         shown.is_possibly_applied()
-            && match self.has_exact_clocks {
+            && match self.has_exact_time() {
                 true => self.can_follow(shown, missing),
                 false => !self.is_known_to(shown, missing),
             }

@@ -182,7 +182,7 @@ impl QueueRun<'_> {
 pub(super) fn check_items(world: &mut World, items: &Rc<Items>) {
     let interval = world.settings().repair_interval;
     // A tombstone from a clock that was ahead stays until that time.
-    let has_exact_clocks = world.regions().all(|region| region.history.borrow().has_exact_clocks);
+    let has_exact_clocks = world.regions().all(|region| region.history.borrow().has_exact_time());
     let clock_error = Duration::from_secs(1200) * u32::from(!has_exact_clocks);
     let end = world.sim.elapsed() + interval * 20 + SETTLE_TIMEOUT + clock_error;
     loop {
