@@ -13,6 +13,7 @@ const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) struct ClockErrors {
+    is_observed: bool,
     skew: Duration,
     /// From then on all running nodes have a confirmed time.
     settled_at: Nanos,
@@ -26,12 +27,13 @@ impl ClockErrors {
 
     /// Whether the clocks are observed, and no error has reached the cluster time.
     pub fn is_outvoted(&self) -> bool {
-        self.settled_at > Nanos(0) && self.skew.is_zero()
+        self.is_observed && self.skew.is_zero()
     }
 
     /// A step changes the cluster time only if a node starts meanwhile, or if half of the clocks
     /// have one and `can_steps_last` for a minute.
     pub fn observe(&mut self, hosts: &[Host], can_steps_last: bool) {
+        self.is_observed = true;
         let now = hosts[0].env.now();
         let running = || hosts.iter().filter(|host| host.is_running);
         if running().any(|host| host.start_result.borrow().is_none()) {
