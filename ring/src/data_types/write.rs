@@ -40,6 +40,8 @@ pub struct Surroundings {
     pub can_write_notes: bool,
     /// Whether another node, of any region, may have a copy or apply an attempt.
     pub has_peers: bool,
+    /// Whether the cluster has a partner region now.
+    pub has_partners: bool,
     /// The stable point says nothing of stale nodes.
     pub has_stale_nodes: bool,
     /// Whether the replica may have dropped an expired object of the key.
@@ -275,8 +277,9 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn consolidate_actors(&mut self) {
-        // A partner region may run a release that would take combined entries for removed ones.
-        if !self.surroundings.can_write_notes || self.issuer.can_have_imports {
+        // A partner may hold a write that is concurrent with a settled step, or run a release that
+        // takes combined entries for removed ones (decision 0072).
+        if !self.surroundings.can_write_notes || self.surroundings.has_partners {
             return;
         }
         if !self.surroundings.has_peers && self.state.seen.len() > MAX_ACTORS_OF_ONLY_NODE {

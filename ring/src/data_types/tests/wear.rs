@@ -55,6 +55,23 @@ fn counter_that_a_release_has_worn_out_takes_writes_and_shrinks() {
     assert_eq!(a.delete_with(&old_context), Err(ChangeError::Changed));
 }
 
+#[test]
+fn counter_shrinks_once_the_last_partner_is_removed() {
+    let [mut a] = create_peers();
+    a.can_have_imports = true;
+    a.surroundings.has_partners = true;
+    wear_out(&mut a, 300, |a| increment_often(a, 1));
+    for (has_partners, count, actors) in [(true, 306, 300..=300), (false, 312, 1..=2)] {
+        a.surroundings.has_partners = has_partners;
+        for _ in 0..6 {
+            increment_often(&mut a, 1);
+            a.copy = strip_garbage(&a.object()).unwrap();
+        }
+        assert_eq!(a.value(), Some(TypedValue::Counter(count)));
+        assert!(actors.contains(&a.object().vector().len()), "{:?}", a.object().vector());
+    }
+}
+
 /// A replica, and a model of its copy that forgets nothing.
 #[derive(Clone)]
 struct Checked {

@@ -144,6 +144,10 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow().cluster_version()
     }
 
+    pub fn has_partners(&self) -> bool {
+        self.replica_sets.borrow().topology().is_some_and(|it| !it.regions().partners.is_empty())
+    }
+
     pub fn can_have_imports(&self) -> bool {
         self.replica_sets.borrow().topology().is_some_and(|it| it.regions().can_have_imports())
     }

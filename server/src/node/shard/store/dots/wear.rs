@@ -102,6 +102,7 @@ impl<E: NodeEnv> Dots<E> {
             wall_micros,
             can_write_notes: !self.context.can_have_old_peers(),
             has_peers: self.context.has_peers(),
+            has_partners: self.context.has_partners(),
             has_stale_nodes: self
                 .context
                 .replica_sets()
