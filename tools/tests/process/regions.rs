@@ -9,7 +9,7 @@ use coronet_net::client::blocking::Client;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{Background, build_command};
-use crate::{expect_failure, run_line};
+use crate::{expect_failure, expect_warning, run_line};
 
 /// Cycles of garbage collection take 1 s.
 const SETTINGS: &[(&str, &str)] =
@@ -156,6 +156,7 @@ fn regions_that_were_cut_apart_converge_and_only_then_collect() {
     assert_eq!(east.count_collected_keys(), 0);
     west.wait_for_values("deleted", &["old"]);
     wait_until("the lag grows", || west.read_lag_seconds() > Some(8.0));
+    expect_warning(&west.addr, "region status", "cannot compare the time of region east");
 
     network.accept_connections();
     for region in [&east, &west] {

@@ -5,6 +5,7 @@
 
 mod relay_env;
 mod status;
+mod time_offset;
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -14,6 +15,7 @@ use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
 use coronet_ring::region::partners::RegionCommand;
 use coronet_ring::topology::Command;
+use futures_util::future::join;
 
 use super::client::connect_pinned;
 use super::{print, print_json};
@@ -64,11 +66,22 @@ pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
             add_region(&client, &home, name, addresses).await?
         }
         RegionAction::Remove { name, .. } => remove_region(&client, &home, name).await?,
-        RegionAction::Status { json } => return print_status(&RegionStatus::new(&home), *json),
+        RegionAction::Status { json } => {
+            let exit = print_status(&RegionStatus::new(&home), *json)?;
+            // A monitoring script must not wait for a region that is cut off.
+            if !json {
+                for warning in time_offset::list_warnings(&client, &home).await {
+                    eprintln!("warning: {warning}");
+                }
+            }
+            return Ok(exit);
+        }
         RegionAction::Relay => {
             drop(client);
             let random = RandomState::new().hash_one(std::process::id());
-            Relay::new(&TokioRelayEnv::new(), addr, random).run().await;
+            let env = TokioRelayEnv::new();
+            let relay = Relay::new(&env, addr, random);
+            join(relay.run(), time_offset::log_warnings(&env, addr)).await;
         }
     }
     Ok(Exit::Ok)
