@@ -6,6 +6,7 @@ use coronet_ring::bytes::Reader;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RegionState;
 use coronet_ring::region::partners::{Partner, RegionCommand, Regions};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap, Subpartition, Topology};
 
 use super::RelayError;
@@ -52,6 +53,11 @@ impl RegionView {
 
     pub fn regions(&self) -> &Regions {
         self.topology.regions()
+    }
+
+    /// May be outdated if the reply has omitted the topology, whose version a raise leaves as it is.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.topology.cluster_version()
     }
 
     pub fn has_ever_paired_with(&self, id: &RegionId) -> bool {

@@ -15,9 +15,11 @@ use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
 use coronet_ring::region::partners::RegionCommand;
 use coronet_ring::topology::Command;
+use coronet_ring::upgrade::ClusterVersion;
 use futures_util::future::join;
 
 use super::client::connect_pinned;
+use super::confirm::confirm_loss;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 use coronet_relay::{RegionView, Relay, RelayError};
@@ -33,6 +35,9 @@ pub enum RegionAction {
         /// Let relays connect to these of its nodes.
         #[arg(value_name = "HOST:PORT,..")]
         addresses: String,
+        /// Add a new region without asking.
+        #[arg(long)]
+        yes: bool,
     },
     /// Stop replicating with a region permanently, and collect tombstones without it.
     #[command(override_usage = "coronet region remove [OPTIONS] --yes <NAME>")]
@@ -62,8 +67,8 @@ pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
     let client = connect_pinned(addr).await?;
     let home = fetch_view(&client).await?;
     match action {
-        RegionAction::Add { name, addresses } => {
-            add_region(&client, &home, name, addresses).await?
+        RegionAction::Add { name, addresses, yes } => {
+            add_region(&client, &home, name, addresses, *yes).await?
         }
         RegionAction::Remove { name, .. } => remove_region(&client, &home, name).await?,
         RegionAction::Status { json } => {
@@ -97,6 +102,7 @@ async fn add_region(
     home: &RegionView,
     name: &str,
     addresses: &str,
+    has_yes: bool,
 ) -> Result<(), CliError> {
     let partner = fetch_view(&connect_pinned(addresses).await?).await?;
     if partner.id() == home.id() {
@@ -118,11 +124,8 @@ async fn add_region(
     }
     home.check_partitions(&partner)?;
     if !home.regions().partners.contains_key(&partner.id()) {
-        eprintln!(
-            "warning: deleted keys return in all regions if one was filled from an old backup, \
-             starts on old copies of its data directories, or restores a node of a keyspace with \
-             N = 1; start such nodes empty instead"
-        );
+        let risks = describe_risks(home.cluster_version(), partner.cluster_version());
+        confirm_loss(&risks, "add the region?", has_yes)?;
     }
     let command = partner.build_addition(name, addresses);
     if !home.regions().has_applied(&command) {
@@ -133,6 +136,21 @@ async fn add_region(
         false => "now add this region there",
     };
     print(format!("added region {name}; {next}\n").as_bytes())
+}
+
+fn describe_risks(home: ClusterVersion, partner: ClusterVersion) -> String {
+    let mut text = String::from(
+        "deleted keys return in all regions if one was filled from an old backup, starts on old \
+         copies of its data directories, or restores a node of a keyspace with N = 1; start such \
+         nodes empty instead",
+    );
+    if home != partner && home.min(partner) == ClusterVersion::FIRST {
+        text.push_str(
+            "\nwarning: one of the two regions has cluster version 1 and can lose entries of the \
+             other's counters, sets and maps; first run `coronet cluster upgrade` there",
+        );
+    }
+    text
 }
 
 async fn remove_region(client: &Client, home: &RegionView, name: &str) -> Result<(), CliError> {
@@ -150,4 +168,17 @@ fn print_status(status: &RegionStatus, json: bool) -> Result<Exit, CliError> {
         text => print(text.as_bytes())?,
     }
     Ok(if status.is_relay_missing() { Exit::Unavailable } else { Exit::Ok })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pairing_version_1_with_a_later_one_is_a_risk() {
+        for (home, partner) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+            let risks = describe_risks(ClusterVersion(home), ClusterVersion(partner));
+            assert_eq!(risks.contains("cluster version 1"), home != partner);
+        }
+    }
 }

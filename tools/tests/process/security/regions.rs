@@ -21,7 +21,7 @@ fn relay_with_rights_fetches_values_and_exports_tombstones() {
     let east = start_region(&site, &site.addr);
     let west = start_region(&site, &find_free_addresses::<1>()[0]);
     for (home, other) in [(&east.addr, &west.addr), (&west.addr, &east.addr)] {
-        let add = format!("region add other {other} --addr {home} {ADMIN}");
+        let add = format!("region add other {other} --yes --addr {home} {ADMIN}");
         wait_until("the topology log has a leader", || site.run_command(&add).status.success());
     }
     site.expect_failure(&format!("region relay {SHOP}"), 7, "lacks the right");
