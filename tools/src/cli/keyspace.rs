@@ -8,6 +8,7 @@ use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
 use serde::Serialize;
 
+use super::confirm::require_flag;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 
@@ -153,13 +154,11 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
             }
             (vec![client.alter_keyspace(&args.name, &settings).await?], args.settings.json)
         }
-        KeyspaceCommand::Drop { name, yes: false } => {
-            return Err(CliError::usage(format!(
-                "this deletes all data of {name} on all nodes, and the name cannot be used again: \
-                 add --yes to do it"
-            )));
-        }
-        KeyspaceCommand::Drop { name, yes: true } => {
+        KeyspaceCommand::Drop { name, yes } => {
+            let loss = format!(
+                "this deletes all data of {name} on all nodes, and the name cannot be used again"
+            );
+            require_flag(&loss, "--yes", *yes)?;
             client.drop_keyspace(name).await?;
             print(
                 format!("dropped {name}; nodes that are down drop it when they return\n")

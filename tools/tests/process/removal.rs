@@ -3,7 +3,7 @@
 use coronet_ring::KeyspaceId;
 
 use crate::cluster::{Cluster, wait_until};
-use crate::{expect_failure, run_line, start_node};
+use crate::{expect_failure, expect_warning, run_line, start_node};
 
 fn has_carts_tree(addr: &str) -> bool {
     let prefix = format!("keyspace.{}.", KeyspaceId::of("carts").0);
@@ -23,7 +23,7 @@ fn drop_reaches_a_node_that_was_down_and_has_altered_the_keyspace_since() {
     expect_failure(&nodes[0], "keyspace drop carts", 2, "--yes");
     expect_failure(&nodes[0], "keyspace drop default --yes", 2, "cannot be dropped");
     expect_failure(&nodes[0], "keyspace drop crats --yes", 5, "keyspace ls");
-    run_line(&nodes[0], "keyspace drop carts --yes");
+    expect_warning(&nodes[0], "keyspace drop carts --yes", "warning: this deletes all data");
     run_line(&nodes[0], "keyspace drop carts --yes");
     assert!(!has_carts_tree(&nodes[0]));
     cluster.kill_node(0);
