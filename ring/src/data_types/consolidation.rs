@@ -2,14 +2,17 @@
 //!
 //! Mutations take the steps. Each step waits until the previous one is *settled*: every copy has
 //! it, and this copy has all that was concurrent with it. So all replicas combine the same entries.
+//! With partner regions that takes two collections, and rounds wait for more than 256 actors
+//! (decision 0072).
 
 use std::collections::BTreeSet;
 
 use coronet_probe::{Bug, seeded};
 
 use super::state::{Content, Entry, EntryKey, TypedState, sum_amounts};
+use crate::causality::context::MAX_VECTOR_ENTRIES;
 use crate::collection::retired::{MAX_UNWORN_ACTORS, to_settled_mark};
-use crate::{Dot, ObjectRef, VersionVector};
+use crate::{Actor, Dot, ObjectRef, VersionVector};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
@@ -40,21 +43,28 @@ impl Consolidation {
         (self.round, self.phase, self.step.counter, self.step.actor)
     }
 
+    /// The step, and the dot that stands for it in a second collection.
+    pub fn list_waits(&self) -> [Dot; 2] {
+        [self.step, Dot { actor: Actor(!self.step.actor.0), ..self.step }]
+    }
+
     pub fn find_unsettled_step(&self, seen: &VersionVector) -> Option<Dot> {
-        let is_open = self.phase != Phase::Finished && !seen.contains(to_settled_mark(self.step));
-        is_open.then_some(self.step)
+        let count = if seen.len() > MAX_VECTOR_ENTRIES { 2 } else { 1 };
+        let mut waits = self.list_waits().into_iter().take(count);
+        waits.find(|wait| self.phase != Phase::Finished && !seen.contains(to_settled_mark(*wait)))
     }
 }
 
 impl TypedState<'_> {
     /// Takes the step that is due with the write `dot`. `stored`: the replica's copy.
-    pub fn advance_consolidation(&mut self, stored: &ObjectRef<'_>, dot: Dot) {
+    pub fn advance_consolidation(&mut self, stored: &ObjectRef<'_>, dot: Dot, has_partners: bool) {
         if seeded(Bug::ActorsCombinedEarly) {
             return self.consolidate_at_once(dot);
         }
         let Some(open) = self.consolidation.as_ref().filter(|it| it.phase != Phase::Finished)
         else {
-            if self.seen.len() > MAX_UNWORN_ACTORS && self.count_actors() > MAX_UNWORN_ACTORS {
+            let max_actors = if has_partners { MAX_VECTOR_ENTRIES } else { MAX_UNWORN_ACTORS };
+            if self.seen.len() > max_actors && self.count_actors() > max_actors {
                 self.propose_round(dot);
             }
             return;
@@ -64,7 +74,8 @@ impl TypedState<'_> {
         if previous.counter > 0 && open.sealed.contains(previous) {
             self.shares.borders.insert(previous);
         }
-        if open.find_unsettled_step(stored).is_none() {
+        let mut waits = open.list_waits().into_iter().take(if has_partners { 2 } else { 1 });
+        if waits.all(|wait| stored.contains(to_settled_mark(wait))) {
             self.enter_next_phase(dot);
         }
     }

@@ -111,7 +111,8 @@ pub(crate) fn collect_actors(object: &ObjectRef<'_>) -> BTreeSet<Actor> {
     for state in states {
         actors.extend(state.entries.keys().map(|key| key.dot.actor));
         if let Some(open) = state.consolidation.filter(|it| it.phase != Phase::Finished) {
-            actors.extend([open.anchor.actor, to_settled_mark(open.step).actor]);
+            actors.insert(open.anchor.actor);
+            actors.extend(open.list_waits().map(|wait| to_settled_mark(wait).actor));
         }
     }
     actors

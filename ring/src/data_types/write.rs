@@ -277,15 +277,17 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn consolidate_actors(&mut self) {
-        // A partner may hold a write that is concurrent with a settled step, or run a release that
-        // takes combined entries for removed ones (decision 0072).
-        if !self.surroundings.can_write_notes || self.surroundings.has_partners {
+        if !self.surroundings.can_write_notes {
             return;
         }
         if !self.surroundings.has_peers && self.state.seen.len() > MAX_ACTORS_OF_ONLY_NODE {
             self.state.consolidate_at_once(self.dot);
         } else {
-            self.state.advance_consolidation(&self.stored, self.dot);
+            self.state.advance_consolidation(
+                &self.stored,
+                self.dot,
+                self.surroundings.has_partners,
+            );
         }
     }
 

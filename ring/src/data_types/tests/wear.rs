@@ -60,8 +60,8 @@ fn counter_shrinks_once_the_last_partner_is_removed() {
     let [mut a] = create_peers();
     a.can_have_imports = true;
     a.surroundings.has_partners = true;
-    wear_out(&mut a, 300, |a| increment_often(a, 1));
-    for (has_partners, count, actors) in [(true, 306, 300..=300), (false, 312, 1..=2)] {
+    wear_out(&mut a, 200, |a| increment_often(a, 1));
+    for (has_partners, count, actors) in [(true, 206, 200..=200), (false, 212, 1..=2)] {
         a.surroundings.has_partners = has_partners;
         for _ in 0..6 {
             increment_often(&mut a, 1);
@@ -70,6 +70,19 @@ fn counter_shrinks_once_the_last_partner_is_removed() {
         assert_eq!(a.value(), Some(TypedValue::Counter(count)));
         assert!(actors.contains(&a.object().vector().len()), "{:?}", a.object().vector());
     }
+}
+
+#[test]
+fn step_waits_for_two_collections_while_there_is_a_partner() {
+    let [mut a] = create_peers();
+    a.surroundings.has_partners = true;
+    wear_out(&mut a, 257, |a| increment_often(a, 1));
+    for is_shrunk in [false, false, true] {
+        a.copy = strip_garbage(&a.object()).unwrap();
+        assert_eq!(a.object().vector().len() < 16, is_shrunk);
+        increment_often(&mut a, 1);
+    }
+    assert_eq!(a.value(), Some(TypedValue::Counter(260)));
 }
 
 /// A replica, and a model of its copy that forgets nothing.

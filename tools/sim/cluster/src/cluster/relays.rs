@@ -168,3 +168,6 @@ impl RelayEnv for SimRelayEnv {
         self.network.recorder.record_instant(EventKind::Log, Lane::Host(0), describe);
     }
 }
+
+#[cfg(test)]
+mod tests;
