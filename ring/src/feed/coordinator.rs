@@ -249,7 +249,9 @@ impl FeedCoordinator {
         };
         let FeedRequest { position, cluster, .. } = &mut self.request;
         page.is_caught_up &= page.missing_nodes < position.copies.max(1).into();
-        if page.is_caught_up {
+        let has_read_a_copy =
+            page.missing_nodes == 0 || position.has_copy_without(page.missing_nodes);
+        if page.is_caught_up && has_read_a_copy {
             position.caught_up_at = cluster.horizon;
             position.copies = cluster.replicas;
             page.position = position.clone();

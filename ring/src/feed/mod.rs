@@ -11,7 +11,8 @@
 //!
 //! A log can vanish unread, with its node or its disk. That loses nothing while fewer than N nodes
 //! have lost theirs: a write older than the stable point has reached N logs, and a newer one is
-//! logged again by the replica that takes over. After more losses, a position stays valid only if
+//! logged again by the replica that takes over. One loss may be invisible, because a node does not
+//! notice a recent copy of its disk. So from N - 1 known losses on, a position stays valid only if
 //! no tombstone can have been collected since its consumer last caught up, and no write can have
 //! come from another region.
 //!

@@ -23,6 +23,9 @@ use crate::topology::Topology;
 const VERSION: u8 = 1;
 /// A tombstone is collected 6 cycles after its write, and two nodes differ by at most 1.
 const MAX_CYCLES_WITHOUT_COLLECTION: u64 = 3;
+/// Logs that may lack an unread write although they continue at the consumer's offset: a start on
+/// a recent copy of the disk looks like any restart.
+const MAX_UNNOTICED_RESTORES: u8 = 1;
 /// Longest encoded position; holds the offsets of 14,000 data cores.
 pub const MAX_POSITION_BYTES: usize = 256 << 10;
 
@@ -84,8 +87,8 @@ pub struct FeedPosition {
     pub(super) topology: TopologySummary,
     /// The horizon when the consumer had last read everything.
     pub(super) caught_up_at: Horizon,
-    /// Fewest logs with an unread write that is older than the stable point: N, minus the nodes
-    /// that have lost their logs since `caught_up_at`.
+    /// Fewest logs that have received an unread write that is older than the stable point: N, minus
+    /// the nodes that are known to have lost their logs since `caught_up_at`.
     pub(super) copies: u8,
     /// Empty before the first page.
     pub(super) nodes: BTreeMap<NodeId, NodePosition>,
@@ -113,6 +116,12 @@ impl FeedPosition {
         self.nodes.entry(log.node).or_default().offsets.insert(log.partition, offset);
     }
 
+    /// Whether each unread write that is older than the stable point is in a log outside of any
+    /// `nodes` nodes.
+    pub(super) fn has_copy_without(&self, nodes: usize) -> bool {
+        usize::from(self.copies.saturating_sub(MAX_UNNOTICED_RESTORES)) > nodes
+    }
+
     /// Counts nodes that have lost their logs. Fails unless other logs have what was unread.
     pub(super) fn record_lost_nodes(
         &mut self,
@@ -127,7 +136,7 @@ impl FeedPosition {
         let is_logged_again = !cluster.can_have_imports
             && cycles <= MAX_CYCLES_WITHOUT_COLLECTION
             && is_copy_logged(self.caught_up_at.stable_point, now.stable_point);
-        match nodes == 0 || self.copies > 0 || is_logged_again {
+        match nodes == 0 || self.has_copy_without(0) || is_logged_again {
             true => Ok(()),
             false => Err(CoordinationError::PositionTooOld),
         }

@@ -129,8 +129,8 @@ fn empty_log_that_missed_the_start_joins_and_later_retains_its_offset() {
 }
 
 #[test]
-fn position_is_too_old_after_n_nodes_have_left_and_tombstones_were_collected() {
-    for (left, cycles, is_valid) in [(2, 100, true), (3, 3, true), (3, 4, false)] {
+fn position_is_too_old_after_two_nodes_have_left_and_tombstones_were_collected() {
+    for (left, cycles, is_valid) in [(1, 100, true), (2, 4, false), (3, 3, true), (3, 4, false)] {
         let mut scenario = Scenario::new();
         scenario.catch_up().unwrap();
         scenario.logs[3] = Some(vec![5]);
@@ -145,14 +145,14 @@ fn position_is_too_old_after_n_nodes_have_left_and_tombstones_were_collected() {
 }
 
 #[test]
-fn position_is_too_old_after_n_nodes_have_left_a_cluster_with_imports() {
+fn position_is_too_old_after_two_nodes_have_left_a_cluster_with_imports() {
     let mut scenario = Scenario::new();
     scenario.request.cluster.can_have_imports = true;
     scenario.catch_up().unwrap();
-    scenario.request.cluster.topology.departures = 2;
+    scenario.request.cluster.topology.departures = 1;
     assert!(scenario.read_page().is_ok());
     scenario.catch_up().unwrap();
-    scenario.request.cluster.topology.departures = 5;
+    scenario.request.cluster.topology.departures = 3;
     assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
 }
 
@@ -161,11 +161,30 @@ fn consumer_is_not_caught_up_while_the_last_old_log_is_missing() {
     let mut scenario = Scenario::new();
     scenario.catch_up().unwrap();
     scenario.logs[0] = None;
-    scenario.request.cluster.horizon.cycle = Cycle(100);
     scenario.request.cluster.topology.departures = 2;
     assert!(!scenario.read_page().unwrap().is_caught_up);
+    scenario.request.cluster.horizon.cycle = Cycle(100);
     scenario.request.cluster.topology.departures = 3;
     assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
+}
+
+#[test]
+fn position_is_too_old_if_the_last_old_log_may_be_a_recent_copy() {
+    for is_read_between_departures in [false, true] {
+        let mut scenario = Scenario::new();
+        scenario.catch_up().unwrap();
+        // Nodes 0 to 2 have logged a write. Node 0 is back on its empty log; the others are down.
+        scenario.logs[1..3].fill(None);
+        scenario.request.cluster.horizon.cycle = Cycle(100);
+        scenario.request.cluster.nodes = [0, 2, 3].map(NodeId).into();
+        scenario.request.cluster.topology.departures = 1;
+        if is_read_between_departures {
+            assert_eq!(scenario.read_page().unwrap().missing_nodes, 1);
+        }
+        scenario.request.cluster.nodes = [0, 3, 4].map(NodeId).into();
+        scenario.request.cluster.topology.departures = 2;
+        assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
+    }
 }
 
 #[test]
@@ -190,7 +209,7 @@ fn log_that_starts_late_counts_as_lost() {
     scenario.catch_up().unwrap();
     scenario.logs[0] = Some(Vec::new());
     scenario.request.cluster.horizon.cycle = Cycle(100);
-    scenario.request.cluster.topology.departures = 2;
+    scenario.request.cluster.topology.departures = 1;
     assert_eq!(scenario.read_page(), Err(CoordinationError::PositionTooOld));
 }
 
