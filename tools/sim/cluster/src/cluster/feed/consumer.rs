@@ -65,6 +65,7 @@ impl Consumer {
     async fn read_page(&mut self) -> ControlFlow<()> {
         let is_last = self.run.phase.get() == Phase::Checking;
         let expected = self.run.steps.borrow().clone();
+        let acknowledged = self.run.acknowledged.borrow().len();
         let Some(reply) = self.run.call_any_node(&build_request(&self.position)).await else {
             return ControlFlow::Continue(());
         };
@@ -87,6 +88,9 @@ impl Consumer {
         let is_complete = page.is_caught_up && page.missing_nodes == 0;
         if is_complete && (is_last || !self.run.can_lose_writes) {
             self.check_steps(&expected)?;
+        }
+        if is_complete && self.run.can_lose_writes {
+            self.check_steps(&self.run.list_certain_steps(acknowledged))?;
         }
         if is_complete && is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

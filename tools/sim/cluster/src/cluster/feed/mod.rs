@@ -5,9 +5,9 @@
 //! run. Each request goes to another node.
 //!
 //! Checks: whenever a consumer has caught up with all nodes, it has received each step that was
-//! acknowledged before, or a later one. If disks are lost, that holds in the end for the values
-//! that survive. Only lost logs make a position too old. Without faults each step arrives, and
-//! repeats only after an older one.
+//! acknowledged before, or a later one. If disks are lost, that holds for the steps with more
+//! acknowledgments than lost disks, and in the end for all values that survive. Only lost logs make
+//! a position too old. Without faults each step arrives, and repeats only after an older one.
 
 mod consumer;
 
@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::{Env, TaskClass};
+use coronet_lsm::env::{Env, Nanos, TaskClass};
 use coronet_net::codec::{
     DeleteBody, GetReply, KeyspaceAction, KeyspaceRequest, PutBody, PutReply, Request, Settings,
 };
@@ -64,7 +64,15 @@ pub(super) enum RunKind {
     },
 }
 
+struct AcknowledgedStep {
+    item: usize,
+    step: u8,
+    start_time: Nanos,
+    acks: u8,
+}
+
 pub(super) struct FeedRun {
+    kind: RunKind,
     env: SimEnv,
     rng: RefCell<Rng>,
     directory: Directory,
@@ -73,7 +81,10 @@ pub(super) struct FeedRun {
     phase: Cell<Phase>,
     /// The last acknowledged step of each key; 0 for none.
     steps: RefCell<Vec<u8>>,
+    /// In the order of the replies.
+    acknowledged: RefCell<Vec<AcknowledgedStep>>,
     running_consumers: Cell<usize>,
+    can_remove_node: bool,
     can_lose_writes: bool,
     can_lose_logs: bool,
     is_fault_free: bool,
@@ -97,6 +108,7 @@ impl FeedRun {
         };
         let can_overflow = world.sim.seed() % 5 == 3 && !is_queue;
         let run = Rc::new(FeedRun {
+            kind,
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
             directory: Rc::clone(&world.directory),
@@ -104,7 +116,9 @@ impl FeedRun {
             pace: Rc::clone(&world.pace),
             phase: Cell::new(Phase::Writing),
             steps: RefCell::default(),
+            acknowledged: RefCell::default(),
             running_consumers: Cell::new(MAX_CONSUMER_PAUSES.len()),
+            can_remove_node: world.nemesis.has_any(&[Fault::Remove]),
             can_lose_writes,
             can_overflow,
             can_lose_logs: can_overflow || can_lose_writes || world.nemesis.has_any(&DEPARTURES),
@@ -180,11 +194,37 @@ impl FeedRun {
                 DELETION_STEP => Request::Delete(DeleteBody { key, context: &context }),
                 _ => Request::Put(PutBody { key, context: &context, value }),
             };
-            context = PutReply::decode(&self.fetch_body(&request).await?).ok()?.context.to_vec();
+            let start_time = self.env.now();
+            let reply = self.call_any_node(&request).await;
+            let reply = reply.filter(|reply| reply.header.status == Status::Ok)?;
+            context = PutReply::decode(&reply.body).ok()?.context.to_vec();
+            let acks = reply.header.acks;
+            self.acknowledged.borrow_mut().push(AcknowledgedStep { item, step, start_time, acks });
             self.steps.borrow_mut()[item] = step;
             self.history.borrow_mut().acknowledged += 1;
         }
         Some(())
+    }
+
+    /// Among the first `count` acknowledged steps, the last of each key that cannot have lost all
+    /// its disks; 0 for none.
+    fn list_certain_steps(&self, count: usize) -> Vec<u8> {
+        // The history lacks the losses that a queue causes.
+        if self.kind != RunKind::Ordinary {
+            return Vec::new();
+        }
+        let history = self.history.borrow();
+        // A consumer can learn of a removal before the history does.
+        let can_lag = self.can_remove_node && self.phase.get() != Phase::Checking;
+        let doubtful = history.corrupt_disks.len() + usize::from(can_lag);
+        let mut steps = vec![0; self.steps.borrow().len()];
+        for write in self.acknowledged.borrow().iter().take(count) {
+            let lost = history.disk_losses.iter().filter(|at| **at >= write.start_time).count();
+            if usize::from(write.acks) > lost + doubtful {
+                steps[write.item] = write.step;
+            }
+        }
+        steps
     }
 
     /// Replaces the acknowledged steps by the values that the replicas have.
