@@ -8,7 +8,7 @@ use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
 use super::task::find_newest_sibling;
 use crate::codec::{GetReply, MutateReply, PutBody, ReplySibling};
-use crate::{Mutation, Op, Quorum, ReplyFrame, Status, TypedValue};
+use crate::{ErrorCode, Mutation, Op, Quorum, ReplyFrame, Status, TypedValue};
 
 /// The exact text of Redis, because clients may match on it.
 pub(super) const WRONG_TYPE_ERROR: &str =
@@ -97,9 +97,16 @@ impl TypedCommand {
     }
 
     /// Returns true if the command is complete.
-    pub(super) fn on_reply(&self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
-        if let TypedCommand::Remove { key, mutation } = self
-            && reply.header.op == Op::Get.to_u8()
+    pub(super) fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
+        let TypedCommand::Remove { key, mutation } = self else { return true };
+        // The replica cannot separate what was read from later mutations, so those go too.
+        if reply.header.status == Status::Error(ErrorCode::Changed) {
+            let blind = TypedCommand::Mutate(std::mem::take(mutation));
+            blind.send_first_request(reply.header.request_id, key, requests);
+            *self = blind;
+            return false;
+        }
+        if reply.header.op == Op::Get.to_u8()
             && reply.header.status == Status::Ok
             && let Ok(found) = GetReply::decode(reply.body)
         {

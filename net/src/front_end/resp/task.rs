@@ -56,8 +56,8 @@ enum ManyKind {
     Count(usize),
     /// Each key, and the context of its deletion if it exists.
     Delete(Vec<(Vec<u8>, Option<Vec<u8>>)>),
-    /// Number of keys that existed.
-    Deleting(usize),
+    /// Each key that existed; `None` once its deletion was sent again.
+    Deleting(Vec<Option<Vec<u8>>>),
     Write,
 }
 
@@ -84,6 +84,14 @@ impl ManyTask {
         reply: &ReplyFrame<'_>,
         requests: &mut Requests<'_>,
     ) -> bool {
+        // The replica cannot separate what was read from later mutations, so those go too.
+        if let ManyKind::Deleting(keys) = &mut self.kind
+            && reply.header.status == Status::Error(ErrorCode::Changed)
+            && let Some(key) = keys.get_mut(part).and_then(Option::take)
+        {
+            requests.send_delete(reply.header.request_id, DeleteBody { key: &key, context: &[] });
+            return false;
+        }
         self.missing -= 1;
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
@@ -119,17 +127,18 @@ impl ManyTask {
         }
         if self.missing == 0
             && self.error.is_none()
-            && let ManyKind::Delete(keys) = &self.kind
+            && let ManyKind::Delete(keys) = &mut self.kind
         {
-            let existing = keys
-                .iter()
-                .filter_map(|(key, context)| Some(DeleteBody { key, context: context.as_ref()? }));
+            let existing =
+                std::mem::take(keys).into_iter().filter_map(|(key, context)| Some((key, context?)));
             let first_id = reply.header.request_id - part as u64;
-            for (part, body) in existing.clone().enumerate() {
-                requests.send_delete(first_id + part as u64, body);
+            let mut sent = Vec::new();
+            for (id, (key, context)) in (first_id..).zip(existing) {
+                requests.send_delete(id, DeleteBody { key: &key, context: &context });
+                sent.push(Some(key));
             }
-            self.missing = existing.count();
-            self.kind = ManyKind::Deleting(self.missing);
+            self.missing = sent.len();
+            self.kind = ManyKind::Deleting(sent);
         }
         self.missing == 0
     }
@@ -141,9 +150,10 @@ impl ManyTask {
                 encoder.write_array(values.len());
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
-            (None, ManyKind::Count(count) | ManyKind::Deleting(count)) => {
+            (None, ManyKind::Count(count)) => {
                 encoder.write_integer(*count as i64); // at most 16,384 keys
             }
+            (None, ManyKind::Deleting(keys)) => encoder.write_integer(keys.len() as i64),
             (None, ManyKind::Delete(_)) => encoder.write_integer(0),
             (None, ManyKind::Write) => encoder.write_simple("OK"),
         }

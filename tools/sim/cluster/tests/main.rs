@@ -12,6 +12,7 @@ mod links;
 mod losses;
 mod node;
 mod parallel;
+mod removals;
 mod restores;
 mod script;
 mod seeded;

@@ -1,0 +1,78 @@
+//! Histories in which a flood of increments overtakes a removal whose client has sent no context.
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{PutBody, Request};
+use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
+use coronet_net::{
+    ErrorCode, FrameSource, FrameWriter, Limits, Mutation, Op, ParseOutcome, Quorum, ReplyFlags,
+    RequestFrame, RequestHeader, Status,
+};
+use coronet_sim_cluster::cluster::world::PARTITIONS;
+
+use crate::script::Script;
+
+const KEY: &[u8] = b"key";
+/// More than a value has receipts for.
+const FLOOD_INCREMENTS: usize = 34;
+
+/// Host 1 issues the increments.
+fn increment_field(script: &Script, times: usize, w: Quorum) {
+    let value = Mutation::increment(1).at(["field"]).encode();
+    let request = Request::Mutate(PutBody { key: KEY, context: &[], value: &value });
+    let header = RequestHeader { w, ..RequestHeader::new(Op::Mutate, 0) };
+    for _ in 0..times {
+        assert_eq!(script.call(1, &request, &header).header.status, Status::Ok);
+    }
+}
+
+/// Runs a command on host 0, with a flood between its read of [`KEY`] and its write.
+fn run_overtaken_command(script: &Script, words: &[&str]) -> String {
+    let limits = Limits::default();
+    let config = FrontEndConfig { limits, partitions: PARTITIONS };
+    let mut front_end = FrontEnd::new(FrontEndProtocol::Resp, config, [1, 2]);
+    let now = || script.world.hosts[0].env.wall_micros();
+    let bulks: Vec<_> = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    let input = format!("*{}\r\n{}", words.len(), bulks.concat());
+    let context = ReadContext { now: now(), writes_are_ordered: false };
+    assert_eq!(front_end.read_requests(input.as_bytes(), context), input.len());
+    let mut frames = front_end.take_frames();
+    let mut refusals = 0;
+    while let Ok(ParseOutcome::Frame { frame, consumed }) =
+        RequestFrame::parse_from(FrameSource::ThisProcess, &frames, limits.max_frame)
+    {
+        let request = Request::decode(&frame, &limits).unwrap();
+        let mut reply = script.call(0, &request, &RequestHeader::new(request.op(), 0));
+        reply.header.request_id = frame.header.request_id;
+        refusals += usize::from(reply.header.status == Status::Error(ErrorCode::Changed));
+        if matches!(request, Request::Get { key: KEY }) {
+            // As in a read during a flood, which finds that the replicas differ.
+            reply.header.flags = ReplyFlags::REPAIRED;
+            increment_field(script, FLOOD_INCREMENTS, Quorum::ALL);
+        }
+        let mut replies = Vec::new();
+        let mut writer = FrameWriter::reply(&mut replies, &reply.header);
+        writer.body().extend_from_slice(&reply.body);
+        writer.finish();
+        front_end.read_replies(&mut replies, now());
+        frames = [frames[consumed..].to_vec(), front_end.take_frames()].concat();
+    }
+    assert_eq!(refusals, 1);
+    let mut output = Vec::new();
+    front_end.drain_output(&mut output);
+    String::from_utf8(output).unwrap()
+}
+
+#[test]
+fn del_and_hdel_succeed_if_increments_overtake_their_read() {
+    let script = Script::start();
+    script.put(0, b"plain", None);
+    for (words, reply) in [
+        (&["HDEL", "key", "field"][..], ":1\r\n"),
+        (&["DEL", "absent", "plain", "key"][..], ":2\r\n"),
+    ] {
+        increment_field(&script, 1, Quorum::ALL);
+        assert_eq!(run_overtaken_command(&script, words), reply);
+        assert!(!script.has_value(KEY), "{words:?}");
+    }
+    assert!(!script.has_value(b"plain"));
+}
