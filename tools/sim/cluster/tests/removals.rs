@@ -1,13 +1,17 @@
 //! Histories in which a flood of increments overtakes a removal whose client has sent no context.
 
+use std::time::Duration;
+
 use coronet_lsm::env::Env;
-use coronet_net::codec::{PutBody, Request};
+use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Mutation, Op, ParseOutcome, Quorum, ReplyFlags,
     RequestFrame, RequestHeader, Status,
 };
+use coronet_sim_cluster::cluster::requests::connect;
 use coronet_sim_cluster::cluster::world::PARTITIONS;
+use coronet_sim_cluster::peer_network::NetworkConditions;
 
 use crate::script::Script;
 
@@ -75,4 +79,48 @@ fn del_and_hdel_succeed_if_increments_overtake_their_read() {
         assert!(!script.has_value(KEY), "{words:?}");
     }
     assert!(!script.has_value(b"plain"));
+}
+
+/// Sends a removal to host 0, with a flood and a pause between the reports and the second step.
+fn run_overtaken_second_step(script: &Script, request: &Request<'_>, pause: Duration) -> Status {
+    let world = &script.world;
+    let network = &world.peer_network;
+    network.set_conditions(NetworkConditions { delay: 50, late: 0, ..world.normal_conditions });
+    let node = world.directory.borrow()[0].clone().unwrap();
+    let client = world.sim.block_on(connect(&world.sim.node_env("clients"), &node)).unwrap();
+    increment_field(script, 1, Quorum::ALL);
+    // Host 0 lacks an increment at the first step, and then waits for the response of host 2.
+    network.cut(1, 0);
+    network.cut(2, 0);
+    increment_field(script, 1, Quorum(2));
+    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(request.op(), 0) };
+    let mut replies = client.send(request, &header, None);
+    world.sim.run_for(Duration::from_millis(20));
+    network.heal_links(&[(1, 0)]);
+    increment_field(script, FLOOD_INCREMENTS, Quorum::ALL);
+    world.sim.run_for(pause);
+    network.heal_links(&[(2, 0)]);
+    world.sim.block_on(replies.recv()).unwrap().header.status
+}
+
+#[test]
+fn blind_removal_succeeds_if_increments_overtake_its_second_step() {
+    let value = Mutation::remove_fields(["field"]).encode();
+    for request in [
+        Request::Delete(DeleteBody { key: KEY, context: &[] }),
+        Request::Mutate(PutBody { key: KEY, context: &[], value: &value }),
+    ] {
+        let script = Script::start();
+        assert_eq!(run_overtaken_second_step(&script, &request, Duration::ZERO), Status::Ok);
+        assert!(!script.has_value(KEY));
+    }
+}
+
+#[test]
+fn late_second_step_spares_the_increments_that_overtake_it() {
+    let script = Script::start();
+    let request = Request::Delete(DeleteBody { key: KEY, context: &[] });
+    let status = run_overtaken_second_step(&script, &request, Duration::from_millis(400));
+    assert_eq!(status, Status::Error(ErrorCode::InDoubt));
+    assert!(script.has_value(KEY));
 }
