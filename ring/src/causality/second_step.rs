@@ -9,7 +9,6 @@ use super::dot::Dot;
 use super::hlc::Hlc;
 use super::merge::merge_all;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
-use super::touch::MAX_FRESH_AGE_MICROS;
 use super::update::{
     AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, issue_dot,
 };
@@ -105,13 +104,6 @@ impl<'a> SecondStep<'a> {
         let value = Some(self.first.removal).filter(|removal| !removal.is_empty());
         let kind = if value.is_some() { WriteKind::Mutation } else { WriteKind::Plain };
         Ok(Some(Change { kind, value, context: Some(&self.seen), ..Change::default() }))
-    }
-
-    /// Whether the write is neither repeated nor old enough for a failover. Its client then still
-    /// waits, so mutations since the reports are concurrent with it.
-    pub fn is_fresh(&self) -> bool {
-        self.find_earlier_attempt().is_none()
-            && self.now.saturating_sub(self.first.first_attempt) <= MAX_FRESH_AGE_MICROS
     }
 
     /// Appends the new object to `into`. `merged`: this replica's copy, merged with all others.

@@ -11,8 +11,8 @@ use super::object::{self, ObjectRef, SiblingList, SiblingRef};
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
 use crate::ids::Actor;
 
-/// An older write may have been repeated on another replica, and followed by the next one.
-pub(super) const MAX_FRESH_AGE_MICROS: u64 = 400_000;
+/// An older touch may have been repeated on another replica, and followed by the next one.
+const MAX_FRESH_AGE_MICROS: u64 = 400_000;
 
 /// Whether the write is a touch of plain values: a mutation without bytes.
 #[inline]

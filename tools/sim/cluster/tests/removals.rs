@@ -81,8 +81,8 @@ fn del_and_hdel_succeed_if_increments_overtake_their_read() {
     assert!(!script.has_value(b"plain"));
 }
 
-/// Sends a removal to host 0, with a flood and a pause between the reports and the second step.
-fn run_overtaken_second_step(script: &Script, request: &Request<'_>, pause: Duration) -> Status {
+/// Sends a removal to host 0, with a flood between the reports and the second step.
+fn run_overtaken_second_step(script: &Script, request: &Request<'_>) -> Status {
     let world = &script.world;
     let network = &world.peer_network;
     network.set_conditions(NetworkConditions { delay: 50, late: 0, ..world.normal_conditions });
@@ -98,29 +98,19 @@ fn run_overtaken_second_step(script: &Script, request: &Request<'_>, pause: Dura
     world.sim.run_for(Duration::from_millis(20));
     network.heal_links(&[(1, 0)]);
     increment_field(script, FLOOD_INCREMENTS, Quorum::ALL);
-    world.sim.run_for(pause);
     network.heal_links(&[(2, 0)]);
     world.sim.block_on(replies.recv()).unwrap().header.status
 }
 
 #[test]
-fn blind_removal_succeeds_if_increments_overtake_its_second_step() {
+fn blind_removal_spares_the_increments_that_overtake_its_second_step() {
     let value = Mutation::remove_fields(["field"]).encode();
     for request in [
         Request::Delete(DeleteBody { key: KEY, context: &[] }),
         Request::Mutate(PutBody { key: KEY, context: &[], value: &value }),
     ] {
         let script = Script::start();
-        assert_eq!(run_overtaken_second_step(&script, &request, Duration::ZERO), Status::Ok);
-        assert!(!script.has_value(KEY));
+        assert_eq!(run_overtaken_second_step(&script, &request), Status::Error(ErrorCode::InDoubt));
+        assert!(script.has_value(KEY));
     }
-}
-
-#[test]
-fn late_second_step_spares_the_increments_that_overtake_it() {
-    let script = Script::start();
-    let request = Request::Delete(DeleteBody { key: KEY, context: &[] });
-    let status = run_overtaken_second_step(&script, &request, Duration::from_millis(400));
-    assert_eq!(status, Status::Error(ErrorCode::InDoubt));
-    assert!(script.has_value(KEY));
 }

@@ -146,14 +146,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let now = self.dots.engine.wall_micros();
         let step = SecondStep::new(first, &preface.copies, now)?;
         if let Some(change) = step.to_typed_change()? {
-            let change = Change { ttl: self.keyspace.settings.ttl, ..change };
-            return match self.apply(&change, None, object) {
-                // The copy cannot separate what was reported from later mutations, so those go too.
-                Err(ChangeError::Changed) if preface.repetition.is_none() && step.is_fresh() => {
-                    self.apply(&Change { context: None, ..change }, None, object)
-                }
-                applied => applied,
-            };
+            return self.apply(&Change { ttl: self.keyspace.settings.ttl, ..change }, None, object);
         }
         let last_dot = self.dots.last_dot(to_partition(key));
         let mut applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
