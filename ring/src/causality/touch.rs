@@ -30,7 +30,8 @@ pub fn can_cover_extension(
     actor: Actor,
     now: u64,
 ) -> bool {
-    if change.kind != WriteKind::Plain || change.can_replace_unseen() {
+    let is_concurrent = change.kind == WriteKind::Plain && !change.can_replace_unseen();
+    if !is_concurrent && !change.kind.is_mutation() {
         return false;
     }
     let Ok(stored) = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode) else {

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{AdminRequest, ClusterRequest, GetReply, PutBody, Request};
-use coronet_net::{Op, Quorum, RequestFlags, RequestHeader, Status};
+use coronet_net::codec::{AdminRequest, ClusterRequest, GetReply, MutateReply, PutBody, Request};
+use coronet_net::{Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, Expiry};
 use coronet_sim::Faults;
@@ -287,4 +287,31 @@ fn write_through_a_replica_that_missed_an_extension_spares_the_value() {
         assert!(found.iter().any(|sibling| sibling.value == b"extended"), "{has_lasting_sibling}");
         assert_eq!(found.len(), 2 + usize::from(has_lasting_sibling));
     }
+}
+
+#[test]
+fn mutation_through_a_replica_that_missed_an_extension_continues_the_value() {
+    let mut script = Script::start();
+    let mutate = |script: &Script, host, mutation: Mutation, expiry| {
+        let value = &mutation.encode();
+        let request = Request::Mutate(PutBody { key: b"key", context: &[], value });
+        let header = RequestHeader { expiry, ..RequestHeader::new(Op::Mutate, 0) };
+        let reply = script.call(host, &request, &header);
+        assert_eq!(reply.header.status, Status::Ok);
+        MutateReply::decode(&reply.body).unwrap().result
+    };
+    let soon = Expiry(script.world.hosts[0].env.wall_micros() / 1000 + 9000);
+    mutate(&script, 2, Mutation::increment(1), Some(soon));
+    script.world.peer_network.cut(0, 2);
+    script.world.peer_network.cut(2, 0);
+    script.world.run_for(START_TIME);
+    // Only host 1 gets both the increment and the extension.
+    mutate(&script, 0, Mutation::increment(10), None);
+    script.cut_off(0);
+    mutate(&script, 2, Mutation::increment(0), Some(Expiry::NEVER));
+    script.world.stop_process(2, true);
+    script.world.run_for(START_TIME * 2);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    script.world.run_for(START_TIME);
+    assert_eq!(mutate(&script, 0, Mutation::increment(100), None), 111);
 }
