@@ -31,7 +31,7 @@ pub fn can_cover_extension(
     now: u64,
 ) -> bool {
     let is_concurrent = change.kind == WriteKind::Plain && !change.can_replace_unseen();
-    if !is_concurrent && !change.kind.is_mutation() {
+    if !is_concurrent && (!change.kind.is_mutation() || is_touch(change)) {
         return false;
     }
     let Ok(stored) = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode) else {

@@ -47,15 +47,18 @@ impl Consolidation {
     pub fn list_waits(&self) -> [Dot; 2] {
         [self.step, Dot { actor: Actor(!self.step.actor.0), ..self.step }]
     }
-
-    pub fn find_unsettled_step(&self, seen: &VersionVector) -> Option<Dot> {
-        let count = if seen.len() > MAX_VECTOR_ENTRIES { 2 } else { 1 };
-        let mut waits = self.list_waits().into_iter().take(count);
-        waits.find(|wait| self.phase != Phase::Finished && !seen.contains(to_settled_mark(*wait)))
-    }
 }
 
 impl TypedState<'_> {
+    pub fn find_unsettled_step(&self, seen: &VersionVector) -> Option<Dot> {
+        let open = self.consolidation.as_ref().filter(|it| it.phase != Phase::Finished)?;
+        let count = if self.count_actors() > MAX_VECTOR_ENTRIES { 2 } else { 1 };
+        open.list_waits()
+            .into_iter()
+            .take(count)
+            .find(|wait| !seen.contains(to_settled_mark(*wait)))
+    }
+
     /// Takes the step that is due with the write `dot`. `stored`: the replica's copy.
     pub fn advance_consolidation(&mut self, stored: &ObjectRef<'_>, dot: Dot, has_partners: bool) {
         if seeded(Bug::ActorsCombinedEarly) {

@@ -100,7 +100,7 @@ pub fn read_siblings<'a>(
 /// The step of a consolidation that waits for the cycles of collection.
 pub(crate) fn find_unsettled_step(object: &ObjectRef<'_>) -> Option<Dot> {
     object.vector_entries().nth(MAX_UNWORN_ACTORS)?;
-    TypedState::load(object, 0).ok()?.consolidation?.find_unsettled_step(&object.vector())
+    TypedState::load(object, 0).ok()?.find_unsettled_step(&object.vector())
 }
 
 /// The actors that have an entry in a typed sibling, or that its consolidation needs.

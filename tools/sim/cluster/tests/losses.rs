@@ -312,6 +312,11 @@ fn mutation_through_a_replica_that_missed_an_extension_continues_the_value() {
     script.world.stop_process(2, true);
     script.world.run_for(START_TIME * 2);
     script.world.peer_network.heal(script.world.normal_conditions);
-    script.world.run_for(START_TIME);
+    // Repair takes 2 s from the return of the link.
+    for _ in 0..30 {
+        if matches!(script.read(0, b"other", Quorum(2)), Status::Error(_)) {
+            script.world.run_for(START_TIME / 30);
+        }
+    }
     assert_eq!(mutate(&script, 0, Mutation::increment(100), None), 111);
 }

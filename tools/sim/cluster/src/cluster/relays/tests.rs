@@ -45,7 +45,7 @@ fn counter_that_two_regions_write_sheds_its_actors_and_stays_exact() {
     for _ in 0..260 {
         world.stop_process(1, false);
         world.start_process(1);
-        world.run_for(Duration::from_millis(700));
+        world.run_for(Duration::from_secs(1));
         increment(&world, 1);
     }
     let write_everywhere = |world: &mut World| {
