@@ -314,7 +314,8 @@ impl Repair {
                     && self.listings[1].node == self.me()
                     && !page.entries.is_empty() =>
             {
-                return false;
+                self.report.is_undecided = true;
+                self.listings[0].is_complete = true;
             }
             ReplicaResponse::LeafKeys(page) => {
                 let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;

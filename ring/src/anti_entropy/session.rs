@@ -204,8 +204,8 @@ impl Session {
         }
     }
 
-    /// Limits a pull to the keys that this node has. With this node as the peer, it succeeds if
-    /// there are none. Call before the first tick.
+    /// Limits a pull to the keys that this node has. With this node as the peer, it ends
+    /// undecided if there are any. Call before the first tick.
     pub fn limit_to_fallback_copies(&mut self) {
         if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
             repair.limit_to_fallback_copies();

@@ -66,6 +66,10 @@ impl CopyBatch {
         self.is_fallback && self.pull == Pull::Rebuild
     }
 
+    fn has_tried(&self, copy: &PartitionCopy) -> bool {
+        self.contains(copy) && self.source == copy.source
+    }
+
     pub(super) fn contains(&self, copy: &PartitionCopy) -> bool {
         (self.source == copy.source || self.is_fallback)
             && self.keyspace == copy.keyspace
@@ -181,6 +185,16 @@ impl Copies {
         }
     }
 
+    /// Ends a local batch that has found fallback copies.
+    pub(super) fn require_other_source(&mut self, batch: CopyBatch) {
+        self.running.remove(&batch.partition);
+        if !self.canceled.remove(&batch.partition)
+            && let Some(copies) = self.remaining.get_mut(&batch.partition)
+        {
+            copies.retain(|copy| !batch.has_tried(copy));
+        }
+    }
+
     pub(super) fn finish_batch(&mut self, batch: CopyBatch, is_success: bool, now: Nanos) {
         self.running.remove(&batch.partition);
         if self.canceled.remove(&batch.partition) {
@@ -193,17 +207,14 @@ impl Copies {
             let supplied = sources.supplied.entry(batch.keyspace).or_default();
             *supplied = *supplied | batch.leaves;
         }
-        if !is_success && !batch.is_local() {
+        if !is_success {
             self.retry_at = now.after(RETRY_DELAY);
         }
         let Some(copies) = self.remaining.get_mut(&batch.partition) else { return };
-        let was_tried = |copy: &PartitionCopy| batch.contains(copy) && copy.source == batch.source;
         if is_success {
             copies.retain(|copy| !batch.contains(copy));
-        } else if batch.is_local() {
-            copies.retain(|copy| !was_tried(copy));
         } else if batch.is_fallback {
-            copies.sort_by_key(was_tried);
+            copies.sort_by_key(|copy| batch.has_tried(copy));
         }
     }
 
@@ -320,7 +331,12 @@ mod tests {
             if copy.source == NodeId(0) { Pull::Rebuild } else { Pull::TakeOver }
         };
         let mut now = Nanos(0);
-        for (source, is_success) in [(0, false), (1, false), (2, false), (1, true)] {
+        let local = copies.start_due_copies(now, |_| true, choose_pull)[0];
+        copies.finish_batch(local, false, now);
+        now = now.after(RETRY_DELAY);
+        assert_eq!(copies.start_due_copies(now, |node| node == NodeId(0), choose_pull), [local]);
+        copies.require_other_source(local);
+        for (source, is_success) in [(1, false), (2, false), (1, true)] {
             let batch = copies.start_due_copies(now, |_| true, choose_pull)[0];
             assert_eq!(batch.source, NodeId(source));
             copies.finish_batch(batch, is_success, now);

@@ -131,9 +131,12 @@ impl<E: NodeEnv> Repair<E> {
             SessionPurpose::Round(number) => self.rounds.finish_session(number, result.is_equal),
             SessionPurpose::Pull(batch) => {
                 let copies = self.find_copies(batch.pull);
-                match result.has_incomplete_source {
-                    true => copies.defer_batch(batch, now),
-                    false => copies.finish_batch(batch, result.is_equal, now),
+                if result.has_incomplete_source {
+                    copies.defer_batch(batch, now);
+                } else if result.is_undecided && batch.is_local() {
+                    copies.require_other_source(batch);
+                } else {
+                    copies.finish_batch(batch, result.is_equal, now);
                 }
             }
             SessionPurpose::Directed(hint, batch) => {

@@ -338,6 +338,7 @@ impl<E: NodeEnv> Runner<E> {
         Some(SessionResult {
             purpose: ended.purpose,
             is_equal: report.is_equal(),
+            is_undecided: report.is_undecided,
             has_incomplete_source: report.is_aborted && ended.session.has_incomplete_source(),
         })
     }

@@ -27,6 +27,7 @@ pub(super) struct PlannedSession {
 pub(super) struct SessionResult {
     pub purpose: SessionPurpose,
     pub is_equal: bool,
+    pub is_undecided: bool,
     /// The session was aborted, and its source may have lost data.
     pub has_incomplete_source: bool,
 }
