@@ -1,5 +1,6 @@
 //! A connection to a simulated node as a stream of bytes, for any protocol.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -28,13 +29,18 @@ impl ClientEnd for Inbox {
     }
 }
 
-/// Returns `None` if the node is not up. `env` is the client's. After `breaks` of a million sends
-/// the connection breaks, so that the node has the request and the client gets no reply.
+/// Breaks connections after a send, so that the node has the request and the client gets no reply.
+pub(super) struct Breaks {
+    pub per_million_sends: u32,
+    pub count: Cell<u64>,
+}
+
+/// Returns `None` if the node is not up. `env` is the client's.
 pub(super) fn connect(
     env: &SimEnv,
     node: Rc<NodeTransport>,
     kind: ConnKind,
-    breaks: u32,
+    breaks: Rc<Breaks>,
 ) -> Option<DuplexStream> {
     let (sender, mut received) = mpsc::unbounded_channel();
     let inbox: Rc<dyn ClientEnd> = Rc::new(Inbox(sender));
@@ -47,7 +53,8 @@ pub(super) fn connect(
             let mut buffer = [0; 4096];
             while let Ok(len @ 1..) = requests.read(&mut buffer).await {
                 node.send_to_node(conn, buffer[..len].to_vec());
-                if rng.chance(breaks) {
+                if rng.chance(breaks.per_million_sends) {
+                    breaks.count.update(|count| count + 1);
                     break;
                 }
             }

@@ -122,5 +122,6 @@ pub(super) struct Exchange {
     pub host: Option<usize>,
     pub start: Nanos,
     pub end: Nanos,
+    pub has_lost_connection: bool,
     pub response: Response,
 }

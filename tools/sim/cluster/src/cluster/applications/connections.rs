@@ -42,6 +42,7 @@ impl Connections {
     /// Returns `None` if there is no connection, and nothing was sent.
     pub async fn send(&mut self, command: &Command) -> Option<Exchange> {
         let start = self.machine.env.now();
+        let breaks = self.machine.count_broken_connections();
         let response = match command.protocol {
             Protocol::Resp => self.call_front_end(FrontEndProtocol::Resp, command).await,
             Protocol::Http => self.call_front_end(FrontEndProtocol::Http, command).await,
@@ -51,7 +52,8 @@ impl Connections {
         }?;
         let host = (command.protocol != Protocol::Library).then_some(self.host);
         let end = self.machine.env.now();
-        Some(Exchange { command: command.clone(), host, start, end, response })
+        let has_lost_connection = self.machine.count_broken_connections() > breaks;
+        Some(Exchange { command: command.clone(), host, start, end, has_lost_connection, response })
     }
 
     async fn call_library(&mut self, command: &Command) -> Option<Response> {

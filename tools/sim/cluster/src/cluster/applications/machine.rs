@@ -15,13 +15,12 @@ use tokio::sync::oneshot;
 
 use crate::cluster::clients::Directory;
 use crate::cluster::setup::build_address;
-use crate::socket;
+use crate::socket::{self, Breaks};
 
 pub(super) struct Machine {
     pub env: SimEnv,
     directory: Directory,
-    /// Sends per million after which the connection breaks.
-    breaks: u32,
+    breaks: Rc<Breaks>,
     /// Stands for virtual time zero; only differences of instants have an effect.
     origin: Instant,
     /// Time that the monotonic clock has missed.
@@ -30,6 +29,7 @@ pub(super) struct Machine {
 
 impl Machine {
     pub fn new(env: SimEnv, directory: Directory, breaks: u32) -> Rc<Self> {
+        let breaks = Rc::new(Breaks { per_million_sends: breaks, count: Cell::default() });
         let origin = Instant::now();
         Rc::new(Machine { env, directory, breaks, origin, suspended: Cell::default() })
     }
@@ -40,7 +40,11 @@ impl Machine {
 
     pub fn open_socket(&self, host: usize, kind: ConnKind) -> Option<DuplexStream> {
         let node = self.directory.borrow()[host].clone()?;
-        socket::connect(&self.env, node, kind, self.breaks)
+        socket::connect(&self.env, node, kind, Rc::clone(&self.breaks))
+    }
+
+    pub fn count_broken_connections(&self) -> u64 {
+        self.breaks.count.get()
     }
 
     pub async fn suspend(&self, duration: Duration) {

@@ -44,7 +44,8 @@ fn check_failure(
     let is_library = command.protocol == Protocol::Library;
     let can_store =
         command.mode == QuorumMode::Sloppy || history.hosts <= usize::from(history.min_replicas());
-    let is_healthy = disturbances.find_culprits(*start, *end).is_some_and(|hosts| hosts.is_empty());
+    let is_healthy = !exchange.has_lost_connection
+        && disturbances.find_culprits(*start, *end).is_some_and(|hosts| hosts.is_empty());
     let can_be_repetition = command.idempotency_key.is_some() || (is_library && !is_healthy);
     match failure.code {
         Some(ErrorCode::Changed) => return Some("lifetime: refused because the key is busy"),
