@@ -12,6 +12,7 @@ mod links;
 mod losses;
 mod node;
 mod parallel;
+mod regions;
 mod removals;
 mod restores;
 mod script;

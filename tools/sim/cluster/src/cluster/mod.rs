@@ -67,7 +67,7 @@ mod pace;
 mod queue;
 mod rebalance;
 pub mod recovery_time;
-mod relays;
+pub mod relays;
 mod reply_checks;
 pub mod requests;
 pub mod seeded;

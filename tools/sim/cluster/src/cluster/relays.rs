@@ -50,7 +50,7 @@ impl WideAreaNetwork {
     }
 }
 
-pub(super) struct Relays {
+pub struct Relays {
     network: Rc<WideAreaNetwork>,
     /// Relays with an even index belong to the first region.
     processes: [SimEnv; RELAYS],
@@ -58,7 +58,7 @@ pub(super) struct Relays {
 
 impl Relays {
     /// Adds the regions to each other and starts their relays.
-    pub(super) fn pair_regions(world: &World) -> Option<Relays> {
+    pub fn pair_regions(world: &World) -> Option<Relays> {
         let network = Rc::new(WideAreaNetwork {
             regions: [&world.directory, &world.partner.as_ref()?.directory].map(Rc::clone),
             is_cut: Cell::new(false),
@@ -82,7 +82,7 @@ impl Relays {
         });
     }
 
-    pub(super) fn cut_regions_apart(&self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
+    pub fn cut_regions_apart(&self, world: &mut World, meanwhile: impl FnOnce(&mut World)) {
         self.network.is_cut.set(true);
         meanwhile(world);
         self.network.is_cut.set(false);
@@ -168,6 +168,3 @@ impl RelayEnv for SimRelayEnv {
         self.network.recorder.record_instant(EventKind::Log, Lane::Host(0), describe);
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Another cluster in the same simulation, with its own settings, network and faults.
-    pub(super) fn draw_partner(&self, options: &Options) -> World {
+    pub fn draw_partner(&self, options: &Options) -> World {
         let mut partner =
             World::draw(Rc::clone(&self.sim), Rc::clone(&self.watch), "partner", options);
         partner.pace = Rc::clone(&self.pace);

@@ -69,7 +69,7 @@ pub struct World {
     pub(super) has_applications: bool,
     pub(super) applications: Option<Rc<Applications>>,
     /// The other region, in the same simulation.
-    pub(super) partner: Option<Box<World>>,
+    pub partner: Option<Box<World>>,
 }
 
 impl World {
@@ -79,7 +79,7 @@ impl World {
     }
 
     /// This cluster and its partner, if any.
-    pub(super) fn regions(&self) -> impl Iterator<Item = &World> {
+    pub fn regions(&self) -> impl Iterator<Item = &World> {
         std::iter::once(self).chain(self.partner.as_deref())
     }
 
@@ -88,7 +88,7 @@ impl World {
         self.regions().all(|region| region.history.borrow().has_stable_disks)
     }
 
-    pub(super) fn bootstrap(&mut self) {
+    pub fn bootstrap(&mut self) {
         for host in 0..self.hosts.len() {
             let env = self.hosts[host].env.clone();
             self.sim.block_on(async move {

@@ -1,11 +1,15 @@
+//! Typed values that two regions write.
+
+use std::time::Duration;
+
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status, TypedValue};
 use coronet_ring::data_types::read_value;
 use coronet_ring::{KeyspaceId, ObjectRef};
-
-use super::*;
-use crate::cluster::Options;
-use crate::cluster::world::PARTITIONS;
+use coronet_sim_cluster::cluster::Options;
+use coronet_sim_cluster::cluster::relays::Relays;
+use coronet_sim_cluster::cluster::requests::connect;
+use coronet_sim_cluster::cluster::world::{PARTITIONS, World};
 
 const KEY: &[u8] = b"count";
 
