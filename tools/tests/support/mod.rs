@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
@@ -97,6 +97,15 @@ impl Drop for Background {
     }
 }
 
+/// A node pins its cores to the first CPUs of its set, so the sets of successive nodes begin at
+/// different CPUs.
+fn choose_cpus(cores: usize) -> String {
+    static STARTS: AtomicUsize = AtomicUsize::new(0);
+    let cpus = coronet_server::rt::executor::available_cpus();
+    let first = STARTS.fetch_add(1, Ordering::Relaxed) % (cpus.len().saturating_sub(cores) + 1);
+    cpus[first..].iter().map(usize::to_string).collect::<Vec<_>>().join(",")
+}
+
 /// A running `coronetd`. Dropping it kills the process.
 pub struct Server {
     child: Child,
@@ -135,7 +144,8 @@ impl Server {
         let [peers, http] = find_free_addresses();
         let log = NamedTempFile::new().expect("server log");
         let output = log.reopen().expect("log handle");
-        let mut command = Command::new(locate_coronetd());
+        let mut command = Command::new("taskset");
+        command.args(["--cpu-list", &choose_cpus(cores)]).arg(locate_coronetd());
         // The server rejects unknown variables, such as those that configure the tests.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("CORONET_") {

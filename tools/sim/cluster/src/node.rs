@@ -122,8 +122,18 @@ impl SimNode {
     }
 
     /// Starts a standalone node. If `options` has another number of cores than the data directory,
-    /// the data is resharded first.
-    pub async fn start(
+    /// the data is resharded first. Boxed like [`Self::start_member`].
+    #[inline(never)]
+    pub fn start(
+        env: SimEnv,
+        rng: Rng,
+        dir: &Path,
+        options: DataDirOptions,
+    ) -> LocalBoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::start_standalone(env, rng, dir, options))
+    }
+
+    async fn start_standalone(
         env: SimEnv,
         rng: Rng,
         dir: &Path,
@@ -196,7 +206,12 @@ impl SimNode {
     }
 
     /// Clean shutdown: refuses new requests, finishes the pending ones, then closes the engines.
-    pub async fn stop(&self) -> Result<(), coronet_lsm::Error> {
+    #[inline(never)]
+    pub fn stop(&self) -> LocalBoxFuture<'_, Result<(), coronet_lsm::Error>> {
+        Box::pin(self.drain_and_close())
+    }
+
+    async fn drain_and_close(&self) -> Result<(), coronet_lsm::Error> {
         let cores = self.network.node_cores();
         cores.iter().for_each(NodeCore::drain);
         while cores.iter().any(|core| core.in_flight() > 0) {

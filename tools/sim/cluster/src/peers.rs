@@ -87,7 +87,7 @@ impl NodeTransport {
         let partition = PartitionMap::new(partitions, 1).ok()?.partition_of(key);
         let request = ReplicaRequest::Fetch;
         let target = ProbeTarget { keyspace, partition, key };
-        match self.send_rpc(partitions, target, request).await? {
+        match self.send_rpc(partitions, target, request)?.await.ok()? {
             ReplicaResponse::Copy(copy) => Some(copy),
             _ => None,
         }
@@ -102,18 +102,19 @@ impl NodeTransport {
     ) -> Option<Box<LeafSums>> {
         let request = ReplicaRequest::SumLeaves { known_total: None };
         let target = ProbeTarget { keyspace, partition, key: b"" };
-        match self.send_rpc(partitions, target, request).await? {
+        match self.send_rpc(partitions, target, request)?.await.ok()? {
             ReplicaResponse::LeafSums(sums) => sums,
             _ => None,
         }
     }
 
-    async fn send_rpc(
+    /// No `async fn`, whose body each crate that awaits it would compile, with the generic node.
+    fn send_rpc(
         self: &Rc<Self>,
         partitions: u32,
         target: ProbeTarget<'_>,
         request: ReplicaRequest,
-    ) -> Option<ReplicaResponse> {
+    ) -> Option<tokio::sync::oneshot::Receiver<ReplicaResponse>> {
         let core = PartitionMap::new(partitions, self.data_cores()).ok()?.core_of(target.partition);
         let node = self.node_core(core)?;
         let rpc_id = FIRST_PROBE_ID + self.issue_conn_id().0;
@@ -130,6 +131,6 @@ impl NodeTransport {
             deadline: None,
         }));
         self.schedule_pump(core);
-        response.await.ok()
+        Some(response)
     }
 }

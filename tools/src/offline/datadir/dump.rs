@@ -14,6 +14,7 @@ use coronet_server::data_dir::{FileError, Identity};
 use coronet_server::inspect::{Content, FileKind};
 use serde::Serialize;
 
+use super::engine::has_only_zeros;
 use super::time::format_utc;
 use crate::legacy;
 use crate::offline::Output;
@@ -186,7 +187,7 @@ fn describe_foreign_file(bytes: &[u8]) -> Finding {
     let verb = engine.into_iter().find(|(_, magic)| bytes.starts_with(magic));
     let what = if bytes.is_empty() {
         "is empty".to_owned()
-    } else if bytes.iter().all(|byte| *byte == 0) {
+    } else if has_only_zeros(bytes) {
         "contains only zeros".to_owned()
     } else if bytes.starts_with(b"CORONETK") {
         "has the keyspaces of an older release: start coronetd on its data directory to convert it \

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use coronet_lsm::env::PAGE_BYTES;
 use coronet_lsm::inspect::{
     EngineFile, Finding, ManifestReport, WalReport, build_blob_path, check_blob_file,
     check_file_version, check_manifest, check_manifest_version, check_segment, check_segment_order,
@@ -140,7 +141,7 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
         let floor = manifest.map_or(0, |manifest| manifest.wal_floor);
         let is_in_use = report.uid.is_some() && report.generation >= floor;
         // An unused segment, or one whose creation a crash interrupted.
-        let is_blank = bytes.iter().all(|byte| *byte == 0);
+        let is_blank = has_only_zeros(&bytes);
         if is_in_use {
             live.push(Segment { path: path.clone(), bytes: bytes.len(), report });
         } else if is_blank || report.uid.is_some() {
@@ -160,6 +161,10 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
             format!("WAL segment of generation {}, {} records", report.generation, report.records);
         out.add_file(&path, bytes, &what, &report.findings);
     }
+}
+
+pub(super) fn has_only_zeros(bytes: &[u8]) -> bool {
+    bytes.chunks(PAGE_BYTES).all(|page| [0; PAGE_BYTES].starts_with(page))
 }
 
 /// Adds gaps between the segments to their findings.

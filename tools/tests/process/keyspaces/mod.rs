@@ -117,11 +117,10 @@ fn find_numbers_after(marker: &[u8], dir: &Path) -> BTreeSet<u32> {
             continue;
         }
         let file = std::fs::read(entry.path()).unwrap_or_default();
-        let marked = file.windows(marker.len() + 4).filter(|window| window.starts_with(marker));
-        let number = |window: &[u8]| -> Option<u32> {
-            std::str::from_utf8(&window[marker.len()..]).ok()?.parse().ok()
+        let number = |at: usize| -> Option<u32> {
+            std::str::from_utf8(file[at + marker.len()..].get(..4)?).ok()?.parse().ok()
         };
-        found.extend(marked.filter_map(number));
+        found.extend(memchr::memmem::Finder::new(marker).find_iter(&file).filter_map(number));
     }
     found
 }
