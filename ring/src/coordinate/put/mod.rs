@@ -152,7 +152,7 @@ impl PutCoordinator {
                 // An incomplete replica counts toward W once another has applied the write.
                 if self.applied.is_none() && self.slots[at].state == SlotState::Pending {
                     self.slots[at].state = SlotState::Unsent;
-                    self.send_apply(now, effects);
+                    self.pass_to_next_issuer(now, effects);
                 }
             }
             ReplicaResponse::Refused(ReplicaError::MissingBase) => match self.applied {
@@ -285,6 +285,13 @@ impl PutCoordinator {
     /// Sends the client's write to the first node that has not received it, replicas before
     /// fallbacks.
     fn send_apply(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        match self.slots.find_unsent() {
+            Some(at) => self.send_apply_to(at, now, effects),
+            None => self.apply_deadline = self.options.deadline,
+        }
+    }
+
+    fn send_apply_to(&mut self, at: usize, now: Micros, effects: &mut Vec<Effect>) {
         let Some(mut write) = self.write.clone() else { return };
         if self.maybe_applied && write.kind.is_mutation() {
             write.kind = WriteKind::RetriedMutation;
@@ -292,10 +299,6 @@ impl PutCoordinator {
         if self.maybe_applied && self.announces_failovers {
             record_failover(&mut write);
         }
-        let Some(at) = self.slots.find_unsent() else {
-            self.apply_deadline = self.options.deadline;
-            return;
-        };
         self.issuer = at;
         self.apply_deadline = now.saturating_add(self.options.apply_timeout.max(1));
         let slot = &mut self.slots[at];
@@ -391,7 +394,7 @@ impl PutCoordinator {
         } else if had_apply && (!is_unreachable || self.has_token()) {
             // With too few nodes left the write fails; no other node may apply it then.
             if self.is_quorum(SlotState::is_usable) {
-                self.send_apply(now, effects);
+                self.pass_to_next_issuer(now, effects);
             }
         } else if had_apply {
             let error = self.build_in_doubt_error();

@@ -212,6 +212,13 @@ impl WriteSlots {
         })
     }
 
+    /// A replica that has refused the write because it is incomplete.
+    pub(super) fn find_last_resort(&self) -> Option<usize> {
+        self.slots.iter().position(|slot| {
+            slot.state == SlotState::Unsent && slot.is_incomplete && slot.is_serving_replica()
+        })
+    }
+
     /// N, without the new replicas of a partition that moves.
     pub(super) fn count_replicas(&self) -> usize {
         self.slots.iter().filter(|slot| slot.is_serving).count()

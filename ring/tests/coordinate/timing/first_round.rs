@@ -96,6 +96,21 @@ fn mutation_waits_for_any_replica_if_all_are_silent() {
 }
 
 #[test]
+fn refused_mutation_goes_to_no_silent_replica() {
+    let refusal = |error| ReplicaResponse::Refused(error);
+    let mut run = Run::start_write(WriteKind::Mutation, true);
+    assert_eq!(run.respond(1, refusal(ReplicaError::Incomplete)), ["Mutation 1", "read 2"]);
+    assert_eq!(run.tick(), ["read 3"]);
+    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Mutation 3"]);
+    assert!(run.respond(3, refusal(ReplicaError::Incomplete)).is_empty());
+    assert_eq!(run.tick(), ["Mutation 1"]);
+    assert_eq!(run.respond(1, refusal(ReplicaError::Changed)), ["Refused(Changed)"]);
+
+    let mut run = Run::start_write(WriteKind::Mutation, true);
+    assert_eq!(run.respond(1, refusal(ReplicaError::DiskFull)), ["Mutation 1", "read 2"]);
+}
+
+#[test]
 fn mutation_whose_probes_fail_is_not_in_doubt() {
     let mut run = Run::start_write(WriteKind::Mutation, false);
     assert_eq!(run.fail(1), ["read 1", "read 2"]);
