@@ -62,7 +62,8 @@ pub struct Member {
     /// Version of the topology by which the node coordinates requests; 0 before it knows one.
     pub topology: u64,
     /// The latest stage of the topology, by the version that began it, for which the node has
-    /// deleted its leftovers or, if it leaves, delivered its hints.
+    /// deleted its leftovers or, while settling, stored the stage and, if it leaves, delivered its
+    /// hints.
     pub cleaned: u64,
 }
 

@@ -128,7 +128,8 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
             confirm::require_flag(loss, "--yes", args.yes)
         }
         Command::Cluster(cluster_change::ClusterCommand::Finish { force }) => {
-            let loss = "this gives up the writes that only the leaving nodes have";
+            let loss = "this gives up the writes that only the leaving nodes have, and an old \
+                        replica that is cut off can return outdated values";
             confirm::require_flag(loss, "--force", *force)
         }
         Command::Region(region::RegionAction::Remove { name, yes }) => {

@@ -62,6 +62,25 @@ impl Topology {
                 && self.is_filled(node, subpartition)
     }
 
+    /// Whether the change under way replaces a replica of a partition that `node` has served.
+    pub fn has_served_moving_partition(&self, node: NodeId, replication: Replication) -> bool {
+        let Some((_, table)) = self.old_and_new_tables() else { return false };
+        table.subpartitions().any(|subpartition| {
+            let (old, new) = self.list_old_and_new_replicas(subpartition, replication);
+            old.contains(&node) && old.iter().any(|replica| !new.contains(replica))
+        })
+    }
+
+    fn list_old_and_new_replicas(
+        &self,
+        subpartition: Subpartition,
+        replication: Replication,
+    ) -> (Vec<NodeId>, Vec<NodeId>) {
+        let serving = self.serving_replicas(subpartition, replication);
+        let other = self.other_replicas(subpartition, replication);
+        if self.is_settling() { (other, serving) } else { (serving, other) }
+    }
+
     /// The replica that takes the place of `node`, if the change under way takes the partition from
     /// it. Distinct nodes have distinct successors, unless the partition gets fewer replicas.
     pub fn find_successor(
@@ -71,11 +90,7 @@ impl Topology {
         replication: Replication,
     ) -> Option<NodeId> {
         self.change()?;
-        let mut old = self.serving_replicas(subpartition, replication);
-        let mut new = self.other_replicas(subpartition, replication);
-        if self.is_settling() {
-            std::mem::swap(&mut old, &mut new);
-        }
+        let (old, new) = self.list_old_and_new_replicas(subpartition, replication);
         let at = old.iter().filter(|id| !new.contains(id)).position(|id| *id == node)?;
         new.iter().filter(|id| !old.contains(id)).nth(at).or(new.first()).copied()
     }

@@ -124,6 +124,8 @@ fn copy_is_needed_from_its_transfer_until_its_successor_alone_serves() {
         );
         assert_eq!(stage.find_successor(NodeId(2), Subpartition::default(), define_n(1)), None);
         assert!(stage.is_leaving(NodeId(1)));
+        let has_served = |node| stage.has_served_moving_partition(NodeId(node), define_n(1));
+        assert_eq!([1, 2].map(has_served), [true, false]);
     }
     let last = settling.apply(&Command::Finish { epoch: Epoch(2) }).unwrap();
     assert_eq!(needed(&last), [false, true]);

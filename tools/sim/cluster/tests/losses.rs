@@ -2,12 +2,13 @@
 //! write.
 
 use std::path::Path;
+use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{AdminRequest, ClusterRequest, GetReply, MutateReply, PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, Expiry};
+use coronet_ring::{Epoch, Expiry, NodeId};
 use coronet_sim::Faults;
 
 use crate::script::{START_TIME, Script, build_keys, bury_value, put_scattered_keys};
@@ -223,6 +224,39 @@ fn node_on_a_recent_checkpoint_answers_no_read_before_it_is_rebuilt() {
     assert!(script.has_value(b"key"));
 }
 
+fn drain_node(script: &Script, old: NodeId) {
+    let table = script.fetch_topology(1).table().clone();
+    let mut nodes = table.nodes().to_vec();
+    nodes.iter_mut().for_each(|node| node.weight = u32::from(node.id != old));
+    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).unwrap();
+    let mut command = Vec::new();
+    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut command);
+    script.operate(1, &Request::Cluster(ClusterRequest::Change(&command)));
+}
+
+#[test]
+fn change_waits_for_an_old_replica_that_may_still_serve_reads() {
+    let mut script = Script::start_world("N=1", 3600);
+    drain_node(&script, script.find_node(0));
+    while script.fetch_topology(0).change().is_none() {
+        script.world.run_for(Duration::from_millis(10));
+    }
+    script.world.run_for(Duration::from_millis(300));
+    assert!(script.fetch_topology(0).target().is_some());
+    let path_contains = Some("cluster".to_owned());
+    let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
+    script.world.hosts[0].env.disk().set_faults(faults);
+    script.settle();
+
+    script.cut_off(0);
+    script.while_stopped(&[0], |world| world.hosts[0].env.disk().set_faults(Faults::none()));
+    script.settle();
+    assert!(script.fetch_topology(0).target().is_some());
+    assert!(script.fetch_topology(1).is_settling());
+    script.heal();
+    assert!(script.fetch_topology(1).change().is_none());
+}
+
 #[test]
 fn write_of_an_old_replica_that_has_forgotten_the_move_reaches_its_successor() {
     let mut script = Script::start_with("N=1");
@@ -234,12 +268,7 @@ fn write_of_an_old_replica_that_has_forgotten_the_move_reaches_its_successor() {
     let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
     script.world.hosts[0].env.disk().set_faults(faults);
 
-    let mut nodes = table.nodes().to_vec();
-    nodes.iter_mut().for_each(|node| node.weight = u32::from(node.id != old));
-    let target = table.rebalance(Epoch(table.epoch().0 + 1), nodes).unwrap();
-    let mut command = Vec::new();
-    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut command);
-    script.operate(1, &Request::Cluster(ClusterRequest::Change(&command)));
+    drain_node(&script, old);
     script.settle();
 
     script.cut_off(0);

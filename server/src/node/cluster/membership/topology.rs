@@ -62,8 +62,8 @@ impl<E: NodeEnv> Membership<E> {
         self.topology.propose_command(command, &self.members)
     }
 
-    /// Ends the second stage of a change once every reachable node reads from the new replicas,
-    /// and no cleanup is pending.
+    /// Ends the second stage of a change once the old replicas and all reachable nodes read from
+    /// the new replicas, and no cleanup is pending.
     pub fn finish_change(&mut self, links: &PeerLinks) {
         let Some(topology) = self.members.topology() else { return };
         let has_cleanup = self.members.gossip().has_members_in_cleanup();
@@ -71,11 +71,27 @@ impl<E: NodeEnv> Membership<E> {
             && !has_cleanup
             && self.topology.is_leader()
             && self.members.is_placement_known(links, self.env.now())
+            && !self.has_uninformed_replica(topology)
         {
             let epoch = topology.table().epoch();
             // The leader repeats the proposal until the topology shows its effect.
             let _ = self.propose_command(&Command::Finish { epoch });
         }
+    }
+
+    /// Whether an old replica, if it is cut off, may go on serving reads from the old set.
+    fn has_uninformed_replica(&self, topology: &Topology) -> bool {
+        let mut keyspaces = self.members.list_keyspace_replicas();
+        keyspaces.sort_by_key(|it| topology.other_n(*it));
+        keyspaces.dedup_by_key(|it| topology.other_n(*it));
+        // Nodes of release 4d45d51d do not report that they have stored the stage.
+        let has_reports = topology.cluster_version() > ClusterVersion::FIRST;
+        self.members.iter().any(|member| {
+            let stage = if has_reports { member.cleaned } else { member.topology };
+            stage < topology.placed_since()
+                && !topology.is_lost(member.id)
+                && keyspaces.iter().any(|it| topology.has_served_moving_partition(member.id, *it))
+        })
     }
 
     /// The leader marks nodes as stale; each proposes its own return. `cycle` is that of this

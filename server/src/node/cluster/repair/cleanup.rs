@@ -3,6 +3,7 @@
 //! | stage of the topology | the cleanup | what waits for it |
 //! |---|---|---|
 //! | filling | deletes at once | this node's transfers |
+//! | settling | waits until the stage is stored | the end of the change, for an old replica |
 //! | settling | of a leaving node waits until its hints are delivered | the end of the change |
 //! | settling, N changes | of a node that stays waits until it is rebuilt | the end of the change |
 //! | no change | deletes after 10 s | nothing |
@@ -27,6 +28,8 @@ const DELETION_DELAY: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Phase {
+    /// The save with this number will record that the change is settling.
+    StoringStage(u64),
     /// Holds the data cores that have not finished.
     Running(BTreeSet<CoreId>),
     /// The save with this number will record the end.
@@ -68,6 +71,14 @@ impl Cleanup {
         let Some(topology) = membership.members().topology() else { return };
         if topology.placed_since() > self.stage {
             self.begin_stage(topology, now);
+            if topology.is_settling() {
+                self.phase = Phase::StoringStage(membership.request_save());
+            }
+        } else if let Phase::StoringStage(save) = self.phase
+            && membership.saves().last_durable() >= save
+        {
+            let cores = if topology.is_cleanup_required(self.me) { self.cores } else { 0 };
+            self.phase = Phase::Running((0..cores).map(CoreId).collect());
         }
         let stage = self.stage;
         match &self.phase {
@@ -81,10 +92,10 @@ impl Cleanup {
             Phase::Saving(save) if membership.saves().last_durable() >= *save => {
                 self.phase = Phase::Done
             }
-            Phase::Saving(_) if now >= self.next_attempt => {
+            Phase::StoringStage(_) | Phase::Saving(_) if now >= self.next_attempt => {
                 membership.request_save();
             }
-            Phase::Running(_) | Phase::Saving(_) | Phase::Done => return,
+            Phase::StoringStage(_) | Phase::Running(_) | Phase::Saving(_) | Phase::Done => return,
         }
         self.next_attempt = now.after(RETRY_INTERVAL);
     }
