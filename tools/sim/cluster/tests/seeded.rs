@@ -39,7 +39,7 @@ const FIRST_SEEDS: &[(Bug, u64)] = &[
     (Bug::HintsLostAtStart, 15),
     (Bug::LeafNotCompared, 37),
     (Bug::RepairOneWay, 125),
-    (Bug::RemainingReplicasCopyNothing, 5),
+    (Bug::RemainingReplicasCopyNothing, 7),
     (Bug::AbsentNodeIgnored, 7),
     (Bug::GarbageNotFetched, 33),
     (Bug::AckBeforeSync, 5),
