@@ -75,6 +75,8 @@ pub(super) struct WalState<F> {
     pub full_groups: VecDeque<CommitGroup>,
     /// Bytes of groups that are not written yet.
     pub pending_bytes: usize,
+    /// The pending bytes for which the writer has taken a spare segment.
+    pub placed_bytes: usize,
     pub buffers: Vec<AlignedBuf>,
     pub active_segment: Option<ActiveExtent<F>>,
     /// Bytes left in the active segment.
@@ -139,6 +141,7 @@ impl<E: Env> WalInner<E> {
             open_group: None,
             full_groups: VecDeque::new(),
             pending_bytes: 0,
+            placed_bytes: 0,
             buffers: Vec::new(),
             active_segment: None,
             active_room: 0,
@@ -259,7 +262,7 @@ impl<E: Env> WalInner<E> {
         let padding = 2 * PAGE_BYTES * (state.full_groups.len() + 2);
         let need = (state.pending_bytes + bytes + padding) as u64;
         let spare = state.spare_segments.iter().map(|segment| segment.len).max().unwrap_or(0);
-        let available = spare.max(state.active_room);
+        let available = (spare + state.placed_bytes as u64).max(state.active_room);
         // A batch larger than a segment gets a segment of its own, created when it is written. A
         // full disk has no space for that.
         let segment_bytes = (BATCH_HEADER_BYTES + bytes).next_multiple_of(PAGE_BYTES) + PAGE_BYTES;
@@ -302,6 +305,7 @@ impl<E: Env> WalInner<E> {
     pub fn release_pending(&self, bytes: usize) {
         let mut state = self.state.borrow_mut();
         state.pending_bytes = state.pending_bytes.saturating_sub(bytes);
+        state.placed_bytes = 0;
     }
 
     pub fn request_sync(&self, seq: Seq) {

@@ -119,7 +119,7 @@ impl<E: Env> Writer<E> {
     ) -> Result<WrittenExtent<E::File>> {
         let inner = self.inner.clone();
         let len = buf.padded_len() as u64;
-        let active = self.ensure_segment_room(len).await?;
+        let active = self.ensure_segment_room(&buf).await?;
         let synced_to = inner.sync.synced_bytes(active.header.generation);
         let header = BatchHeader {
             len: (buf.len() - BATCH_HEADER_BYTES) as u32,
@@ -154,8 +154,12 @@ impl<E: Env> Writer<E> {
         })
     }
 
-    /// The active segment, replaced if it has no room for `len` bytes.
-    async fn ensure_segment_room(&mut self, len: u64) -> Result<&mut ActiveSegment<E::File>> {
+    /// The active segment, replaced if it has no room for the batch.
+    async fn ensure_segment_room(
+        &mut self,
+        batch: &AlignedBuf,
+    ) -> Result<&mut ActiveSegment<E::File>> {
+        let len = batch.padded_len() as u64;
         if self.active.as_ref().is_some_and(|active| !active.has_room(len)) {
             // A segment gets a successor only when it is durable as a whole: replay relies on this
             // to distinguish a torn tail from damage.
@@ -165,6 +169,7 @@ impl<E: Env> Writer<E> {
             Some(active) if active.has_room(len) => active,
             full => {
                 let spare = self.wait_spare(len + PAGE_BYTES as u64).await?;
+                self.inner.state.borrow_mut().placed_bytes = batch.len() - BATCH_HEADER_BYTES;
                 self.rotate_segment(full, spare).await?
             }
         };

@@ -308,6 +308,24 @@ fn batch_larger_than_a_wal_segment_is_committed_and_replayed() {
 }
 
 #[test]
+fn write_is_accepted_while_a_large_batch_takes_a_spare_segment() {
+    let sim = Sim::new(14);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, Options::tiny()).await;
+        env.sleep(Duration::from_secs(1)).await;
+        let mut batch = WriteBatch::new();
+        (0..3).for_each(|n| batch.put(&make_key(n), &make_value(n, 16_000)));
+        let large = engine.write(&batch, SyncMode::Durable).unwrap();
+        env.sleep(Duration::from_micros(1)).await;
+        batch.clear();
+        batch.put(b"next", &make_value(3, 4_000));
+        engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
+        large.await.unwrap();
+    });
+}
+
+#[test]
 fn writes_under_backpressure_are_delayed_and_never_lost() {
     let sim = Sim::new(14);
     let env = sim.node_env("a");
