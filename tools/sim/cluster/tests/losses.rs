@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{AdminRequest, ClusterRequest, GetReply, MutateReply, PutBody, Request};
-use coronet_net::{Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
+use coronet_net::{Mutation, Op, Quorum, QuorumMode, RequestFlags, RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, Expiry, NodeId};
 use coronet_sim::Faults;
@@ -224,6 +224,12 @@ fn node_on_a_recent_checkpoint_answers_no_read_before_it_is_rebuilt() {
     assert!(script.has_value(b"key"));
 }
 
+fn find_own_key(script: &Script, node: NodeId) -> [u8; 1] {
+    let table = script.fetch_topology(1).table().clone();
+    let is_own = |key: &[u8; 1]| table.preference_list(table.locate_key(key), 1) == [node];
+    (0..=u8::MAX).map(|key| [key]).find(is_own).unwrap()
+}
+
 fn drain_node(script: &Script, old: NodeId) {
     let table = script.fetch_topology(1).table().clone();
     let mut nodes = table.nodes().to_vec();
@@ -232,6 +238,27 @@ fn drain_node(script: &Script, old: NodeId) {
     let mut command = Vec::new();
     Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut command);
     script.operate(1, &Request::Cluster(ClusterRequest::Change(&command)));
+}
+
+#[test]
+fn monotonic_read_of_an_only_replica_needs_its_successor() {
+    let mut script = Script::start_with("N=1");
+    let old = script.find_node(0);
+    let key = &find_own_key(&script, old);
+    script.put(0, key, None);
+    drain_node(&script, old);
+    while script.fetch_topology(0).change().is_none() {
+        script.world.run_for(Duration::from_millis(10));
+    }
+    script.world.run_for(Duration::from_millis(100));
+    script.cut_off(0);
+    for monotonic in [false, true] {
+        let mut header = RequestHeader::new(Op::Get, 0);
+        header.consistency.mode = Some(QuorumMode::Strict);
+        header.consistency.monotonic = monotonic;
+        let status = script.call(0, &Request::Get { key }, &header).header.status;
+        assert_eq!(status == Status::Ok, !monotonic, "{status:?}");
+    }
 }
 
 #[test]
@@ -261,9 +288,7 @@ fn change_waits_for_an_old_replica_that_may_still_serve_reads() {
 fn write_of_an_old_replica_that_has_forgotten_the_move_reaches_its_successor() {
     let mut script = Script::start_with("N=1");
     let old = script.find_node(0);
-    let table = script.fetch_topology(1).table().clone();
-    let is_moved = |key: &[u8; 1]| table.preference_list(table.locate_key(key), 1) == [old];
-    let key = (0..=u8::MAX).map(|key| [key]).find(is_moved).unwrap();
+    let key = find_own_key(&script, old);
     let path_contains = Some("cluster".to_owned());
     let faults = Faults { write_error: 1_000_000, path_contains, ..Faults::none() };
     script.world.hosts[0].env.disk().set_faults(faults);

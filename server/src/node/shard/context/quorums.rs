@@ -149,7 +149,8 @@ impl<E: NodeEnv> Context<E> {
         let is_complete = request.mode == QuorumMode::Strict || nodes.iter().all(|peer| peer.alive);
         let is_enough =
             request.quorum.count_awaited(nodes.len(), nodes.len()) == Some(1) && is_complete;
-        match is_enough && (!request.monotonic || nodes.len() == 1) {
+        match is_enough && (!request.monotonic || (nodes.len() == 1 && replicas.moving.is_empty()))
+        {
             true => ReadPath::Alone,
             false => ReadPath::First,
         }
