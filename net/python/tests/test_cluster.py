@@ -68,6 +68,13 @@ class FailoverTest(ScriptedTest):
             await client.put(KEY, "v")
             self.assertEqual(self.take_receivers(), [0, 1, 2], code)
 
+    async def test_refusal_is_not_final_if_the_others_have_only_lost_a_connection(self) -> None:
+        script = follow_script(Received.disconnect, Received.disconnect)
+        nodes = await self.start_cluster(3, script)
+        nodes[2].handle = refuse_with(ErrorCode.NOT_ENOUGH_REPLICAS)
+        response = await (await self.connect(*nodes)).put(KEY, "v")
+        self.assertIn(int(response.info.node, 16), (0, 1))
+
     async def test_request_refused_by_all_nodes_fails_after_the_retries(self) -> None:
         nodes = await self.start_cluster(3, refuse_with(ErrorCode.NOT_ENOUGH_REPLICAS))
         client = await self.connect(*nodes)

@@ -210,7 +210,7 @@ impl ClientInner {
             let mut retry = if is_late { RetryDecision::After(Duration::ZERO) } else { retry };
             call.in_doubt |= error.possibly_applied() && !is_late;
             if retry == RetryDecision::NodeFailed {
-                node.back_off();
+                node.back_off(&error);
                 self.cluster.refresh_if_stale(&view, None, true);
             }
             if retry == RetryDecision::NodeRefused && can_fail_over && retries_left > 0 {

@@ -107,10 +107,13 @@ impl ClusterView {
         self.members.values().filter(|member| !member.is_alive).map(|member| &member.node)
     }
 
-    /// Whether the last of the nodes that `refused` is a suspect, and a live node may still serve.
+    /// Whether a live node may still serve: the last of the nodes that `refused` is a suspect, or
+    /// the live one has only lost a connection.
     pub fn can_overrule(&self, refused: &[NodeId]) -> bool {
-        self.suspects().any(|node| refused.last() == Some(&node.id))
-            && self.members.iter().any(|(id, member)| member.is_alive && !refused.contains(id))
+        let is_suspect = self.suspects().any(|node| refused.last() == Some(&node.id));
+        self.members.iter().any(|(id, member)| {
+            member.is_alive && !refused.contains(id) && (is_suspect || member.node.can_reconnect())
+        })
     }
 
     /// Whether a reachable node remains that is not among those `tried`.
@@ -396,7 +399,7 @@ mod tests {
         let target = Target::Partition(PartitionId(0));
         let replicas = view.topology.as_ref().unwrap().preference_list(Subpartition::default());
         let first = view.choose_node(target, &[]);
-        first.back_off();
+        first.back_off(&ClientError::Timeout { possibly_applied: false });
         let second = view.choose_node(target, &[]);
         assert!(second.id != first.id);
         assert!(replicas.contains(&second.id));

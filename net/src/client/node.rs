@@ -53,6 +53,7 @@ pub(super) struct Node {
     layout: Mutex<Option<Arc<Layout>>>,
     links: Mutex<BTreeMap<CoreId, Arc<LinkSlot>>>,
     backoff_until: Mutex<Option<Instant>>,
+    has_lost_connection: AtomicBool,
     pub probe: Mutex<Probe>,
 }
 
@@ -67,6 +68,7 @@ impl Node {
             layout: Mutex::default(),
             links: Mutex::default(),
             backoff_until: Mutex::default(),
+            has_lost_connection: AtomicBool::default(),
             probe: Mutex::default(),
         }
     }
@@ -89,6 +91,7 @@ impl Node {
             layout: Mutex::new(Some(Arc::clone(&layout))),
             links: Mutex::new(BTreeMap::from([(core, Arc::new(slot))])),
             backoff_until: Mutex::default(),
+            has_lost_connection: AtomicBool::default(),
             probe: Mutex::default(),
         };
         Ok((node, layout))
@@ -100,13 +103,20 @@ impl Node {
     }
 
     /// Makes requests prefer other nodes for [`NODE_FAILURE_BACKOFF`].
-    pub fn back_off(&self) {
+    pub fn back_off(&self, cause: &ClientError) {
+        let is_lost = matches!(cause, ClientError::ConnectionLost { .. });
+        self.has_lost_connection.store(is_lost, Ordering::Relaxed);
         *lock(&self.backoff_until) = Some(Instant::now() + NODE_FAILURE_BACKOFF);
     }
 
     /// Whether the node failed within the last [`NODE_FAILURE_BACKOFF`].
     pub fn is_backed_off(&self) -> bool {
         lock(&self.backoff_until).is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Whether the last failure was a broken connection, so that a new one may work.
+    pub fn can_reconnect(&self) -> bool {
+        self.has_lost_connection.load(Ordering::Relaxed)
     }
 
     pub fn is_connected(&self) -> bool {

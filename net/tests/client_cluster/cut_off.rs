@@ -68,6 +68,18 @@ async fn refusal_of_a_cut_off_node_is_not_final_while_the_others_are_busy() {
 }
 
 #[tokio::test]
+async fn refusal_is_not_final_if_the_others_have_only_lost_a_connection() {
+    let requests = AtomicUsize::new(0);
+    let act = move |at, _: &_| match requests.fetch_add(1, Ordering::SeqCst) {
+        _ if at == 2 => REFUSE,
+        0 | 1 => Action::Disconnect,
+        _ => Action::Serve,
+    };
+    let cluster = Cluster::start(3, act).await;
+    connect_to_node_0(&cluster).await.put(&find_key_on(&[0, 1], 3), b"v").await.unwrap();
+}
+
+#[tokio::test]
 async fn refusal_is_final_if_the_others_are_down() {
     let cluster = Cluster::start(3, refuse_at_node_0).await;
     cut_off_node_0(&cluster, 1);

@@ -50,11 +50,14 @@ class Router:
         self.probes: defaultdict[str, Probe] = defaultdict(Probe)
         self._is_alive: dict[str, bool] = {}
         self._backoff_until: dict[str, float] = {}
+        # The members whose last failure was a broken connection, so that a new one may work.
+        self._disconnected: set[str] = set()
 
     def set_topology(self, topology: Topology) -> None:
         self.topology = topology
         self._is_alive = {member.id: member.is_alive for member in topology.members}
         self._backoff_until = {node: self._backoff_until.get(node, 0) for node in self._is_alive}
+        self._disconnected.intersection_update(self._is_alive)
         self.suspects = [member.id for member in topology.members if not member.is_alive]
 
     def is_of_minority(self) -> bool:
@@ -66,11 +69,15 @@ class Router:
         return self.topology is None or _rank_topology(self.topology) < _rank_topology(topology)
 
     def can_overrule(self, refused: Sequence[str]) -> bool:
-        """The last of the nodes that `refused` is a suspect, and a live node may still serve."""
-        others = (is_alive for node, is_alive in self._is_alive.items() if node not in refused)
-        return refused[-1] in self.suspects and any(others)
+        """A live node may serve: it only lost a connection, or the last refusal is a suspect's."""
+        others = {node for node, is_alive in self._is_alive.items() if is_alive} - set(refused)
+        return bool(others if refused[-1] in self.suspects else others & self._disconnected)
 
-    def record_failure(self, node: str, now: float) -> None:
+    def record_failure(self, node: str, now: float, *, has_lost_connection: bool = False) -> None:
+        if has_lost_connection:
+            self._disconnected.add(node)
+        else:
+            self._disconnected.discard(node)
         self._backoff_until[node] = now + _NODE_FAILURE_BACKOFF
 
     def is_usable(self, node: str, now: float) -> bool:

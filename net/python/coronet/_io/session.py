@@ -11,7 +11,7 @@ from .._core.clock import ServerClock
 from .._core.frame import Reply
 from .._core.routing import find_core
 from .._core.settings import ClientSettings
-from ..errors import ClientClosedError, CoronetError
+from ..errors import ClientClosedError, ConnectionLostError, CoronetError
 from .cluster import Cluster, connect_cluster
 from .node import Node
 
@@ -82,7 +82,8 @@ class Session:
             except CoronetError as error:
                 failure = call.record_failure(error)
                 if failure is Failure.NODE_FAILED:
-                    router.record_failure(node.id, monotonic())
+                    is_lost = isinstance(error, ConnectionLostError)
+                    router.record_failure(node.id, monotonic(), has_lost_connection=is_lost)
                     cluster.refresh_if_stale(None, is_outdated=True)
                 elif failure is Failure.NODE_REFUSED and can_fail_over and call.has_retries():
                     refused.append(node.id)
