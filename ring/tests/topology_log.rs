@@ -374,3 +374,38 @@ fn voter_with_a_replaced_disk_completes_a_majority() {
         world.heal_cluster();
     }
 }
+
+#[test]
+fn removal_waits_until_the_other_voters_are_a_majority() {
+    fn propose(world: &mut World, id: NodeId, build: impl Fn(&Topology) -> Command) {
+        let node = world.nodes.get_mut(&id).unwrap();
+        let log = node.log.as_mut().unwrap();
+        let known = log.topology().unwrap().clone();
+        node.outputs.extend(log.propose(&build(&known), &known));
+    }
+    fn take_out(known: &Topology, id: NodeId, lost: BTreeSet<NodeId>) -> Command {
+        let nodes = known.table().nodes().iter().filter(|node| node.id != id).cloned().collect();
+        let target = known.table().rebalance(Epoch(known.table().epoch().0 + 1), nodes).unwrap();
+        Command::Begin { target, lost, counts: [].into() }
+    }
+    let mut world = DEFAULT_SEEDS.map(World::new).find(|world| world.nodes.len() == 3).unwrap();
+    (0..400).for_each(|_| world.run_faultless_round());
+    let mut ids: Vec<NodeId> = world.nodes.keys().copied().collect();
+    ids.sort_by_key(|id| world.nodes[id].log.as_ref().unwrap().is_leader());
+    let leader = ids[2];
+    // A canceled departure leaves three members with one voter.
+    propose(&mut world, leader, |known| take_out(known, ids[0], [].into()));
+    (0..100).for_each(|_| world.run_faultless_round());
+    propose(&mut world, leader, |it| Command::Cancel { epoch: it.target().unwrap().epoch() });
+    propose(&mut world, leader, |it| Command::Finish { epoch: it.table().epoch() });
+    assert_eq!(world.nodes[&leader].log.as_ref().unwrap().voters(), [leader]);
+    let has_begun = (0..200).any(|_| {
+        propose(&mut world, leader, |known| take_out(known, leader, [leader].into()));
+        world.run_faultless_round();
+        world.find_newest_topology().is_lost(leader)
+    });
+    assert!(has_begun);
+    world.nodes.remove(&leader);
+    world.lost.insert(leader);
+    world.heal_cluster();
+}

@@ -290,6 +290,9 @@ impl TopologyLog {
         if matches!(command, Command::Finish { .. }) && !self.has_only_lasting_voters() {
             return;
         }
+        if matches!(command, Command::Begin { lost, .. } if self.needs_voters_to_lose(lost)) {
+            return;
+        }
         self.append_entry(bytes);
     }
 

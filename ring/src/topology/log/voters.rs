@@ -49,6 +49,18 @@ impl TopologyLog {
         voters.is_empty() || reachable.count() > voters.len() / 2
     }
 
+    /// Whether the voters are fewer than the cluster should have, as after a canceled departure,
+    /// and would have no majority without `lost`. Those nodes may be shut down at once.
+    pub(super) fn needs_voters_to_lose(&self, lost: &BTreeSet<NodeId>) -> bool {
+        let members = self.topology().map_or(0, |known| known.lasting_nodes().count());
+        let config = self.raft.config();
+        [&config.voters, &config.new_voters].into_iter().any(|voters| {
+            let lost_votes = lost.iter().filter(|node| voters.contains(&to_raft_id(**node)));
+            (1..choose_voter_count(members)).contains(&voters.len())
+                && lost_votes.count() * 2 >= voters.len()
+        })
+    }
+
     fn is_up_to_date(&self, node: NodeId) -> bool {
         self.raft.follower_match_index(to_raft_id(node)) == Some(self.last_index())
     }
