@@ -109,7 +109,11 @@ fn run_as_program() -> ExitCode {
 
 #[test]
 fn programs_of_each_release_run() {
-    RELEASES.iter().for_each(Release::run_programs);
+    std::thread::scope(|threads| {
+        for release in RELEASES {
+            threads.spawn(|| release.run_programs());
+        }
+    });
 }
 
 #[test]
