@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | 1 | apply request | the client's first attempt, microseconds since the Unix epoch u64 |
 //! | 2 | apply request | none: even an incomplete replica applies the write |
+//! | 3 | merge or read request | hash of a head u64, see [`Record`](super::record::Record) |
 //! | 128 | apply request | expiry of the value, milliseconds since the Unix epoch u64 |
 //! | 129 | apply request | none: refuse the write if the context does not cover all earlier ones |
 //! | 130 | apply request | u8, 1 for a retry: the value is a mutation |

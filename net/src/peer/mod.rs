@@ -27,6 +27,7 @@ pub mod frame;
 pub mod handshake;
 mod kinds;
 pub mod message;
+pub mod record;
 mod request;
 mod response;
 

@@ -85,9 +85,9 @@ pub fn merge_all<'a>(
     Ok(merged)
 }
 
-/// Whether `theirs` is one new write that knows all of `ours`, so that [`merge_objects`] would only
-/// encode it again. Most merges are of this kind.
-fn is_replaced_by(ours: &ObjectRef<'_>, theirs: &ObjectRef<'_>) -> bool {
+/// Whether `theirs` is one new write that knows all of `ours`, so that a merge would only encode it
+/// again. Most merges are of this kind.
+pub fn is_replaced_by(ours: &ObjectRef<'_>, theirs: &ObjectRef<'_>) -> bool {
     let (1, Some(new)) = (theirs.len(), theirs.siblings().next()) else { return false };
     let mut their_entries = theirs.vector_entries();
     let is_covered = ours.vector_entries().all(|own| {
@@ -197,6 +197,11 @@ mod tests {
                 let last_dot = Dot::new(Actor(to as u64 + 1), step);
                 apply(copies[to].as_deref(), &change, last_dot, Hlc::from_micros(step), &mut next)
                     .unwrap();
+                // The fast path relies on this: a write covers the copy that it was applied to.
+                let mut merged = Vec::new();
+                let new = ObjectRef::decode(&next).unwrap();
+                merge_objects(&ours.unwrap_or_default(), &new, &mut merged).unwrap();
+                assert!(merged == next || new.len() > 1, "step {step}");
             }
             copies[to] = Some(next);
         }

@@ -40,7 +40,7 @@ pub type Micros = u64;
 
 /// How long a coordinator waits for late responses after its reply. Until then it holds the
 /// request's objects, so a stuck replica would otherwise pin them until the deadline.
-const LATE_RESPONSE_TIMEOUT: Micros = 2_000_000;
+pub const LATE_RESPONSE_TIMEOUT: Micros = 2_000_000;
 
 /// Life cycle of a read or write coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -149,15 +149,27 @@ pub fn encode_noted_reply(
     key_hash: u64,
     secret: u64,
 ) -> Result<Vec<u8>, ContextError> {
-    let Some(note) = note else { return applied.encode_reply(key_hash, secret) };
     let mut bytes = Vec::with_capacity(NOTE_BYTES + USUAL_CONTEXT_BYTES);
-    note.write(&mut bytes);
-    applied.write_reply(key_hash, secret, &mut bytes)?;
+    write_noted_reply(note, applied, key_hash, secret, &mut bytes)?;
     Ok(bytes)
 }
 
+/// Appends the result of [`encode_noted_reply`].
+#[inline]
+pub fn write_noted_reply(
+    note: Option<Note<'_>>,
+    applied: &AppliedChange,
+    key_hash: u64,
+    secret: u64,
+    into: &mut Vec<u8>,
+) -> Result<(), ContextError> {
+    note.iter().for_each(|note| note.write(into));
+    applied.write_reply(key_hash, secret, into)
+}
+
 /// What the client gets of an applied write.
-pub(super) fn strip_note(reply: &[u8]) -> &[u8] {
+#[inline]
+pub fn strip_note(reply: &[u8]) -> &[u8] {
     &reply[Note::decode(reply).map_or(0, |note| NOTE_BYTES + note.first_step.removal.len())..]
 }
 

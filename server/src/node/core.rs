@@ -108,8 +108,14 @@ impl<E: NodeEnv> NodeCore<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
+            (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
+                self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
+            }
             (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary)))
-                if !matches!(message, SecondaryMessage::Time(_)) =>
+                if !matches!(
+                    message,
+                    SecondaryMessage::Time(_) | SecondaryMessage::FromControl(_)
+                ) =>
             {
                 secondary.on_message(message);
             }

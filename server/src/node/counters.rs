@@ -215,4 +215,8 @@ pub struct CoordinationCounters {
     pub requests_running: u64,
     pub rpcs_in_flight: u64,
     pub late_responses: u64,
+    /// Requests that have started on the fast path.
+    pub fast_requests: u64,
+    /// Requests that have left the fast path for a general coordinator.
+    pub promoted_requests: u64,
 }

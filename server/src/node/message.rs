@@ -1,8 +1,13 @@
 //! Messages between the cores of one node: plain data, below all code that handles it.
 
+mod batch;
 mod ingestion;
 mod secondary;
 
+pub use batch::{
+    Arena, BatchedAnswer, ControlBatch, DataBatch, FastGet, FastOperation, FastPut, FastRequest,
+    InboundRecord, MAX_RECORD_BYTES, Ticket,
+};
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{ClusterTime, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
 

@@ -11,7 +11,7 @@ use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::preface::is_report;
 use futures_util::lock::Mutex;
 
-use super::message::Operation;
+use super::message::{Operation, SecondaryMessage};
 use super::{ControlMessage, CoreId, CoreMessage, NodeEnv};
 
 /// Smaller values are not counted: they cost about as much as the state of their request, and the
@@ -39,10 +39,21 @@ impl CoreMessage {
                 Operation::Get { own_copy: Some(Some(value)), .. } => value,
                 _ => return 0,
             },
+            CoreMessage::Secondary(SecondaryMessage::FromData(batch)) => {
+                return batch.transit_bytes;
+            }
+            CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
+                return batch.transit_bytes;
+            }
             _ => return 0,
         };
-        if value.len() < MIN_COUNTED_BYTES { 0 } else { value.len() }
+        count_value(Some(value))
     }
+}
+
+#[inline]
+pub(super) fn count_value(value: Option<&[u8]>) -> usize {
+    value.map(<[u8]>::len).filter(|bytes| *bytes >= MIN_COUNTED_BYTES).unwrap_or(0)
 }
 
 /// The stored object that a replica has read or reported.

@@ -187,5 +187,27 @@ crate::named_enum! {
         FilterDeniesPrefix = "filter-denies-prefix",
         /// A compaction retains the older of two versions.
         CompactionKeepsOlder = "compaction-keeps-older",
+        /// A replica stores a record unchanged, although its copy is not the record's base.
+        BaseNotCompared = "base-not-compared",
+        /// A replica acknowledges a record before its commit.
+        RecordAnsweredEarly = "record-answered-early",
+        /// A replica stores a record while its key is locked.
+        RecordIgnoresKeyLock = "record-ignores-key-lock",
+        /// A replica takes the record of a coordinator whose topology is outdated.
+        RecordPassesFence = "record-passes-fence",
+        /// A write leaves the fast path with its reply, so a silent replica gets no hint.
+        RecordEndsWithReply = "record-ends-with-reply",
+        /// The answer to a request that has left the fast path counts for another one.
+        LateAnswerCountsForNext = "late-answer-counts-for-next",
+        /// The fast path counts an acknowledgment before the report that precedes it.
+        AnswerOvertakesReport = "answer-overtakes-report",
+        /// A message of a data core overtakes its open batch.
+        MessageOvertakesBatch = "message-overtakes-batch",
+        /// The fast path leaves out the new replicas of a partition that moves.
+        FastWriteIgnoresMove = "fast-write-ignores-move",
+        /// A replica confirms any head.
+        HeadAlwaysMatches = "head-always-matches",
+        /// A replica that has lost data answers the reads of the fast path.
+        IncompleteReplicaCompares = "incomplete-replica-compares",
     }
 }

@@ -11,10 +11,12 @@
 mod bugs;
 mod legacy;
 mod marks;
+mod promotion;
 mod watch;
 
 pub use bugs::Bug;
 pub use marks::Mark;
+pub use promotion::Promotion;
 pub use watch::{AVAILABLE, Watch, mark, seeded};
 
 /// An enum whose variants have a name for the command line and a description, their doc comment.

@@ -81,5 +81,11 @@ crate::named_enum! {
         CompactionDone = "compaction-done",
         /// A compaction drops a tombstone.
         TombstoneDropped = "tombstone-dropped",
+        /// A request reaches its quorum on the fast path.
+        FastReply = "fast-reply",
+        /// A request moves from the fast path to a general coordinator.
+        Promoted = "promoted",
+        /// A replica finds that its copy is the base of a record.
+        BaseMatches = "base-matches",
     }
 }

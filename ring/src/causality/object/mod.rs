@@ -24,9 +24,11 @@
 //! [`ObjectRef::decode`] validates everything in one pass, so iterating the siblings cannot fail.
 //! Siblings are stored ascending by dot, so that equal objects have equal bytes.
 
+mod head;
 mod owned;
 mod read_context;
 
+pub use head::hash_head;
 pub use owned::{Object, Sibling};
 
 use coronet_probe::{Bug, seeded};
@@ -211,6 +213,17 @@ impl<'a> ObjectRef<'a> {
     /// Validates the whole object and borrows it.
     #[inline]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, ObjectError> {
+        let object = Self::skim(bytes)?;
+        validate_context(object.vector, object.dots)?;
+        let mut reader = Reader::new(object.extensions);
+        extensions::read(&mut reader, object.extension_count, SupersededWrites::validate)?;
+        if reader.is_empty() { Ok(object) } else { Err(ObjectError::Length) }
+    }
+
+    /// [`Self::decode`] without validating context and extensions: for an object that was just
+    /// encoded, or that is validated elsewhere before anything depends on them.
+    #[inline(always)] // a result in registers saves a third
+    pub fn skim(bytes: &'a [u8]) -> Result<Self, ObjectError> {
         let mut reader = Reader::new(bytes);
         let version = reader.u8().ok_or(ObjectError::Length)?;
         if version != VERSION {
@@ -225,7 +238,6 @@ impl<'a> ObjectRef<'a> {
         }
         let vector = reader.take(entries * DOT_BYTES).ok_or(ObjectError::Length)?;
         let dots = reader.take(single * DOT_BYTES).ok_or(ObjectError::Length)?;
-        validate_context(vector, dots)?;
         let siblings = reader.rest();
         for _ in 0..count {
             if reader.len() < SIBLING_HEADER_BYTES {
@@ -234,10 +246,6 @@ impl<'a> ObjectRef<'a> {
             SiblingRef::read(&mut reader).ok_or(ObjectError::Malformed)?;
         }
         let extensions = reader.rest();
-        extensions::read(&mut reader, extension_count, SupersededWrites::validate)?;
-        if !reader.is_empty() {
-            return Err(ObjectError::Length);
-        }
         Ok(Self { bytes, vector, dots, siblings, count, extensions, extension_count })
     }
 
@@ -258,6 +266,11 @@ impl<'a> ObjectRef<'a> {
     /// All stored siblings, ascending by dot. Readers use [`current`](Self::current).
     pub fn siblings(&self) -> Siblings<'a> {
         Siblings { reader: Reader::new(self.siblings), left: self.count }
+    }
+
+    #[inline(always)]
+    pub fn find_only_sibling(&self) -> Option<SiblingRef<'a>> {
+        if self.count == 1 { SiblingRef::read(&mut Reader::new(self.siblings)) } else { None }
     }
 
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are

@@ -7,7 +7,7 @@ use std::ops::{Index, IndexMut};
 use coronet_probe::{Bug, seeded};
 
 use crate::causality::merge::merge_all;
-use crate::causality::object::ObjectError;
+use crate::causality::object::{ObjectError, hash_head};
 use crate::coordinate::message::hash_object;
 use crate::coordinate::quorum::{Peer, QuorumMode, ReplicaSet};
 use crate::ids::NodeId;
@@ -51,10 +51,11 @@ impl ReadSlot {
         self.copy_digest = OnceCell::new();
     }
 
-    /// The copy that the node has sent, if it has this digest.
+    /// The copy that the node has sent, if it or its head has this digest.
     fn find_copy_with(&self, digest: u64) -> Option<&[u8]> {
         let SlotState::Copy(Some(copy)) = &self.state else { return None };
-        (*self.copy_digest.get_or_init(|| hash_object(copy)) == digest).then_some(copy)
+        let whole = *self.copy_digest.get_or_init(|| hash_object(copy));
+        (whole == digest || hash_head(Some(copy)) == digest).then_some(copy)
     }
 
     fn can_send_copy(&self) -> bool {

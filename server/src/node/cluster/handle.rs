@@ -1,6 +1,7 @@
 //! The inputs that all control cores take: requests, responses, connections and timers.
 
 use std::cell::RefMut;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
@@ -11,6 +12,7 @@ use super::coordination::Coordination;
 use super::peers::{LaneId, PeerLinks};
 use super::secondary::SecondaryControl;
 use crate::node::access::ClientOrigin;
+use crate::node::message::DataBatch;
 use crate::node::{ConnId, ConnKind, CoordinatedRequest, NodeEnv, OutputState, to_nanos};
 
 /// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
@@ -28,6 +30,11 @@ pub enum CoordinationHandle<E: NodeEnv> {
 impl<E: NodeEnv> CoordinationHandle<E> {
     pub fn coordinate_request(&self, request: CoordinatedRequest) {
         self.borrow().coordinate_request(request);
+        self.finish_update();
+    }
+
+    pub(in crate::node) fn on_batch(&self, batch: &Arc<DataBatch>) {
+        self.borrow().on_batch(batch);
         self.finish_update();
     }
 

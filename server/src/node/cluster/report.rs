@@ -26,6 +26,8 @@ impl<E: NodeEnv> Cluster<E> {
             ("requests_running", cores.iter().map(|core| core.requests_running).sum()),
             ("rpcs_in_flight", cores.iter().map(|core| core.rpcs_in_flight).sum()),
             ("late_responses", cores.iter().map(|core| core.late_responses).sum()),
+            ("fast_requests", cores.iter().map(|core| core.fast_requests).sum()),
+            ("promoted_requests", cores.iter().map(|core| core.promoted_requests).sum()),
         ]
         .into_iter()
         .chain(state.membership.upgrade().counters())

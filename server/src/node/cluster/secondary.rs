@@ -93,8 +93,10 @@ impl<E: NodeEnv> State<E> {
                 }
             }
             SecondaryMessage::Links(plan) => coordination.set_link_plan(*plan),
-            // `NodeCore` passes the time to the data core.
-            SecondaryMessage::Time(_) => {}
+            // `NodeCore` routes these elsewhere.
+            SecondaryMessage::Time(_)
+            | SecondaryMessage::FromControl(_)
+            | SecondaryMessage::FromData(_) => {}
             SecondaryMessage::Cycle(cycle) => coordination.set_cycle(cycle),
             SecondaryMessage::CollectStats { collection } => {
                 // On the executor of a data core, this CPU time is counted for that core.

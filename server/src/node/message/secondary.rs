@@ -1,11 +1,13 @@
 //! Messages between the primary control core and the secondary ones.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::time::TimeBase;
 use coronet_ring::{Cycle, NodeId};
 
+use super::batch::{ControlBatch, DataBatch};
 use crate::node::counters::CoordinationCounters;
 use crate::node::replica_sets::PlacementView;
 
@@ -15,10 +17,15 @@ pub struct ClusterTime {
     pub(crate) is_confirmed: bool,
 }
 
+/// The first three go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
-    /// Goes to the data cores instead; the released `CoreMessage` can get no further variant.
+    /// For a data core.
     Time(ClusterTime),
+    /// For a data core.
+    FromControl(Arc<ControlBatch>),
+    /// For any control core.
+    FromData(Arc<DataBatch>),
     /// Comes through every data core, ahead of the requests that the core has begun under this
     /// view. With an older view the coordinator of an applied write could leave out new replicas.
     Placement(PlacementView),

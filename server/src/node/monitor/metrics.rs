@@ -24,8 +24,10 @@ const KEYSPACE_FIELDS: [&str; 10] = [
     "quarantined_ranges",
 ];
 
-const CLUSTER_COUNTERS: [(&str, &str); 7] = [
+const CLUSTER_COUNTERS: [(&str, &str); 9] = [
     ("late_responses", "Responses of replicas after the end of their request."),
+    ("fast_requests", "Requests that have started on the fast path."),
+    ("promoted_requests", "Requests that have left the fast path for a general coordinator."),
     ("repair_sessions", "Comparisons of two replicas of a partition."),
     ("repair_sessions_aborted", "Comparisons that did not finish."),
     ("repair_replicas_skipped", "Comparisons skipped because a replica was unreachable."),

@@ -27,6 +27,7 @@ impl<E: NodeEnv> Shard<E> {
     /// Bytes have arrived: executes the requests in them.
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
         self.inner.intake.receive_input(conn, bytes);
+        self.inner.context.flush_batches();
         self.inner.connections.evict_connections();
     }
 
@@ -52,6 +53,7 @@ impl<E: NodeEnv> Shard<E> {
 
     /// The next connection with output or a new state, once per change.
     pub fn next_dirty(&self) -> Option<ConnId> {
+        self.inner.context.flush_batches();
         self.inner.connections.evict_connections();
         self.inner.connections.table().next_dirty()
     }

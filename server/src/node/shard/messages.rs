@@ -16,6 +16,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Request { .. }
             | CoreMessage::ReadKeys(_)
             | CoreMessage::ShardRequest(_)
+            | CoreMessage::Secondary(SecondaryMessage::FromControl(_))
                 if !context.has_placement() =>
             {
                 inner.early_messages.borrow_mut().push(message);
@@ -78,6 +79,10 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Secondary(SecondaryMessage::Time(time)) => {
                 store.dots().adopt_time(time);
             }
+            CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
+                inner.replica.execute_records(&batch);
+                inner.requests.send_fast_replies(&batch.replies);
+            }
             // `NodeCore` passes control messages to the control core.
             CoreMessage::Control(_) | CoreMessage::Secondary(_) => {}
         }
@@ -89,6 +94,7 @@ impl<E: NodeEnv> Shard<E> {
         if !context.has_placement() {
             store.incomplete().request_rebuild(context);
         }
+        context.flush_batches();
         for core in context.config().control_layout().secondary_addresses() {
             context
                 .env()

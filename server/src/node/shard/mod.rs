@@ -151,6 +151,7 @@ impl<E: NodeEnv> Shard<E> {
         inner.store.tick(now, |waiter| inner.expire_write(waiter));
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
+        inner.context.tick();
     }
 
     /// Refuses new requests; requests in flight finish.
@@ -218,7 +219,7 @@ impl<E: NodeEnv> ShardInner<E> {
 
     fn complete_write(&self, waiter: CommitWaiter, result: coronet_lsm::Result<Seq>) {
         match waiter {
-            CommitWaiter::Client(ack) => self.requests.complete_write(&ack, result),
+            CommitWaiter::Client(ack) => self.requests.complete_write(ack, result),
             CommitWaiter::Replica(write) => {
                 self.replica.complete_replica_write(&write, result.is_ok())
             }

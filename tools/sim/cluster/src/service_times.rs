@@ -1,5 +1,6 @@
 //! The cost model: CPU time per unit of work. `perf/model/run.py` fits it to real nodes.
 
+use coronet_net::peer::record::RecordAction;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
@@ -120,7 +121,11 @@ impl ServiceTimes {
     /// Other messages between cores are part of the price of an RPC.
     pub(super) fn price_core_message(&self, message: &CoreMessage) -> f64 {
         let (CoreMessage::ShardRequest(request) | CoreMessage::StoreHint(request)) = message else {
-            return 0.0;
+            let prices = message.list_records().into_iter().map(|record| match record.action {
+                RecordAction::Merge { object, .. } => self.price_write(object.len()),
+                RecordAction::Read { .. } => self.read,
+            });
+            return prices.sum();
         };
         match &request.request {
             ReplicaRequest::Apply { write, .. } => {

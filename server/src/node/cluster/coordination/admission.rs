@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_net::peer::PeerMessage;
+use coronet_net::peer::record::Record;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 
@@ -51,6 +52,15 @@ impl Admission {
             && u32::from(partition.0) < self.partition_map.partitions()
             && (!request.has_key()
                 || (!key.is_empty() && self.partition_map.partition_of(key) == partition))
+    }
+
+    /// Whether a record belongs to a client's request, and [`Self::check_request`] would pass it.
+    #[inline]
+    pub(super) fn can_route(&self, record: &Record<'_>) -> bool {
+        record.timeout_us > 0
+            && (1..=self.max_key_bytes).contains(&record.key.len())
+            && self.partition_map.partition_of(record.key) == record.partition
+            && !self.cycle.is_outdated_in(record.cycle)
     }
 
     #[inline]

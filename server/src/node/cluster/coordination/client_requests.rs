@@ -1,6 +1,10 @@
-//! Starts the coordinators of client requests.
+//! Starts the coordinators of client requests, at their arrival or when they leave the fast path.
 
+use std::sync::Arc;
+
+use coronet_probe::{Mark, mark};
 use coronet_ring::Replication;
+use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -11,9 +15,10 @@ use coronet_ring::feed::coordinator::FeedCoordinator;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
+use super::fast::Slot;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
-use super::requests::{Coordinator, RequestInfo, count_object_bytes};
-use crate::node::message::{CoordinatedRequest, Operation};
+use super::requests::{Coordinator, Input, RequestInfo, count_object_bytes};
+use crate::node::message::{CoordinatedRequest, DataBatch, Operation};
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
 
@@ -34,6 +39,64 @@ impl Operation {
 
 impl<E: NodeEnv> Coordination<E> {
     pub fn coordinate_request(&mut self, request: CoordinatedRequest) {
+        if let Some((id, effects)) = self.start_coordinator(request, None) {
+            self.requests.record_starts(1);
+            self.run_effects(id, effects);
+        }
+    }
+
+    pub(super) fn start_fast_requests(&mut self, batch: &Arc<DataBatch>) {
+        let count = batch.requests.len() as u32; // a batch is far below 4 GiB
+        self.requests.record_starts(count);
+        self.requests.counters_mut().fast_requests += u64::from(count);
+        for slot in self.fast_requests.start_requests(batch, &self.replica_sets, &mut self.lanes) {
+            self.promote_request(&slot);
+        }
+    }
+
+    /// Moves the request of an RPC to the general path, unless it is there.
+    pub(super) fn promote(&mut self, rpc_id: u64) {
+        if let Some(rpc) = self.inbound_records.remove(rpc_id) {
+            self.requests.add_rpc_as(rpc_id, rpc);
+        } else if let Some(slot) = self.fast_requests.remove(rpc_id) {
+            self.promote_request(&slot);
+        }
+    }
+
+    pub(super) fn promote_all(&mut self, rpc_ids: Vec<u64>) {
+        rpc_ids.into_iter().for_each(|rpc_id| self.promote(rpc_id));
+    }
+
+    /// Brings a coordinator into the state that it would have if it had run the request.
+    fn promote_request(&mut self, slot: &Slot) {
+        mark(Mark::Promoted);
+        self.requests.counters_mut().promoted_requests += 1;
+        let request = slot.to_general_request();
+        let partition = request.leaf.partition;
+        let Some((id, mut effects)) = self.start_coordinator(request, Some(slot)) else { return };
+        if slot.has_replied() {
+            self.requests.take_reply_address(id);
+        }
+        effects.retain(|effect| {
+            let Effect::Send { to: node, .. } = *effect else { return true };
+            let Some(rpc_id) = slot.find_rpc_id(node) else { return true };
+            let purpose = RpcPurpose::Request { id, partition };
+            self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at: slot.sent_at() });
+            false
+        });
+        self.run_effects(id, effects);
+        for (from, rpc_id, response) in slot.list_responses() {
+            self.requests.remove_rpc(rpc_id);
+            self.handle_input(id, Input::Response { from, partition, response });
+        }
+    }
+
+    /// Returns the id of the request and its first effects; `None` if it was refused.
+    fn start_coordinator(
+        &mut self,
+        request: CoordinatedRequest,
+        promoted: Option<&Slot>,
+    ) -> Option<(u64, Vec<Effect>)> {
         let CoordinatedRequest { reply_to, keyspace, n, leaf, key, operation, cycle } = request;
         let partition = leaf.partition;
         let bytes = key.len() + operation.estimate_bytes();
@@ -42,7 +105,8 @@ impl<E: NodeEnv> Coordination<E> {
             matches!(operation, Operation::Watch(_)) && !self.requests.has_room_for_watch();
         if is_excess_watch || (!is_applied && !self.requests.has_room_for(bytes)) {
             let outcome = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
-            return self.send_outcome(reply_to, outcome);
+            self.send_outcome(reply_to, outcome);
+            return None;
         }
         let deadline = match &operation {
             Operation::Get { request, .. } => request.deadline,
@@ -53,7 +117,10 @@ impl<E: NodeEnv> Coordination<E> {
         };
         let id = self.requests.next_request_id();
         let is_listing = matches!(operation, Operation::List(_));
-        let topology = (!is_listing).then(|| self.replica_sets.version());
+        let replication = Replication::new(keyspace, n);
+        let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
+        let (replicas, topology) = promoted.map_or_else(current, Slot::placement);
+        let topology = (!is_listing).then_some(topology);
         let info = RequestInfo {
             reply_to: Some(reply_to),
             keyspace,
@@ -66,8 +133,6 @@ impl<E: NodeEnv> Coordination<E> {
         };
         let now = to_micros(self.env.now());
         let mut effects = self.requests.take_effect_buffer();
-        let replication = Replication::new(keyspace, n);
-        let replicas = self.replica_sets.get(leaf, replication);
         let turn = ExplainedTurn::new(&self.env, &info);
         let turn = turn.map(|turn| turn.with_start(self.me, &operation));
         let mut commit_rpc = None;
@@ -126,6 +191,6 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(turn) = turn {
             turn.send_steps(&self.env, &effects);
         }
-        self.run_effects(id, effects);
+        Some((id, effects))
     }
 }

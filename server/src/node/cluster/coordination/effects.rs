@@ -15,7 +15,7 @@ use super::requests::Input;
 use super::rpc::OutgoingRequest;
 use crate::node::message::ReplyTo;
 use crate::node::replica_sets::KeyspacePlacement;
-use crate::node::{CoreMessage, NodeEnv, to_nanos, transit};
+use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos, transit};
 
 impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
@@ -111,6 +111,24 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub fn tick_requests(&mut self) {
+        let now = to_micros(self.env.now());
+        for rpc_id in self.fast_requests.list_due(now) {
+            // On a copy: the promoted read takes the token itself.
+            let has_budget = { self.requests.budgets().hedge }.try_withdraw(now);
+            match self.fast_requests.skip_hedge(rpc_id, now, has_budget) {
+                Some((slow, sent_at)) => {
+                    slow.into_iter().for_each(|node| self.record_latency(node, sent_at));
+                }
+                None => {
+                    self.promote(rpc_id);
+                    self.tick_coordinators();
+                }
+            }
+        }
+        self.tick_coordinators();
+    }
+
+    fn tick_coordinators(&mut self) {
         for id in self.requests.find_due_requests(self.env.now()) {
             // A read ends 2 s after its reply if a replica is silent. Until then that replica would
             // keep its rank, and delay each read that chooses it.

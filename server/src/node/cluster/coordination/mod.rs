@@ -9,7 +9,8 @@
 //! the outcome, which the core of the connection encodes. [`requests`] holds the running
 //! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
-//! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes.
+//! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
+//! need no coordinator: they take the [`fast`] path.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -19,6 +20,7 @@ mod admission;
 mod client_requests;
 mod effects;
 mod explain;
+mod fast;
 mod latency;
 mod pending_rpc;
 mod refused_hints;
@@ -38,10 +40,12 @@ use coronet_ring::{Cycle, NodeId, PartitionMap};
 use crate::node::cluster::config::ClusterConfig;
 use crate::node::cluster::peers::{InboundRequest, LaneId, Lanes, LinkEvent, PeerLinks};
 use crate::node::counters::CoordinationCounters;
-use crate::node::message::LinkPlan;
+use crate::node::message::{ControlBatch, LinkPlan};
+use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
-use crate::node::{ConnId, ControlId, NodeEnv};
+use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
+use fast::{InboundRecords, OwnRequests};
 use latency::Latencies;
 pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose, SessionRpc};
 use refused_hints::RefusedHints;
@@ -87,6 +91,9 @@ pub(super) struct Coordination<E: NodeEnv> {
     replica_sets: ReplicaSets,
     lanes: Lanes,
     requests: Requests,
+    fast_requests: OwnRequests<E>,
+    inbound_records: InboundRecords<E>,
+    outbox: Outbox<ControlBatch>,
     latencies: Latencies,
     refused_hints: RefusedHints,
     events: VecDeque<CoordinationEvent>,
@@ -103,6 +110,9 @@ impl<E: NodeEnv> Coordination<E> {
         handshake: PeerHandshake,
     ) -> Self {
         Coordination {
+            fast_requests: OwnRequests::new(env.clone(), partition_map.cores()),
+            inbound_records: InboundRecords::new(env.clone(), control, partition_map),
+            outbox: Outbox::new(partition_map.cores().into()),
             env,
             me: config.node_id(),
             partition_map,
@@ -181,26 +191,18 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub(super) fn counters(&self) -> CoordinationCounters {
-        self.requests.counters()
+        let mut counters = self.requests.counters();
+        counters.requests_running += self.fast_requests.count_requests() as u64;
+        counters.rpcs_in_flight +=
+            (self.fast_requests.count_rpcs() + self.inbound_records.count_rpcs()) as u64;
+        counters
     }
 
     pub(super) fn count_in_flight(&self) -> usize {
         self.requests.len()
+            + self.fast_requests.count_requests()
             + self.requests.count_unstored_hints()
             + self.refused_hints.count_hints()
-    }
-
-    pub(super) fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
-        // Part of a message shows that its sender is alive, too: on a slow network a large one
-        // takes longer than the failure detector waits.
-        if self.lanes.is_primary(LaneId::FIRST)
-            && let Some(node) = self.links().sender(conn)
-        {
-            self.events.push_back(CoordinationEvent::Contact(node));
-        }
-        if let Some(links) = self.lanes.find_links(conn) {
-            links.receive(conn, bytes);
-        }
     }
 
     /// Called about every 50 ms.
@@ -212,6 +214,7 @@ impl<E: NodeEnv> Coordination<E> {
                 self.env.dial(dial.id, &dial.address);
             }
         }
+        self.outbox.tick();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
             self.latencies.decay_averages();
@@ -289,6 +292,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn on_link_lost(&mut self, node: NodeId) {
         self.events.push_back(CoordinationEvent::LinksChanged);
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
+        self.promote_all(self.fast_requests.list_awaiting(node));
         for id in self.requests.fail_rpcs(node) {
             self.handle_input(id, Input::NodeFailed(node));
         }
@@ -299,14 +303,14 @@ impl<E: NodeEnv> Coordination<E> {
         if self.lanes.has_dirty() {
             self.env.output_ready();
         }
-        let needs_task = !self.has_timer_task && self.requests.next_tick().is_some();
+        let needs_task = !self.has_timer_task && self.next_tick().is_some();
         self.has_timer_task |= needs_task;
         needs_task
     }
 
     /// When the timer task must call [`Self::tick_requests`]; `None` if it can end.
     pub(super) fn next_tick(&self) -> Option<Micros> {
-        self.requests.next_tick()
+        self.requests.next_tick().into_iter().chain(self.fast_requests.next_tick()).min()
     }
 
     pub(super) fn on_timer_task_ended(&mut self) {

@@ -154,9 +154,17 @@ impl Requests {
 
     pub(super) fn next_request_id(&mut self) -> u64 {
         self.last_id += 1;
-        self.counters.requests_coordinated += 1;
-        self.budgets.hedge.deposit(HEDGE_MILLIS_PER_REQUEST);
         self.last_id
+    }
+
+    /// Counts new client requests of either path.
+    pub(super) fn record_starts(&mut self, count: u32) {
+        self.counters.requests_coordinated += u64::from(count);
+        self.budgets.hedge.deposit(HEDGE_MILLIS_PER_REQUEST * count);
+    }
+
+    pub(super) fn counters_mut(&mut self) -> &mut CoordinationCounters {
+        &mut self.counters
     }
 
     pub(super) fn insert(
@@ -222,7 +230,7 @@ impl Requests {
         self.last_id
     }
 
-    /// Registers an RPC whose id a data core has drawn.
+    /// Registers an RPC whose id a data core or the fast path has drawn.
     pub(super) fn add_rpc_as(&mut self, rpc_id: u64, rpc: PendingRpc) {
         if let RpcPurpose::Request { id, .. } = rpc.purpose
             && let Some(request) = self.running.get_mut(&id)

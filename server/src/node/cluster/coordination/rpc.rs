@@ -1,7 +1,11 @@
 //! Requests to replicas, on this node and on others, and their responses.
 
+use std::sync::Arc;
+
 use coronet_lsm::env::Nanos;
+use coronet_net::peer::record::{Answer, Record};
 use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
+use coronet_probe::Promotion;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -9,11 +13,13 @@ use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response, i
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::admission::to_shard_request;
+use super::fast::{Arrival, Origin};
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Input, RequestInfo, count_object_bytes};
 use super::{Coordination, CoordinationEvent};
 use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
-use crate::node::{CoreMessage, NodeEnv, PartitionHint, ShardRequest};
+use crate::node::message::{DataBatch, MAX_RECORD_BYTES};
+use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest};
 
 #[derive(Clone)]
 pub struct OutgoingRequest {
@@ -123,7 +129,8 @@ impl<E: NodeEnv> Coordination<E> {
             key: request.key,
             request: request.request,
         };
-        let sent = self.lanes[lane].links_mut().send_request(to, &message, deadline);
+        let sent =
+            self.lanes[lane].links_mut().send_request(to, |into| message.write(into), deadline);
         if sent.is_err() {
             self.requests.remove_rpc(rpc_id);
         }
@@ -132,6 +139,68 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn lacks_prefaces(&self, lane: LaneId, node: NodeId) -> bool {
         self.lanes[lane].links().outbound_version(node).is_some_and(|it| it < PREFACES_SINCE)
+    }
+
+    /// Handles the records and answers of the fast path; all other messages become link events.
+    pub fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
+        let find_sender = |lane| Some((lane, self.lanes[lane].links().sender(conn)?));
+        let Some((lane, from)) = self.lanes.ids().find_map(find_sender) else {
+            return self.lanes.find_links(conn).into_iter().for_each(|it| it.receive(conn, bytes));
+        };
+        // Part of a message shows that its sender is alive, too: on a slow network a large one
+        // takes longer than the failure detector waits.
+        if self.lanes.is_primary(lane) {
+            self.events.push_back(CoordinationEvent::Contact(from));
+        }
+        let now = self.env.now();
+        let origin = Origin { lane, node: from, arrived: now };
+        let room = if Promotion::has_fast_path() { self.lanes[lane].count_room(from) } else { 0 };
+        let mut started = 0;
+        let mut first_sent_at = None;
+        self.lanes[lane].links_mut().receive_with(conn, bytes, &mut |message| {
+            if let Some((rpc_id, answer)) = Answer::parse(message) {
+                let arrival = Arrival { from, rpc_id, answer, now };
+                let sent_at = self.fast_requests.take_answer(arrival, &mut self.outbox);
+                first_sent_at = first_sent_at.or(sent_at);
+                return sent_at.is_some();
+            }
+            let has_room = started < room && message.len() <= MAX_RECORD_BYTES;
+            let Some(record) =
+                Record::parse(message).filter(|it| has_room && self.admission.can_route(it))
+            else {
+                return false;
+            };
+            self.inbound_records.route_record(origin, &record, message, &mut self.outbox);
+            started += 1;
+            true
+        });
+        self.outbox.flush(&self.env);
+        self.lanes[lane].inbound_mut().record_started(from, started);
+        self.requests.counters_mut().peer_requests += started as u64;
+        if let Some(sent_at) = first_sent_at {
+            self.latencies.record_response(from, sent_at, now);
+        }
+        while let Some(rpc_id) = self.inbound_records.find_excess() {
+            self.promote(rpc_id);
+        }
+    }
+
+    /// The requests and answers of a data core of this node.
+    pub fn on_batch(&mut self, batch: &Arc<DataBatch>) {
+        self.start_fast_requests(batch);
+        let now = self.env.now();
+        for &(rpc_id, answer) in &batch.answers {
+            if self.inbound_records.take_answer((rpc_id, answer), &batch.arena, &mut self.lanes) {
+                continue;
+            }
+            let answer = answer.resolve(&batch.arena);
+            let arrival = Arrival { from: self.me, rpc_id, answer: Some(answer), now };
+            if self.fast_requests.take_answer(arrival, &mut self.outbox).is_none() {
+                self.on_response(self.me, rpc_id, answer.to_response());
+            }
+        }
+        self.inbound_records.send_answers(&batch.arena, &mut self.lanes);
+        self.outbox.flush(&self.env);
     }
 
     /// Starts the requests of other nodes for whose responses there is room.
@@ -164,6 +233,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// Drops the requests of a node that no longer waits for their responses; returns their size.
     pub(super) fn drop_inbound_requests(&mut self, lane: LaneId, from: NodeId) -> u64 {
+        self.promote_all(self.inbound_records.list_from(from));
         self.requests.drop_inbound_rpcs(lane, from) + self.lanes[lane].inbound_mut().remove(from)
     }
 
@@ -174,6 +244,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// Ends RPCs that will get no response.
     pub(super) fn expire_rpcs(&mut self, now: Nanos) {
+        self.promote_all(self.inbound_records.list_expired(now));
         for rpc in self.requests.take_expired_rpcs(now) {
             self.abandon_rpc(rpc);
         }
@@ -181,6 +252,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// A response from another node, or from a data core of this one (`from` is this node).
     pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: ReplicaResponse) {
+        self.promote(rpc_id);
         if !self.requests.admit_response(rpc_id, from, self.me) {
             return;
         }
@@ -249,6 +321,7 @@ impl<E: NodeEnv> Coordination<E> {
     /// A data core will not respond. Another node's coordinator gets no response either: it has to
     /// treat the request as in doubt.
     pub fn on_response_lost(&mut self, rpc_id: u64) {
+        self.promote(rpc_id);
         if let Some(rpc) = self.requests.remove_rpc(rpc_id) {
             self.abandon_rpc(rpc);
         }

@@ -42,6 +42,7 @@ pub struct InboundRequest {
 }
 
 /// The requests of one node.
+#[derive(Default)]
 struct NodeRequests {
     waiting: VecDeque<InboundRequest>,
     running: usize,
@@ -68,12 +69,7 @@ pub struct InboundRequests {
 
 impl InboundRequests {
     pub fn push(&mut self, from: NodeId, request: InboundRequest) {
-        let node = self.nodes.entry(from).or_insert_with(|| NodeRequests {
-            waiting: VecDeque::new(),
-            running: 0,
-            response: ExpectedSize::default(),
-        });
-        node.waiting.push_back(request);
+        self.nodes.entry(from).or_default().waiting.push_back(request);
         self.waiting += 1;
     }
 
@@ -97,6 +93,28 @@ impl InboundRequests {
             }
         }
         None
+    }
+
+    /// How many requests of a node can start at their arrival.
+    pub(super) fn count_room(&mut self, from: NodeId, undelivered_bytes: u64) -> usize {
+        let node = self.nodes.entry(from).or_default();
+        let free = (MAX_RESPONSE_BYTES as u64).saturating_sub(undelivered_bytes) as usize;
+        let limit = (free / node.response.bytes()).min(MAX_RUNNING_REQUESTS_PER_NODE);
+        if node.waiting.is_empty() { limit.saturating_sub(node.running) } else { 0 }
+    }
+
+    /// Counts requests that have started at their arrival.
+    pub fn record_started(&mut self, from: NodeId, count: usize) {
+        self.nodes.entry(from).or_default().running += count;
+    }
+
+    /// Ends one request for each size of a response.
+    pub(super) fn finish_requests(&mut self, from: NodeId, sizes: impl Iterator<Item = usize>) {
+        let Some(node) = self.nodes.get_mut(&from) else { return };
+        for bytes in sizes {
+            node.response.record(bytes + RESPONSE_OVERHEAD_BYTES);
+            node.running = node.running.saturating_sub(1);
+        }
     }
 
     /// Updates the expected size of the next response to this node.
@@ -157,6 +175,20 @@ mod tests {
         assert_eq!(start_all(&mut requests, 0), 300 - 16 - 7, "small responses need little room");
         push_requests(&mut requests, MAX_RUNNING_REQUESTS_PER_NODE);
         assert_eq!(start_all(&mut requests, 0), MAX_RUNNING_REQUESTS_PER_NODE - (300 - 16 - 7));
+    }
+
+    #[test]
+    fn requests_that_start_at_their_arrival_share_the_limits() {
+        let mut requests = InboundRequests::default();
+        let half = MAX_RESPONSE_BYTES as u64 / 2;
+        assert_eq!(requests.count_room(PEER, half), 16);
+        requests.record_started(PEER, 10);
+        assert_eq!(requests.count_room(PEER, half), 6);
+        push_requests(&mut requests, 7);
+        assert_eq!(requests.count_room(PEER, 0), 0, "waiting requests go first");
+        assert_eq!(start_all(&mut requests, half), 6);
+        requests.finish_requests(PEER, [0].into_iter());
+        assert_eq!(start_all(&mut requests, half), 1);
     }
 
     #[test]

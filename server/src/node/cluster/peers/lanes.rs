@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 use coronet_lsm::env::Nanos;
+use coronet_net::peer::record::Answer;
 use coronet_net::peer::{LinkEnds, PeerHandshake};
 use coronet_ring::{NodeId, PartitionId};
 
@@ -62,6 +63,24 @@ impl Lane {
     #[inline]
     pub fn start_next_request(&mut self) -> Option<(NodeId, InboundRequest)> {
         self.inbound.start_next_request(|node| self.links.undelivered_bytes(node))
+    }
+
+    /// How many requests of a node can start at their arrival.
+    pub fn count_room(&mut self, from: NodeId) -> usize {
+        self.links.undelivered_bytes(from).map_or(0, |bytes| self.inbound.count_room(from, bytes))
+    }
+
+    /// Sends the last responses to requests whose sizes add up to `credit`.
+    pub fn send_answers<'a>(
+        &mut self,
+        to: NodeId,
+        answers: impl Iterator<Item = (u64, Answer<'a>)> + Clone,
+        credit: u64,
+    ) {
+        let sizes = answers.clone().map(|(_, answer)| answer.count_copy_bytes());
+        self.inbound.finish_requests(to, sizes);
+        self.links.send_answers(to, answers);
+        self.links.record_consumed(to, credit);
     }
 
     /// `bytes`: size of the request, returned as credit.

@@ -27,7 +27,7 @@ pub(super) enum LinkDirection {
 
 /// The timeout of a request that is sent now; at least 1, because 0 means no limit.
 pub fn compute_timeout_micros(deadline: Nanos, now: Nanos) -> u32 {
-    u32::try_from(deadline.since(now).as_micros().max(1)).unwrap_or(u32::MAX)
+    u32::try_from((deadline.0.saturating_sub(now.0) / 1000).max(1)).unwrap_or(u32::MAX)
 }
 
 /// An encoded request that waits for credit.

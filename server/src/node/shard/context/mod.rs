@@ -1,11 +1,12 @@
 //! What all components of a data core know: environment, settings, placement view and counters.
 //!
 //! [`Context`] answers placement queries, resolves the quorums of a request (`quorums`) and sends
-//! messages to the control cores. It holds no data and no connection.
+//! messages and `batches` to the control cores. It holds no data and no connection.
 //!
 //! Invariant: the placement view changes only when a message of the control core arrives, so it is
-//! the same for all steps between two awaits.
+//! the same for all steps between two awaits. No message overtakes an open batch.
 
+mod batches;
 mod quorums;
 
 pub(super) use quorums::{
@@ -18,6 +19,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::upgrade::ClusterVersion;
@@ -27,7 +29,8 @@ use coronet_ring::{
 
 use crate::node::control_layout::ControlId;
 use crate::node::counters::Counters;
-use crate::node::message::ReplyAddress;
+use crate::node::message::{DataBatch, ReplyAddress};
+use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply};
@@ -42,12 +45,16 @@ pub(super) struct Context<E: NodeEnv> {
     wire_limits: coronet_net::Limits,
     is_draining: Cell<bool>,
     counters: Counters,
+    outbox: RefCell<Outbox<DataBatch>>,
+    /// Requests sent on the fast path, by control core.
+    fast_requests: Vec<Cell<u64>>,
 }
 
 impl<E: NodeEnv> Context<E> {
     pub fn new(env: E, config: ShardConfig) -> Result<Self, PartitionMapError> {
         let to_u32 = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
         let limits = &config.limits;
+        let control_cores = usize::from(config.control_layout().control_cores);
         Ok(Context {
             me: env.core(),
             live: Cell::new(config.live),
@@ -59,6 +66,8 @@ impl<E: NodeEnv> Context<E> {
             ),
             is_draining: Cell::new(false),
             counters: Counters::default(),
+            outbox: RefCell::new(Outbox::new(usize::from(config.cores) + control_cores)),
+            fast_requests: vec![Cell::new(0); control_cores],
             config,
             env,
         })
@@ -168,7 +177,11 @@ impl<E: NodeEnv> Context<E> {
             }
             _ => ControlId::PRIMARY,
         };
-        self.env.send(layout.address_of(control), CoreMessage::Control(message));
+        let to = layout.address_of(control);
+        if !seeded(Bug::MessageOvertakesBatch) {
+            self.outbox.borrow_mut().flush_to(&self.env, to);
+        }
+        self.env.send(to, CoreMessage::Control(message));
     }
 
     pub fn has_peers(&self) -> bool {

@@ -5,7 +5,8 @@
 //!
 //! A request passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
 //! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
-//! queue of recounts (`recount`); all data is in the store.
+//! queue of recounts (`recount`); all data is in the store. The `records` of the fast path skip
+//! these steps where they would change nothing.
 //!
 //! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
 //! key.
@@ -15,14 +16,16 @@ mod feed;
 mod fence;
 mod leaf_listing;
 mod read;
+mod records;
 mod recount;
 mod relay;
 mod write;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_net::peer::record::Answer;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
@@ -36,7 +39,7 @@ use crate::node::shard::store::{
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 use feed::FeedReader;
 use leaf_listing::LeafListing;
-use read::PrefixListing;
+use read::{CopyRead, PrefixListing};
 use recount::Recounts;
 use relay::RelayRequests;
 use write::{WriteOptions, start_take_over, update_replica};
@@ -48,6 +51,8 @@ pub(super) struct Replica<E: NodeEnv> {
     feed: Rc<FeedReader<E>>,
     relay: Rc<RelayRequests<E>>,
     next_overflow_log: Cell<Nanos>,
+    /// Reused, so that a record does not allocate.
+    engine_key: RefCell<Vec<u8>>,
 }
 
 impl<E: NodeEnv> Replica<E> {
@@ -59,6 +64,7 @@ impl<E: NodeEnv> Replica<E> {
             feed: Rc::new(FeedReader::new(context, store.engine())),
             relay: Rc::new(RelayRequests::new(context, store)),
             next_overflow_log: Cell::default(),
+            engine_key: RefCell::default(),
         }
     }
 
@@ -80,6 +86,7 @@ impl<E: NodeEnv> Replica<E> {
             durability,
             hint_for,
         };
+        let build_read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None };
         match request.request {
             ReplicaRequest::Apply { write, durability, hint_for } => {
                 let options = build_options(keyspace, durability, hint_for);
@@ -126,10 +133,10 @@ impl<E: NodeEnv> Replica<E> {
                 }
             }
             ReplicaRequest::Read { max_inline_bytes } => {
-                self.read_copy(rpc_id, &keyspace, engine_key, max_inline_bytes);
+                self.read_copy(build_read(max_inline_bytes), &keyspace, &engine_key);
             }
             ReplicaRequest::Relay(_) => self.relay.execute_request(request, keyspace, engine_key),
-            ReplicaRequest::Fetch => self.read_copy(rpc_id, &keyspace, engine_key, u32::MAX),
+            ReplicaRequest::Fetch => self.read_copy(build_read(u32::MAX), &keyspace, &engine_key),
             ReplicaRequest::SumLeaves { known_total } => {
                 self.context
                     .send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
@@ -163,7 +170,7 @@ impl<E: NodeEnv> Replica<E> {
             self.store.hints().mark_location(location);
         }
         if committed {
-            self.context.send_response(rpc_id, ReplicaResponse::Stored);
+            self.context.send_answer(rpc_id, Answer::Stored);
         } else {
             self.context.send_to_control(ControlMessage::ResponseLost { rpc_id });
         }

@@ -4,7 +4,9 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, ScanRange};
-use coronet_ring::causality::object::ObjectRef;
+use coronet_net::peer::record::Answer;
+use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::object::{ObjectRef, hash_head};
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
@@ -24,6 +26,32 @@ pub(super) struct PrefixListing {
     /// Exclusive lower bound of the keys.
     pub after: Option<Vec<u8>>,
     pub limit: u32,
+}
+
+/// A coordinator's request for the copy of a key.
+#[derive(Clone, Copy)]
+pub(super) struct CopyRead {
+    pub rpc_id: u64,
+    pub max_inline_bytes: u32,
+    /// Hash of the head of the coordinator's own copy.
+    pub head: Option<u64>,
+}
+
+impl CopyRead {
+    #[inline]
+    fn choose_answer(self, stored: Option<&[u8]>) -> Answer<'_> {
+        match (stored, self.head) {
+            (Some(_), Some(head))
+                if hash_head(stored) == head || seeded(Bug::HeadAlwaysMatches) =>
+            {
+                Answer::Digest(head)
+            }
+            (Some(object), _) if object.len() > self.max_inline_bytes as usize => {
+                Answer::Digest(hash_object(object))
+            }
+            _ => Answer::Copy(stored),
+        }
+    }
 }
 
 impl<E: NodeEnv> Replica<E> {
@@ -72,33 +100,29 @@ impl<E: NodeEnv> Replica<E> {
 
     pub(super) fn read_copy(
         self: &Rc<Self>,
-        rpc_id: u64,
+        read: CopyRead,
         keyspace: &OpenKeyspace<E>,
-        key: Vec<u8>,
-        max_inline_bytes: u32,
+        key: &[u8],
     ) {
-        let to_response = move |stored: Option<&[u8]>| match stored {
-            Some(object) if object.len() > max_inline_bytes as usize => {
-                ReplicaResponse::Digest(hash_object(object))
-            }
-            stored => ReplicaResponse::Copy(stored.map(<[u8]>::to_vec)),
-        };
+        let rpc_id = read.rpc_id;
         let find_control =
             || self.context.config().control_layout().address_of(ControlId::of_rpc(rpc_id));
-        let read = keyspace.tree.get_cached(&key, |stored| {
-            transit::has_room(self.context.env(), stored, find_control).then(|| to_response(stored))
+        let cached = keyspace.tree.get_cached(key, |stored| {
+            let has_room = transit::has_room(self.context.env(), stored, find_control);
+            has_room.then(|| self.context.send_answer(rpc_id, read.choose_answer(stored)))
         });
-        match read {
-            Ok(CachedRead::Done(Some(response))) => self.context.send_response(rpc_id, response),
+        match cached {
+            Ok(CachedRead::Done(Some(()))) => {}
             Ok(CachedRead::Done(None) | CachedRead::NeedsIo(_)) => {
                 let control = find_control();
+                let key = key.to_vec();
                 let replica = Rc::clone(self);
                 let tree = keyspace.tree.clone();
                 self.context.env().spawn(TaskClass::Foreground, async move {
                     match replica.store.read_for_core(&tree, &key, control).await {
-                        Ok(stored) => {
-                            replica.context.send_response(rpc_id, to_response(stored.as_deref()))
-                        }
+                        Ok(stored) => replica
+                            .context
+                            .send_answer(rpc_id, read.choose_answer(stored.as_deref())),
                         Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
                     }
                 });

@@ -11,6 +11,7 @@
 mod checkpoint_files;
 mod dispatch;
 mod list;
+mod local_write;
 mod multi;
 mod outcome;
 mod parsed_write;

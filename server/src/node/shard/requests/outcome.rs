@@ -1,16 +1,18 @@
 //! Replies to requests that have waited for a coordinator or for their commit.
 
 use coronet_lsm::Seq;
-use coronet_net::codec::{Cursor, GetReplyWriter, ListEntry, ListPageWriter, PutReply};
-use coronet_net::{ErrorCode, FrameWriter, Status};
-use coronet_ring::PartitionId;
+use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
+use coronet_net::{ErrorCode, FrameWriter, ReplyHeader, Status};
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
+use coronet_ring::coordinate::preface::strip_note;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
+use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;
+use super::read::write_reply;
 use crate::node::NodeEnv;
 use crate::node::counters::count;
-use crate::node::message::{ClientReply, ReplyTo};
+use crate::node::message::{ClientReply, FastOperation, FastRequest, ReplyTo, Ticket};
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::store::ClientAck;
 
@@ -29,6 +31,26 @@ impl<E: NodeEnv> Requests<E> {
             .finish_request(client.address(), |out| self.write_outcome(&client, &outcome, out));
     }
 
+    /// Replies to requests that have reached their quorum on the fast path.
+    pub fn send_fast_replies(&self, replies: &[(Ticket, AckSummary)]) {
+        let now = self.context.env().now();
+        for (ticket, acks) in replies {
+            let FastRequest { reply, hash, conflicts, operation, .. } = ticket.request();
+            let header = reply.build_quorum_header(Status::Ok, acks, now);
+            self.connections.finish_request(&reply.to, |out| match operation {
+                FastOperation::Put(put) => {
+                    write_put_reply(&header, put.hlc, strip_note(ticket.bytes(put.context)), out);
+                }
+                FastOperation::Get(_) => {
+                    let view = self.reads.build_object_view(reply, *hash, *conflicts, now);
+                    if let Err(error) = write_reply(reply, &header, view, ticket.find_copy(), out) {
+                        reply.write_error(&error, out);
+                    }
+                }
+            });
+        }
+    }
+
     fn write_outcome(&self, client: &ClientReply, outcome: &RequestOutcome, out: &mut Vec<u8>) {
         let now = self.context.env().now();
         let build_header =
@@ -38,23 +60,14 @@ impl<E: NodeEnv> Requests<E> {
         };
         match outcome {
             RequestOutcome::Written { context, hlc, acks, .. } => {
-                let mut frame = FrameWriter::reply(out, &build_header(Status::Ok, acks));
-                PutReply::write(frame.body(), *hlc, |into| into.extend_from_slice(context));
-                frame.finish();
+                write_put_reply(&build_header(Status::Ok, acks), *hlc, context, out);
             }
             RequestOutcome::Read { object, acks } => {
-                let mut frame = FrameWriter::reply(out, &build_header(Status::Ok, acks));
-                let view =
-                    self.reads.build_object_view(&client.reply, client.hash, client.conflicts, now);
-                match view.write_get_reply(object.as_deref(), GetReplyWriter::new(frame.body())) {
-                    Ok(status) => {
-                        frame.set_reply_header(&build_header(status, acks));
-                        frame.finish();
-                    }
-                    Err(error) => {
-                        drop(frame);
-                        write_failure(&RequestError::from_damaged_object(&error), acks, out);
-                    }
+                let ClientReply { reply, hash, conflicts, .. } = client;
+                let header = build_header(Status::Ok, acks);
+                let view = self.reads.build_object_view(reply, *hash, *conflicts, now);
+                if let Err(error) = write_reply(reply, &header, view, object.as_deref(), out) {
+                    write_failure(&error, acks, out);
                 }
             }
             RequestOutcome::Page(page) => {
@@ -80,21 +93,18 @@ impl<E: NodeEnv> Requests<E> {
         }
     }
 
-    pub fn complete_write(&self, ack: &ClientAck, result: coronet_lsm::Result<Seq>) {
+    pub fn complete_write(&self, ack: ClientAck, result: coronet_lsm::Result<Seq>) {
         match result {
             Ok(_) => self.connections.send_reply(&ack.reply, |out| {
-                let mut frame = FrameWriter::reply(out, &ack.reply.build_header(Status::Ok));
-                let write_context = |into: &mut Vec<u8>| {
-                    into.extend_from_slice(&ack.encoded_context);
-                };
-                PutReply::write(frame.body(), ack.hlc, write_context);
-                frame.finish();
+                let header = ack.reply.build_header(Status::Ok);
+                write_put_reply(&header, ack.hlc, &ack.encoded_context, out);
             }),
             Err(error) => {
                 count(&self.context.counters().in_doubt);
                 self.connections.send_error(&ack.reply, &RequestError::failed_commit(&error));
             }
         }
+        self.writes.recycle_context(ack.encoded_context);
     }
 
     /// The deadline of a write has passed before its commit.
@@ -103,6 +113,13 @@ impl<E: NodeEnv> Requests<E> {
         let text = "the deadline passed before the write was durable: retry with the same token";
         self.connections.send_error(&ack.reply, &RequestError::new(ErrorCode::InDoubt, text));
     }
+}
+
+#[inline]
+fn write_put_reply(header: &ReplyHeader, hlc: Hlc, context: &[u8], out: &mut Vec<u8>) {
+    let mut frame = FrameWriter::reply(out, header);
+    PutReply::write(frame.body(), hlc, |into| into.extend_from_slice(context));
+    frame.finish();
 }
 
 /// The acknowledgments that are known in spite of the error.

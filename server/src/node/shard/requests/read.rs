@@ -6,14 +6,15 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
-use coronet_net::{FrameWriter, Status};
+use coronet_net::{FrameWriter, ReplyHeader, Status};
 use coronet_ring::Conflicts;
+use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
 use futures_util::future::{Either, select};
 
 use super::router::{HashedKey, RoutedRequest, Router};
 use crate::node::counters::count;
-use crate::node::message::{ClientReply, Operation};
+use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath};
@@ -96,15 +97,7 @@ impl<E: NodeEnv> Reads<E> {
             false => self.context.choose_read_path(&get, &replicas),
         };
         if path != ReadPath::Alone {
-            let own_copy = match path {
-                ReadPath::First => {
-                    self.read_cached_copy(keyspace, key, || self.router.find_coordinator(key))?
-                }
-                ReadPath::Alone | ReadPath::Remote => None,
-            };
-            let operation = Operation::Get { request: get, own_copy };
-            let client = request.build_client_reply(keyspace, key.hash, reply);
-            self.router.start_coordinator(client.into(), keyspace, key, operation);
+            self.start_quorum_read(routed, reply, get, path)?;
             return Ok(ReplyState::Pending);
         }
         let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
@@ -115,7 +108,7 @@ impl<E: NodeEnv> Reads<E> {
         let read = keyspace.tree.get_cached(engine_key, |stored| {
             let has_room = !reply.is_forwarded
                 || transit::has_room(self.context.env(), stored, || reply.to.core);
-            has_room.then(|| write_reply(reply, view, stored, out))
+            has_room.then(|| write_reply(reply, &reply.build_header(Status::Ok), view, stored, out))
         });
         let has_others = replicas.replicas.len() > 1;
         match read {
@@ -139,6 +132,40 @@ impl<E: NodeEnv> Reads<E> {
         }
     }
 
+    fn start_quorum_read(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        reply: &PendingReply,
+        get: GetRequest,
+        path: ReadPath,
+    ) -> Result<(), RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
+        let start_coordinator = |own_copy| {
+            let operation = Operation::Get { request: get.clone(), own_copy };
+            let client = request.build_client_reply(keyspace, key.hash, reply);
+            self.router.start_coordinator(client.into(), keyspace, key, operation);
+        };
+        let start_with_copy = |copy: Option<&[u8]>| {
+            let is_large = copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES);
+            if get.monotonic || is_large || !self.context.has_fast_path(reply) {
+                return start_coordinator(Some(copy.map(<[u8]>::to_vec)));
+            }
+            self.router.start_fast_request(&routed.to_target(reply), |batch| {
+                batch.transit_bytes += transit::count_value(copy);
+                let head = hash_head(copy);
+                let copy = copy.map(|copy| batch.arena.push(copy));
+                FastOperation::Get(FastGet { request: get.clone(), copy, head })
+            });
+        };
+        let to = || self.router.find_coordinator(key);
+        if path == ReadPath::Remote
+            || self.use_cached_copy(keyspace, key, to, start_with_copy)?.is_none()
+        {
+            start_coordinator(None);
+        }
+        Ok(())
+    }
+
     /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.
     pub(super) fn read_cached_copy(
         &self,
@@ -146,11 +173,22 @@ impl<E: NodeEnv> Reads<E> {
         key: HashedKey<'_>,
         to: impl FnOnce() -> CoreId,
     ) -> Result<Option<Option<Vec<u8>>>, RequestError> {
+        self.use_cached_copy(keyspace, key, to, |copy| copy.map(<[u8]>::to_vec))
+    }
+
+    #[inline]
+    fn use_cached_copy<T>(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: HashedKey<'_>,
+        to: impl FnOnce() -> CoreId,
+        take: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> Result<Option<T>, RequestError> {
         let engine_key = &mut *self.engine_key.borrow_mut();
         engine_key.clear();
         write_engine_key(key.leaf.partition, key.key, engine_key);
         let copy = keyspace.tree.get_cached(engine_key, |stored| {
-            transit::has_room(self.context.env(), stored, to).then(|| stored.map(<[u8]>::to_vec))
+            transit::has_room(self.context.env(), stored, to).then(|| take(stored))
         });
         match copy {
             Ok(CachedRead::Done(copy)) => copy.map(Some).ok_or_else(RequestError::overloaded),
@@ -197,9 +235,9 @@ impl<E: NodeEnv> Reads<E> {
         let view =
             self.build_object_view(reply, client.hash, client.conflicts, self.context.env().now());
         self.connections.send_reply(reply, |out| {
-            let written = stored
-                .map_err(RequestError::from)
-                .and_then(|stored| write_reply(reply, view, stored.as_deref(), out));
+            let written = stored.map_err(RequestError::from).and_then(|stored| {
+                write_reply(reply, &reply.build_header(Status::Ok), view, stored.as_deref(), out)
+            });
             if let Err(error) = written {
                 reply.write_error(&error, out);
             }
@@ -208,17 +246,18 @@ impl<E: NodeEnv> Reads<E> {
 }
 
 /// Writes nothing if the stored object is damaged.
-fn write_reply(
+pub(super) fn write_reply(
     reply: &PendingReply,
+    header: &ReplyHeader,
     view: ObjectView,
     stored: Option<&[u8]>,
     out: &mut Vec<u8>,
 ) -> Result<(), RequestError> {
-    let mut frame = FrameWriter::reply(out, &reply.build_header(Status::Ok));
+    let mut frame = FrameWriter::reply(out, header);
     match view.write_get_reply(stored, GetReplyWriter::new(frame.body())) {
         Ok(status) => {
             if status != Status::Ok {
-                frame.set_reply_header(&reply.build_header(status));
+                frame.set_reply_header(&ReplyHeader { status, ..*header });
             }
             match reply.is_translated() {
                 true => frame.finish_without_checksum(),

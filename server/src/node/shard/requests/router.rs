@@ -4,10 +4,12 @@ use std::rc::Rc;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::{ChangeFormat, Request};
-use coronet_ring::{PartitionId, Subpartition, key_hash};
+use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
 
 use crate::node::counters::count;
-use crate::node::message::{ClientReply, CoordinatedRequest, Operation, ReplyTo};
+use crate::node::message::{
+    ClientReply, CoordinatedRequest, DataBatch, FastOperation, FastRequest, Operation, ReplyTo,
+};
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
@@ -37,6 +39,22 @@ pub(super) struct RoutedRequest<'a, E: NodeEnv> {
     pub request: &'a DecodedRequest<'a>,
     pub keyspace: &'a Rc<OpenKeyspace<E>>,
     pub key: HashedKey<'a>,
+}
+
+/// The key of a request, and where its reply goes.
+pub(super) struct KeyTarget<'a, E: NodeEnv> {
+    pub keyspace: &'a OpenKeyspace<E>,
+    pub key: HashedKey<'a>,
+    pub reply: &'a PendingReply,
+    pub conflicts: Conflicts,
+}
+
+impl<'a, E: NodeEnv> RoutedRequest<'a, E> {
+    #[inline]
+    pub(super) fn to_target(&self, reply: &'a PendingReply) -> KeyTarget<'a, E> {
+        let conflicts = resolve_conflict_policy(self.request.header, self.keyspace.conflicts);
+        KeyTarget { keyspace: self.keyspace, key: self.key, reply, conflicts }
+    }
 }
 
 pub(super) struct Router<E: NodeEnv> {
@@ -117,6 +135,31 @@ impl<E: NodeEnv> Router<E> {
             key: key.key.to_vec(),
             operation,
         })));
+    }
+
+    /// Like [`Self::start_coordinator`], on the fast path. Returns the RPC id of the own copy.
+    #[inline]
+    pub(super) fn start_fast_request(
+        &self,
+        target: &KeyTarget<'_, E>,
+        build: impl FnOnce(&mut DataBatch) -> FastOperation,
+    ) -> u64 {
+        let KeyTarget { keyspace, key, reply, conflicts } = *target;
+        if reply.is_forwarded {
+            self.connections.finish_forwarded();
+        }
+        self.context.send_fast_request(key.leaf.partition, |rpc_id, batch| FastRequest {
+            rpc_id,
+            reply: reply.clone(),
+            hash: key.hash,
+            conflicts,
+            keyspace: keyspace.id,
+            n: keyspace.n,
+            leaf: key.leaf,
+            cycle: self.store.garbage().horizon().cycle,
+            key: batch.arena.push(key.key),
+            operation: build(batch),
+        })
     }
 
     pub(super) fn find_coordinator(&self, key: HashedKey<'_>) -> CoreId {

@@ -6,60 +6,39 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use coronet_lsm::CachedRead;
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
+use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
-use coronet_ring::causality::update::{AppliedChange, ChangeError};
+use coronet_ring::causality::update::{ChangeError, WriteKind};
+use coronet_ring::collection::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
-use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::coordinate::preface::{Note, Preface};
 use coronet_ring::coordinate::put::PutRequest;
 use coronet_ring::data_types::MutationError;
-use coronet_ring::{CausalContext, Conflicts, PartitionId};
+use coronet_ring::{CausalContext, Conflicts};
 
+use super::local_write::{LocalWrite, QueuedWrite, Scratch};
 use super::parsed_write::{ParsedWrite, classify_write, find_repetition, is_touch};
-use super::router::{RoutedRequest, Router};
+use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
-use crate::node::message::Operation;
+use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, WritePath};
-use crate::node::shard::engine_key::{StoredEntry, write_engine_key};
+use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
-use crate::node::shard::store::{
-    BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite, build_delta, compute_stored_sum,
-};
+use crate::node::shard::store::{Store, build_delta};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
-/// A write to the only copy that waits for the lock of its key.
-struct QueuedWrite<E: NodeEnv> {
-    connections: Rc<Connections<E>>,
-    scratch: Rc<RefCell<Scratch>>,
-    keyspace: Rc<OpenKeyspace<E>>,
-    reply: PendingReply,
-    write: ParsedWrite,
-    value: Option<Vec<u8>>,
-}
-
-/// A write that this core applies itself, as the issuing or the only replica.
-struct LocalWrite<'a, E: NodeEnv> {
-    store: &'a Store<E>,
-    keyspace: &'a OpenKeyspace<E>,
-    write: &'a ParsedWrite,
-    /// `None` for a deletion.
-    value: Option<&'a [u8]>,
-}
-
-/// Buffers that writes reuse, so that the hot path does not allocate.
-#[derive(Default)]
-struct Scratch {
-    key: Vec<u8>,
-    object: Vec<u8>,
-    /// Contribution of the replaced object to the sum of its leaf.
-    stored_sum: u64,
+/// How far this core has come as the issuing replica.
+enum Issued {
+    /// The coordinator chooses the issuing replica.
+    No,
+    ForCoordinator(Operation),
+    OnFastPath,
 }
 
 pub(super) struct Writes<E: NodeEnv> {
@@ -152,7 +131,13 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::First if self.store.is_incomplete(key.leaf.partition, keyspace) => None,
             // The coordinator looks for an earlier attempt first.
             WritePath::First if write.repetition.is_some() => None,
-            WritePath::First => self.apply_as_issuer(&mut scratch, &local, key.leaf.partition)?,
+            WritePath::First => {
+                match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
+                    Issued::No => None,
+                    Issued::ForCoordinator(operation) => Some(operation),
+                    Issued::OnFastPath => return Ok(ReplyState::Pending),
+                }
+            }
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
@@ -232,167 +217,73 @@ impl<E: NodeEnv> Writes<E> {
         }
     }
 
-    /// Applies a write to the first of several copies. `None` if that takes disk reads or the
-    /// copies of other replicas, or if the engine refuses it: another replica may be faster.
+    pub(super) fn recycle_context(&self, buffer: Vec<u8>) {
+        self.scratch.borrow_mut().recycle_context(buffer);
+    }
+
+    /// Applies a write to the first of several copies, unless that takes disk reads or the copies
+    /// of other replicas, or the engine refuses it: another replica may be faster.
     fn apply_as_issuer(
         &self,
         scratch: &mut Scratch,
         local: &LocalWrite<'_, E>,
-        partition: PartitionId,
-    ) -> Result<Option<Operation>, RequestError> {
+        target: &KeyTarget<'_, E>,
+    ) -> Result<Issued, RequestError> {
+        let ParsedWrite { kind, options, .. } = local.write;
+        let is_fast = *kind == WriteKind::Plain
+            && options.min_racks <= 1
+            && self.context.has_fast_path(target.reply);
         let mut delta = None;
+        let mut base = None;
         let mut needs_lookup = false;
         let change = local.write.to_change(local.value);
-        let applied = local.apply_to_cached_copy(scratch, |issuer, new| {
+        let applied = local.apply_to_cached_copy(scratch, |issuer, old, new| {
             needs_lookup = issuer.needs_lookup(&change);
-            delta = build_delta(local.write.kind, issuer.entry.stored, new);
+            delta = build_delta(*kind, issuer.entry.stored, new);
+            // A worn key sheds actors, and a deletion may be that of a typed value.
+            let seen_actors = change.context.map_or(0, |seen| seen.vector().len());
+            let is_plain = change.value.is_some()
+                && count_actors(old.as_bytes()) + seen_actors < MAX_UNWORN_ACTORS;
+            base = (is_fast && is_plain).then(|| old.hash_head());
         });
         let applied = match applied {
-            _ if needs_lookup => return Ok(None),
-            Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => return Ok(None),
-            Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(None),
+            _ if needs_lookup => return Ok(Issued::No),
+            Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => {
+                return Ok(Issued::No);
+            }
+            Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(Issued::No),
             Ok(Some(applied)) => applied?,
         };
         let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
-        let context = local.encode_context(note, &applied)?;
+        local.encode_context(note, &applied, &mut scratch.context)?;
         let Ok(written) = local.store_object(scratch) else {
-            return Ok(None);
+            return Ok(Issued::No);
         };
-        let control = self.context.choose_control_core(partition);
+        let hlc = applied.hlc;
+        let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
+        // An earlier attempt may have ended before its second step.
+        if is_fast && !applied.is_retry && scratch.object.len() <= MAX_RECORD_BYTES {
+            let rpc_id = self.router.start_fast_request(target, |batch| {
+                let object = batch.arena.push(&scratch.object);
+                let context = batch.arena.push(&scratch.context);
+                let options = options.clone();
+                FastOperation::Put(FastPut { options, object, base, context, hlc, siblings })
+            });
+            self.store.queue_response(written, rpc_id);
+            return Ok(Issued::OnFastPath);
+        }
+        let control = self.context.choose_control_core(target.key.leaf.partition);
         let rpc_id = control.tag_rpc_id(self.next_rpc_id.get());
         self.next_rpc_id.update(|id| id + 1);
         self.store.queue_response(written, rpc_id);
-        let applied = ReplicaResponse::Applied {
-            object: scratch.object.clone(),
-            delta,
-            context,
-            hlc: applied.hlc,
-            siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
-            stored: false,
-        };
-        Ok(Some(Operation::PutApplied { options: local.write.options.clone(), applied, rpc_id }))
-    }
-}
-
-impl<E: NodeEnv> LocalWrite<'_, E> {
-    fn encode_context(
-        &self,
-        note: Option<Note<'_>>,
-        applied: &AppliedChange,
-    ) -> Result<Vec<u8>, RequestError> {
-        encode_noted_reply(
-            note,
-            applied,
-            self.write.hash,
-            self.store.context().config().context_secret,
-        )
-        .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
-    }
-
-    /// Applies a write to the only copy; the reply follows at the commit. Returns false if the key
-    /// is locked or its object is not in memory.
-    fn apply_to_only_copy(
-        &self,
-        scratch: &mut Scratch,
-        reply: &PendingReply,
-    ) -> Result<bool, RequestError> {
-        let Some(applied) = self.apply_to_cached_copy(scratch, |_, _| ())? else {
-            return Ok(false);
-        };
-        self.store_only_copy(scratch, &applied?, reply)?;
-        Ok(true)
-    }
-
-    /// Applies a write to the copy in memory, if there is one and the key is not locked.
-    /// `compare` receives the issuer, which has the old object, and the new one.
-    fn apply_to_cached_copy(
-        &self,
-        Scratch { key, object, stored_sum }: &mut Scratch,
-        compare: impl FnOnce(&KeyIssuer<'_, E>, &[u8]),
-    ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
-        let LocalWrite { keyspace, write, value, .. } = *self;
-        if self.store.is_key_locked(keyspace.id, key) {
-            return Ok(None);
-        }
-        object.clear();
-        let read = keyspace.tree.get_latest_cached(key, |stored| {
-            *stored_sum = compute_stored_sum(key, stored);
-            let issuer =
-                KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
-            let applied = issuer.apply(&write.to_change(value), write.repetition, object);
-            applied.inspect(|_| compare(&issuer, object))
-        })?;
-        Ok(match read {
-            CachedRead::Done(applied) => Some(applied),
-            CachedRead::NeedsIo(_) => None,
-        })
-    }
-
-    /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
-    fn store_only_copy(
-        &self,
-        scratch: &mut Scratch,
-        applied: &AppliedChange,
-        reply: &PendingReply,
-    ) -> Result<(), RequestError> {
-        let encoded_context = self.encode_context(None, applied)?;
-        let written = self.store_object(scratch)?;
-        let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
-        let timeout = || reply.to.arrived.after(self.store.context().live().commit_timeout);
-        let deadline = reply.deadline.unwrap_or_else(timeout);
-        self.store.queue_client_ack(written, deadline, ack);
-        Ok(())
-    }
-
-    #[inline]
-    fn store_object(&self, scratch: &Scratch) -> coronet_lsm::Result<UncommittedWrite> {
-        let write = ObjectWrite {
-            decoded: None,
-            key: &scratch.key,
-            bytes: &scratch.object,
-            stored_sum: scratch.stored_sum,
-        };
-        let durability = self.write.options.durability;
-        let options = BatchOptions { logging: Logging::Logged, hint_for: None, durability };
-        self.store.write_object(self.keyspace, write, options)
-    }
-}
-
-impl<E: NodeEnv> QueuedWrite<E> {
-    fn into_key_update(self) -> KeyUpdate<E> {
-        Box::new(move |store, key, stored| {
-            let applied = match stored {
-                Ok(stored) => self.apply(store, key, stored),
-                Err(error) => Err(error.into()),
-            };
-            applied.map_err(|error| self.connections.send_error(&self.reply, &error)).ok()
-        })
-    }
-
-    /// Applies a queued write to `stored` and returns the new object.
-    fn apply(
-        &self,
-        store: &Store<E>,
-        engine_key: &[u8],
-        stored: Option<&[u8]>,
-    ) -> Result<Vec<u8>, RequestError> {
-        let QueuedWrite { keyspace, reply, write, value, .. } = self;
-        let value = value.as_deref();
-        if reply.is_expired(store.context().env().now()) {
-            count(&store.context().counters().deadline_exceeded);
-            return Err(RequestError::deadline_exceeded());
-        }
-        let scratch = &mut *self.scratch.borrow_mut();
-        scratch.object.clear();
-        scratch.stored_sum = compute_stored_sum(engine_key, stored);
-        let entry = StoredEntry { key: engine_key, stored };
-        let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
+        let object = scratch.object.clone();
+        let context = scratch.context.clone();
         let applied =
-            issuer.apply(&write.to_change(value), write.repetition, &mut scratch.object)?;
-        scratch.key.clear();
-        scratch.key.extend_from_slice(engine_key);
-        let local = LocalWrite { store, keyspace: keyspace.as_ref(), write, value };
-        local.store_only_copy(scratch, &applied, reply)?;
-        Ok(scratch.object.clone())
+            ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored: false };
+        Ok(Issued::ForCoordinator(Operation::PutApplied {
+            options: options.clone(),
+            applied,
+            rpc_id,
+        }))
     }
 }

@@ -82,7 +82,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use activity::Activity;
-use coronet_probe::{Bug, Mark};
+use coronet_probe::{Bug, Mark, Promotion};
 use fault::Fault;
 use operations::{Operation, StepSelection};
 use world::World;
@@ -164,6 +164,26 @@ pub struct Report {
 
 /// Runs a seed. A panic of a simulated node is a violation.
 pub fn run(seed: u64, options: &Options) -> Report {
+    run_with_promotion(seed, options, choose_promotion(seed, options.bug))
+}
+
+/// A seeded bug runs on the path that has it. Of other seeds, half force no promotion.
+fn choose_promotion(seed: u64, bug: Option<Bug>) -> Promotion {
+    match (bug, seed % 8) {
+        (Some(bug), _) if seeded::is_on_fast_path(bug) => Promotion::Never,
+        (Some(_), _) | (None, 7) => Promotion::BeforeStart,
+        (None, 3) => Promotion::Always,
+        (None, 1 | 5) => Promotion::Random,
+        (None, _) => Promotion::Never,
+    }
+}
+
+/// Like [`run`], which chooses the promotion by the seed.
+pub fn run_with_promotion(seed: u64, options: &Options, promotion: Promotion) -> Report {
+    promotion.force(|| run_world(seed, options))
+}
+
+fn run_world(seed: u64, options: &Options) -> Report {
     let options = &match options.is_soak {
         true => soak::complete_options(seed, options),
         false if options.is_bulk => bulk::complete_options(seed, options),

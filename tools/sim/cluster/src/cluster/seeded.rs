@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use coronet_probe::Bug;
 
 use super::fault::Fault;
-use super::{Options, Report, run};
+use super::{Options, Report, choose_promotion, run, run_with_promotion};
 
 /// The bugs that the checkers must find. `docs/internals/TESTING.md` names the tests of the others.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
@@ -20,6 +20,10 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::PledgesNotAwaited,
     ];
     Bug::ALL.iter().copied().filter(move |bug| !others.contains(bug))
+}
+
+pub(super) fn is_on_fast_path(bug: Bug) -> bool {
+    (Bug::BaseNotCompared..=Bug::IncompleteReplicaCompares).contains(&bug)
 }
 
 /// Names of checkers and a part of the violations they report; the first match counts.
@@ -238,7 +242,9 @@ pub fn find_bug(bug: Bug, mut seeds: Range<u64>) -> Option<Report> {
     let right = Options { bug: None, ..broken.clone() };
     seeds.find_map(|seed| {
         let report = run(seed, &broken);
-        let found = !report.violations.is_empty() && run(seed, &right).violations.is_empty();
+        let promotion = choose_promotion(seed, Some(bug));
+        let found = !report.violations.is_empty()
+            && run_with_promotion(seed, &right, promotion).violations.is_empty();
         found.then_some(report)
     })
 }

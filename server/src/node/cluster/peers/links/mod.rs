@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use coronet_lsm::env::Nanos;
 use coronet_net::ParseOutcome;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
+use coronet_net::peer::record::Answer;
 use coronet_net::peer::{
     Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
 };
@@ -42,6 +43,9 @@ pub const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// Fits the largest object, which may have several siblings. Independent of this node's
 /// `limits.value`, because other nodes may have a higher limit.
 const MAX_FRAME_BYTES: u32 = 4 * MAX_VALUE_LIMIT_BYTES + (4 << 20);
+
+/// Returns whether it has handled an encoded message.
+type Taker<'a> = &'a mut dyn FnMut(&[u8]) -> bool;
 
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // boxing would cost an allocation per message
@@ -169,12 +173,26 @@ impl PeerLinks {
         self.mark_dirty(conn);
     }
 
-    /// Sends a request, or queues it until there is credit. After an error the request was not
-    /// sent, and the caller treats it as refused by the replica.
+    /// [`Self::send`] for responses, each with its RPC id.
+    pub(super) fn send_answers<'a>(
+        &mut self,
+        to: NodeId,
+        answers: impl Iterator<Item = (u64, Answer<'a>)>,
+    ) {
+        let Some((conn, link)) = self.outbound_link(to) else { return };
+        answers.for_each(|(rpc_id, answer)| link.send_message(|into| answer.write(rpc_id, into)));
+        if !link.is_dirty {
+            self.mark_dirty(conn);
+        }
+    }
+
+    /// Sends the request that `write` encodes, or queues it until there is credit. After an error
+    /// the request was not sent, and the caller treats it as refused by the replica.
+    #[inline]
     pub fn send_request(
         &mut self,
         to: NodeId,
-        message: &PeerMessage,
+        write: impl FnOnce(&mut Vec<u8>),
         deadline: Option<Nanos>,
     ) -> Result<(), ReplicaError> {
         let Some((conn, link)) = self.outbound_link(to) else {
@@ -186,8 +204,10 @@ impl PeerLinks {
         if link.queued_bytes() > MAX_QUEUED_BYTES {
             return Err(ReplicaError::Busy);
         }
-        link.send_request(|into| message.write(into), deadline);
-        self.mark_dirty(conn);
+        link.send_request(write, deadline);
+        if !link.is_dirty {
+            self.mark_dirty(conn);
+        }
         Ok(())
     }
 
@@ -271,6 +291,11 @@ impl PeerLinks {
     }
 
     pub fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.receive_with(conn, bytes, &mut |_| false);
+    }
+
+    /// `take` sees each encoded message first; only those that it declines become events.
+    pub fn receive_with(&mut self, conn: ConnId, bytes: &[u8], take: Taker<'_>) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         if link.is_closing {
             return;
@@ -278,11 +303,11 @@ impl PeerLinks {
         link.consumed.received += bytes.len() as u64;
         let mut input = std::mem::take(&mut link.input);
         if input.is_empty() {
-            let used = self.handle_frames(conn, bytes);
+            let used = self.handle_frames(conn, bytes, take);
             input.extend_from_slice(&bytes[used..]);
         } else {
             input.extend_from_slice(bytes);
-            let used = self.handle_frames(conn, &input);
+            let used = self.handle_frames(conn, &input, take);
             input.drain(..used);
         }
         if let Some(link) = self.links.get_mut(&conn) {
@@ -292,7 +317,7 @@ impl PeerLinks {
     }
 
     /// Handles the whole frames at the front of `input` and returns their length.
-    fn handle_frames(&mut self, conn: ConnId, input: &[u8]) -> usize {
+    fn handle_frames(&mut self, conn: ConnId, input: &[u8], take: Taker<'_>) -> usize {
         let mut at = 0;
         loop {
             match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
@@ -301,7 +326,7 @@ impl PeerLinks {
                         self.events.push_back(LinkEvent::OtherLane { conn, ends });
                         break;
                     }
-                    self.on_frame(conn, frame);
+                    self.on_frame(conn, frame, take);
                     at += consumed;
                 }
                 Ok(ParseOutcome::Incomplete { .. }) => break,
@@ -314,7 +339,7 @@ impl PeerLinks {
         at
     }
 
-    fn on_frame(&mut self, conn: ConnId, frame: Frame<'_>) {
+    fn on_frame(&mut self, conn: ConnId, frame: Frame<'_>, take: Taker<'_>) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         if link.is_closing {
             return;
@@ -334,7 +359,7 @@ impl PeerLinks {
                 self.close(conn);
             }
             (FrameKind::Batch, LinkDirection::Inbound, Some(node)) => {
-                self.on_batch(conn, node, frame.body);
+                self.on_batch(conn, node, frame.body, take);
             }
             (FrameKind::Credit, LinkDirection::Outbound(_), Some(_)) => {
                 if let Some(credit) = Credit::decode(frame.body) {
@@ -349,9 +374,9 @@ impl PeerLinks {
         }
     }
 
-    fn on_batch(&mut self, conn: ConnId, from: NodeId, body: &[u8]) {
+    fn on_batch(&mut self, conn: ConnId, from: NodeId, body: &[u8], take: Taker<'_>) {
         let mut batch = Batch::new(body);
-        for encoded in batch.by_ref() {
+        for encoded in batch.by_ref().filter(|encoded| !take(encoded)) {
             match PeerMessage::decode(encoded) {
                 Ok(message) => {
                     let bytes = encoded.len() as u64;
@@ -447,16 +472,23 @@ mod tests {
         let conn = ConnId(1);
         let mut links = PeerLinks::new(PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1)));
         let write = build_write(16 << 20);
-        assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::ShuttingDown));
+        assert_eq!(
+            links.send_request(node, |into| write.write(into), None),
+            Err(ReplicaError::ShuttingDown)
+        );
         let link = PeerLink::new(LinkDirection::Outbound("127.0.0.1:2".to_owned()), Nanos(1));
         links.links.insert(conn, link);
         links.outbound.insert(node, conn);
-        let accepted = (0..100).take_while(|_| links.send_request(node, &write, None).is_ok());
+        let accepted = (0..100)
+            .take_while(|_| links.send_request(node, |into| write.write(into), None).is_ok());
         assert!(accepted.count() > MAX_QUEUED_BYTES >> 24);
-        assert_eq!(links.send_request(node, &write, None), Err(ReplicaError::Busy));
+        assert_eq!(
+            links.send_request(node, |into| write.write(into), None),
+            Err(ReplicaError::Busy)
+        );
         let credit = Credit { processed: u64::MAX, received: 0 };
         links.links.get_mut(&conn).unwrap().on_credit(credit, Nanos(1));
-        assert_eq!(links.send_request(node, &write, None), Ok(()));
+        assert_eq!(links.send_request(node, |into| write.write(into), None), Ok(()));
     }
 
     #[test]

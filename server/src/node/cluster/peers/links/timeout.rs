@@ -202,7 +202,7 @@ mod tests {
             key: b"k".to_vec(),
             request: ReplicaRequest::Read { max_inline_bytes: 0 },
         };
-        assert_eq!(pair.here.send_request(THERE, &message, None), Ok(()));
+        assert_eq!(pair.here.send_request(THERE, |into| message.write(into), None), Ok(()));
         assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty());
     }
 

@@ -118,7 +118,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         Ok(())
     }
 
-    pub(super) fn contains(&self, partition: PartitionId) -> bool {
+    pub fn contains(&self, partition: PartitionId) -> bool {
         self.losses.borrow().contains_key(&partition)
     }
 

@@ -1,0 +1,57 @@
+//! The *head* of an object: everything but its value. A dot names one value, so copies with equal
+//! heads are equal, and comparing them takes the same time for any size.
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::ObjectRef;
+
+impl ObjectRef<'_> {
+    /// Objects with several siblings or a typed one are hashed whole: a typed value can change
+    /// under its dot.
+    #[inline]
+    pub fn hash_head(&self) -> u64 {
+        match self.find_only_sibling().filter(|only| !only.typed) {
+            Some(only) => {
+                let before = self.bytes.len() - self.extensions.len() - only.value.len();
+                xxh3_64_with_seed(self.extensions, xxh3_64(&self.bytes[..before]))
+            }
+            None => xxh3_64(self.bytes),
+        }
+    }
+}
+
+/// [`ObjectRef::hash_head`] of an encoded object. A missing copy is the empty object.
+#[inline]
+pub fn hash_head(copy: Option<&[u8]>) -> u64 {
+    let bytes = copy.unwrap_or_default();
+    ObjectRef::skim(bytes).map_or_else(|_| xxh3_64(bytes), |object| object.hash_head())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::update::{Change, apply};
+    use crate::{Actor, Dot, Hlc};
+
+    #[test]
+    fn every_byte_but_those_of_the_value_changes_the_hash() {
+        let mut object = None;
+        for step in 1..4 {
+            let token = [step; 16];
+            let value = Some(&b"value"[..]);
+            let change = Change { value, replace: true, token: Some(&token), ..Change::default() };
+            let mut next = Vec::new();
+            let now = Hlc::from_micros(step.into());
+            apply(object.as_deref(), &change, Dot::new(Actor(1), 0), now, &mut next).unwrap();
+            object = Some(next);
+        }
+        let object = object.unwrap();
+        let ignored = (0..object.len()).filter(|at| {
+            let mut changed = object.clone();
+            changed[*at] ^= 1;
+            hash_head(Some(&changed)) == hash_head(Some(&object))
+        });
+        assert_eq!(ignored.map(|at| object[at]).collect::<Vec<_>>(), b"value");
+        assert_eq!(hash_head(None), ObjectRef::default().hash_head());
+    }
+}

@@ -1,0 +1,259 @@
+//! One request on the fast path: whom it has asked, and who has agreed.
+
+use std::rc::Rc;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::codec::ChangeFormat;
+use coronet_net::peer::record::{Answer, Record, RecordAction};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::coordinate::quorum::{AckSummary, Peer, ReplicaSet};
+use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
+use coronet_ring::{NodeId, Replication};
+
+use crate::node::cluster::peers::{Lanes, compute_timeout_micros};
+use crate::node::message::{FastOperation, Ticket};
+use crate::node::replica_sets::ReplicaSets;
+use crate::node::{ClientReply, CoordinatedRequest, Operation, to_micros, to_nanos};
+
+/// Bit 0 of a mask: this node is the first replica of its set.
+const OWN: u16 = 1;
+
+pub struct Slot {
+    ticket: Ticket,
+    replicas: Rc<ReplicaSet>,
+    /// The version of the topology by which the replicas were chosen.
+    topology: u64,
+    sent_at: Nanos,
+    /// When the general coordinator would act without an input.
+    due: Micros,
+    /// Masks of positions in the set.
+    asked: u16,
+    agreed: u16,
+    /// Answers until the quorum; 0 once the client has its reply.
+    missing: u8,
+    /// A response waits for the promotion, and later ones must not overtake it.
+    is_leaving: bool,
+}
+
+impl Slot {
+    #[inline]
+    pub(super) fn new(ticket: Ticket, sets: &ReplicaSets, now: Nanos) -> Self {
+        let request = ticket.request();
+        let (due, agreed) = match &request.operation {
+            FastOperation::Get(get) => (get.request.deadline.min(get.request.hedge_at), OWN),
+            FastOperation::Put(put) => (put.options.deadline, 0),
+        };
+        Slot {
+            replicas: sets.get(request.leaf, Replication::new(request.keyspace, request.n)),
+            topology: sets.version(),
+            sent_at: now,
+            due,
+            asked: OWN,
+            agreed,
+            missing: u8::MAX,
+            is_leaving: false,
+            ticket,
+        }
+    }
+
+    /// Sends what the general coordinator would. False if that must do some or all of it.
+    #[inline]
+    pub(super) fn send_records(&mut self, me: NodeId, lanes: &mut Lanes) -> bool {
+        let ReplicaSet { replicas, moving, .. } = &*self.replicas;
+        let is_healthy = replicas.first().is_some_and(|first| first.node == me)
+            && replicas.iter().all(|peer| peer.alive)
+            && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
+        let operation = &self.ticket.request().operation;
+        let n = replicas.len();
+        let counts = match operation {
+            FastOperation::Get(get) => get.request.quorum.count_awaited(n, n).map(|r| (r, r - 1)),
+            FastOperation::Put(put) => put.options.quorum.count_awaited(n, n).map(|w| (n, w)),
+        };
+        let Some((asked, missing @ 1..)) = counts.filter(|_| is_healthy) else { return false };
+        self.missing = missing as u8; // at most 16
+        let deadline = to_nanos(operation.deadline());
+        let timeout_us = compute_timeout_micros(deadline, self.sent_at);
+        let mut record = build_record(&self.ticket, self.topology, timeout_us);
+        for (position, peer) in replicas.iter().enumerate().take(asked).skip(1) {
+            record.rpc_id += 1;
+            let lane = lanes.choose_lane(peer.node, record.partition);
+            let links = lanes[lane].links_mut();
+            if links.send_request(peer.node, |into| record.write(into), Some(deadline)).is_err() {
+                return false;
+            }
+            self.asked |= 1 << position;
+        }
+        true
+    }
+
+    /// Counts a response that agrees with the own copy. False for any other, which the caller
+    /// passes to the general path.
+    #[inline]
+    pub(super) fn record_answer(
+        &mut self,
+        position: usize,
+        from: NodeId,
+        answer: Option<Answer<'_>>,
+    ) -> bool {
+        let agrees = match (&self.ticket.request().operation, answer) {
+            (FastOperation::Put(_), Some(Answer::Stored)) => true,
+            (FastOperation::Get(get), Some(Answer::Digest(digest))) => digest == get.head,
+            (FastOperation::Get(_), Some(Answer::Copy(copy))) => copy == self.ticket.find_copy(),
+            _ => false,
+        };
+        let is_awaited = (self.asked & !self.agreed) >> position & 1 == 1
+            && self.replicas.replicas[position].node == from;
+        let is_behind_other = self.is_leaving && !seeded(Bug::AnswerOvertakesReport);
+        self.is_leaving = is_behind_other || !agrees || !is_awaited;
+        self.agreed |= u16::from(!self.is_leaving) << position;
+        !self.is_leaving
+    }
+
+    /// Call after each recorded answer. Returns the reply if that one has completed the quorum.
+    #[inline]
+    pub(super) fn take_reply(&mut self, now: Nanos) -> Option<(Ticket, AckSummary)> {
+        self.missing = self.missing.checked_sub(1)?;
+        if self.missing > 0 {
+            return None;
+        }
+        self.due = self.due.min(to_micros(now).saturating_add(LATE_RESPONSE_TIMEOUT));
+        let mut acks = AckSummary::default();
+        for (position, peer) in self.select(self.agreed) {
+            let mut earlier = self.select(self.agreed & ((1 << position) - 1));
+            acks.acknowledgments += 1;
+            acks.racks += u8::from(earlier.all(|(_, other)| other.rack != peer.rack));
+        }
+        Some((self.ticket.clone(), acks))
+    }
+
+    #[inline]
+    pub(super) fn is_done(&self) -> bool {
+        self.asked == self.agreed || (self.has_replied() && seeded(Bug::RecordEndsWithReply))
+    }
+
+    /// Lets a read whose hedge is due wait for its failover. False if the request cannot wait.
+    pub(super) fn skip_hedge(&mut self, now: Micros, has_budget: bool) -> bool {
+        let FastOperation::Get(get) = &self.ticket.request().operation else { return false };
+        self.due = get.request.failover_at.min(get.request.deadline);
+        let has_unasked = (self.asked.count_ones() as usize) < self.replicas.replicas.len();
+        now < self.due && !(has_budget && has_unasked)
+    }
+
+    pub(super) fn list_pending(&self) -> impl Iterator<Item = NodeId> {
+        self.select(self.asked & !self.agreed).map(|(_, peer)| peer.node)
+    }
+
+    #[inline]
+    fn select(&self, mut mask: u16) -> impl Iterator<Item = (usize, &Peer)> {
+        std::iter::from_fn(move || {
+            let position = mask.trailing_zeros() as usize;
+            mask &= mask.checked_sub(1)?;
+            Some((position, self.replicas.replicas.get(position)?))
+        })
+    }
+
+    pub(super) fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    pub(super) fn due(&self) -> Micros {
+        self.due
+    }
+
+    pub fn sent_at(&self) -> Nanos {
+        self.sent_at
+    }
+
+    pub fn has_replied(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// The replicas, and the version of the topology that has chosen them.
+    pub fn placement(&self) -> (Rc<ReplicaSet>, u64) {
+        (Rc::clone(&self.replicas), self.topology)
+    }
+
+    /// The id of the request that another node has got already.
+    pub fn find_rpc_id(&self, node: NodeId) -> Option<u64> {
+        let (position, _) = self.select(self.asked & !OWN).find(|(_, peer)| peer.node == node)?;
+        Some(self.ticket.request().rpc_id + position as u64)
+    }
+
+    /// The responses so far, each with its sender and RPC id.
+    pub fn list_responses(&self) -> impl Iterator<Item = (NodeId, u64, ReplicaResponse)> {
+        let request = self.ticket.request();
+        let (mask, answer) = match &request.operation {
+            FastOperation::Put(_) => (self.agreed, Answer::Stored),
+            FastOperation::Get(_) => (self.agreed & !OWN, Answer::Copy(self.ticket.find_copy())),
+        };
+        self.select(mask)
+            .map(move |(at, peer)| (peer.node, request.rpc_id + at as u64, answer.to_response()))
+    }
+
+    /// The request as its data core would have sent it on the general path.
+    pub fn to_general_request(&self) -> CoordinatedRequest {
+        let request = self.ticket.request();
+        let operation = match &request.operation {
+            FastOperation::Get(get) => Operation::Get {
+                request: get.request.clone(),
+                own_copy: Some(self.ticket.find_copy().map(<[u8]>::to_vec)),
+            },
+            FastOperation::Put(put) => Operation::PutApplied {
+                options: PutOptions { deadline: self.due, ..put.options },
+                applied: ReplicaResponse::Applied {
+                    object: self.ticket.bytes(put.object).to_vec(),
+                    delta: None,
+                    context: self.ticket.bytes(put.context).to_vec(),
+                    hlc: put.hlc,
+                    siblings: put.siblings,
+                    stored: false,
+                },
+                rpc_id: request.rpc_id,
+            },
+        };
+        let client = ClientReply {
+            change_format: ChangeFormat::default(),
+            reply: request.reply.clone(),
+            keyspace: request.keyspace,
+            hash: request.hash,
+            conflicts: request.conflicts,
+            prefix: Vec::new(),
+        };
+        CoordinatedRequest {
+            reply_to: client.into(),
+            keyspace: request.keyspace,
+            n: request.n,
+            leaf: request.leaf,
+            key: self.ticket.bytes(request.key).to_vec(),
+            operation,
+            cycle: request.cycle,
+        }
+    }
+}
+
+#[inline]
+fn build_record(ticket: &Ticket, topology: u64, timeout_us: u32) -> Record<'_> {
+    let request = ticket.request();
+    let (action, head) = match &request.operation {
+        FastOperation::Get(get) => {
+            (RecordAction::Read { max_inline_bytes: u32::MAX }, Some(get.head))
+        }
+        FastOperation::Put(put) => {
+            let object = ticket.bytes(put.object);
+            (RecordAction::Merge { object, durability: put.options.durability }, put.base)
+        }
+    };
+    Record {
+        rpc_id: request.rpc_id,
+        topology,
+        timeout_us,
+        cycle: request.cycle,
+        keyspace: request.keyspace,
+        partition: request.leaf.partition,
+        key: ticket.bytes(request.key),
+        action,
+        head,
+    }
+}

@@ -1,0 +1,191 @@
+//! The batches of the fast path. Once sent, a batch is shared and immutable: a control core passes
+//! on a [`Ticket`] instead of the value and the state of the reply.
+
+use std::sync::Arc;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::peer::record::{Answer, Record};
+use coronet_ring::coordinate::Micros;
+use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::coordinate::quorum::AckSummary;
+use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Subpartition};
+
+use super::{CoreMessage, PendingReply, SecondaryMessage};
+
+/// Larger objects take the general path: their cost is in their bytes.
+pub const MAX_RECORD_BYTES: usize = 16 << 10;
+
+/// Byte strings, one after the other.
+#[derive(Debug, Default)]
+pub struct Arena(pub Vec<u8>);
+
+/// A string in an [`Arena`].
+#[derive(Debug, Clone, Copy)]
+pub struct Span {
+    start: u32,
+    end: u32,
+}
+
+impl Arena {
+    #[inline]
+    pub fn push(&mut self, bytes: &[u8]) -> Span {
+        let start = self.0.len() as u32; // batches are far below 4 GiB
+        self.0.extend_from_slice(bytes);
+        Span { start, end: self.0.len() as u32 }
+    }
+
+    #[inline]
+    pub fn get(&self, span: Span) -> &[u8] {
+        &self.0[span.start as usize..span.end as usize]
+    }
+}
+
+/// From a data core to a control core.
+#[derive(Debug, Default)]
+pub struct DataBatch {
+    /// Ascending by RPC id, without gaps. The receiver takes them before the answers.
+    pub requests: Vec<FastRequest>,
+    /// Each with its RPC id.
+    pub answers: Vec<(u64, BatchedAnswer)>,
+    pub arena: Arena,
+    pub transit_bytes: usize,
+}
+
+/// From a control core to a data core.
+#[derive(Debug, Default)]
+pub struct ControlBatch {
+    pub records: Vec<InboundRecord>,
+    /// Requests that have reached their quorum.
+    pub replies: Vec<(Ticket, AckSummary)>,
+    pub arena: Arena,
+    pub transit_bytes: usize,
+}
+
+/// A client request for which the data core has read or written its own copy.
+#[derive(Debug)]
+pub struct FastRequest {
+    /// That of the own copy.
+    pub rpc_id: u64,
+    pub reply: PendingReply,
+    /// Hash of key and keyspace.
+    pub hash: u64,
+    pub conflicts: Conflicts,
+    pub keyspace: KeyspaceId,
+    /// N of the keyspace.
+    pub n: u8,
+    pub leaf: Subpartition,
+    pub cycle: Cycle,
+    pub key: Span,
+    pub operation: FastOperation,
+}
+
+#[derive(Debug)]
+pub enum FastOperation {
+    Get(FastGet),
+    Put(FastPut),
+}
+
+#[derive(Debug)]
+pub struct FastGet {
+    pub request: GetRequest,
+    pub copy: Option<Span>,
+    /// Hash of the head of the copy.
+    pub head: u64,
+}
+
+#[derive(Debug)]
+pub struct FastPut {
+    pub options: PutOptions,
+    pub object: Span,
+    /// Hash of the head that the object has replaced, if a merge of the two yields the object.
+    pub base: Option<u64>,
+    /// The client's next context, behind the note of a blind write.
+    pub context: Span,
+    pub hlc: Hlc,
+    pub siblings: u16,
+}
+
+impl FastOperation {
+    #[inline]
+    pub fn deadline(&self) -> Micros {
+        match self {
+            FastOperation::Get(get) => get.request.deadline,
+            FastOperation::Put(put) => put.options.deadline,
+        }
+    }
+}
+
+/// A request in its batch.
+#[derive(Debug, Clone)]
+pub struct Ticket {
+    pub batch: Arc<DataBatch>,
+    pub index: usize,
+}
+
+impl Ticket {
+    #[inline]
+    pub fn request(&self) -> &FastRequest {
+        &self.batch.requests[self.index]
+    }
+
+    #[inline]
+    pub fn bytes(&self, span: Span) -> &[u8] {
+        self.batch.arena.get(span)
+    }
+
+    /// The own copy, if the request is a read.
+    #[inline]
+    pub fn find_copy(&self) -> Option<&[u8]> {
+        let FastOperation::Get(get) = &self.request().operation else { return None };
+        Some(self.bytes(get.copy?))
+    }
+}
+
+/// An [`Answer`] whose copy is in an [`Arena`].
+#[derive(Debug, Clone, Copy)]
+pub enum BatchedAnswer {
+    Stored,
+    Digest(u64),
+    Copy(Option<Span>),
+}
+
+impl BatchedAnswer {
+    #[inline]
+    pub fn new(answer: Answer<'_>, arena: &mut Arena) -> Self {
+        match answer {
+            Answer::Stored => BatchedAnswer::Stored,
+            Answer::Digest(digest) => BatchedAnswer::Digest(digest),
+            Answer::Copy(copy) => BatchedAnswer::Copy(copy.map(|copy| arena.push(copy))),
+        }
+    }
+
+    #[inline]
+    pub fn resolve(self, arena: &Arena) -> Answer<'_> {
+        match self {
+            BatchedAnswer::Stored => Answer::Stored,
+            BatchedAnswer::Digest(digest) => Answer::Digest(digest),
+            BatchedAnswer::Copy(copy) => Answer::Copy(copy.map(|copy| arena.get(copy))),
+        }
+    }
+}
+
+/// The request of another node, as it has arrived.
+#[derive(Debug)]
+pub struct InboundRecord {
+    /// The id on this node.
+    pub rpc_id: u64,
+    pub deadline: Nanos,
+    /// An encoded [`Record`].
+    pub message: Span,
+}
+
+impl CoreMessage {
+    /// The requests of other nodes that the message brings to a data core in a batch.
+    pub fn list_records(&self) -> Vec<Record<'_>> {
+        let CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) = self else {
+            return Vec::new();
+        };
+        batch.records.iter().filter_map(|it| Record::parse(batch.arena.get(it.message))).collect()
+    }
+}

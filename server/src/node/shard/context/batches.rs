@@ -1,0 +1,62 @@
+//! The batches that this core sends to the control cores.
+
+use coronet_net::peer::record::Answer;
+use coronet_probe::Promotion;
+use coronet_ring::PartitionId;
+use coronet_ring::upgrade::ClusterVersion;
+
+use super::Context;
+use crate::node::fast_id::FastId;
+use crate::node::message::{BatchedAnswer, DataBatch, FastRequest};
+use crate::node::transit::MIN_COUNTED_BYTES;
+use crate::node::{ControlId, NodeEnv, PendingReply};
+
+impl<E: NodeEnv> Context<E> {
+    /// Only a general coordinator explains its steps.
+    #[inline]
+    pub fn has_fast_path(&self, reply: &PendingReply) -> bool {
+        !reply.to.tag.is_explained
+            && self.cluster_version() > ClusterVersion::FIRST
+            && Promotion::has_fast_path()
+    }
+
+    /// Adds a request to the batch for its coordinator. `build` receives the RPC id, which is also
+    /// returned.
+    #[inline]
+    pub fn send_fast_request(
+        &self,
+        partition: PartitionId,
+        build: impl FnOnce(u64, &mut DataBatch) -> FastRequest,
+    ) -> u64 {
+        let control = self.choose_control_core(partition);
+        let sent = &self.fast_requests[usize::from(control.0)];
+        let sequence = sent.replace(sent.get() + 1);
+        let rpc_id = FastId::Own { core: self.me, sequence, position: 0 }.encode(control);
+        let mut outbox = self.outbox.borrow_mut();
+        let batch = outbox.open_batch(&self.env, self.config.control_layout().address_of(control));
+        let request = build(rpc_id, batch);
+        batch.requests.push(request);
+        rpc_id
+    }
+
+    /// Large copies take the general path, which bounds their memory.
+    #[inline]
+    pub fn send_answer(&self, rpc_id: u64, answer: Answer<'_>) {
+        if FastId::decode(rpc_id).is_none() || answer.count_copy_bytes() >= MIN_COUNTED_BYTES {
+            return self.send_response(rpc_id, answer.to_response());
+        }
+        let to = self.config.control_layout().address_of(ControlId::of_rpc(rpc_id));
+        let mut outbox = self.outbox.borrow_mut();
+        let batch = outbox.open_batch(&self.env, to);
+        batch.answers.push((rpc_id, BatchedAnswer::new(answer, &mut batch.arena)));
+    }
+
+    #[inline]
+    pub fn flush_batches(&self) {
+        self.outbox.borrow_mut().flush(&self.env);
+    }
+
+    pub fn tick(&self) {
+        self.outbox.borrow_mut().tick();
+    }
+}

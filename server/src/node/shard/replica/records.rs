@@ -1,0 +1,129 @@
+//! Executes the records of other nodes in place. In any doubt, a record becomes a general request.
+
+use std::rc::Rc;
+
+use coronet_lsm::CachedRead;
+use coronet_net::peer::record::{Answer, Record, RecordAction};
+use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
+use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
+use coronet_ring::coordinate::message::Durability;
+use coronet_ring::{MergeOutcome, ObjectRef};
+
+use super::Replica;
+use super::read::CopyRead;
+use crate::node::message::ControlBatch;
+use crate::node::shard::engine_key::{to_leaf, write_engine_key};
+use crate::node::shard::store::{BatchOptions, ObjectWrite, OpenKeyspace, is_worn};
+use crate::node::{NodeEnv, ShardRequest};
+
+/// A record that has passed the admission.
+struct AdmittedRecord<'a, E: NodeEnv> {
+    rpc_id: u64,
+    keyspace: &'a OpenKeyspace<E>,
+    engine_key: &'a [u8],
+    head: Option<u64>,
+}
+
+impl<E: NodeEnv> Replica<E> {
+    pub fn execute_records(self: &Rc<Self>, batch: &ControlBatch) {
+        let now = self.context.env().now();
+        let topology = self.context.replica_sets().version();
+        for inbound in &batch.records {
+            // The control core has parsed the same bytes.
+            let Some(record) = Record::parse(batch.arena.get(inbound.message)) else { continue };
+            let is_current = now < inbound.deadline
+                && (record.topology == topology || seeded(Bug::RecordPassesFence))
+                && self.store.check_cycle(record.cycle).is_ok()
+                && !self.context.is_draining()
+                && !Promotion::is_forced(|| self.context.env().random());
+            if !is_current || self.execute_record(inbound.rpc_id, &record).is_none() {
+                self.admit_replica_request(ShardRequest {
+                    rpc_id: inbound.rpc_id,
+                    keyspace: record.keyspace,
+                    partition: record.partition,
+                    key: record.key.to_vec(),
+                    deadline: Some(inbound.deadline),
+                    topology: record.topology,
+                    cycle: record.cycle,
+                    request: record.action.to_request(),
+                });
+            }
+        }
+    }
+
+    /// `None` if nothing was written or answered.
+    #[inline]
+    fn execute_record(self: &Rc<Self>, rpc_id: u64, record: &Record<'_>) -> Option<()> {
+        let keyspace = &*self.store.keyspaces().get(record.keyspace)?;
+        let engine_key = &mut *self.engine_key.borrow_mut();
+        engine_key.clear();
+        write_engine_key(record.partition, record.key, engine_key);
+        let head = record.head;
+        match record.action {
+            RecordAction::Merge { object, durability } => {
+                let record = AdmittedRecord { rpc_id, keyspace, engine_key, head };
+                self.replace_copy(&record, object, durability)
+            }
+            RecordAction::Read { max_inline_bytes } => {
+                let is_complete = !self.store.incomplete().contains(record.partition)
+                    || seeded(Bug::IncompleteReplicaCompares);
+                // No fallback is asked about a head.
+                let is_replica = head.is_some()
+                    || self.context.is_replica(to_leaf(engine_key), keyspace.replication());
+                let read = CopyRead { rpc_id, max_inline_bytes, head };
+                (is_complete && is_replica).then(|| self.read_copy(read, keyspace, engine_key))
+            }
+        }
+    }
+
+    /// Stores an object unchanged, if the copy is in memory and a merge would do the same.
+    #[inline]
+    fn replace_copy(
+        &self,
+        record: &AdmittedRecord<'_, E>,
+        bytes: &[u8],
+        durability: Durability,
+    ) -> Option<()> {
+        let AdmittedRecord { rpc_id, keyspace, engine_key: key, head } = *record;
+        let object = ObjectRef::decode(bytes).ok()?;
+        let written = object.find_only_sibling()?.hlc;
+        if is_worn(bytes)
+            || (self.store.is_key_locked(keyspace.id, key) && !seeded(Bug::RecordIgnoresKeyLock))
+        {
+            return None;
+        }
+        let read = keyspace.tree.get_latest_cached(key, |stored| {
+            let own = stored.map(ObjectRef::skim).transpose().ok()?;
+            if own.as_ref().is_some_and(|own| !can_replace(own, &object, head)) {
+                return None;
+            }
+            self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
+            Some(ObjectWrite::replace_decoded(key, bytes, own.as_ref()))
+        });
+        let Ok(CachedRead::Done(Some(write))) = read else { return None };
+        self.store.dots().observe_timestamp(written);
+        let logging = self.store.choose_logging(keyspace, key, written);
+        let options = BatchOptions { logging, hint_for: None, durability };
+        let write = ObjectWrite { decoded: Some(&object), ..write };
+        self.store.queue_response(self.store.write_object(keyspace, write, options).ok()?, rpc_id);
+        if seeded(Bug::RecordAnsweredEarly) {
+            self.context.send_answer(rpc_id, Answer::Stored);
+        }
+        Some(())
+    }
+}
+
+/// `base`: the hash of the head from which the issuing replica has made `new`.
+#[inline]
+fn can_replace(own: &ObjectRef<'_>, new: &ObjectRef<'_>, base: Option<u64>) -> bool {
+    if base.is_some_and(|base| base == own.hash_head()) {
+        mark(Mark::BaseMatches);
+        debug_assert_eq!(
+            merge_decoded(Some(own), new, &mut Vec::new()),
+            Ok(MergeOutcome::Replaced)
+        );
+        return true;
+    }
+    ObjectRef::decode(own.as_bytes()).is_ok_and(|own| is_replaced_by(&own, new))
+        || seeded(Bug::BaseNotCompared)
+}

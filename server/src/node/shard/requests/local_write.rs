@@ -1,0 +1,188 @@
+//! Applies a client's write to the copy of this core, and stores the new object.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use coronet_lsm::CachedRead;
+use coronet_net::ErrorCode;
+use coronet_ring::ObjectRef;
+use coronet_ring::causality::update::{AppliedChange, ChangeError};
+use coronet_ring::coordinate::preface::{Note, write_noted_reply};
+
+use super::parsed_write::ParsedWrite;
+use crate::node::counters::count;
+use crate::node::shard::connections::Connections;
+use crate::node::shard::engine_key::StoredEntry;
+use crate::node::shard::error::RequestError;
+use crate::node::shard::store::{
+    BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
+    UncommittedWrite, compute_stored_sum,
+};
+use crate::node::{NodeEnv, PendingReply};
+
+/// At most 5 MiB, usually 100 KiB.
+const MAX_SPARE_CONTEXTS: usize = 1024;
+
+/// A write to the only copy that waits for the lock of its key.
+pub(super) struct QueuedWrite<E: NodeEnv> {
+    pub connections: Rc<Connections<E>>,
+    pub scratch: Rc<RefCell<Scratch>>,
+    pub keyspace: Rc<OpenKeyspace<E>>,
+    pub reply: PendingReply,
+    pub write: ParsedWrite,
+    pub value: Option<Vec<u8>>,
+}
+
+/// A write that this core applies itself, as the issuing or the only replica.
+pub(super) struct LocalWrite<'a, E: NodeEnv> {
+    pub store: &'a Store<E>,
+    pub keyspace: &'a OpenKeyspace<E>,
+    pub write: &'a ParsedWrite,
+    /// `None` for a deletion.
+    pub value: Option<&'a [u8]>,
+}
+
+/// Buffers that writes reuse, so that the hot path does not allocate.
+#[derive(Default)]
+pub(super) struct Scratch {
+    pub key: Vec<u8>,
+    pub object: Vec<u8>,
+    pub context: Vec<u8>,
+    /// Contribution of the replaced object to the sum of its leaf.
+    stored_sum: u64,
+    /// For the contexts that wait for their commit.
+    spare_contexts: Vec<Vec<u8>>,
+}
+
+impl Scratch {
+    pub(super) fn recycle_context(&mut self, buffer: Vec<u8>) {
+        if self.spare_contexts.len() < MAX_SPARE_CONTEXTS {
+            self.spare_contexts.push(buffer);
+        }
+    }
+}
+
+impl<E: NodeEnv> LocalWrite<'_, E> {
+    pub(super) fn encode_context(
+        &self,
+        note: Option<Note<'_>>,
+        applied: &AppliedChange,
+        into: &mut Vec<u8>,
+    ) -> Result<(), RequestError> {
+        into.clear();
+        let secret = self.store.context().config().context_secret;
+        write_noted_reply(note, applied, self.write.hash, secret, into)
+            .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
+    }
+
+    /// Applies a write to the only copy; the reply follows at the commit. Returns false if the key
+    /// is locked or its object is not in memory.
+    pub(super) fn apply_to_only_copy(
+        &self,
+        scratch: &mut Scratch,
+        reply: &PendingReply,
+    ) -> Result<bool, RequestError> {
+        let Some(applied) = self.apply_to_cached_copy(scratch, |_, _, _| ())? else {
+            return Ok(false);
+        };
+        self.store_only_copy(scratch, &applied?, reply)?;
+        Ok(true)
+    }
+
+    /// Applies a write to the copy in memory, if there is one and the key is not locked.
+    /// `compare` receives the issuer, the old object and the new one.
+    pub(super) fn apply_to_cached_copy(
+        &self,
+        Scratch { key, object, stored_sum, .. }: &mut Scratch,
+        compare: impl FnOnce(&KeyIssuer<'_, E>, &ObjectRef<'_>, &[u8]),
+    ) -> coronet_lsm::Result<Option<Result<AppliedChange, ChangeError>>> {
+        let LocalWrite { keyspace, write, value, .. } = *self;
+        if self.store.is_key_locked(keyspace.id, key) {
+            return Ok(None);
+        }
+        object.clear();
+        let read = keyspace.tree.get_latest_cached(key, |stored| {
+            // `apply` validates the object.
+            let old = stored.map_or(Ok(ObjectRef::default()), ObjectRef::skim)?;
+            *stored_sum = ObjectWrite::replace_decoded(key, &[], Some(&old)).stored_sum;
+            let issuer =
+                KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
+            let applied = issuer.apply(&write.to_change(value), write.repetition, object);
+            applied.inspect(|_| compare(&issuer, &old, object))
+        })?;
+        Ok(match read {
+            CachedRead::Done(applied) => Some(applied),
+            CachedRead::NeedsIo(_) => None,
+        })
+    }
+
+    /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
+    fn store_only_copy(
+        &self,
+        scratch: &mut Scratch,
+        applied: &AppliedChange,
+        reply: &PendingReply,
+    ) -> Result<(), RequestError> {
+        let mut encoded_context = scratch.spare_contexts.pop().unwrap_or_default();
+        self.encode_context(None, applied, &mut encoded_context)?;
+        let written = self.store_object(scratch)?;
+        let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
+        let timeout = || reply.to.arrived.after(self.store.context().live().commit_timeout);
+        let deadline = reply.deadline.unwrap_or_else(timeout);
+        self.store.queue_client_ack(written, deadline, ack);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn store_object(&self, scratch: &Scratch) -> coronet_lsm::Result<UncommittedWrite> {
+        let object = ObjectRef::skim(&scratch.object).ok();
+        let write = ObjectWrite {
+            decoded: object.as_ref(),
+            key: &scratch.key,
+            bytes: &scratch.object,
+            stored_sum: scratch.stored_sum,
+        };
+        let durability = self.write.options.durability;
+        let options = BatchOptions { logging: Logging::Logged, hint_for: None, durability };
+        self.store.write_object(self.keyspace, write, options)
+    }
+}
+
+impl<E: NodeEnv> QueuedWrite<E> {
+    pub(super) fn into_key_update(self) -> KeyUpdate<E> {
+        Box::new(move |store, key, stored| {
+            let applied = match stored {
+                Ok(stored) => self.apply(store, key, stored),
+                Err(error) => Err(error.into()),
+            };
+            applied.map_err(|error| self.connections.send_error(&self.reply, &error)).ok()
+        })
+    }
+
+    /// Applies a queued write to `stored` and returns the new object.
+    fn apply(
+        &self,
+        store: &Store<E>,
+        engine_key: &[u8],
+        stored: Option<&[u8]>,
+    ) -> Result<Vec<u8>, RequestError> {
+        let QueuedWrite { keyspace, reply, write, value, .. } = self;
+        let value = value.as_deref();
+        if reply.is_expired(store.context().env().now()) {
+            count(&store.context().counters().deadline_exceeded);
+            return Err(RequestError::deadline_exceeded());
+        }
+        let scratch = &mut *self.scratch.borrow_mut();
+        scratch.object.clear();
+        scratch.stored_sum = compute_stored_sum(engine_key, stored);
+        let entry = StoredEntry { key: engine_key, stored };
+        let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
+        let applied =
+            issuer.apply(&write.to_change(value), write.repetition, &mut scratch.object)?;
+        scratch.key.clear();
+        scratch.key.extend_from_slice(engine_key);
+        let local = LocalWrite { store, keyspace: keyspace.as_ref(), write, value };
+        local.store_only_copy(scratch, &applied, reply)?;
+        Ok(scratch.object.clone())
+    }
+}
