@@ -18,11 +18,12 @@ pub(crate) fn prefetch<T>(target: &T) {
 /// Prefetches the first [`MAX_LINES`] cache lines of `bytes`.
 #[inline]
 pub(crate) fn prefetch_bytes(bytes: &[u8]) {
-    for part in bytes.chunks(LINE_BYTES).take(MAX_LINES) {
-        prefetch_line(part.as_ptr());
-    }
+    let bytes = bytes.get(..MAX_LINES * LINE_BYTES).unwrap_or(bytes);
+    let (lines, rest) = bytes.as_chunks::<LINE_BYTES>();
+    lines.iter().for_each(prefetch);
+    rest.first().into_iter().for_each(prefetch);
     // The last byte may be on another line than the start of its chunk.
-    if let Some(last) = bytes.get(..MAX_LINES * LINE_BYTES).unwrap_or(bytes).last() {
+    if let Some(last) = bytes.last() {
         prefetch_line(last);
     }
 }

@@ -24,10 +24,17 @@ impl Signal {
         self.epoch.get()
     }
 
+    #[inline]
     pub fn notify(&self) {
         self.epoch.set(self.epoch.get() + 1);
-        let wakers = std::mem::take(&mut *self.wakers.borrow_mut());
-        wakers.into_iter().for_each(Waker::wake);
+        if self.wakers.borrow().is_empty() {
+            return;
+        }
+        let mut wakers = self.wakers.take();
+        wakers.drain(..).for_each(Waker::wake);
+        // The list retains its memory, and a task that has begun to wait meanwhile.
+        wakers.append(&mut self.wakers.borrow_mut());
+        self.wakers.replace(wakers);
     }
 
     /// Completes once the epoch differs from `since`.
@@ -93,6 +100,7 @@ impl Commit {
 impl Future for Commit {
     type Output = Result<Seq>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<Seq>> {
         let this = &mut *self;
         if let Some(outcome) = &*this.completion.outcome.borrow() {

@@ -162,6 +162,7 @@ impl WriteBatch {
         batch
     }
 
+    #[inline]
     pub(crate) fn check_limits(&self, options: &Options) -> Result<()> {
         let limits = [
             ("key", self.max_key_len, options.max_key_bytes),
@@ -191,6 +192,7 @@ impl WriteBatch {
     }
 
     /// Starts a record of the selected keyspace.
+    #[inline(always)] // the call costs more than the usual record
     fn put_kind(&mut self, kind: u8) {
         if self.keyspace == KeyspaceId::DEFAULT {
             self.encoded.push(kind);
@@ -233,6 +235,7 @@ impl<'a> Records<'a> {
         Records { bytes, at: 0 }
     }
 
+    #[inline]
     fn decode(&mut self) -> Option<Record<'a>> {
         let first = *self.bytes.get(self.at)?;
         let mut at = self.at + 1;
@@ -255,6 +258,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = std::result::Result<Record<'a>, usize>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.bytes.len() {
             return None;
@@ -270,6 +274,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+#[inline]
 fn get_entry<'a>(kind: EntryKind, bytes: &'a [u8], at: &mut usize) -> Option<RecordChange<'a>> {
     let key_len = get_varint(bytes, at)?;
     let value_len = get_varint(bytes, at)?;
@@ -281,6 +286,7 @@ fn get_entry<'a>(kind: EntryKind, bytes: &'a [u8], at: &mut usize) -> Option<Rec
     kind.is_valid_len(value.len()).then_some(RecordChange::Entry { kind, key, value })
 }
 
+#[inline]
 fn get_addition(bytes: &[u8], at: &mut usize) -> Option<Addition> {
     let (group, rest) = bytes.get(*at..)?.split_first_chunk()?;
     let (slot, rest) = rest.split_first()?;
@@ -302,6 +308,7 @@ fn put_varint(into: &mut Vec<u8>, mut value: usize) {
 }
 
 /// Reads a LEB128 length of at most 32 bits.
+#[inline]
 fn get_varint(bytes: &[u8], at: &mut usize) -> Option<usize> {
     let mut value = 0u64;
     for shift in (0..35).step_by(7) {

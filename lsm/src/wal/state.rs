@@ -259,6 +259,9 @@ impl<E: Env> WalInner<E> {
     /// Whether `bytes` more may wait for the writer. An accepted write cannot be refused later, so
     /// while spare segments are missing and the disk may be full, it has to fit the prepared space.
     pub fn has_room(&self, state: &WalState<E::File>, bytes: usize) -> bool {
+        if state.spare_segments.len() >= TARGET_SPARE_SEGMENTS && !state.is_disk_full {
+            return state.pending_bytes <= self.max_pending_bytes();
+        }
         let padding = 2 * PAGE_BYTES * (state.full_groups.len() + 2);
         let need = (state.pending_bytes + bytes + padding) as u64;
         let spare = state.spare_segments.iter().map(|segment| segment.len).max().unwrap_or(0);

@@ -45,7 +45,11 @@ pub fn compute_contribution(hash: u64, object: Option<&[u8]>) -> u64 {
 }
 
 /// [`compute_contribution`] of a decoded object.
+#[inline]
 pub fn sum_lasting_dots(hash: u64, object: &ObjectRef<'_>) -> u64 {
+    if let Some(dot) = object.find_lasting_dot() {
+        return hash_dot(hash, dot);
+    }
     sum_dots(hash, object, |sibling| {
         // Beside a value, a typed tombstone changes what readers see, and is never collected.
         sibling.is_lasting()
@@ -72,6 +76,7 @@ fn sum_dots(hash: u64, object: &ObjectRef<'_>, includes: impl Fn(&SiblingRef<'_>
     siblings.fold(0, |sum, sibling| sum.wrapping_add(hash_dot(hash, sibling.dot)))
 }
 
+#[inline]
 fn hash_dot(hash: u64, dot: Dot) -> u64 {
     let mut bytes = [0; 24];
     bytes[..8].copy_from_slice(&hash.to_le_bytes());

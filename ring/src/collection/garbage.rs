@@ -18,6 +18,9 @@ const MAX_IDLE_ENTRIES: usize = 8;
 /// Whether the object is deleted, has more than 8 retired actors, or would outlive its expiring
 /// values because they superseded one that never expires.
 pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
+    if object.find_lasting_dot().is_some() {
+        return has_retired_actors(object);
+    }
     let expires = object.siblings().all(|sibling| sibling.expiry != Expiry::NEVER);
     object.is_deleted()
         || has_retired_actors(object)

@@ -5,7 +5,6 @@
 //! succeed before it applies anything.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -51,7 +50,7 @@ pub(super) struct ReplicaSets {
     me: NodeId,
     view: PlacementView,
     /// The sets computed from `view`, keyed by the serving N and the other one.
-    cached: RefCell<BTreeMap<(u8, u8), CachedSets>>,
+    cached: RefCell<Vec<((u8, u8), CachedSets)>>,
     /// The latest stage of the topology in which a data core has listed a partition for a transfer.
     pub listed_in: Cell<u64>,
 }
@@ -59,9 +58,24 @@ pub(super) struct ReplicaSets {
 /// Partitions share equal sets, so that all sets fit the processor's cache.
 struct CachedSets {
     /// Sets beyond the first [`MAX_COMPARED_SETS`] may repeat earlier ones.
-    distinct: Vec<Rc<ReplicaSet>>,
+    distinct: Vec<RankedSet>,
     /// Positions in `distinct`.
     by_subpartition: Vec<Option<u16>>,
+}
+
+struct RankedSet {
+    /// The replicas in the order of the placement table, which decides among equally fast ones.
+    placed: Vec<Peer>,
+    set: Rc<ReplicaSet>,
+}
+
+impl PlacementView {
+    /// Whether the views have the same sets, except for the order of their replicas.
+    fn has_sets_of(&self, other: &PlacementView) -> bool {
+        let describe = |member: &MemberView| (member.node, member.is_reachable);
+        self.topology.as_ref().map(Arc::as_ptr) == other.topology.as_ref().map(Arc::as_ptr)
+            && self.members.iter().map(describe).eq(other.members.iter().map(describe))
+    }
 }
 
 impl ReplicaSets {
@@ -79,8 +93,14 @@ impl ReplicaSets {
             // A listing may have preceded the restart.
             self.listed_in.set(first.placed_since());
         }
+        // Latencies change often. Few sets are cheaper to sort at once than to compute again.
+        let has_same_sets = view.has_sets_of(&self.view);
         self.view = view;
-        self.cached.get_mut().clear();
+        let mut cached = self.cached.borrow_mut();
+        cached.retain(|(_, sets)| has_same_sets && sets.distinct.len() <= MAX_COMPARED_SETS);
+        for RankedSet { placed, set } in cached.iter_mut().flat_map(|(_, it)| &mut it.distinct) {
+            Rc::make_mut(set).replicas = self.rank_replicas(placed.clone());
+        }
     }
 
     pub fn view(&self) -> &PlacementView {
@@ -178,26 +198,44 @@ impl ReplicaSets {
         let Some(topology) = &self.view.topology else { return Rc::default() };
         let counts = (topology.serving_n(replication), topology.other_n(replication));
         let splits = topology.splits();
-        let mut cached = self.cached.borrow_mut();
-        let sets = cached.entry(counts).or_insert_with(|| CachedSets {
-            distinct: Vec::new(),
-            by_subpartition: vec![None; (self.partitions() as usize) << splits],
-        });
-        let Some(known) = sets.by_subpartition.get_mut(subpartition.index(splits)) else {
-            return Rc::new(self.compute_replicas(subpartition, replication));
-        };
-        if let Some(at) = *known {
-            return Rc::clone(&sets.distinct[usize::from(at)]);
+        let index = subpartition.index(splits);
+        if let Some((_, sets)) = self.cached.borrow().iter().find(|(key, _)| *key == counts)
+            && let Some(Some(at)) = sets.by_subpartition.get(index)
+        {
+            return Rc::clone(&sets.distinct[usize::from(*at)].set);
         }
-        let replicas = self.compute_replicas(subpartition, replication);
+        self.cache_set(counts, index, self.compute_replicas(subpartition, replication))
+    }
+
+    #[cold]
+    fn cache_set(&self, counts: (u8, u8), index: usize, unranked: ReplicaSet) -> Rc<ReplicaSet> {
+        let placed = unranked.replicas;
+        let set = ReplicaSet { replicas: self.rank_replicas(placed.clone()), ..unranked };
+        let mut cached = self.cached.borrow_mut();
+        let at = cached.iter().position(|(key, _)| *key == counts).unwrap_or_else(|| {
+            let by_subpartition = vec![None; (self.partitions() as usize) << self.splits()];
+            cached.push((counts, CachedSets { distinct: Vec::new(), by_subpartition }));
+            cached.len() - 1
+        });
+        let (_, sets) = &mut cached[at];
+        let Some(known) = sets.by_subpartition.get_mut(index) else { return Rc::new(set) };
         let mut compared = sets.distinct.iter().take(MAX_COMPARED_SETS);
-        let at = compared.position(|other| **other == replicas);
+        let at = compared.position(|other| other.placed == placed && *other.set == set);
         let at = at.unwrap_or_else(|| {
-            sets.distinct.push(Rc::new(replicas));
+            sets.distinct.push(RankedSet { placed, set: Rc::new(set) });
             sets.distinct.len() - 1
         });
         *known = Some(at as u16); // at most one set per partition
-        Rc::clone(&sets.distinct[at])
+        Rc::clone(&sets.distinct[at].set)
+    }
+
+    fn rank_replicas(&self, mut replicas: Vec<Peer>) -> Vec<Peer> {
+        replicas.sort_by_key(|it| (it.node != self.me, !it.alive, self.latency_class(it.node)));
+        replicas
+    }
+
+    pub fn latency_class(&self, node: NodeId) -> u8 {
+        self.member(node).map_or(0, |member| member.latency_class)
     }
 
     /// False if a single replica serves each key, and no previous one still gets its writes.
@@ -232,6 +270,7 @@ impl ReplicaSets {
         replicas.replicas.first().is_some_and(|first| first.node == self.me)
     }
 
+    #[cold]
     fn compute_replicas(&self, subpartition: Subpartition, replication: Replication) -> ReplicaSet {
         let Some(topology) = &self.view.topology else { return ReplicaSet::default() };
         let table = topology.table();
@@ -241,10 +280,8 @@ impl ReplicaSets {
             rack: find_rack_number(table, node),
             alive: self.is_reachable(node),
         };
-        let mut replicas: Vec<Peer> =
+        let replicas: Vec<Peer> =
             table.preference_list(subpartition, n).into_iter().map(peer).collect();
-        let latency = |node| self.member(node).map_or(0, |member| member.latency_class);
-        replicas.sort_by_key(|peer| (peer.node != self.me, !peer.alive, latency(peer.node)));
         let fallbacks = match is_majority_enough(topology, &replicas) {
             true => Vec::new(),
             false => {
@@ -303,4 +340,38 @@ fn find_rack_number(table: &PlacementTable, node: NodeId) -> u16 {
     let Some(rack) = table.node(node).map(|placed| placed.rack.as_str()) else { return u16::MAX };
     let first = table.nodes().iter().position(|placed| placed.rack == rack);
     first.and_then(|at| u16::try_from(at).ok()).unwrap_or(u16::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_ring::{KeyspaceId, PlacedNode};
+
+    use super::*;
+
+    #[test]
+    fn cached_sets_follow_latencies_and_reachability() {
+        let place = |id| PlacedNode { id: NodeId(id), rack: id.to_string(), weight: 1 };
+        let table = PlacementTable::create(Epoch(1), 64, 3, (0..5).map(place).collect()).unwrap();
+        let topology = Arc::new(Topology::first(table));
+        let replication = Replication::new(KeyspaceId::DEFAULT, 3);
+        let mut cached = ReplicaSets::new(NodeId(0));
+        for round in 0..64u8 {
+            let members = (0..5).map(|id: u8| MemberView {
+                node: NodeId(id.into()),
+                is_reachable: id != round / 8,
+                latency_class: round >> id & 1,
+            });
+            let view = PlacementView {
+                topology: Some(Arc::clone(&topology)),
+                members: members.collect(),
+                ..PlacementView::default()
+            };
+            let mut fresh = ReplicaSets::new(NodeId(0));
+            fresh.update(view.clone());
+            cached.update(view);
+            for leaf in (0..=255).map(|key| topology.table().locate_key(&[key])) {
+                assert_eq!(cached.get(leaf, replication), fresh.get(leaf, replication), "{round}");
+            }
+        }
+    }
 }

@@ -83,10 +83,10 @@ fn get_from_memory_allocates_nothing() {
 }
 
 #[test]
-fn put_allocates_fewer_than_3_times() {
+fn put_allocates_only_per_commit_group() {
     let node = TestNode::new(1);
     let conn = node.connect_client(0);
     let put = Request::Put(PutBody { key: b"k", context: b"", value: &[1; 16] });
     let allocations = count_allocations(&node, &conn, &put, Status::Ok);
-    assert!((1.0..3.0).contains(&allocations), "{allocations} allocations per PUT");
+    assert!((0.01..0.3).contains(&allocations), "{allocations} allocations per PUT");
 }

@@ -51,6 +51,8 @@ const HEADER_BYTES: usize = 8;
 /// Offset of the number of extensions.
 const EXTENSIONS_AT: usize = 1;
 const SIBLING_HEADER_BYTES: usize = DOT_BYTES + 8 + 1 + 4;
+/// Offset of the flags in a sibling.
+const FLAGS_AT: usize = DOT_BYTES + 8;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_TOKEN: u8 = 2;
 const FLAG_EXPIRY: u8 = 4;
@@ -273,6 +275,15 @@ impl<'a> ObjectRef<'a> {
         if self.count == 1 { SiblingRef::read(&mut Reader::new(self.siblings)) } else { None }
     }
 
+    /// The dot of the only sibling, if that is a value that never expires. Most objects are such,
+    /// and what depends on their siblings then needs no loop.
+    #[inline]
+    pub fn find_lasting_dot(&self) -> Option<Dot> {
+        let header = self.siblings.first_chunk::<SIBLING_HEADER_BYTES>()?;
+        let is_lasting_value = header[FLAGS_AT] & (FLAG_TOMBSTONE | FLAG_EXPIRY) == 0;
+        header.first_chunk().filter(|_| self.count == 1 && is_lasting_value).map(Dot::from_bytes)
+    }
+
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
     /// repeated, and all are returned.
     #[inline]
@@ -292,8 +303,9 @@ impl<'a> ObjectRef<'a> {
     }
 
     /// Whether every current sibling is a tombstone; true for an empty object.
+    #[inline]
     pub fn is_deleted(&self) -> bool {
-        self.current().all(|sibling| sibling.tombstone)
+        self.find_lasting_dot().is_none() && self.current().all(|sibling| sibling.tombstone)
     }
 
     /// The version vector's entries, ascending by actor.
@@ -307,6 +319,7 @@ impl<'a> ObjectRef<'a> {
     }
 
     /// Like [`CausalContext::highest`], without building the context.
+    #[inline]
     pub fn highest(&self, actor: Actor) -> u64 {
         let dots = self.vector_entries().chain(self.dot_entries());
         dots.filter(|dot| dot.actor == actor).fold(0, |highest, dot| highest.max(dot.counter))
@@ -372,7 +385,11 @@ impl<'a> ObjectRef<'a> {
 
     /// When the whole object may be dropped: all siblings have expired, and so have those that they
     /// superseded and that a replica may still have.
+    #[inline]
     pub fn expiry(&self) -> Expiry {
+        if self.find_lasting_dot().is_some() {
+            return Expiry::NEVER;
+        }
         match self.siblings().map(|sibling| sibling.expiry).max() {
             None | Some(Expiry::NEVER) => Expiry::NEVER,
             Some(last) => last.max(self.superseded().keep_until()),

@@ -181,6 +181,16 @@ pub struct InboundRecord {
 }
 
 impl CoreMessage {
+    /// Brings the request of another node to a data core, as a control core does.
+    pub fn from_record(record: &Record<'_>, deadline: Nanos) -> Self {
+        let mut bytes = Vec::new();
+        record.write(&mut bytes);
+        let mut batch = ControlBatch::default();
+        let message = batch.arena.push(&bytes);
+        batch.records.push(InboundRecord { rpc_id: record.rpc_id, deadline, message });
+        CoreMessage::Secondary(SecondaryMessage::FromControl(Arc::new(batch)))
+    }
+
     /// The requests of other nodes that the message brings to a data core in a batch.
     pub fn list_records(&self) -> Vec<Record<'_>> {
         let CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) = self else {

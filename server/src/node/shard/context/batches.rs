@@ -1,5 +1,7 @@
 //! The batches that this core sends to the control cores.
 
+use std::cell::RefMut;
+
 use coronet_net::peer::record::Answer;
 use coronet_probe::Promotion;
 use coronet_ring::PartitionId;
@@ -20,6 +22,13 @@ impl<E: NodeEnv> Context<E> {
             && Promotion::has_fast_path()
     }
 
+    /// The batch to which the caller adds one entry.
+    #[inline]
+    fn open_batch(&self, control: ControlId) -> RefMut<'_, DataBatch> {
+        let to = self.config.control_layout().address_of(control);
+        RefMut::map(self.outbox.borrow_mut(), |outbox| outbox.open_batch(&self.env, to))
+    }
+
     /// Adds a request to the batch for its coordinator. `build` receives the RPC id, which is also
     /// returned.
     #[inline]
@@ -32,8 +41,7 @@ impl<E: NodeEnv> Context<E> {
         let sent = &self.fast_requests[usize::from(control.0)];
         let sequence = sent.replace(sent.get() + 1);
         let rpc_id = FastId::Own { core: self.me, sequence, position: 0 }.encode(control);
-        let mut outbox = self.outbox.borrow_mut();
-        let batch = outbox.open_batch(&self.env, self.config.control_layout().address_of(control));
+        let batch = &mut *self.open_batch(control);
         let request = build(rpc_id, batch);
         batch.requests.push(request);
         rpc_id
@@ -45,9 +53,7 @@ impl<E: NodeEnv> Context<E> {
         if FastId::decode(rpc_id).is_none() || answer.count_copy_bytes() >= MIN_COUNTED_BYTES {
             return self.send_response(rpc_id, answer.to_response());
         }
-        let to = self.config.control_layout().address_of(ControlId::of_rpc(rpc_id));
-        let mut outbox = self.outbox.borrow_mut();
-        let batch = outbox.open_batch(&self.env, to);
+        let batch = &mut *self.open_batch(ControlId::of_rpc(rpc_id));
         batch.answers.push((rpc_id, BatchedAnswer::new(answer, &mut batch.arena)));
     }
 

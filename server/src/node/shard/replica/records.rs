@@ -2,19 +2,23 @@
 
 use std::rc::Rc;
 
-use coronet_lsm::CachedRead;
+use coronet_lsm::{CachedRead, PrefetchedGroup};
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
 use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
 use coronet_ring::coordinate::message::Durability;
-use coronet_ring::{MergeOutcome, ObjectRef};
+use coronet_ring::{KeyspaceId, MergeOutcome, ObjectRef};
 
 use super::Replica;
 use super::read::CopyRead;
-use crate::node::message::ControlBatch;
+use crate::node::message::{Arena, ControlBatch, InboundRecord};
 use crate::node::shard::engine_key::{to_leaf, write_engine_key};
 use crate::node::shard::store::{BatchOptions, ObjectWrite, OpenKeyspace, is_worn};
 use crate::node::{NodeEnv, ShardRequest};
+
+/// The engine prefetches for up to 16 keys; for few it costs more than it saves.
+const MAX_GROUP_RECORDS: usize = 16;
+const MIN_PREFETCHED_RECORDS: usize = 4;
 
 /// A record that has passed the admission.
 struct AdmittedRecord<'a, E: NodeEnv> {
@@ -26,11 +30,41 @@ struct AdmittedRecord<'a, E: NodeEnv> {
 
 impl<E: NodeEnv> Replica<E> {
     pub fn execute_records(self: &Rc<Self>, batch: &ControlBatch) {
+        for group in batch.records.chunks(MAX_GROUP_RECORDS) {
+            self.execute_group(group, &batch.arena);
+        }
+    }
+
+    /// Overlaps the memory latencies of the records in the default keyspace.
+    fn prefetch_group(&self, group: &[InboundRecord], arena: &Arena) -> PrefetchedGroup {
+        let mut keys = [&[][..]; MAX_GROUP_RECORDS];
+        let buffer = &mut *self.engine_key.borrow_mut();
+        buffer.clear();
+        let mut lengths = [0; MAX_GROUP_RECORDS];
+        for (inbound, length) in group.iter().zip(&mut lengths) {
+            let record = Record::parse(arena.get(inbound.message));
+            if let Some(record) = record.filter(|it| it.keyspace == KeyspaceId::DEFAULT) {
+                let start = buffer.len();
+                write_engine_key(record.partition, record.key, buffer);
+                *length = buffer.len() - start;
+            }
+        }
+        let mut rest = &buffer[..];
+        for (key, length) in keys.iter_mut().zip(&lengths[..group.len()]) {
+            (*key, rest) = rest.split_at(*length);
+        }
+        self.store.engine().prefetch(&keys[..group.len()])
+    }
+
+    fn execute_group(self: &Rc<Self>, group: &[InboundRecord], arena: &Arena) {
         let now = self.context.env().now();
         let topology = self.context.replica_sets().version();
-        for inbound in &batch.records {
+        let prefetched =
+            (group.len() >= MIN_PREFETCHED_RECORDS).then(|| self.prefetch_group(group, arena));
+        for (at, inbound) in group.iter().enumerate() {
+            prefetched.iter().for_each(|rows| self.store.engine().prefetch_next(rows, at));
             // The control core has parsed the same bytes.
-            let Some(record) = Record::parse(batch.arena.get(inbound.message)) else { continue };
+            let Some(record) = Record::parse(arena.get(inbound.message)) else { continue };
             let is_current = now < inbound.deadline
                 && (record.topology == topology || seeded(Bug::RecordPassesFence))
                 && self.store.check_cycle(record.cycle).is_ok()

@@ -5,7 +5,7 @@ use coronet_net::{ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFram
 
 use super::Requests;
 use super::router::RoutedRequest;
-use crate::node::counters::count;
+use super::write::Pass;
 use crate::node::message::ReplyAddress;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
@@ -61,7 +61,7 @@ impl<E: NodeEnv> Requests<E> {
                 match self.router.route_key(&keyspace, key, reply) {
                     Some(key) => {
                         let routed = RoutedRequest { request, keyspace: &keyspace, key };
-                        self.writes.execute_write(&routed, reply)
+                        self.writes.execute_write(&routed, reply, Pass::First)
                     }
                     None => self.router.forward_request(request, reply),
                 }
@@ -121,18 +121,7 @@ impl<E: NodeEnv> Requests<E> {
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
     ) -> Result<(), RequestError> {
-        if reply.is_expired(request.now) {
-            count(&self.context.counters().deadline_exceeded);
-            return Err(RequestError::deadline_exceeded());
-        }
-        if self.context.is_draining() {
-            return Err(RequestError::shutting_down());
-        }
-        if let Some(reason) = self.context.replica_sets().find_exclusion()
-            && request.header.op.has_keyspace()
-        {
-            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, reason));
-        }
+        self.router.check_serving(request, reply)?;
         self.connections.shed_load(reply, request.now)
     }
 

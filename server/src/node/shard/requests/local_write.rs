@@ -20,8 +20,8 @@ use crate::node::shard::store::{
 };
 use crate::node::{NodeEnv, PendingReply};
 
-/// At most 5 MiB, usually 100 KiB.
-const MAX_SPARE_CONTEXTS: usize = 1024;
+/// About 300 KiB; 5 MiB with the longest contexts.
+const MAX_SPARE_ACKS: usize = 1024;
 
 /// A write to the only copy that waits for the lock of its key.
 pub(super) struct QueuedWrite<E: NodeEnv> {
@@ -50,14 +50,14 @@ pub(super) struct Scratch {
     pub context: Vec<u8>,
     /// Contribution of the replaced object to the sum of its leaf.
     stored_sum: u64,
-    /// For the contexts that wait for their commit.
-    spare_contexts: Vec<Vec<u8>>,
+    #[allow(clippy::vec_box)] // the commit queue takes the boxes
+    spare_acks: Vec<Box<ClientAck>>,
 }
 
 impl Scratch {
-    pub(super) fn recycle_context(&mut self, buffer: Vec<u8>) {
-        if self.spare_contexts.len() < MAX_SPARE_CONTEXTS {
-            self.spare_contexts.push(buffer);
+    pub(super) fn recycle_ack(&mut self, ack: Box<ClientAck>) {
+        if self.spare_acks.len() < MAX_SPARE_ACKS {
+            self.spare_acks.push(ack);
         }
     }
 }
@@ -123,10 +123,14 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         applied: &AppliedChange,
         reply: &PendingReply,
     ) -> Result<(), RequestError> {
-        let mut encoded_context = scratch.spare_contexts.pop().unwrap_or_default();
-        self.encode_context(None, applied, &mut encoded_context)?;
+        let hlc = applied.hlc;
+        let build =
+            || Box::new(ClientAck { reply: reply.clone(), hlc, encoded_context: Vec::new() });
+        let mut ack = scratch.spare_acks.pop().unwrap_or_else(build);
+        ack.reply = reply.clone();
+        ack.hlc = hlc;
+        self.encode_context(None, applied, &mut ack.encoded_context)?;
         let written = self.store_object(scratch)?;
-        let ack = ClientAck { reply: reply.clone(), hlc: applied.hlc, encoded_context };
         let timeout = || reply.to.arrived.after(self.store.context().live().commit_timeout);
         let deadline = reply.deadline.unwrap_or_else(timeout);
         self.store.queue_client_ack(written, deadline, ack);

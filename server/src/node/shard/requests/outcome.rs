@@ -93,7 +93,7 @@ impl<E: NodeEnv> Requests<E> {
         }
     }
 
-    pub fn complete_write(&self, ack: ClientAck, result: coronet_lsm::Result<Seq>) {
+    pub fn complete_write(&self, ack: Box<ClientAck>, result: coronet_lsm::Result<Seq>) {
         match result {
             Ok(_) => self.connections.send_reply(&ack.reply, |out| {
                 let header = ack.reply.build_header(Status::Ok);
@@ -104,7 +104,7 @@ impl<E: NodeEnv> Requests<E> {
                 self.connections.send_error(&ack.reply, &RequestError::failed_commit(&error));
             }
         }
-        self.writes.recycle_context(ack.encoded_context);
+        self.writes.recycle_ack(ack);
     }
 
     /// The deadline of a write has passed before its commit.

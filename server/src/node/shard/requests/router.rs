@@ -76,6 +76,28 @@ impl<E: NodeEnv> Router<E> {
         }
     }
 
+    /// Refuses a request whose deadline has passed, or that this node must not serve.
+    #[inline]
+    pub(super) fn check_serving(
+        &self,
+        request: &DecodedRequest<'_>,
+        reply: &PendingReply,
+    ) -> Result<(), RequestError> {
+        if reply.is_expired(request.now) {
+            count(&self.context.counters().deadline_exceeded);
+            return Err(RequestError::deadline_exceeded());
+        }
+        if self.context.is_draining() {
+            return Err(RequestError::shutting_down());
+        }
+        if let Some(reason) = self.context.replica_sets().find_exclusion()
+            && request.header.op.has_keyspace()
+        {
+            return Err(RequestError::new(ErrorCode::NotEnoughReplicas, reason));
+        }
+        Ok(())
+    }
+
     /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.
     pub(super) fn route_key<'a>(
         &self,

@@ -3,6 +3,8 @@
 //! If the partition has other replicas, the control core gets the new object and collects the rest
 //! of the quorum.
 
+mod cold;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -30,13 +32,22 @@ use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
-use crate::node::shard::store::{Store, build_delta};
+use crate::node::shard::store::{ClientAck, Store, build_delta};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    First,
+    /// See [`cold`].
+    AfterRead,
+}
 
 /// How far this core has come as the issuing replica.
 enum Issued {
     /// The coordinator chooses the issuing replica.
     No,
+    /// The write could take the fast path if its key were in memory and unlocked.
+    NeedsRead,
     ForCoordinator(Operation),
     OnFastPath,
 }
@@ -70,9 +81,10 @@ impl<E: NodeEnv> Writes<E> {
     }
 
     pub(super) fn execute_write(
-        &self,
+        self: &Rc<Self>,
         routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
+        pass: Pass,
     ) -> Result<ReplyState, RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         let (context, value) = match &request.body {
@@ -93,7 +105,9 @@ impl<E: NodeEnv> Writes<E> {
             }
         };
         let write = self.parse_write(routed, context, reply)?;
-        self.count_write(&write, value);
+        if pass == Pass::First {
+            self.count_write(&write, value);
+        }
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let path = self.context.choose_write_path(&write.options, &replicas);
         let mut scratch = self.scratch.borrow_mut();
@@ -133,7 +147,13 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::First if write.repetition.is_some() => None,
             WritePath::First => {
                 match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
-                    Issued::No => None,
+                    Issued::NeedsRead
+                        if pass == Pass::First && request.frame.len() <= MAX_RECORD_BYTES =>
+                    {
+                        self.repeat_after_read(routed, scratch.key.clone(), reply.clone());
+                        return Ok(ReplyState::Pending);
+                    }
+                    Issued::No | Issued::NeedsRead => None,
                     Issued::ForCoordinator(operation) => Some(operation),
                     Issued::OnFastPath => return Ok(ReplyState::Pending),
                 }
@@ -217,8 +237,8 @@ impl<E: NodeEnv> Writes<E> {
         }
     }
 
-    pub(super) fn recycle_context(&self, buffer: Vec<u8>) {
-        self.scratch.borrow_mut().recycle_context(buffer);
+    pub(super) fn recycle_ack(&self, ack: Box<ClientAck>) {
+        self.scratch.borrow_mut().recycle_ack(ack);
     }
 
     /// Applies a write to the first of several copies, unless that takes disk reads or the copies
@@ -251,6 +271,7 @@ impl<E: NodeEnv> Writes<E> {
             Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => {
                 return Ok(Issued::No);
             }
+            Ok(None) if is_fast => return Ok(Issued::NeedsRead),
             Ok(Some(Err(ChangeError::Stored(_))) | None) | Err(_) => return Ok(Issued::No),
             Ok(Some(applied)) => applied?,
         };

@@ -43,7 +43,7 @@ pub(in crate::node::shard) struct ReplicaWrite {
 /// Notified once, when the commit of its write completes or times out.
 #[derive(Debug)]
 pub(in crate::node::shard) enum CommitWaiter {
-    Client(ClientAck),
+    Client(Box<ClientAck>),
     /// The control core, for a write with several replicas.
     Replica(ReplicaWrite),
     /// A replica request that has timed out: its hint becomes visible at the commit.

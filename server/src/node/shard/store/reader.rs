@@ -116,6 +116,11 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.get(key)
     }
 
+    /// Reads a key into the cache.
+    pub fn load(&self, key: &[u8]) -> impl Future<Output = Result<()>> {
+        self.0.get_with(key, |_| ())
+    }
+
     pub(super) fn get_latest(&self, key: &[u8]) -> impl Future<Output = Result<Option<Vec<u8>>>> {
         self.0.get_latest(key)
     }

@@ -74,7 +74,7 @@ impl<E: NodeEnv> Store<E> {
 
     /// Queues the reply to a client for the commit of its write.
     #[inline]
-    pub fn queue_client_ack(&self, write: UncommittedWrite, deadline: Nanos, ack: ClientAck) {
+    pub fn queue_client_ack(&self, write: UncommittedWrite, deadline: Nanos, ack: Box<ClientAck>) {
         self.commit_queue(write.sync_mode).push(write.commit, deadline, CommitWaiter::Client(ack));
     }
 
@@ -142,7 +142,8 @@ impl<E: NodeEnv> Store<E> {
         keyspace: &OpenKeyspace<E>,
         object: &ObjectRef<'_>,
     ) -> bool {
-        object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER)
+        object.find_lasting_dot().is_none()
+            && object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER)
             && keyspace.settings.ttl.is_none()
             && !self.expiring.contains(keyspace.id)
     }

@@ -59,7 +59,7 @@ impl<E: NodeEnv> OwnRequests<E> {
         let now = self.env.now();
         for index in 0..batch.requests.len() {
             let mut slot = Slot::new(Ticket { batch: Arc::clone(batch), index }, sets, now);
-            let is_sent = slot.send_records(sets.me(), lanes);
+            let is_sent = slot.send_records(sets, lanes);
             self.next_due = self.next_due.min(slot.due());
             // Any of its requests holds the whole batch.
             let is_last = index + 1 == batch.requests.len();

@@ -12,7 +12,7 @@ use coronet_ring::coordinate::quorum::{AckSummary, Peer, ReplicaSet};
 use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
 use coronet_ring::{NodeId, Replication};
 
-use crate::node::cluster::peers::{Lanes, compute_timeout_micros};
+use crate::node::cluster::peers::{LaneId, Lanes, compute_timeout_micros};
 use crate::node::message::{FastOperation, Ticket};
 use crate::node::replica_sets::ReplicaSets;
 use crate::node::{ClientReply, CoordinatedRequest, Operation, to_micros, to_nanos};
@@ -60,9 +60,9 @@ impl Slot {
 
     /// Sends what the general coordinator would. False if that must do some or all of it.
     #[inline]
-    pub(super) fn send_records(&mut self, me: NodeId, lanes: &mut Lanes) -> bool {
+    pub(super) fn send_records(&mut self, sets: &ReplicaSets, lanes: &mut Lanes) -> bool {
         let ReplicaSet { replicas, moving, .. } = &*self.replicas;
-        let is_healthy = replicas.first().is_some_and(|first| first.node == me)
+        let is_healthy = replicas.first().is_some_and(|first| first.node == sets.me())
             && replicas.iter().all(|peer| peer.alive)
             && (moving.is_empty() || seeded(Bug::FastWriteIgnoresMove));
         let operation = &self.ticket.request().operation;
@@ -76,8 +76,11 @@ impl Slot {
         let deadline = to_nanos(operation.deadline());
         let timeout_us = compute_timeout_micros(deadline, self.sent_at);
         let mut record = build_record(&self.ticket, self.topology, timeout_us);
-        for (position, peer) in replicas.iter().enumerate().take(asked).skip(1) {
-            record.rpc_id += 1;
+        let own_id = record.rpc_id;
+        let last = asked - 1 + choose_equal(&replicas[asked - 1..], sets, lanes);
+        for position in (1..asked).map(|at| if at + 1 == asked { last } else { at }) {
+            let peer = &replicas[position];
+            record.rpc_id = own_id + position as u64;
             let lane = lanes.choose_lane(peer.node, record.partition);
             let links = lanes[lane].links_mut();
             if links.send_request(peer.node, |into| record.write(into), Some(deadline)).is_err() {
@@ -170,9 +173,14 @@ impl Slot {
         self.missing == 0
     }
 
-    /// The replicas, and the version of the topology that has chosen them.
+    /// The replicas, the asked ones first, and the version of the topology that has chosen them.
     pub fn placement(&self) -> (Rc<ReplicaSet>, u64) {
-        (Rc::clone(&self.replicas), self.topology)
+        let mut set = Rc::clone(&self.replicas);
+        if self.asked.trailing_ones() < self.asked.count_ones() {
+            let peers = self.select(self.asked).chain(self.select(!self.asked));
+            Rc::make_mut(&mut set).replicas = peers.map(|(_, peer)| *peer).collect();
+        }
+        (set, self.topology)
     }
 
     /// The id of the request that another node has got already.
@@ -231,6 +239,16 @@ impl Slot {
             cycle: request.cycle,
         }
     }
+}
+
+/// Of the candidates that are as fast as the first, prefers one whose link has output, which saves
+/// a segment each way.
+#[inline]
+fn choose_equal(candidates: &[Peer], sets: &ReplicaSets, lanes: &Lanes) -> usize {
+    let [first, _, ..] = candidates else { return 0 };
+    let Some(busy) = lanes[LaneId::FIRST].links().find_dirty_node() else { return 0 };
+    let at = candidates.iter().position(|peer| peer.node == busy).unwrap_or(0);
+    if at > 0 && sets.latency_class(busy) == sets.latency_class(first.node) { at } else { 0 }
 }
 
 #[inline]

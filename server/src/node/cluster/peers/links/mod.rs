@@ -430,6 +430,11 @@ impl PeerLinks {
         None
     }
 
+    /// The node of the link that has had output for the longest time.
+    pub fn find_dirty_node(&self) -> Option<NodeId> {
+        self.sender(*self.dirty.front()?)
+    }
+
     pub fn has_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }

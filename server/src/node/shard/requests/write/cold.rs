@@ -1,0 +1,70 @@
+//! A write whose stored object is on disk stays on this core while that is read into the cache, so
+//! that it can take the fast path.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use coronet_lsm::env::TaskClass;
+use coronet_net::codec::Request;
+use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
+use futures_util::future::select;
+
+use super::{Pass, Writes};
+use crate::node::shard::context::{READ_FAILOVER_DELAY, compute_deadline};
+use crate::node::shard::error::RequestError;
+use crate::node::shard::request::DecodedRequest;
+use crate::node::shard::requests::router::RoutedRequest;
+use crate::node::{NodeEnv, PendingReply, to_nanos};
+
+impl<E: NodeEnv> Writes<E> {
+    /// After a failed or slow read, the second pass leaves the write to a coordinator.
+    pub(super) fn repeat_after_read(
+        self: &Rc<Self>,
+        routed: &RoutedRequest<'_, E>,
+        engine_key: Vec<u8>,
+        mut reply: PendingReply,
+    ) {
+        let RoutedRequest { request, keyspace, .. } = *routed;
+        let deadline = to_nanos(compute_deadline(request.header, reply.to.arrived));
+        let timeout = READ_FAILOVER_DELAY.min(deadline.since(request.now) / 4);
+        let frame = request.frame.to_vec();
+        let tree = keyspace.tree.clone();
+        let writes = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
+            if let Err(error) = writes.repeat_write(&frame, &mut reply) {
+                writes.connections.send_error(&reply, &error);
+            }
+        });
+    }
+
+    /// Starts from the frame: the age of the write, its keyspace and its replicas may have changed.
+    fn repeat_write(
+        self: &Rc<Self>,
+        bytes: &[u8],
+        reply: &mut PendingReply,
+    ) -> Result<(), RequestError> {
+        let malformed = || {
+            RequestError::new(
+                ErrorCode::Internal,
+                "a waiting write has changed: report this as a bug",
+            )
+        };
+        let limits = self.context.wire_limits();
+        let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, bytes, limits.max_frame);
+        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return Err(malformed()) };
+        let request = &DecodedRequest {
+            header: &frame.header,
+            token: frame.token,
+            body: Request::decode(&frame, limits).map_err(|_| malformed())?,
+            frame: bytes,
+            now: self.context.env().now(),
+        };
+        self.router.check_serving(request, reply)?;
+        let keyspace =
+            &self.store.keyspaces().require_keyspace(frame.header.effective_keyspace())?;
+        let key = request.body.key().and_then(|key| self.router.route_key(keyspace, key, reply));
+        let routed = RoutedRequest { request, keyspace, key: key.ok_or_else(malformed)? };
+        self.execute_write(&routed, reply, Pass::AfterRead).map(drop)
+    }
+}
