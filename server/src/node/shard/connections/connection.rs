@@ -78,6 +78,7 @@ pub(in crate::node::shard) struct Connection {
     opened: Nanos,
     /// Arrival of the oldest input that is not executed yet.
     arrived: Nanos,
+    has_received_input: bool,
     /// Replies written since the shell took the output.
     reply_groups: Vec<ReplyGroup>,
     /// One entry per explained request in flight.
@@ -113,6 +114,7 @@ impl Connection {
             reported_pause: false,
             opened: now,
             arrived: now,
+            has_received_input: false,
             reply_groups: Vec::new(),
             explanations: Vec::new(),
             blocked_writers: Vec::new(),
@@ -218,6 +220,7 @@ impl Connection {
 
     /// Deadlines count from `now`, or from the arrival of older input that still waits.
     pub fn record_arrival(&mut self, now: Nanos) {
+        self.has_received_input = true;
         if self.input.is_empty() {
             self.arrived = now;
         }
@@ -228,7 +231,7 @@ impl Connection {
     }
 
     pub(super) fn has_received_input(&self) -> bool {
-        self.arrived > self.opened
+        self.has_received_input
     }
 
     pub fn arrived(&self) -> Nanos {

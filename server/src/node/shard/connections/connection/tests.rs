@@ -91,3 +91,12 @@ fn unused_input_is_returned_unless_closing() {
     conn.buffer_input(b"x");
     assert!(!conn.has_input());
 }
+
+/// The clock stands still during a turn, and a request can arrive with the TLS handshake.
+#[test]
+fn input_in_the_turn_that_opens_the_connection_is_noticed() {
+    let mut conn = Connection::new(from_seconds(1));
+    assert!(!conn.has_received_input());
+    conn.record_arrival(from_seconds(1));
+    assert!(conn.has_received_input());
+}
