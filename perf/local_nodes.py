@@ -41,7 +41,8 @@ class Nodes:
 
     def build_bench(self, options):
         pids = ",".join(self.pids)
-        shape = SHAPES[len(self.pids)] + ("" if "--keys" in options else f" --keys {KEYS}")
+        shape = "" if "--connections" in options else SHAPES[len(self.pids)]
+        shape += "" if "--keys" in options else f" --keys {KEYS}"
         return self.build_command(f"bench --json --quiet --strict --server-pid {pids} {shape} {options}")
 
     def run_bench(self, options):

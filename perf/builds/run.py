@@ -6,7 +6,7 @@
 The nodes of all builds exist at once and take turns of about a second, so that the builds share the
 machine's noise. Between its turns a node is stopped, and its compactions wait.
 
-Environment variables: ROUNDS (12, at least 3), PORT (16020). Takes about 10 s per build and round.
+Environment variables: ROUNDS (12, at least 3), PORT (16020). Takes about 13 s per build and round.
 """
 
 import contextlib
@@ -25,6 +25,7 @@ ROUNDS = max(int(os.environ.get("ROUNDS", 12)), 3)
 WARMUP_SECONDS = 0.3
 TURN_SECONDS = 1
 NEW_KEYS = "--read-percent 0 --value-size 100 --keys 50000000 --prefix new:"
+LONE = "--connections 48 --depth 1"
 
 
 def signal_nodes(nodes, number):
@@ -84,6 +85,8 @@ def main(builds):
         with start_stopped_clusters(builds, count) as clusters:
             for name, (options, _, _) in loads.items():
                 print_row(f"{count} | {name}", clusters, options)
+                if name.endswith("= 2"):
+                    print_row(f"{count} | {name}, lone", clusters, f"{options} {LONE}")
             if count == 1:
                 print_row("1 | PUT of 100 bytes, new keys", clusters, NEW_KEYS)
     with start_stopped_clusters(builds, 3) as clusters:
