@@ -20,14 +20,14 @@ use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest}
 
 use crate::support::{TestNode, build_config};
 
-const SUCCESSOR: NodeId = NodeId(101);
+pub const SUCCESSOR: NodeId = NodeId(101);
 
-fn place_all_partitions(id: NodeId, epoch: Epoch) -> PlacementTable {
+pub fn place_all_partitions(id: NodeId, epoch: Epoch) -> PlacementTable {
     let nodes = vec![PlacedNode { id, rack: "rack".to_owned(), weight: 1 }];
     PlacementTable::create(epoch, build_config(1).partitions, 1, nodes).unwrap()
 }
 
-fn publish_topology(node: &TestNode, topology: &Topology) {
+pub fn publish_topology(node: &TestNode, topology: &Topology) {
     node.cores[0].on_core_message(CoreMessage::Placement(PlacementView {
         topology: Some(Arc::new(topology.clone())),
         members: vec![MemberView { node: SUCCESSOR, is_reachable: true, latency_class: 0 }],
@@ -58,7 +58,7 @@ fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
     node.send_shard_request(0, build_request(node, topology, build_write())).pop().unwrap()
 }
 
-fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
+pub fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
     let list = ReplicaRequest::ListLeaves {
         leaves: LeafSet::ALL,
         after: None,

@@ -16,7 +16,7 @@ use crate::support::TestNode;
 const PARTITION: PartitionId = PartitionId(0);
 
 /// The first write of an actor; `None` deletes.
-fn build_object(actor: u64, value: Option<&[u8]>) -> Vec<u8> {
+pub fn build_object(actor: u64, value: Option<&[u8]>) -> Vec<u8> {
     let change = Change { value, ..Change::default() };
     let mut object = Vec::new();
     apply(None, &change, Dot::new(Actor(actor), 0), Hlc(1), &mut object).unwrap();
@@ -24,12 +24,12 @@ fn build_object(actor: u64, value: Option<&[u8]>) -> Vec<u8> {
 }
 
 /// One object is enough for an SSTable of the tiny engine.
-fn build_copies(keys: &[u8]) -> Vec<KeyObject> {
+pub fn build_copies(keys: &[u8]) -> Vec<KeyObject> {
     let object = build_object(1, Some(&[7; 2000]));
     keys.iter().map(|key| KeyObject { key: vec![*key], object: object.clone() }).collect()
 }
 
-fn send_page(
+pub fn send_page(
     node: &TestNode,
     objects: Vec<KeyObject>,
     is_last: bool,
@@ -59,7 +59,7 @@ fn build_request(key: u8, request: ReplicaRequest) -> ShardRequest {
     }
 }
 
-fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaResponse {
+pub fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaResponse {
     node.send_shard_request(0, build_request(key, request)).pop().unwrap()
 }
 
@@ -83,7 +83,7 @@ fn fetch_object(node: &TestNode, key: u8) -> Option<Vec<u8>> {
     }
 }
 
-fn count_siblings(node: &TestNode, key: u8) -> usize {
+pub fn count_siblings(node: &TestNode, key: u8) -> usize {
     fetch_object(node, key).map_or(0, |copy| ObjectRef::decode(&copy).unwrap().siblings().count())
 }
 

@@ -16,6 +16,7 @@ mod http;
 mod ingestion;
 mod keyspaces;
 mod operations;
+mod records;
 mod relay;
 mod replicas;
 mod resp;

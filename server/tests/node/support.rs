@@ -276,8 +276,21 @@ impl TestNode {
 
     /// Sends a request to a data core as the control core does; returns the responses.
     pub fn send_shard_request(&self, core: u16, request: ShardRequest) -> Vec<ReplicaResponse> {
-        let rpc_id = request.rpc_id;
-        self.cores[usize::from(core)].on_core_message(CoreMessage::ShardRequest(request));
+        self.collect_responses(core, request.rpc_id, CoreMessage::ShardRequest(request))
+    }
+
+    /// The messages between cores that are not delivered yet, oldest first.
+    pub fn take_messages(&self) -> Vec<CoreMessage> {
+        self.messages.take().into_iter().map(|(_, message)| message).collect()
+    }
+
+    pub fn collect_responses(
+        &self,
+        core: u16,
+        rpc_id: u64,
+        request: CoreMessage,
+    ) -> Vec<ReplicaResponse> {
+        self.cores[usize::from(core)].on_core_message(request);
         let mut responses = Vec::new();
         for _ in 0..20 {
             let queued: Vec<_> = self.messages.borrow_mut().drain(..).collect();

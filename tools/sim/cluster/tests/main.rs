@@ -6,6 +6,7 @@
 
 mod clocks;
 mod cluster;
+mod fast_path;
 mod gossip_only;
 mod linear_peer;
 mod links;

@@ -45,6 +45,8 @@ const FIRST_SEEDS: &[(Bug, u64)] = &[
     (Bug::AckBeforeSync, 5),
     (Bug::WalChecksumIgnored, 163),
     (Bug::TableNotSynced, 5),
+    (Bug::RecordAnsweredEarly, 9),
+    (Bug::FastWriteIgnoresMove, 6),
 ];
 
 #[test]

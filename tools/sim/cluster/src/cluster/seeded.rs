@@ -18,6 +18,12 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,
         Bug::PledgesNotAwaited,
+        Bug::RecordIgnoresKeyLock,
+        Bug::RecordPassesFence,
+        Bug::RecordEndsWithReply,
+        Bug::AnswerOvertakesReport,
+        Bug::MessageOvertakesBatch,
+        Bug::IncompleteReplicaCompares,
     ];
     Bug::ALL.iter().copied().filter(move |bug| !others.contains(bug))
 }
@@ -190,7 +196,15 @@ fn choose_options(bug: Bug) -> Options {
         | Bug::ResponsesDropped
         | Bug::SlowMessageIsStall
         | Bug::HintsTrickle => Options { is_bulk: true, ..all },
-        Bug::NewReplicasNotAwaited => with_faults(&[Fault::Rebalance]),
+        Bug::RecordAnsweredEarly => {
+            Options { nodes: Some(3), ..with_faults(&[Fault::Power, Fault::SlowDisk]) }
+        }
+        Bug::LateAnswerCountsForNext => Options {
+            nodes: Some(3),
+            clients: Some(12),
+            ..with_faults(&[Fault::Slow, Fault::SlowDisk])
+        },
+        Bug::NewReplicasNotAwaited | Bug::FastWriteIgnoresMove => with_faults(&[Fault::Rebalance]),
         Bug::WalTruncatedEarly | Bug::ManifestInParts | Bug::BlobNotSynced => Options {
             nodes: Some(1),
             clients: Some(40),

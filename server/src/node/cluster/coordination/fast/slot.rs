@@ -275,3 +275,85 @@ fn build_record(ticket: &Ticket, topology: u64, timeout_us: u32) -> Record<'_> {
         head,
     }
 }
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use coronet_probe::Watch;
+    use coronet_ring::coordinate::message::Durability;
+    use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize};
+    use coronet_ring::{Conflicts, Cycle, Epoch, Hlc, KeyspaceId, Subpartition};
+
+    use super::*;
+    use crate::node::message::{DataBatch, FastPut, FastRequest, ReplyAddress};
+    use crate::node::monitor::RequestTag;
+    use crate::node::{ConnId, CoreId, PendingReply};
+
+    /// A write that nodes 0 to 2 have got.
+    fn start_write() -> Slot {
+        let mut batch = DataBatch::default();
+        let (empty, core, tag) = (batch.arena.push(&[]), CoreId(0), RequestTag::default());
+        let to = ReplyAddress {
+            core,
+            conn: ConnId(0),
+            request_id: 0,
+            op: 0,
+            arrived: Nanos(0),
+            cost: 0,
+            tag,
+        };
+        let options = PutOptions {
+            quorum: QuorumSize::All,
+            min_racks: 0,
+            mode: QuorumMode::Strict,
+            durability: Durability::Durable,
+            deadline: 9,
+            apply_timeout: 9,
+        };
+        let put = FastPut {
+            options,
+            object: empty,
+            base: None,
+            context: empty,
+            hlc: Hlc(0),
+            siblings: 1,
+        };
+        batch.requests.push(FastRequest {
+            rpc_id: 0,
+            reply: PendingReply::new(to, 0, core, Epoch(1)),
+            hash: 0,
+            conflicts: Conflicts::default(),
+            keyspace: KeyspaceId::DEFAULT,
+            n: 3,
+            leaf: Subpartition::default(),
+            cycle: Cycle(0),
+            key: empty,
+            operation: FastOperation::Put(put),
+        });
+        let replicas = [0, 1, 2].map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).into();
+        let ticket = Ticket { batch: batch.into(), index: 0 };
+        Slot {
+            replicas: Rc::new(ReplicaSet { replicas, ..ReplicaSet::default() }),
+            asked: 0b111,
+            ..Slot::new(ticket, &ReplicaSets::new(NodeId(0)), Nanos(0))
+        }
+    }
+
+    #[test]
+    fn acknowledgment_counts_once_and_only_from_its_replica() {
+        let mut slot = start_write();
+        assert!(slot.record_answer(1, NodeId(1), Some(Answer::Stored)));
+        assert!(!slot.record_answer(1, NodeId(1), Some(Answer::Stored)));
+        assert!(!start_write().record_answer(1, NodeId(2), Some(Answer::Stored)));
+        assert!(!start_write().record_answer(15, NodeId(2), Some(Answer::Stored)));
+    }
+
+    #[test]
+    fn acknowledgment_follows_its_report_to_the_general_path() {
+        for bug in [None, Some(Bug::AnswerOvertakesReport)] {
+            let _watch = Watch::start(bug);
+            let mut slot = start_write();
+            assert!(!slot.record_answer(1, NodeId(1), None));
+            assert_eq!(slot.record_answer(1, NodeId(1), Some(Answer::Stored)), bug.is_some());
+        }
+    }
+}
