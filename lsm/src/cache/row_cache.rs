@@ -17,6 +17,9 @@ use std::cell::Cell;
 const ENTRIES_PER_SET: usize = 8;
 /// Cache budget per index set, bytes.
 const BUDGET_PER_SET: usize = 4 << 10;
+/// The first candidate clears the index of a cache of 64 MiB, and each further one a page.
+const FIRST_CLEARED_SETS: usize = 16 << 10;
+const NEXT_CLEARED_SETS: usize = 64;
 /// A row takes at most 1/4 of a chunk.
 const MAX_ROW_DIVISOR: usize = 4;
 /// In a full cache about one in 4 candidates is admitted: if more keys are hot than fit, copying
@@ -43,7 +46,7 @@ struct IndexSet([Cell<u64>; ENTRIES_PER_SET]);
 
 #[derive(Debug)]
 pub(crate) struct RowCache {
-    /// Allocated with the first candidate.
+    /// Grows with the first candidates, and has no entries until it is complete.
     sets: Vec<IndexSet>,
     /// Admission filter, indexed by hash: 16 other bits of the hash that was read last.
     recent_reads: Vec<u16>,
@@ -152,9 +155,8 @@ impl RowCache {
         {
             return false;
         }
-        if self.sets.is_empty() {
-            self.sets.resize_with(self.set_count, IndexSet::default);
-            self.recent_reads.resize(self.set_count * ENTRIES_PER_SET, 0);
+        if self.sets.len() < self.set_count && !self.extend_index() {
+            return false;
         }
         let hash = hash_row(namespace, hash);
         // Bits that are mostly outside both the set number and the tag.
@@ -164,6 +166,19 @@ impl RowCache {
         let was_read = *recent_read == fingerprint;
         *recent_read = fingerprint;
         was_read
+    }
+
+    /// Clears the next part of the index, and returns whether it is complete. Clearing that of a
+    /// cache of gigabytes at once would stop the core for 100 ms or more.
+    #[cold]
+    fn extend_index(&mut self) -> bool {
+        let missing = self.set_count - self.sets.len();
+        self.sets.reserve_exact(missing);
+        self.recent_reads.reserve_exact(missing * ENTRIES_PER_SET);
+        let step = if self.sets.is_empty() { FIRST_CLEARED_SETS } else { NEXT_CLEARED_SETS };
+        self.sets.resize_with(self.sets.len() + step.min(missing), IndexSet::default);
+        self.recent_reads.resize(self.sets.len() * ENTRIES_PER_SET, 0);
+        step >= missing
     }
 
     /// Inserts the newest version of a key. Evicts the oldest rows beyond `max_bytes`.

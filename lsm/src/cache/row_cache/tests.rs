@@ -122,3 +122,16 @@ fn used_rows_of_an_evicted_chunk_leave_room_for_the_new_row() {
     }
     assert!(inserted * value.len() > BUDGET_BYTES, "no chunk was evicted");
 }
+
+#[test]
+fn no_read_clears_much_of_a_large_index() {
+    let budget = 1 << 30;
+    let mut rows = RowCache::new(budget);
+    for _ in 0..4000 {
+        let before = rows.bytes() - rows.arena.bytes();
+        rows.remove(RowNamespace(1), b"k", key_hash(b"k"));
+        offer_row(&mut rows, RowNamespace(1), build_put(b"k", b"v", 7), budget);
+        assert!(rows.bytes() - rows.arena.bytes() - before < 2 << 20);
+    }
+    assert_eq!(get_row(&rows, RowNamespace(1), b"k"), Some((7, b"v".to_vec())));
+}
