@@ -19,6 +19,7 @@ from record import record_output
 RATE = 1_000_000
 # Percentage of reads, nodes, data cores, control cores (0: shared).
 CLUSTERS = [
+    (90, 3, 12, 4),
     (90, 3, 8, 8),
     (90, 6, 4, 4),
     (90, 6, 8, 8),
