@@ -39,6 +39,8 @@ const VERSION: u8 = 1;
 const EXTENSION_CLUSTER_VERSION: u8 = 1;
 /// For stale nodes their id 16 and the stable point 8 of their mark.
 const EXTENSION_MARKS: u8 = 2;
+/// The last version 8 of each earlier log.
+const EXTENSION_LOG_ENDS: u8 = 3;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
 const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
@@ -150,6 +152,10 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
     if !topology.marked_at.is_empty() {
         writer.push(EXTENSION_MARKS, |into| write_marks(topology, into));
     }
+    if !topology.log_ends.is_empty() {
+        let ends = topology.log_ends.iter().flat_map(|end| end.to_le_bytes());
+        writer.push(EXTENSION_LOG_ENDS, |into| into.extend(ends));
+    }
     if topology.sized_since > 0 || topology.is_resizing() {
         writer.push(EXTENSION_COUNTS, |into| {
             into.extend_from_slice(&topology.sized_since.to_le_bytes());
@@ -177,6 +183,10 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
                 topology.adopt_cluster_version(ClusterVersion(version));
             }),
             EXTENSION_MARKS => read_marks(&mut body, topology),
+            EXTENSION_LOG_ENDS => {
+                topology.log_ends.extend(std::iter::from_fn(|| body.u64()));
+                Some(())
+            }
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
             EXTENSION_STALE => read_stale_nodes(&mut body, topology),
             EXTENSION_REGIONS => Regions::read(&mut body).map(|regions| topology.regions = regions),

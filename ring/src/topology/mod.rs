@@ -27,6 +27,7 @@
 pub mod codec;
 pub mod document;
 pub mod log;
+pub mod spread;
 
 pub use document::{
     Change, Command, CommandError, ReplicaCounts, Replication, Stage, StaleMark, StaleNode,

@@ -14,6 +14,10 @@ crate::named_enum! {
         DoubtIsRefusal = "doubt-is-refusal",
         /// A write of a partition that moves does not wait for the new replicas.
         NewReplicasNotAwaited = "new-replicas-not-awaited",
+        /// The leader chooses the voters without regard to their racks.
+        VotersIgnoreRacks = "voters-ignore-racks",
+        /// A node proposes a change without a majority of the voters, and then refuses it.
+        RefusedChangeProposed = "refused-change-proposed",
         /// A read returns the first copy instead of merging all copies.
         ReadsFirstCopy = "reads-first-copy",
         /// A read treats a different digest as equal to its copy.

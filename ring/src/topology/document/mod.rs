@@ -6,6 +6,7 @@
 //! node, and `stale` tracks the nodes without which garbage is collected.
 
 mod cluster_version;
+mod founding;
 mod replicas;
 mod roles;
 mod stale;
@@ -23,6 +24,7 @@ use crate::placement::subpartition::Subpartition;
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 use crate::region::partners::{RegionCommand, RegionError, Regions};
 use crate::upgrade::ClusterVersion;
+pub(super) use founding::FOUNDING_SHIFT;
 pub use replicas::{ReplicaCounts, Replication};
 pub use stale::{StaleMark, StaleNode, StaleStep};
 
@@ -54,6 +56,8 @@ pub struct Topology {
     pub(super) stale_version: u64,
     pub(super) regions: Regions,
     pub(super) cluster_version: ClusterVersion,
+    /// The last versions of earlier logs, ascending; from cluster version 2.
+    pub(super) log_ends: Vec<u64>,
 }
 
 /// While the placement changes, writes go to the replicas of two placement tables.
@@ -161,6 +165,7 @@ impl Topology {
             stale_version: 0,
             regions: Regions::default(),
             cluster_version: ClusterVersion::FIRST,
+            log_ends: Vec::new(),
         }
     }
 

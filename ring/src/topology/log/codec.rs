@@ -11,7 +11,11 @@
 //! | 5 snapshot | term 8, commit index 8, position, voters, topology |
 //! | 6 propose | a command |
 //! | 7 take over | |
+//! | 8 report | founding 8, memory 1, deciding 1, voters, position, stalled at 8, withdrawn epoch 8, pending epoch 8 (each 0 for none), description of what is pending (length 2) |
+//! | 9 acknowledged | position |
+//! | 10 readmit | term 8 |
 //!
+//! Release 4d45d51d ignores kinds 8 to 10.
 //! The sender is that of the enclosing message. Stored state, format 1: version 1, node 16,
 //! forgotten 1, term 8, vote (0, or 1 and an id 8), voters and entries of the topology log,
 //! topology before the first entry (0, or 1 and the document).
@@ -25,8 +29,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Term};
 
 use super::super::document::Topology;
+use super::report::{Memory, PendingCommand, Report};
 use crate::bytes::Reader;
-use crate::ids::NodeId;
+use crate::gossip::codec::{read_text, write_text};
+use crate::ids::{Epoch, NodeId};
 
 /// Format version of the stored state, its first byte.
 pub const STATE_VERSION: u8 = 1;
@@ -34,6 +40,7 @@ pub const STATE_VERSION: u8 = 1;
 const MAX_TERM_OR_INDEX: u64 = 1 << 48;
 /// Most ids in each set of a configuration: voters, next voters and listeners.
 const MAX_VOTERS: usize = 64;
+const MAX_DESCRIPTION_BYTES: usize = 255;
 
 /// Encoded commands by log index.
 pub(super) type Payloads = BTreeMap<u64, Vec<u8>>;
@@ -53,6 +60,11 @@ pub(super) enum WireMessage {
     Propose(Vec<u8>),
     /// The sender leads and is about to leave: the receiver should lead.
     TakeOver,
+    Report(Report),
+    /// The receiver has acknowledged this index to the leader of this term.
+    Acknowledged(LogPosition),
+    /// The leader of this term has committed a configuration without the receiver.
+    Readmit(Term),
 }
 
 pub(super) struct StoredState {
@@ -117,6 +129,22 @@ impl WireMessage {
             }
             WireMessage::Propose(command) => [&[6], command.as_slice()].concat(),
             WireMessage::TakeOver => vec![7],
+            WireMessage::Report(report) => encode_report(report),
+            WireMessage::Acknowledged(position) => {
+                let mut into = vec![9];
+                write_position(*position, &mut into);
+                into
+            }
+            WireMessage::Readmit(term) => [&[10][..], &term.get().to_le_bytes()].concat(),
+        }
+    }
+
+    pub fn term(&self) -> Option<Term> {
+        match self {
+            WireMessage::Raft(call, _) | WireMessage::Snapshot { call, .. } => Some(call.term()),
+            WireMessage::Acknowledged(position) => Some(position.term),
+            WireMessage::Readmit(term) => Some(*term),
+            WireMessage::Propose(_) | WireMessage::TakeOver | WireMessage::Report(_) => None,
         }
     }
 
@@ -124,11 +152,13 @@ impl WireMessage {
     pub fn decode(bytes: &[u8], from: noraft::NodeId) -> Option<WireMessage> {
         let mut reader = Reader::new(bytes);
         let kind = reader.u8()?;
-        if kind == 6 {
-            return Some(WireMessage::Propose(reader.rest().to_vec()));
-        }
-        if kind == 7 {
-            return reader.is_empty().then_some(WireMessage::TakeOver);
+        match kind {
+            6 => return Some(WireMessage::Propose(reader.rest().to_vec())),
+            7 => return reader.is_empty().then_some(WireMessage::TakeOver),
+            8 => return read_report(&mut reader).map(WireMessage::Report),
+            9 => return read_position(&mut reader).map(WireMessage::Acknowledged),
+            10 => return read_number(&mut reader).map(Term::new).map(WireMessage::Readmit),
+            _ => {}
         }
         let term = Term::new(read_number(&mut reader)?);
         let mut payloads = Payloads::new();
@@ -160,6 +190,41 @@ impl WireMessage {
         };
         reader.is_empty().then_some(WireMessage::Raft(message, payloads))
     }
+}
+
+fn encode_report(report: &Report) -> Vec<u8> {
+    let mut into = vec![8];
+    put_u64(report.founding, &mut into);
+    into.extend([report.memory as u8, report.is_deciding.into()]);
+    write_config(&report.config, &mut into);
+    write_position(report.config_at, &mut into);
+    put_u64(report.stalled_at.unwrap_or(0), &mut into);
+    let pending = report.pending.as_ref();
+    for epoch in [report.withdrawn, pending.and_then(|it| it.epoch)] {
+        put_u64(epoch.map_or(0, |epoch| epoch.0), &mut into);
+    }
+    write_text(pending.map_or("", |it| &it.description), &mut into);
+    into
+}
+
+/// Later releases may append fields.
+fn read_report(reader: &mut Reader<'_>) -> Option<Report> {
+    let unless_zero = |number: u64| (number > 0).then_some(number);
+    Some(Report {
+        founding: reader.u64()?,
+        memory: *[Memory::Intact, Memory::Lost, Memory::CatchingUp]
+            .get(usize::from(reader.u8()?))?,
+        is_deciding: reader.u8()? != 0,
+        config: read_config(reader)?,
+        config_at: read_position(reader)?,
+        stalled_at: unless_zero(reader.u64()?),
+        withdrawn: unless_zero(reader.u64()?).map(Epoch),
+        pending: Some(PendingCommand {
+            epoch: unless_zero(reader.u64()?).map(Epoch),
+            description: read_text(reader, MAX_DESCRIPTION_BYTES)?,
+        })
+        .filter(|pending| !pending.description.is_empty()),
+    })
 }
 
 pub(super) fn encode_state(state: &StoredState) -> Vec<u8> {

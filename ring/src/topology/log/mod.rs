@@ -7,15 +7,18 @@
 //! executes in order, first `save`, durably, then the rest. A later output may be executed
 //! only after an earlier one.
 //!
-//! * **Voters** are one node, three or five, chosen by the leader among the members that stay. A
+//! * **Voters** are one node, three or five, chosen by the leader among the members that stay,
+//!   [across the racks](super::spread). A
 //!   cluster of one node is its own majority. A leader that leaves first hands over to another
 //!   voter.
 //! * **Elections** begin only if the failure detector suspects the leader, or the leader is silent
 //!   for 8 s, and a majority of the voters is reachable. So a node that was cut off deposes no
 //!   leader.
 //! * **Ids**: a node's id in the log comes from its [`NodeId`], which is drawn with the data
-//!   directory. A node that lost its disk returns as another node, or under its old id without a
-//!   vote until it has the log again (`lost_log`). A removed node does not return.
+//!   directory. A node that lost its disk returns as another node, or under its old id, which
+//!   the leader removes and adds again (`lost_log`). A removed node does not return.
+//! * **Reports** tell every node who votes (`report`, `survey`) and what is `pending`. Without a
+//!   majority, the log can begin anew (`refounding`).
 //! * **Commands** may get lost or arrive twice. The proposing node repeats one until the topology
 //!   shows its effect; applied twice it changes nothing.
 
@@ -24,6 +27,10 @@ mod codec;
 mod format_tests;
 mod lost_log;
 mod output;
+mod pending;
+mod refounding;
+mod report;
+mod survey;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +39,19 @@ use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, No
 use thiserror::Error;
 
 use super::document::{Command, CommandError, Topology};
+use super::spread::choose_voter_count;
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
 use crate::topology::StaleMark;
 use crate::upgrade::VersionRaise;
 pub use codec::STATE_VERSION;
 use codec::{Payloads, WireMessage};
-use voters::choose_voter_count;
+use pending::Doubt;
+use refounding::to_founding;
+pub use refounding::{RefoundError, RefoundRequest};
+pub use report::PendingCommand;
+use report::{Memory, Reports};
+pub use survey::{Survey, VoterState};
 
 const HEARTBEAT_INTERVAL: Micros = 1_000_000;
 /// A leader that is silent for this long is replaced even if it is reachable.
@@ -55,8 +68,8 @@ pub enum LogError {
     OtherNode(NodeId),
     /// Impossible unless a voter lost synced data.
     #[error(
-        "the topology log of this node contradicts that of the other nodes; it takes no further \
-         part in changes of the cluster; replace this node"
+        "the topology log of this node contradicts that of the other nodes, so a disk was put back or has \
+         lost writes; the node drops its log and fetches it again"
     )]
     Contradiction,
 }
@@ -104,10 +117,20 @@ pub struct TopologyLog {
     /// When this node may request votes; `None` before the first tick.
     election_at: Option<Micros>,
     needs_save: bool,
-    /// This node lost its log, so it may have voted or acknowledged entries without a record.
-    has_forgotten: bool,
-    /// The voter that receives `TakeOver` with the next output.
-    successor: Option<NodeId>,
+    memory: Memory,
+    /// Messages for the next output, beside those of Raft.
+    outbox: Vec<(NodeId, WireMessage)>,
+    reports: Reports,
+    survey: Survey,
+    doubt: Doubt,
+    /// The newest version that this node has, from the log or by gossip.
+    known_version: u64,
+    /// No node runs release 4d45d51d.
+    can_readmit: bool,
+    /// An empty entry, and a version that was committed before it was appended.
+    barrier: Option<(LogPosition, u64)>,
+    /// The commit index, and when it last rose or was that of the last entry.
+    last_progress: (LogIndex, Micros),
 }
 
 fn to_raft_id(node: NodeId) -> noraft::NodeId {
@@ -133,7 +156,7 @@ impl TopologyLog {
     /// Creates the log of a node that was restored from a checkpoint and may have been a voter. The
     /// node does not vote until a leader has sent it the log.
     pub fn forgotten(me: NodeId) -> TopologyLog {
-        TopologyLog { has_forgotten: true, ..Self::new(me) }
+        TopologyLog { memory: Memory::Lost, ..Self::new(me) }
     }
 
     /// Bootstraps the log of a new cluster. Every initial node calls this with the same topology,
@@ -156,6 +179,8 @@ impl TopologyLog {
             Self::with_raft(me, Node::restart(to_raft_id(me), Term::ZERO, None, log));
         bootstrapped.set_documents(first, 1);
         bootstrapped.needs_save = true;
+        // Until the first leader has raised the version, the limits of version 1 apply.
+        bootstrapped.election_at = (nodes.first() == Some(&me)).then_some(0);
         bootstrapped
     }
 
@@ -174,7 +199,7 @@ impl TopologyLog {
         let commands = stored.commands.values();
         commands.for_each(|command| record_target_ids(command, &mut restored.node_ids));
         restored.commands = stored.commands;
-        restored.has_forgotten = stored.has_forgotten;
+        restored.memory = if stored.has_forgotten { Memory::Lost } else { Memory::Intact };
         if let Some(snapshot) = stored.snapshot {
             restored.set_documents(snapshot, start);
         }
@@ -192,8 +217,15 @@ impl TopologyLog {
             next_heartbeat: 0,
             election_at: None,
             needs_save: false,
-            has_forgotten: false,
-            successor: None,
+            memory: Memory::Intact,
+            outbox: Vec::new(),
+            reports: Reports::default(),
+            survey: Survey::default(),
+            doubt: Doubt::default(),
+            known_version: 0,
+            can_readmit: false,
+            barrier: None,
+            last_progress: (LogIndex::ZERO, 0),
         }
     }
 
@@ -297,6 +329,11 @@ impl TopologyLog {
     }
 
     fn append_entry(&mut self, bytes: Vec<u8>) {
+        // Proposers repeat their commands, also while the leader has no majority.
+        let mut uncommitted = self.commands.range(self.raft.commit_index().get() + 1..);
+        if self.barrier.is_some() || uncommitted.any(|(_, other)| *other == bytes) {
+            return;
+        }
         let position = self.raft.propose_command();
         if !position.is_invalid() {
             self.commands.insert(position.index.get(), bytes);
@@ -313,7 +350,7 @@ impl TopologyLog {
     /// Processes a message from the log of another node.
     ///
     /// # Errors
-    /// When this node must take no further part.
+    /// When this log is wrong; call [`Self::forget`].
     pub fn receive(&mut self, from: NodeId, bytes: &[u8], now: Micros) -> Result<Output, LogError> {
         let Some(message) = WireMessage::decode(bytes, to_raft_id(from)) else {
             return Ok(Output::default());
@@ -323,16 +360,25 @@ impl TopologyLog {
             return Ok(Output::default());
         }
         self.node_ids.insert(to_raft_id(from), from);
+        if message.term().is_some_and(|term| to_founding(term) != self.founding()) {
+            return Ok(Output::default());
+        }
         match message {
+            WireMessage::Report(report) => self.reports.insert(from, report),
+            WireMessage::Readmit(term) => self.on_readmission(term),
+            _ if self.memory == Memory::Lost && self.can_readmit => {}
+            WireMessage::Acknowledged(position) => self.on_acknowledged(position),
             WireMessage::Propose(command) => self.on_proposal(command),
             WireMessage::TakeOver => {
-                if self.leader == Some(to_raft_id(from)) && !self.is_leader() && !self.has_forgotten
+                if self.leader == Some(to_raft_id(from))
+                    && !self.is_leader()
+                    && !self.has_forgotten()
                 {
                     self.raft.handle_election_timeout();
                 }
             }
-            WireMessage::Raft(noraft::Message::RequestVoteCall { .. }, _) if self.has_forgotten => {
-            }
+            WireMessage::Raft(noraft::Message::RequestVoteCall { .. }, _)
+                if self.has_forgotten() => {}
             WireMessage::Raft(message, payloads) => {
                 if matches!(message, noraft::Message::AppendEntriesCall { .. })
                     && message.term() >= self.raft.current_term()
@@ -342,7 +388,7 @@ impl TopologyLog {
                 }
                 self.raft.handle_message(&message).map_err(|_| LogError::Contradiction)?;
                 self.store_commands(payloads);
-                self.resend_lost_entries(&message);
+                self.check_reply(from, &message);
                 self.resume_voting_if_restored(&message);
             }
             WireMessage::Snapshot { call, position, config, topology } => {
@@ -394,7 +440,7 @@ impl TopologyLog {
         random: u64,
         is_reachable: impl Fn(NodeId) -> bool,
     ) -> Output {
-        if self.has_forgotten {
+        if self.has_forgotten() {
             // A candidate would vote for itself.
             return self.take_output();
         }
@@ -402,6 +448,7 @@ impl TopologyLog {
             if now >= self.next_heartbeat {
                 self.next_heartbeat = now.saturating_add(HEARTBEAT_INTERVAL);
                 self.raft.heartbeat();
+                self.readmit_lost_nodes();
                 self.choose_voters(&is_reachable);
             }
         } else if self.is_voter() {

@@ -36,8 +36,7 @@ impl TopologyLog {
                 send.push((*node, bytes));
             }
         }
-        let successor = self.successor.take();
-        send.extend(successor.map(|node| (node, WireMessage::TakeOver.encode())));
+        send.extend(self.outbox.drain(..).map(|(node, message)| (node, message.encode())));
         let topology = self.apply_committed();
         self.discard_old_entries();
         let has_changed = actions.save_current_term
@@ -96,7 +95,7 @@ impl TopologyLog {
     fn encode_state(&self) -> Vec<u8> {
         codec::encode_state(&codec::StoredState {
             node: self.me,
-            has_forgotten: self.has_forgotten,
+            has_forgotten: self.has_forgotten(),
             term: self.raft.current_term(),
             voted_for: self.raft.voted_for(),
             log: self.raft.log().clone(),
@@ -108,7 +107,7 @@ impl TopologyLog {
 
 /// Applies the commands after index `from`, up to index `to`. Every node skips the same outdated
 /// commands.
-fn apply_commands(topology: &mut Topology, commands: &Payloads, from: u64, to: u64) {
+pub(super) fn apply_commands(topology: &mut Topology, commands: &Payloads, from: u64, to: u64) {
     if from >= to {
         return;
     }

@@ -4,30 +4,25 @@ use std::collections::BTreeSet;
 
 use noraft::{ClusterConfig, Log, LogEntry, LogIndex, Node};
 
+use super::codec::WireMessage;
+use super::report::Memory;
 use super::{LEADER_TIMEOUT, TopologyLog, to_raft_id};
 use crate::coordinate::Micros;
 use crate::ids::NodeId;
+use crate::placement::table::PlacedNode;
+use crate::topology::spread::spread_voters;
 
 /// Longest random delay before a voter requests votes; makes split votes rare.
 const MAX_ELECTION_DELAY: Micros = 2_000_000;
 /// Most members that receive the log without voting. Former voters learn of their removal that way.
 const MAX_LISTENERS: usize = 16;
 
-/// The number of voters in a cluster: odd, because an even number tolerates no more failures.
-pub(super) fn choose_voter_count(nodes: usize) -> usize {
-    match nodes {
-        0..=2 => 1,
-        3 | 4 => 3,
-        _ => 5,
-    }
-}
-
 fn is_config(entry: &LogEntry) -> bool {
     matches!(entry, LogEntry::ClusterConfig(_))
 }
 
 /// Includes the next voters of a joint configuration.
-fn can_vote_in(config: &ClusterConfig, id: noraft::NodeId) -> bool {
+pub(super) fn can_vote_in(config: &ClusterConfig, id: noraft::NodeId) -> bool {
     config.voters.contains(&id) || config.new_voters.contains(&id)
 }
 
@@ -37,7 +32,24 @@ fn is_voter_in(config: &ClusterConfig, node: NodeId) -> bool {
 
 impl TopologyLog {
     fn can_reach(&self, id: noraft::NodeId, is_reachable: &dyn Fn(NodeId) -> bool) -> bool {
-        id == self.raft.id() || self.node_ids.get(&id).is_some_and(|node| is_reachable(*node))
+        let takes_part = |node: &NodeId| is_reachable(*node) && !self.must_leave_config(*node);
+        id == self.raft.id() || self.node_ids.get(&id).is_some_and(takes_part)
+    }
+
+    pub(super) fn can_reach_voters(&self, is_reachable: &dyn Fn(NodeId) -> bool) -> bool {
+        let config = self.raft.config();
+        self.can_reach_majority(&config.voters, is_reachable)
+            && self.can_reach_majority(&config.new_voters, is_reachable)
+    }
+
+    fn list_lasting_nodes(&self) -> Vec<&PlacedNode> {
+        let Some(known) = self.topology() else { return Vec::new() };
+        known.lasting_nodes().filter_map(|node| known.table().node(node)).collect()
+    }
+
+    fn count_due_voters(&self) -> usize {
+        let members = self.list_lasting_nodes();
+        spread_voters(members.clone(), members.len()).len()
     }
 
     fn can_reach_majority(
@@ -52,11 +64,10 @@ impl TopologyLog {
     /// Whether the voters are fewer than the cluster should have, as after a canceled departure,
     /// and would have no majority without `lost`. Those nodes may be shut down at once.
     pub(super) fn needs_voters_to_lose(&self, lost: &BTreeSet<NodeId>) -> bool {
-        let members = self.topology().map_or(0, |known| known.lasting_nodes().count());
         let config = self.raft.config();
         [&config.voters, &config.new_voters].into_iter().any(|voters| {
             let lost_votes = lost.iter().filter(|node| voters.contains(&to_raft_id(**node)));
-            (1..choose_voter_count(members)).contains(&voters.len())
+            (1..self.count_due_voters()).contains(&voters.len())
                 && lost_votes.count() * 2 >= voters.len()
         })
     }
@@ -110,55 +121,76 @@ impl TopologyLog {
         let planned = self.election_at.filter(|at| *at <= now.saturating_add(latest));
         let election_at = planned.unwrap_or(now.saturating_add(delay));
         self.election_at = Some(election_at);
-        if now >= election_at
-            && self.can_reach_majority(&config.voters, is_reachable)
-            && self.can_reach_majority(&config.new_voters, is_reachable)
-        {
+        if now >= election_at && self.can_reach_voters(is_reachable) {
             self.leader = None;
             self.election_at = Some(now.saturating_add(MAX_ELECTION_DELAY / 2 + delay));
             self.raft.handle_election_timeout();
         }
     }
 
-    /// Lets reachable members vote in place of those that leave, and other members listen.
+    /// The members that should vote, best first.
+    fn select_voters(&self, is_reachable: &dyn Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let votes = |node| is_voter_in(self.raft.config(), node);
+        let mut candidates = self.list_lasting_nodes();
+        let members = candidates.len();
+        candidates.retain(|node| match votes(node.id) {
+            true => !self.must_leave_config(node.id),
+            false => is_reachable(node.id) && !self.needs_log(node.id),
+        });
+        // This node first: a leader that stays saves an election.
+        candidates
+            .sort_by_key(|node| (node.id != self.me, !votes(node.id), !is_reachable(node.id)));
+        spread_voters(candidates, members).iter().map(|node| node.id).collect()
+    }
+
+    fn needs_log(&self, node: NodeId) -> bool {
+        let report = self.reports.get(node);
+        report.is_some_and(|it| it.memory != Memory::Intact || it.founding != self.founding())
+    }
+
+    /// Spreads the votes over the members that stay and have their log, and lets others listen.
     pub(super) fn choose_voters(&mut self, is_reachable: &dyn Fn(NodeId) -> bool) {
         let config = self.raft.config().clone();
         let Some(topology) = self.topology().filter(|_| self.is_settled()) else { return };
-        let members: Vec<NodeId> = topology.lasting_nodes().collect();
-        let count = choose_voter_count(members.len());
-        let mut present: Vec<NodeId> =
-            members.iter().filter(|node| is_voter_in(&config, **node)).copied().collect();
-        // This node first: a leader that stays saves an election.
-        present.sort_by_key(|node| (*node != self.me, !is_reachable(*node)));
-        let others =
-            members.iter().filter(|node| !is_voter_in(&config, **node) && is_reachable(**node));
-        let chosen: Vec<NodeId> = present.iter().chain(others).take(count).copied().collect();
+        let mut members: Vec<NodeId> = topology.lasting_nodes().collect();
+        members.retain(|node| !self.must_leave_config(*node));
+        let chosen = self.select_voters(is_reachable);
         let mut voters: BTreeSet<_> = chosen.iter().map(|node| to_raft_id(*node)).collect();
         if !members.contains(&self.me) {
-            if voters.is_subset(&config.voters) {
-                return self.choose_successor(present, is_reachable);
+            if voters.is_subset(&config.voters) && self.choose_successor(&chosen, is_reachable) {
+                return;
             }
             // A leader that removed itself could be needed for an election, but not take part.
             voters.insert(self.raft.id());
         }
         let member_ids: BTreeSet<_> = members.iter().map(|node| to_raft_id(*node)).collect();
         let has_left = !config.voters.is_subset(&member_ids);
-        if voters != config.voters && (chosen.len() == count || has_left) && !chosen.is_empty() {
+        if voters != config.voters
+            && (chosen.len() % 2 == 1 || has_left)
+            && !chosen.is_empty()
+            && self.can_reach_majority(&voters, is_reachable)
+        {
             let added: Vec<_> = voters.difference(&config.voters).copied().collect();
             let removed: Vec<_> = config.voters.difference(&voters).copied().collect();
             self.raft.propose_config(config.to_joint_consensus(&added, &removed));
             return;
         }
-        let listeners = member_ids.difference(&config.voters).take(MAX_LISTENERS);
-        let non_voters: BTreeSet<_> = listeners.copied().collect();
+        members.retain(|node| !is_voter_in(&config, *node));
+        members.sort_by_key(|node| !(self.needs_log(*node) && is_reachable(*node)));
+        let non_voters = members.into_iter().take(MAX_LISTENERS).map(to_raft_id).collect();
         if non_voters != config.non_voters {
             self.raft.propose_config(ClusterConfig { non_voters, ..config });
         }
     }
 
-    /// Chooses a reachable, up-to-date voter as the next leader.
-    fn choose_successor(&mut self, voters: Vec<NodeId>, is_reachable: &dyn Fn(NodeId) -> bool) {
-        self.successor =
-            voters.into_iter().find(|node| is_reachable(*node) && self.is_up_to_date(*node));
+    /// Hands over to a reachable, up-to-date voter. Returns whether there is one.
+    fn choose_successor(
+        &mut self,
+        voters: &[NodeId],
+        is_reachable: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
+        let found = voters.iter().find(|node| is_reachable(**node) && self.is_up_to_date(**node));
+        self.outbox.extend(found.map(|node| (*node, WireMessage::TakeOver)));
+        found.is_some()
     }
 }

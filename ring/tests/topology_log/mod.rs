@@ -4,6 +4,8 @@
 //!
 //! `CORONET_SIM_SEED=7` or `0..10000` selects the seeds.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -45,6 +47,8 @@ struct World {
     next_id: u128,
     /// Nodes that lost their disk while they may still be voters or members.
     lost: BTreeSet<NodeId>,
+    /// Without reports, nodes behave like those of release 4d45d51d.
+    has_reports: bool,
 }
 
 impl World {
@@ -63,6 +67,7 @@ impl World {
             versions: BTreeMap::new(),
             next_id: initial_nodes + 1,
             lost: BTreeSet::new(),
+            has_reports: false,
         };
         (1..=initial_nodes).for_each(|id| world.add_node(NodeId(id), true));
         world
@@ -99,8 +104,18 @@ impl World {
             self.nodes.iter().filter(|(_, node)| node.log.is_some()).map(|(id, _)| *id).collect();
         let reachable: BTreeSet<NodeId> =
             up.into_iter().filter(|other| self.is_linked(id, *other)).collect();
+        let peers: Vec<_> = self.nodes.keys().copied().filter(|other| *other != id).collect();
         let node = self.nodes.get_mut(&id).unwrap();
         if let Some(log) = &mut node.log {
+            if self.has_reports {
+                let is_reachable = |other| reachable.contains(&other);
+                node.outputs.push_back(log.follow_cluster(
+                    &node.known,
+                    &peers,
+                    self.now,
+                    &is_reachable,
+                ));
+            }
             let output = log.tick(self.now, random, |other| reachable.contains(&other));
             node.outputs.push_back(output);
         }
@@ -175,6 +190,9 @@ impl World {
                 None if node.is_initial_node => TopologyLog::bootstrap(id, first),
                 None => TopologyLog::new(id),
             });
+            if self.has_reports {
+                self.tick_node(id);
+            }
         }
     }
 
@@ -266,7 +284,7 @@ impl World {
             }
             954..960 => self.crash_node(id),
             960..985 => self.restart_node(id),
-            985..988 => self.lose_disk(id),
+            985..988 if !self.has_reports => self.lose_disk(id),
             988..991 => {
                 self.cut_off = (0..self.rng.draw_below(4)).map(|_| self.pick_node()).collect();
             }
