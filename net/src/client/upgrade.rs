@@ -5,12 +5,13 @@ use serde::Deserialize;
 
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
-use crate::report::{ClockStatus, ReportKind, VersionStatus};
+use crate::report::{ClockStatus, ReportKind, VersionStatus, VoterStatus};
 
 #[derive(Deserialize)]
 struct StatusDocument {
     versions: Option<VersionStatus>,
     clocks: Option<ClockStatus>,
+    voters: Option<VoterStatus>,
 }
 
 impl Client {
@@ -29,6 +30,12 @@ impl Client {
     async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {
         serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
             .map_err(|error| ClientError::Protocol(format!("invalid status report: {error}")))
+    }
+
+    /// Reads who votes on changes of the cluster and what is pending, as the node that this client
+    /// connected to first knows it. `None` if that node runs release 0.1.0.
+    pub async fn voters(&self) -> Result<Option<VoterStatus>, ClientError> {
+        Ok(self.fetch_status_document().await?.voters)
     }
 
     /// Ends a rolling upgrade; afterwards no node can go back. Refused unless all nodes are

@@ -10,6 +10,7 @@ mod explanation;
 mod settings;
 mod status;
 mod versions;
+mod voters;
 
 pub use clocks::{ClockOffset, ClockStatus};
 pub use explanation::{ExplainedReplica, Explanation, Step};
@@ -19,6 +20,7 @@ pub use status::{
     RepairStatus, RingStatus, SlowRequest,
 };
 pub use versions::{NodeRelease, VersionStatus};
+pub use voters::{Voter, VoterStatus};
 
 use crate::codec::DecodeError;
 

@@ -7,6 +7,7 @@ use coronet_net::codec::{
 };
 use coronet_ring::KeyspaceId;
 use coronet_ring::topology::Command;
+use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::upgrade::ClusterVersion;
 
 /// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
@@ -99,6 +100,7 @@ pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
                 )
             }
             Some(command) => format!("{op} {command:?}"),
+            None if RefoundRequest::decode(command).is_some() => format!("{op} refound the log"),
             None => match ClusterVersion::decode_request(command) {
                 Some(version) => format!("{op} raise to version {version}"),
                 None => format!("{op} with a malformed change"),

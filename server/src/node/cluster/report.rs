@@ -31,6 +31,7 @@ impl<E: NodeEnv> Cluster<E> {
         ]
         .into_iter()
         .chain(state.membership.upgrade().counters())
+        .chain(state.membership.list_voter_counters())
         .chain(state.repair.counters())
         .map(|(name, value)| (format!("cluster.{name}"), value))
         .collect()

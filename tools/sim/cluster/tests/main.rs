@@ -12,6 +12,7 @@ mod linear_peer;
 mod links;
 mod losses;
 mod node;
+mod operator;
 mod parallel;
 mod regions;
 mod removals;

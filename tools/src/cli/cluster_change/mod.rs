@@ -8,6 +8,7 @@
 mod plan;
 mod preview;
 mod progress;
+mod refound;
 mod resize;
 #[cfg(test)]
 mod tests;
@@ -18,8 +19,8 @@ use std::time::Duration;
 use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
-use coronet_ring::PlacementTable;
 use coronet_ring::topology::Command;
+use coronet_ring::{Epoch, PlacementTable};
 
 use super::confirm::confirm_loss;
 use super::upgrade::{UpgradeArgs, raise_version};
@@ -28,6 +29,7 @@ use crate::common::exit::{CliError, Exit};
 use plan::ChangePlan;
 use preview::Preview;
 use progress::Progress;
+use refound::{RefoundArgs, refound_log};
 use view::ClusterView;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,9 +41,9 @@ pub enum ClusterCommand {
     Plan(ChangeArgs),
     /// Change the nodes of the cluster as `plan` shows it, while the cluster serves requests.
     Commit(CommitArgs),
-    /// Show the nodes with data, and the progress of a change.
+    /// Show the nodes with data, the voters, and the progress of a change.
     Status(StatusArgs),
-    /// Cancel the change that is under way. Possible until the new nodes have all their data.
+    /// Cancel the change that is pending or under way. Possible until the new nodes have all their data.
     Cancel,
     /// End a change whose data has moved, without waiting for nodes that are down or have hints.
     #[command(override_usage = "coronet cluster finish [OPTIONS] --force")]
@@ -50,6 +52,8 @@ pub enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Found a new topology log after a majority of the voters is gone for good. Keeps the data.
+    Refound(RefoundArgs),
     /// End an upgrade: raise the cluster version, so that the nodes use the formats of their
     /// release. Also for a standalone node.
     Upgrade(UpgradeArgs),
@@ -110,6 +114,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
     let view = ClusterView::fetch(client);
     match command {
         ClusterCommand::Upgrade(args) => return raise_version(client, args).await,
+        ClusterCommand::Refound(args) => refound_log(client, &view.await?, args).await?,
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {
             if let Some(plan) = print_plan(&view.await?, &args.change, "moves").await? {
@@ -131,8 +136,10 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             let text = "no change can be canceled: none is under way, or its data has moved \
                         already; see `coronet cluster status`";
             let view = view.await?;
-            let target = view.topology.target().ok_or_else(|| CliError::new(Exit::Usage, text))?;
-            client.change_topology(&Command::Cancel { epoch: target.epoch() }).await?;
+            let pending = view.voters.and_then(|voters| voters.pending_epoch).map(Epoch);
+            let epoch = view.topology.target().map(PlacementTable::epoch).or(pending);
+            let epoch = epoch.ok_or_else(|| CliError::new(Exit::Usage, text))?;
+            client.change_topology(&Command::Cancel { epoch }).await?;
             print(
                 b"canceled: the old replicas retain the data, the new ones delete what they \
                   have fetched\n",

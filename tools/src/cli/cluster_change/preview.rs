@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coronet_ring::topology::spread::{find_critical_rack, spread_voters};
 use coronet_ring::{KeyspaceId, NodeId, PlacementTable, Subpartition};
 use serde::Serialize;
 
@@ -28,6 +29,7 @@ pub(super) struct Preview {
     loss_probability: f64,
     max_peers: usize,
     critical_racks: BTreeSet<String>,
+    voters: PlannedVoters,
     warnings: Vec<String>,
 }
 
@@ -38,6 +40,38 @@ struct Volume {
     bytes: u64,
     /// Time of the slowest receiver, if only its `cluster.transfer_rate` limits it.
     seconds: u64,
+}
+
+/// The voters that the present leader would choose after the change.
+#[derive(Debug, Serialize)]
+struct PlannedVoters {
+    by_rack: BTreeMap<String, usize>,
+    critical_rack: Option<String>,
+}
+
+impl PlannedVoters {
+    fn new(view: &ClusterView, target: &PlacementTable) -> PlannedVoters {
+        let mut candidates: Vec<_> = target.nodes().iter().collect();
+        candidates.sort_by_cached_key(|node| {
+            let mut present = view.voters.iter().flat_map(|voters| &voters.nodes);
+            let voter = present.find(|voter| voter.node == node.id.to_string());
+            (voter.is_none(), voter.is_none_or(|voter| voter.state != "leader"))
+        });
+        let voters = spread_voters(candidates, target.nodes().len());
+        let mut by_rack = BTreeMap::new();
+        voters.iter().for_each(|voter| *by_rack.entry(voter.rack.clone()).or_default() += 1);
+        PlannedVoters { by_rack, critical_rack: find_critical_rack(&voters).map(str::to_owned) }
+    }
+
+    fn format_text(&self) -> String {
+        let racks: Vec<_> =
+            self.by_rack.iter().map(|(rack, count)| format!("{count} in {rack}")).collect();
+        let verdict = match &self.critical_rack {
+            Some(rack) => format!("no change is possible while {rack} is down"),
+            None => "the cluster can change while any one rack is down".to_owned(),
+        };
+        format!("voters: {}; {verdict}\n", racks.join(", "))
+    }
 }
 
 impl Preview {
@@ -61,6 +95,7 @@ impl Preview {
             loss_probability: copysets.loss_probability,
             max_peers: copysets.max_peers,
             critical_racks: copysets.critical_racks,
+            voters: PlannedVoters::new(view, &plan.target),
             resizes,
             warnings,
         }
@@ -97,6 +132,7 @@ impl Preview {
             self.loss_probability * 100.0,
             self.max_peers
         );
+        text += &self.voters.format_text();
         text.extend(self.warnings.iter().map(|warning| format!("warning: {warning}\n")));
         text
     }
@@ -172,6 +208,14 @@ fn find_warnings(view: &ClusterView, plan: &ChangePlan) -> Vec<String> {
             (true, false) => continue,
         };
         warnings.push(format!("{} {advice}", view.name(node.id)));
+    }
+    let with_data = plan.target.nodes().iter().filter(|node| node.weight > 0).count();
+    let counts = view.replicas.iter().map(|(keyspace, n)| plan.counts.get(keyspace).unwrap_or(n));
+    if let Some(n) = counts.max().filter(|n| usize::from(**n) > with_data) {
+        warnings.push(format!(
+            "afterwards keyspaces with N = {n} have only {with_data} of their replicas, and survive \
+             fewer failures: add nodes"
+        ));
     }
     let n = view.replicas.values().copied().min().unwrap_or(1);
     let lists = plan.source.subpartitions().map(|at| plan.source.preference_list(at, n));

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use coronet_net::codec::StatsReply;
+use coronet_net::report::VoterStatus;
 use coronet_ring::NodeId;
 use coronet_ring::topology::Stage;
 use serde::Serialize;
@@ -19,6 +20,7 @@ pub(super) struct Progress {
     /// Estimate of the slowest node; `None` until a partition has moved.
     seconds_left: Option<u64>,
     nodes: Vec<NodeProgress>,
+    voters: VoterStatus,
 }
 
 #[derive(Debug, Serialize)]
@@ -56,6 +58,7 @@ impl Progress {
             }),
             seconds_left: estimates.max().filter(|seconds| *seconds > 0),
             nodes,
+            voters: view.voters.clone().unwrap_or_default(),
         }
     }
 
@@ -124,6 +127,7 @@ impl NodeProgress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.voters.describe_pending().iter().try_for_each(|line| writeln!(f, "{line}"))?;
         writeln!(f, "{}", self.format_summary())?;
         let width = self.nodes.iter().map(|node| node.address.len()).max().unwrap_or(0);
         for node in &self.nodes {
@@ -143,6 +147,7 @@ impl fmt::Display for Progress {
             }
             writeln!(f)?;
         }
-        Ok(())
+        write!(f, "{}", self.voters.format_voters())?;
+        self.voters.standstill.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }

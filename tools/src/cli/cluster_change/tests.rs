@@ -31,6 +31,7 @@ fn build_view() -> ClusterView {
         reachable: (1..=3).map(NodeId).collect(),
         replicas: [(KeyspaceId::DEFAULT, 3)].into(),
         definitions: Vec::new(),
+        voters: None,
     }
 }
 
@@ -131,4 +132,20 @@ fn removal_of_a_dead_node_warns_of_its_writes() {
     view.reachable.retain(|node| !plan.lost.contains(node));
     let text = Preview::new(&view, &plan, &StatsByNode::new()).format_text("moves");
     assert!(text.contains("only removed nodes have are lost"), "{text}");
+}
+
+#[test]
+fn plan_shows_the_voters_and_warns_of_fewer_nodes_than_replicas() {
+    let view = build_view();
+    let describe = |args| {
+        Preview::new(&view, &plan_change(&view, &args), &StatsByNode::new()).format_text("moves")
+    };
+    let text = describe(ChangeArgs::default());
+    assert!(
+        text.contains("voters: 1 in rack-1, 1 in rack-2, 1 in rack-3; the cluster can"),
+        "{text}"
+    );
+    let text = describe(ChangeArgs { leave: name_node(1), ..ChangeArgs::default() });
+    assert!(text.contains("N = 3 have only 2 of their replicas"), "{text}");
+    assert!(text.contains("no change is possible while rack-2 is down"), "{text}");
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
+use coronet_net::report::VoterStatus;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
@@ -27,6 +28,8 @@ pub(super) struct ClusterView {
     pub replicas: BTreeMap<KeyspaceId, u8>,
     /// The keyspaces that are not dropped.
     pub definitions: Vec<KeyspaceDefinition>,
+    /// `None` if the node runs release 0.1.0.
+    pub voters: Option<VoterStatus>,
 }
 
 impl ClusterView {
@@ -54,6 +57,7 @@ impl ClusterView {
         Ok(ClusterView {
             topology,
             definitions,
+            voters: client.voters().await?,
             members: view.delta.members,
             reachable: seen.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect(),
             replicas,

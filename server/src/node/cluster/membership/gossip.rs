@@ -31,10 +31,12 @@ impl<E: NodeEnv> Membership<E> {
         send_gossip(node, &announcement, links);
         self.upgrade.announce_to(node, links);
         self.clock.on_connected(node, links);
+        self.topology.log_mut().into_iter().for_each(|log| log.on_connected(node));
     }
 
     pub fn on_dialed_by(&mut self, node: NodeId, links: &mut PeerLinks) {
         self.upgrade.on_dialed_by(node, links, &self.members);
+        self.topology.log_mut().into_iter().for_each(|log| log.on_dialed_by(node));
         self.dial_back(node, links);
     }
 

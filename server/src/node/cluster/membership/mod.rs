@@ -20,6 +20,7 @@ mod stored_view;
 mod topology;
 mod topology_log;
 mod upgrade;
+mod voters;
 
 use std::rc::Rc;
 

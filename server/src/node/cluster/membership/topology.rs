@@ -2,24 +2,37 @@
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_net::report::VoterStatus;
 use coronet_ring::topology::log::Output;
 use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Horizon, NodeId, Topology};
 
-use super::Membership;
+use super::pending_changes::ChangeRequest;
+use super::{Membership, voters};
 use crate::node::cluster::peers::PeerLinks;
 use crate::node::{NodeEnv, ReplyAddress};
 
 impl<E: NodeEnv> Membership<E> {
     pub fn on_topology_message(&mut self, from: NodeId, message: &[u8]) {
-        self.topology.open_log(&self.config, &self.members);
-        self.topology.on_message(&self.env, from, message);
+        self.topology.open_log(&self.config, &self.members, self.upgrade.heard_version());
+        self.topology.on_message(&self.env, &self.members, from, message);
     }
 
     pub fn tick_topology_log(&mut self, now: Nanos, links: &PeerLinks) {
-        self.topology.open_log(&self.config, &self.members);
-        self.topology.tick(now, self.env.random(), |node| self.members.is_alive(node, links, now));
+        self.topology.open_log(&self.config, &self.members, self.upgrade.heard_version());
+        self.topology.tick(now, self.env.random(), &self.members, |node| {
+            self.members.is_alive(node, links, now)
+        });
+    }
+
+    pub fn list_voter_counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.topology.survey().into_iter().flat_map(voters::list_voter_counters)
+    }
+
+    pub fn build_voter_status(&self) -> VoterStatus {
+        let survey = self.topology.survey();
+        survey.map(|it| voters::build_voter_status(it, &self.members)).unwrap_or_default()
     }
 
     pub fn has_topology_output(&self) -> bool {
@@ -127,7 +140,7 @@ impl<E: NodeEnv> Membership<E> {
         if let Some(version) = ClusterVersion::decode_request(encoded) {
             return self.upgrade.on_request(&self.env, &self.members, reply_to, version);
         }
-        let Some(command) = Command::decode(encoded) else {
+        let Some(request) = ChangeRequest::decode(encoded) else {
             let text =
                 "the change is damaged, or from a later release: use a client of this release";
             return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
@@ -137,7 +150,7 @@ impl<E: NodeEnv> Membership<E> {
                         cluster.initial_nodes to its peer address";
             return reply_to.send_error(&self.env, ErrorCode::InvalidArgument, text);
         }
-        self.pending_changes.start_change(reply_to, command, &mut self.topology, &self.members);
+        self.pending_changes.start_change(reply_to, request, &mut self.topology, &self.members);
     }
 
     pub fn reply_to_changes(&mut self) {

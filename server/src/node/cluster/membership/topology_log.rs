@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
-use coronet_ring::topology::log::{LogError, Output, TopologyLog};
+use coronet_ring::topology::log::{LogError, Output, Survey, TopologyLog};
 use coronet_ring::topology::{Command, CommandError, StaleMark};
-use coronet_ring::upgrade::VersionRaise;
+use coronet_ring::upgrade::{ClusterVersion, VersionRaise};
 
 use super::members::Members;
 use crate::node::cluster::config::ClusterConfig;
@@ -32,8 +32,8 @@ pub(super) struct TopologyDriver {
     log: Option<TopologyLog>,
     outputs: VecDeque<Output>,
     next_proposal: Nanos,
-    /// This node takes no further part in the log.
-    has_failed: bool,
+    /// The log knows the topology of this node.
+    is_following: bool,
 }
 
 impl TopologyDriver {
@@ -44,20 +44,27 @@ impl TopologyDriver {
             log,
             outputs: VecDeque::new(),
             next_proposal: Nanos(0),
-            has_failed: false,
+            is_following: false,
         })
     }
 
     /// Initial nodes bootstrap the log with the first topology; nodes that join begin with an empty
     /// log.
-    pub(super) fn open_log(&mut self, config: &ClusterConfig, members: &Members) {
+    pub(super) fn open_log(
+        &mut self,
+        config: &ClusterConfig,
+        members: &Members,
+        heard: ClusterVersion,
+    ) {
         let is_standalone = config.is_standalone();
-        if self.log.is_some() || self.has_failed || is_standalone {
+        if self.log.is_some() || is_standalone {
             return;
         }
         let Some(topology) = members.topology() else { return };
         let me = config.node_id();
-        let is_bootstrapping = config.is_initial_node() && topology.version() == 1;
+        // A raise leaves the version of the topology as it is, but shows that the log has begun.
+        let is_raised = topology.cluster_version().max(heard) > ClusterVersion::FIRST;
+        let is_bootstrapping = config.is_initial_node() && topology.version() == 1 && !is_raised;
         self.log = Some(match topology.table().node(me) {
             _ if is_bootstrapping => TopologyLog::bootstrap(me, topology.clone()),
             // A node in the placement table has stored a log before, so that log is lost.
@@ -66,7 +73,16 @@ impl TopologyDriver {
         });
     }
 
-    pub(super) fn on_message(&mut self, env: &impl NodeEnv, from: NodeId, message: &[u8]) {
+    pub(super) fn on_message(
+        &mut self,
+        env: &impl NodeEnv,
+        members: &Members,
+        from: NodeId,
+        message: &[u8],
+    ) {
+        if !self.is_following {
+            self.follow_cluster(env.now(), members, &|node| members.is_reachable(node));
+        }
         let Some(log) = self.log.as_mut().filter(|_| self.outputs.len() < MAX_PENDING_OUTPUTS)
         else {
             return;
@@ -74,14 +90,40 @@ impl TopologyDriver {
         match log.receive(from, message, to_micros(env.now())) {
             Ok(output) => self.push(output),
             Err(error) => {
-                self.log = None;
-                self.has_failed = true;
+                log.forget();
                 env.log(&error.to_string());
             }
         }
     }
 
-    pub(super) fn tick(&mut self, now: Nanos, random: u64, is_alive: impl Fn(NodeId) -> bool) {
+    fn follow_cluster(&mut self, now: Nanos, members: &Members, is_alive: &dyn Fn(NodeId) -> bool) {
+        if let (Some(log), Some(known)) = (&mut self.log, members.topology())
+            && self.outputs.len() < MAX_PENDING_OUTPUTS
+        {
+            let peers: Vec<_> = members.gossip().other_nodes().collect();
+            let output = log.follow_cluster(known, &peers, to_micros(now), is_alive);
+            self.push(output);
+            self.is_following = true;
+        }
+    }
+
+    pub(super) fn survey(&self) -> Option<&Survey> {
+        self.log.as_ref().map(TopologyLog::survey)
+    }
+
+    /// For inputs without an output.
+    pub(super) fn log_mut(&mut self) -> Option<&mut TopologyLog> {
+        self.log.as_mut()
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        now: Nanos,
+        random: u64,
+        members: &Members,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) {
+        self.follow_cluster(now, members, &is_alive);
         if let Some(log) = &mut self.log
             && self.outputs.len() < MAX_PENDING_OUTPUTS
         {

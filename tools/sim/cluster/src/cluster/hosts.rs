@@ -18,7 +18,7 @@ use super::world::World;
 use crate::record::{EventKind, Lane};
 use crate::{Membership, SimNode};
 
-const DATA_DIR: &str = "/var/node";
+pub(super) const DATA_DIR: &str = "/var/node";
 /// Delay before the restart of a process whose start failed because of its disk.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 

@@ -33,6 +33,7 @@
 //! * `relays`: the relays between two regions.
 //! * `soak`, `pace`: long runs with all of these workloads; [`activity`] counts their work.
 //! * [`upgrade`]: nodes change their release, and an operator raises the cluster version.
+//! * [`operator`]: an operator makes mistakes, and follows the manual.
 //! * [`seeded`]: finds every seeded bug, as a test of the checkers.
 //! * [`recovery_time`]: how soon a restarted node serves again.
 
@@ -63,6 +64,7 @@ mod mix;
 pub mod nemesis;
 mod network_faults;
 pub mod operations;
+pub mod operator;
 mod pace;
 mod queue;
 mod rebalance;

@@ -1,0 +1,67 @@
+//! Tells operators who votes on changes of the cluster, and what keeps the voters from deciding.
+
+use coronet_net::report::{Voter, VoterStatus};
+use coronet_ring::NodeId;
+use coronet_ring::topology::log::{Survey, VoterState};
+
+use super::members::Members;
+
+fn count_voters(survey: &Survey, states: &[VoterState]) -> u64 {
+    survey.voters.values().filter(|state| states.contains(state)).count() as u64
+}
+
+pub(super) fn explain_standstill(survey: &Survey, members: &Members) -> String {
+    if survey.has_majority {
+        return "the voters are electing a leader, or cannot store their log: try again, or check \
+                their disks and network"
+            .to_owned();
+    }
+    let nodes = members.topology().map(|known| known.nodes()).unwrap_or_default();
+    let advice = match nodes.into_iter().all(|node| members.is_reachable(node)) {
+        true => "all nodes are up, and found a new topology log within seconds",
+        false => {
+            "start the nodes that are down or, if they are gone for good, run \
+                  `coronet cluster refound`"
+        }
+    };
+    let able = count_voters(survey, &[VoterState::Leader, VoterState::Up]);
+    format!(
+        "changes need a majority of the voters, and {able} of {} can vote: {advice}",
+        survey.voters.len()
+    )
+}
+
+pub fn list_voter_counters(survey: &Survey) -> [(&'static str, u64); 4] {
+    [
+        ("voters", survey.voters.len() as u64),
+        ("voters_up", count_voters(survey, &[VoterState::Leader, VoterState::Up])),
+        ("can_change", survey.can_decide.into()),
+        ("pending_commands", survey.pending.is_some().into()),
+    ]
+}
+
+pub fn build_voter_status(survey: &Survey, members: &Members) -> VoterStatus {
+    let mut status = VoterStatus::default();
+    status
+        .nodes
+        .extend(survey.voters.iter().map(|(node, state)| describe_voter(*node, *state, members)));
+    status.nodes.sort_by(|a, b| a.address.cmp(&b.address));
+    status.has_majority = survey.has_majority;
+    status.standstill = (!survey.can_decide).then(|| explain_standstill(survey, members));
+    status.pending = survey.pending.as_ref().map(|pending| pending.description.clone());
+    status.pending_epoch = survey.pending.as_ref().and_then(|pending| Some(pending.epoch?.0));
+    status.is_withdrawn = survey.is_withdrawn;
+    status
+}
+
+fn describe_voter(node: NodeId, state: VoterState, members: &Members) -> Voter {
+    let mut voter = Voter::default();
+    voter.node = node.to_string();
+    if let Some(member) = members.member(node) {
+        let placed = members.placement_table().and_then(|table| table.node(node));
+        voter.rack = placed.map_or(&member.rack, |placed| &placed.rack).clone();
+        voter.address = member.client_address.clone();
+    }
+    voter.state = state.name().to_owned();
+    voter
+}

@@ -1,0 +1,39 @@
+//! An operator who makes mistakes. `CORONET_SIM_SEED=7` or `0..2000` selects the seeds.
+
+use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
+
+use crate::parallel::map_seeds;
+
+#[test]
+fn no_mistake_loses_data_or_leaves_no_way_out() {
+    let reports = map_seeds(0..MISTAKE_KINDS, |seed| {
+        let report = run(seed, None);
+        if let Some(first) = report.violations.first() {
+            println!("seed {seed} FAILED: {}: {first}", report.setting);
+        }
+        report
+    });
+    let writes: u64 = reports.iter().map(|report| report.acknowledged).sum();
+    let mistakes: u64 = reports.iter().map(|report| report.faults).sum();
+    println!("{} seeds, {writes} writes acknowledged, {mistakes} mistakes", reports.len());
+    assert_eq!(reports.iter().filter(|report| !report.violations.is_empty()).count(), 0);
+    assert!(writes > mistakes);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn seeded_bugs_are_found() {
+    use coronet_probe::Bug;
+    for (bug, first_seed, checker) in [
+        (Bug::VotersIgnoreRacks, 3, "no way out: "),
+        (Bug::RefusedChangeProposed, 6, "failed command: "),
+    ] {
+        // These seeds begin with the same mistake.
+        let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
+        let finds =
+            |seed: &u64| run(*seed, Some(bug)).violations.iter().any(|it| it.contains(checker));
+        let seed = seeds.find(finds).unwrap_or_else(|| panic!("{bug} is not found"));
+        println!("{bug}: seed {seed}");
+        assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
