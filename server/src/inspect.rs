@@ -8,6 +8,7 @@ use std::path::Path;
 use coronet_ring::gossip::codec::{self, FormatError};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::topology::log::STATE_VERSION;
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{
@@ -41,6 +42,15 @@ pub enum Content {
     /// Holds the id of the node that owns the log.
     TopologyLog(NodeId),
     Horizon(Horizon),
+}
+
+/// The file `cluster` with another view and the same pledge. [`FileKind::read`] must accept `file`.
+pub fn replace_cluster_view(file: &[u8], view: Snapshot) -> Vec<u8> {
+    let newest = ClusterVersion::NEWEST;
+    let pledge = snapshot::decode_pledge(file.get(HEADER_BYTES..).unwrap_or_default(), newest);
+    let mut content = Vec::new();
+    view.encode_pledged(pledge.unwrap_or(newest), &mut content);
+    CLUSTER_VIEW.encode(&content).to_vec()
 }
 
 impl FileKind {

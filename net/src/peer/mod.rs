@@ -30,6 +30,7 @@ pub mod message;
 pub mod record;
 mod request;
 mod response;
+mod settings_digest;
 
 use coronet_ring::upgrade::ClusterVersion;
 pub use frame::{
@@ -38,6 +39,7 @@ pub use frame::{
 };
 pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
+pub use settings_digest::SettingsDigest;
 
 pub use crate::legacy::paths::peer::*;
 

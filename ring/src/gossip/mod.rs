@@ -31,6 +31,7 @@
 pub mod codec;
 pub mod detector;
 pub mod exchange;
+pub mod identity;
 pub mod keyspace;
 pub mod liveness;
 pub mod member;

@@ -51,11 +51,7 @@ impl Gossip {
             topology,
             ..Delta::default()
         };
-        let start = into.len();
-        Message { cluster: self.cluster, from: self.me, body: Body::Delta(delta) }.encode(into);
-        into[start] = pledge.0.saturating_add(1);
-        let check = xxh3_64(&into[start..]);
-        into.extend_from_slice(&check.to_le_bytes());
+        Snapshot { cluster: self.cluster, from: self.me, delta }.encode_pledged(pledge, into);
     }
 
     /// Restarts a node from its snapshot. `me` replaces the node's own stored entry, except
@@ -83,6 +79,18 @@ pub struct Snapshot {
     /// The node that stored the snapshot.
     pub from: NodeId,
     pub delta: Delta,
+}
+
+impl Snapshot {
+    /// Appends bytes that only releases with support for this version read.
+    pub fn encode_pledged(self, pledge: ClusterVersion, into: &mut Vec<u8>) {
+        let start = into.len();
+        Message { cluster: self.cluster, from: self.from, body: Body::Delta(self.delta) }
+            .encode(into);
+        into[start] = pledge.0.saturating_add(1);
+        let check = xxh3_64(&into[start..]);
+        into.extend_from_slice(&check.to_le_bytes());
+    }
 }
 
 /// The keyspaces of a snapshot, of any cluster, without the dropped ones.

@@ -25,6 +25,7 @@
 //! version is a function of the bootstrap settings, so all initial nodes begin with the same one.
 
 pub mod codec;
+mod detach;
 pub mod document;
 pub mod log;
 

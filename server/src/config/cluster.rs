@@ -22,8 +22,8 @@ pub struct ClusterSettings {
     /// each. Empty for a standalone node.
     pub initial_nodes: Vec<PeerAddress>,
     /// `cluster.join`: client address of any node of the cluster that this node joins when it
-    /// starts with an empty data directory. Later starts do not contact it, but need the setting to
-    /// know that the node is not standalone.
+    /// starts with an empty data directory. Later starts do not contact it, but are refused without
+    /// this setting or `cluster.initial_nodes`.
     pub join: Option<String>,
     /// `cluster.replace`: with `cluster.join`, the id of a node that has lost its disk. This node
     /// takes its place and rebuilds its partitions.

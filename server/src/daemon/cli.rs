@@ -81,7 +81,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "LIST|shared[:N]")]
     pub control_core: Option<String>,
     /// Join the running cluster of the node with this client address. Keep the flag for later
-    /// starts: they do not contact the address, but without it the node would be standalone.
+    /// starts: they do not contact the address, but a member does not start without it.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
     /// Replace a node that has lost its disk and rebuild its data from the other replicas. Requires

@@ -112,6 +112,8 @@ pub(super) enum ExitCause {
     Daemon(DaemonError),
     #[error(transparent)]
     Migration(#[from] MigrationError),
+    #[error(transparent)]
+    Identity(#[from] crate::node::IdentityError),
 }
 
 impl<T: Into<DaemonError>> From<T> for ExitCause {
@@ -124,7 +126,7 @@ impl ExitCause {
     pub fn exit_code(&self) -> u8 {
         match self {
             ExitCause::Daemon(error) => error.exit_code(),
-            ExitCause::Migration(_) => 65,
+            ExitCause::Migration(_) | ExitCause::Identity(_) => 65,
         }
     }
 }

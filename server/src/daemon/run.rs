@@ -31,8 +31,8 @@ use crate::node::access::NodeName;
 use crate::node::legacy::ClientPolicy;
 use crate::node::{
     Cluster, ClusterConfig, Control, ControlId, ControlRole, IS_OPTIMIZED, Limits, NodeCore,
-    NodeEnv, SecondaryControl, Shard, ShardConfig, StoredCluster, read_stored_cluster,
-    store_cluster_view,
+    NodeEnv, SecondaryControl, Shard, ShardConfig, StoredCluster, check_identity,
+    read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{StartResources, prepare_start};
@@ -132,6 +132,7 @@ pub(super) fn run_node(
         incarnation_renewed: AtomicBool::new(false),
         ready_tx,
     });
+    check_identity(&setup.cluster)?;
     let result = run_cores(&setup, &ready_rx, || {
         let ready = ReadyNode { client_address, front_ends, data_dir: dir.clone() };
         log_ready(&setup, &ready);
@@ -462,6 +463,7 @@ fn build_control(
     }
     let cluster = Cluster::new(env.clone(), setup.cluster.clone(), map);
     let cluster = cluster.map_err(DaemonError::Cluster)?;
+    cluster.set_context_key(setup.shard.context_secret);
     let primary = Control::new(env.clone(), setup.data_cores, cluster);
     Ok(ControlRole::Primary(primary.with_settings(setup.settings.clone())))
 }

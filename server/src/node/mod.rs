@@ -42,8 +42,8 @@ mod transit;
 
 pub use self::core::{ControlRole, NodeCore};
 pub use cluster::{
-    ALL_REACHED, Cluster, ClusterConfig, ClusterError, CoordinationHandle, SecondaryControl,
-    StoredCluster, read_stored_cluster, store_cluster_view,
+    ALL_REACHED, Cluster, ClusterConfig, ClusterError, CoordinationHandle, IdentityError,
+    SecondaryControl, StoredCluster, check_identity, read_stored_cluster, store_cluster_view,
 };
 pub use control::Control;
 pub use control_layout::{ControlId, MAX_CONTROL_CORES};

@@ -259,7 +259,10 @@ impl ReplicaSets {
     /// Why this node must not serve the keys of clients.
     pub fn find_exclusion(&self) -> Option<&'static str> {
         if self.view.is_rejected {
-            return Some("the cluster refuses this node as a copy or as removed: use another node");
+            return Some(
+                "the cluster refuses this node as a copy, as removed or as foreign: use another node, \
+                 and see the log of this one",
+            );
         }
         let is_stale = self.topology().is_some_and(|known| known.is_stale(self.me));
         is_stale.then_some("this node was away for too long and is catching up: use another node")

@@ -163,6 +163,10 @@ crate::named_enum! {
         PartnersNotAwaited = "partners-not-awaited",
         /// A relay does not compare the partitions whose journal has a gap.
         JournalGapIgnored = "journal-gap-ignored",
+        /// A member that starts without the settings of its cluster becomes standalone.
+        MembershipFollowsSettings = "membership-follows-settings",
+        /// A new cluster serves although older members of its name dial it.
+        OlderMembersIgnored = "older-members-ignored",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -18,6 +18,7 @@ mod debug;
 mod dev;
 pub mod doctor;
 mod health;
+mod identity;
 mod key;
 pub mod keyspace;
 mod legacy;
@@ -100,6 +101,9 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         Command::Wal(command) => offline::wal::run(command).map(ExitCode::from),
         Command::Manifest(command) => offline::manifest::run(command).map(ExitCode::from),
         Command::Datadir(command) => offline::datadir::run(command).map(ExitCode::from),
+        Command::Cluster(cluster_change::ClusterCommand::Identity(command)) => {
+            identity::run(command).map(ExitCode::from)
+        }
         Command::Bench(args) => {
             let added = matches.subcommand_matches("bench").map(AddedArgs::from_matches);
             bench::run(&options.addr, &options.keyspace, args, &added.unwrap_or_default())

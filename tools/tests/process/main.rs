@@ -20,6 +20,7 @@ mod datadir;
 mod examples;
 mod feed;
 mod full_disk;
+mod identity;
 mod keyspaces;
 mod kill9;
 mod lab;

@@ -45,6 +45,7 @@ pub(super) async fn convert_view<E: Env>(
     if cluster_replicas.is_some() && !has_placement {
         return Err(MigrationError::NoPlacement { dir: dir.to_owned() });
     }
+    let abandoned = abandoned.map(Snapshot::into_standalone);
     let mut view = abandoned.or(stored).unwrap_or_else(|| build_standalone_view(identity));
     let standalone = read_file(env, dir, &KEYSPACES, decode_standalone_keyspaces).await?;
     for keyspace in standalone.into_iter().flatten() {

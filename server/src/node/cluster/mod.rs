@@ -47,7 +47,10 @@ use crate::node::{ControlId, HintDelivery, IngestionResult, NodeEnv, PartitionHi
 pub use config::{ClusterConfig, StoredCluster};
 use coordination::{Coordination, Secondaries};
 pub use handle::CoordinationHandle;
-pub use membership::{ALL_REACHED, ClusterError, read_stored_cluster, store_cluster_view};
+pub use membership::{
+    ALL_REACHED, ClusterError, IdentityError, check_identity, read_stored_cluster,
+    store_cluster_view,
+};
 use membership::{Membership, save_topology_log};
 use regions::Regions;
 use repair::{Repair, RepairContext};
@@ -99,6 +102,11 @@ impl<E: NodeEnv> Cluster<E> {
         let inner =
             ClusterInner { env, state: RefCell::new(state), has_topology_task: Cell::new(false) };
         Ok(Cluster { inner: Rc::new(inner) })
+    }
+
+    /// Lets handshakes compare the key that authenticates causal contexts. Call before the first tick.
+    pub fn set_context_key(&self, key: u64) {
+        self.state_mut().coordination.links_mut().set_context_key(key);
     }
 
     pub(super) fn on_keyspace_command(&self, reply_to: ReplyAddress, command: &KeyspaceCommand) {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::GossipEvent;
 use coronet_ring::time::ClockMessage;
@@ -30,8 +31,8 @@ impl<E: NodeEnv> ClusterState<E> {
         mut config: ClusterConfig,
         partition_map: PartitionMap,
     ) -> Result<Self, ClusterError> {
-        let stored =
-            StoredView::new(config.stored.view.clone(), &mut config.bootstrap, config.replicas)?;
+        let mut stored = StoredView::new(&mut config, |line| env.log(line))?;
+        let identity = stored.identity.take();
         let has_snapshot = stored.snapshot.is_some();
         let config = Rc::new(config);
         let membership =
@@ -58,6 +59,9 @@ impl<E: NodeEnv> ClusterState<E> {
             partition_map,
             config,
         };
+        if let Some(identity) = identity {
+            state.coordination.links_mut().guard_identity(identity);
+        }
         if has_snapshot {
             let version = state.membership.members().topology_version();
             state.coordination.admission().share_stored_topology().set(version);
@@ -82,15 +86,20 @@ impl<E: NodeEnv> ClusterState<E> {
         if self.membership.clock_mut().tick(self.coordination.links_mut()) {
             self.choose_time();
         }
+        // A node that must not found a cluster stores none, so its next start listens again.
+        let links = self.coordination.links();
+        let is_member = !links.is_listening() && links.find_bar().is_none();
         // The view of a new cluster must not be stored beside the horizon of the previous one.
-        if !self.repair.collection().is_saving() {
+        if is_member && !self.repair.collection().is_saving() {
             self.membership.save_view(self.coordination.admission());
         }
         let cycle = self.repair.collection().cycle();
         self.schema.tick(&self.membership, &mut self.coordination, cycle);
         self.membership.publish_health(is_healthy, self.coordination.links_mut());
         self.membership.run_gossip_round(now, self.coordination.links_mut());
-        self.tick_topology();
+        if is_member {
+            self.tick_topology();
+        }
         self.membership.update_dial_targets(now, self.coordination.links_mut());
         // The link to a suspect may be cut: a new connection gets through sooner than the old one
         // recovers.
@@ -109,7 +118,9 @@ impl<E: NodeEnv> ClusterState<E> {
             self.repair.handoff_mut().replay_hints(now, members, &self.coordination);
             self.membership.retry_failed_save();
         }
-        self.with_repair(Repair::tick);
+        if is_member {
+            self.with_repair(Repair::tick);
+        }
     }
 
     fn tick_topology(&mut self) {
@@ -146,6 +157,9 @@ impl<E: NodeEnv> ClusterState<E> {
         reply_to: ReplyAddress,
         command: &KeyspaceCommand,
     ) {
+        if let Some(reason) = self.coordination.links().find_bar() {
+            return reply_to.send_error(&self.env, ErrorCode::NotEnoughReplicas, reason);
+        }
         let links = self.coordination.links_mut();
         let is_dropped =
             self.schema.on_keyspace_command(reply_to, command, &mut self.membership, links);
@@ -155,6 +169,9 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     pub(super) fn on_cluster_command(&mut self, reply_to: ReplyAddress, command: &ClusterCommand) {
+        if let Some(reason) = self.coordination.links().find_bar() {
+            return reply_to.send_error(&self.env, ErrorCode::NotEnoughReplicas, reason);
+        }
         let members = self.membership.members();
         match command {
             ClusterCommand::View => self.membership.send_view(reply_to),
@@ -283,11 +300,11 @@ impl<E: NodeEnv> ClusterState<E> {
     fn on_topology_adopted(&mut self) {
         self.schema.publish_default_keyspace(&mut self.membership);
         self.membership.request_save();
-        self.refresh_placement();
-        self.membership.report_placement();
         if let Some(topology) = self.membership.members().topology() {
             self.coordination.links_mut().follow_topology(topology);
         }
+        self.refresh_placement();
+        self.membership.report_placement();
     }
 
     fn on_clock_message(&mut self, from: NodeId, message: ClockMessage) {
@@ -308,6 +325,12 @@ impl<E: NodeEnv> ClusterState<E> {
 
     /// Updates what is known of placement and reachability, and sends it to all other cores.
     pub(super) fn refresh_placement(&mut self) {
+        // The data cores hold all requests until their first view.
+        if self.coordination.links().is_listening()
+            && self.membership.members().topology().is_some()
+        {
+            return;
+        }
         if let Some(view) = self.membership.refresh_view(&self.coordination, &self.secondaries) {
             self.coordination.set_placement(view.clone());
             // The data cores pass the view on to the secondary control cores.

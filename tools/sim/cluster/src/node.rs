@@ -187,6 +187,7 @@ impl SimNode {
             let env = SimNodeEnv::new(network.env().clone(), address, Rc::clone(network));
             let role = if control == ControlId::PRIMARY {
                 let cluster = Cluster::new(env.clone(), cluster.clone(), map)?;
+                cluster.set_context_key(config.context_secret);
                 ControlRole::Primary(Control::new(env, config.cores, cluster))
             } else {
                 ControlRole::Secondary(SecondaryControl::new(env, control, cluster, map))

@@ -20,7 +20,7 @@ use coronet_sim_cluster::record::Recorder;
 use coronet_sim_cluster::{Client, Membership, Reply, SimNode};
 
 const HOUR: i64 = 3_600_000_000;
-const NETWORK: NetworkConditions = NetworkConditions {
+pub const NETWORK: NetworkConditions = NetworkConditions {
     delay: 50,
     late: 1_000,
     late_factor: 10,

@@ -8,6 +8,7 @@ mod clocks;
 mod cluster;
 mod fast_path;
 mod gossip_only;
+mod identity;
 mod linear_peer;
 mod links;
 mod losses;

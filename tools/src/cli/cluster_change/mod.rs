@@ -53,6 +53,8 @@ pub enum ClusterCommand {
     /// End an upgrade: raise the cluster version, so that the nodes use the formats of their
     /// release. Also for a standalone node.
     Upgrade(UpgradeArgs),
+    #[command(flatten)]
+    Identity(super::identity::IdentityCommand),
 }
 
 #[derive(Debug, Default, Args)]
@@ -109,6 +111,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
     // Not awaited for an upgrade, which a standalone node takes, too.
     let view = ClusterView::fetch(client);
     match command {
+        ClusterCommand::Identity(command) => return super::identity::run(command),
         ClusterCommand::Upgrade(args) => return raise_version(client, args).await,
         ClusterCommand::Plan(args) => drop(print_plan(&view.await?, args, "would move").await?),
         ClusterCommand::Commit(args) => {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
+use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::upgrade::Announcement;
 use coronet_ring::{KeyspaceId, NodeId};
@@ -115,8 +116,9 @@ impl<E: NodeEnv> Membership<E> {
         let gossip = self.members.gossip();
         let mut addresses: BTreeSet<_> =
             gossip.members().map(|member| member.peer_address.as_str()).collect();
+        let has_unknown = addresses.remove(UNKNOWN_ADDRESS);
         // All members may have moved while this node was down.
-        if gossip.topology().is_none() || links.is_isolated() {
+        if has_unknown || gossip.topology().is_none() || links.is_isolated() {
             addresses.extend(self.config.initial_addresses());
         }
         addresses.remove(self.config.peer_address());

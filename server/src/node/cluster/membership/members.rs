@@ -44,6 +44,8 @@ pub struct Members {
     conflicts: BTreeMap<NodeId, Nanos>,
     /// Placement and reachability as of the last [`Members::refresh_view`].
     replica_sets: ReplicaSets,
+    /// See [`PeerLinks::find_bar`].
+    bar: Option<&'static str>,
 }
 
 impl Members {
@@ -70,6 +72,7 @@ impl Members {
             next_round: Nanos(0),
             conflicts: BTreeMap::new(),
             replica_sets: ReplicaSets::new(id),
+            bar: None,
         })
     }
 
@@ -234,7 +237,8 @@ impl Members {
     ) -> bool {
         let now = coordination.env().now();
         let is_overloaded = coordination.is_overloaded() || secondaries.has_overloaded_core();
-        let is_rejected = coordination.links().is_rejected();
+        self.bar = coordination.links().find_bar();
+        let is_rejected = coordination.links().is_rejected() || self.bar.is_some();
         let describe = |member: &Member| MemberView {
             node: member.id,
             is_reachable: self.is_alive(member.id, coordination.links(), now)
@@ -308,7 +312,7 @@ impl Members {
 
     /// See [`ReplicaSets::find_exclusion`].
     pub fn find_exclusion(&self) -> Option<&'static str> {
-        self.replica_sets.find_exclusion()
+        self.bar.or(self.replica_sets.find_exclusion())
     }
 
     /// The other serving replicas of each subpartition that this node serves.

@@ -14,6 +14,7 @@
 mod absences;
 mod clock;
 mod gossip;
+mod identity;
 mod members;
 mod pending_changes;
 mod stored_view;
@@ -37,6 +38,7 @@ use crate::node::{NodeEnv, ReplyAddress};
 use absences::Absences;
 use clock::ClockDriver;
 pub use gossip::ALL_REACHED;
+pub use identity::{IdentityError, check_identity};
 pub(super) use members::{Members, is_comparable};
 use pending_changes::PendingChanges;
 pub(super) use stored_view::StoredView;

@@ -4,17 +4,28 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::env::Env;
+use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::key_hash;
 use coronet_ring::topology::log::LogError;
+use coronet_ring::upgrade::ClusterVersion;
 use thiserror::Error;
 
-use crate::node::cluster::config::StoredCluster;
+use super::identity::{Relocation, check_identity, find_relocation, is_whole_cluster};
+use crate::node::cluster::config::{ClusterConfig, StoredCluster};
+use crate::node::cluster::peers::StoredIdentity;
 use crate::node::keyspaces::with_replicas;
 use crate::node::state_file::{
     CLUSTER_VIEW, HORIZON, TOPOLOGY_LOG, decode_horizon, decode_log_owner, decode_stored_topology,
 };
+
+const ONLY_MEMBER: &str = "cluster.initial_nodes is not set; this node stays the only member of \
+    its cluster, but no other can join it; restore the setting, or run `coronet cluster standalone`";
+const ALL_MOVED: &str = "this node has a new address, and cluster.initial_nodes names no known \
+    member; looking for the members only at those addresses; if some have not moved, add the \
+    address of one; if this is a copy of a cluster, stop it and run `coronet cluster detach`";
 
 /// Reads the cluster view and the topology log from the data directory.
 ///
@@ -62,16 +73,52 @@ pub struct StoredView {
     /// Keyspaces from before a switch between standalone and cluster mode; the cluster may not know
     /// them.
     pub keyspaces: Vec<KeyspaceDefinition>,
+    /// `None` on a node that accepts no peer links.
+    pub identity: Option<StoredIdentity>,
 }
 
 impl StoredView {
-    /// A node that was standalone and is now in a cluster, or the other way around, retains its
-    /// keyspaces, but not its view of members and placement. `n`: replicas of a keyspace that was
-    /// created on a standalone node.
+    /// Corrects `config` where the data directory overrules the settings.
     ///
     /// # Errors
-    /// When the view is damaged or belongs to another cluster.
-    pub fn new(
+    /// When the view is damaged or contradicts the settings.
+    pub fn new(config: &mut ClusterConfig, log: impl Fn(&str)) -> Result<Self, ClusterError> {
+        check_identity(config).map_err(|_| SnapshotError::OtherCluster)?;
+        let has_links = !config.is_standalone();
+        let cluster_id = config.bootstrap.cluster_id;
+        let mut identity = StoredIdentity { cluster_id, ..StoredIdentity::default() };
+        let mut stored = config.stored.view.clone();
+        match stored.as_deref().map(snapshot::decode).transpose().map_err(SnapshotError::from)? {
+            // Release 4d45d51d left the log behind when it made a member standalone.
+            Some(view) if view.cluster.is_standalone() => config.stored.topology_log = None,
+            Some(view) if !has_links && is_whole_cluster(&view, config) => {
+                log(ONLY_MEMBER);
+                config.bootstrap.joined = Some(view.cluster);
+                config.bootstrap.addresses.clear();
+                UNKNOWN_ADDRESS.clone_into(&mut config.me.peer_address);
+            }
+            Some(mut view) if view.delta.topology.is_some() => {
+                let relocation = find_relocation(&view, config);
+                identity.has_moved = relocation != Relocation::None;
+                let members = view.delta.members.iter();
+                identity.addresses =
+                    members.map(|it| key_hash(it.peer_address.as_bytes())).collect();
+                identity.has_peers = !is_whole_cluster(&view, config);
+                if relocation == Relocation::Cluster {
+                    log(ALL_MOVED);
+                    view.forget_addresses();
+                    view.encode_pledged(ClusterVersion::FIRST, stored.insert(Vec::new()));
+                }
+            }
+            _ => {}
+        }
+        let adopted = Self::adopt(stored, &mut config.bootstrap, config.replicas)?;
+        Ok(StoredView { identity: has_links.then_some(identity), ..adopted })
+    }
+
+    /// A node that was standalone and is now in a cluster retains its keyspaces, but not its view of
+    /// members and placement. `n`: replicas of a keyspace that was created on a standalone node.
+    fn adopt(
         stored: Option<Vec<u8>>,
         bootstrap: &mut BootstrapConfig,
         n: u8,
@@ -82,12 +129,12 @@ impl StoredView {
         // Addresses identify a cluster only during its bootstrap, and may change afterwards.
         if cluster != bootstrap.fingerprint() && cluster.cluster_id == bootstrap.cluster_id {
             if delta.topology.is_none() {
-                return Ok(StoredView { snapshot: None, keyspaces: delta.keyspaces });
+                return Ok(StoredView { keyspaces: delta.keyspaces, ..Self::default() });
             }
             bootstrap.joined = Some(cluster);
         }
         if cluster == bootstrap.fingerprint() {
-            return Ok(StoredView { snapshot: Some(bytes), keyspaces: Vec::new() });
+            return Ok(StoredView { snapshot: Some(bytes), ..Self::default() });
         }
         if !cluster.is_standalone() && !bootstrap.is_standalone() {
             return Err(SnapshotError::OtherCluster.into());
@@ -114,6 +161,6 @@ impl StoredView {
         if !serves_all && !bootstrap.is_standalone() {
             return Err(ClusterError::StrandedData);
         }
-        Ok(StoredView { snapshot: None, keyspaces })
+        Ok(StoredView { keyspaces, ..Self::default() })
     }
 }

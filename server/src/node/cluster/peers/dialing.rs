@@ -10,8 +10,8 @@ use crate::node::ConnId;
 
 /// Pause between two attempts to dial an address. Doubles with each attempt.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
-/// With jitter 2.25 s, so that a link is back within 3 s after a network partition.
-const MAX_BACKOFF: Duration = Duration::from_millis(1500);
+/// With jitter 0.9 s, so that a node on an empty directory is dialed while it listens for members.
+const MAX_BACKOFF: Duration = Duration::from_millis(600);
 const DUPLICATE_BACKOFF: Duration = Duration::from_secs(3);
 /// The node logs an address that it has not reached within 5 s of the first attempt.
 const UNREACHED_NOTICE_AFTER: Duration = Duration::from_secs(5);

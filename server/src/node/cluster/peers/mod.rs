@@ -6,14 +6,17 @@
 //!
 //! Guarantees: messages pass only after a handshake has shown a compatible node of this cluster. A
 //! response or gossip is lost only with its link, and an event reports that. Waiting requests are
-//! bounded in both directions.
+//! bounded in both directions. The [`guard`] of the primary lane bars a node that would serve as a
+//! second cluster, or in place of its original.
 
 mod dialing;
+mod guard;
 mod inbound;
 mod lanes;
 mod link;
 mod links;
 
+pub(super) use guard::StoredIdentity;
 pub(super) use inbound::{InboundRequest, limit_response};
 pub(super) use lanes::{LaneId, Lanes};
 pub(super) use link::compute_timeout_micros;

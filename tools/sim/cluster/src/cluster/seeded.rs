@@ -14,6 +14,8 @@ use super::{Options, Report, choose_promotion, run, run_with_promotion};
 /// The bugs that the checkers must find. `docs/internals/TESTING.md` names the tests of the others.
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     let others = [
+        Bug::MembershipFollowsSettings,
+        Bug::OlderMembersIgnored,
         Bug::FlushLosesSums,
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,

@@ -1,12 +1,28 @@
 //! The handshake of a peer link: both sides introduce themselves and check compatibility.
 
-use coronet_net::peer::{FrameKind, HandshakeError, PeerHandshake, peer_version_of};
+use coronet_net::peer::{
+    FrameKind, HandshakeError, PeerHandshake, SettingsDigest, peer_version_of,
+};
 use coronet_ring::{NodeId, Topology};
 
 use super::{LinkEvent, PeerLinks};
 use crate::node::ConnId;
 use crate::node::access::{ClientOrigin, Impersonation, Principal};
-use crate::node::cluster::peers::link::LinkDirection;
+use crate::node::cluster::peers::guard::{IdentityGuard, StoredIdentity};
+use crate::node::cluster::peers::link::{LinkDirection, PeerLink};
+
+pub(super) fn write_handshake(
+    link: &mut PeerLink,
+    handshake: &PeerHandshake,
+    guard: Option<&IdentityGuard>,
+) {
+    link.write_frame(FrameKind::Handshake, |into| {
+        handshake.write(into);
+        if let Some(guard) = guard {
+            guard.digest().write(into);
+        }
+    });
+}
 
 impl PeerLinks {
     pub fn handshake(&self) -> &PeerHandshake {
@@ -21,9 +37,45 @@ impl PeerLinks {
         self.is_rejected
     }
 
+    pub fn guard_identity(&mut self, stored: StoredIdentity) {
+        self.guard = Some(Box::new(IdentityGuard::new(stored, self.handshake.epoch)));
+    }
+
+    pub fn set_context_key(&mut self, key: u64) {
+        if let Some(guard) = &mut self.guard {
+            guard.set_context_key(key);
+        }
+    }
+
+    /// Whether this node still waits for older members before it serves as a new cluster.
+    pub fn is_listening(&self) -> bool {
+        self.guard.as_deref().is_some_and(IdentityGuard::is_listening)
+    }
+
+    /// Why this node has no links and serves nothing until it restarts.
+    pub fn find_bar(&self) -> Option<&'static str> {
+        self.guard.as_ref()?.find_bar()
+    }
+
+    /// Returns whether this node may dial.
+    pub(super) fn tick_guard(&mut self) -> bool {
+        if self.find_bar().is_some() {
+            for conn in self.find_links(|link| link.node.is_some()) {
+                self.close(conn);
+            }
+        }
+        let Some(guard) = &mut self.guard else { return true };
+        self.events.extend(guard.tick().into_iter().map(LinkEvent::OperatorNotice));
+        guard.can_dial()
+    }
+
     /// From now on refuses removed nodes, other clusters, and releases below the cluster version.
     pub fn follow_topology(&mut self, topology: &Topology) {
         self.handshake.origin = topology.origin();
+        self.handshake.epoch = topology.table().epoch();
+        if let Some(guard) = &mut self.guard {
+            guard.follow_topology(topology);
+        }
         self.removed.clone_from(topology.removed());
         let oldest = peer_version_of(topology.cluster_version());
         self.handshake.min_version = oldest;
@@ -39,7 +91,7 @@ impl PeerLinks {
         match peer {
             Ok(peer) => {
                 link.node = Some(peer.node);
-                link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
+                write_handshake(link, &self.handshake, self.guard.as_deref());
                 link.version = self.handshake.choose_version(&peer);
                 self.mark_dirty(conn);
                 // An older link of the node is stale: responses on it may be lost.
@@ -73,6 +125,9 @@ impl PeerLinks {
         }
         self.dialer.on_handshake(address, peer.node);
         self.is_rejected = false;
+        if let Some(guard) = &mut self.guard {
+            guard.on_accepted();
+        }
         // If a node is reachable at two addresses, the newer link replaces the older one.
         if let Some(old) = self.outbound.insert(peer.node, conn) {
             self.close(old);
@@ -109,6 +164,9 @@ impl PeerLinks {
     ) -> Result<PeerHandshake, HandshakeError> {
         let peer = PeerHandshake::decode(body).ok_or(HandshakeError::Malformed)?;
         self.check_certificate(conn, peer.node)?;
+        if let Some(guard) = &mut self.guard {
+            guard.check_peer(&self.handshake, &peer, SettingsDigest::decode(body))?;
+        }
         self.handshake.check_peer(&peer)?;
         if self.removed.contains(&peer.node) {
             return Err(HandshakeError::Removed);
@@ -146,6 +204,9 @@ impl PeerLinks {
     pub(super) fn on_refused(&mut self, address: &str, error: HandshakeError) {
         let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
         self.is_rejected |= is_about_me && self.outbound.is_empty();
+        if let (HandshakeError::Duplicate, Some(guard)) = (error, &mut self.guard) {
+            guard.on_refused_as_duplicate(self.last_tick.unwrap_or_default());
+        }
         self.report_failure(address, error);
     }
 

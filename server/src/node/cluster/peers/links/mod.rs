@@ -2,7 +2,7 @@
 //!
 //! Each node dials every other node and sends only on connections that it has dialed, so a pair
 //! shares two, one per direction. Both sides introduce themselves (`handshake`). An unreachable
-//! address is dialed again after a pause that grows from 50 ms to 3 s; a node that dials is dialed
+//! address is dialed again after a pause that grows from 50 ms to 1 s; a node that dials is dialed
 //! back at once. Nodes with several control cores share two connections per lane (`lanes`).
 //!
 //! All messages of one turn leave in one batch. The receiver returns credit as it processes
@@ -33,6 +33,7 @@ use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaError;
 
 use super::dialing::{Dial, Dialer};
+use super::guard::IdentityGuard;
 use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
 use crate::node::access::Impersonation;
 use crate::node::{ConnId, ConnKind, OutputState};
@@ -88,6 +89,8 @@ pub struct PeerLinks {
     removed: BTreeSet<NodeId>,
     /// Since the last successful handshake, a node has refused this one as a copy or as removed.
     is_rejected: bool,
+    /// Only the primary lane has one; the other lanes follow its links.
+    guard: Option<Box<IdentityGuard>>,
 }
 
 impl PeerLinks {
@@ -103,6 +106,7 @@ impl PeerLinks {
             last_tick: None,
             removed: BTreeSet::new(),
             is_rejected: false,
+            guard: None,
         }
     }
 
@@ -252,6 +256,9 @@ impl PeerLinks {
         for link in self.links.values_mut() {
             link.drop_expired_requests(now);
         }
+        if !self.tick_guard() {
+            return Vec::new();
+        }
         let notify = |text| self.events.push_back(LinkEvent::OperatorNotice(text));
         self.dialer.dial_due_targets(now, jitter, notify)
     }
@@ -270,7 +277,7 @@ impl PeerLinks {
         };
         let mut link = PeerLink::new(direction, now);
         if matches!(link.direction, LinkDirection::Outbound(_)) {
-            link.write_frame(FrameKind::Handshake, |into| self.handshake.write(into));
+            handshake::write_handshake(&mut link, &self.handshake, self.guard.as_deref());
         }
         self.links.insert(conn, link);
         self.mark_dirty(conn);

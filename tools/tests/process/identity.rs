@@ -1,0 +1,78 @@
+//! `coronet cluster detach` and `standalone`.
+
+use std::fs;
+
+use crate::cluster::{Cluster, wait_until, with_all_replicas};
+use crate::support::{Server, find_free_addresses, run_coronet};
+use crate::{expect_failure, expect_warning, run_line, split_words};
+
+fn start_pair() -> Cluster {
+    let cluster = Cluster::start_with::<2>(2, &[("CORONET_PARTITIONS", "16")]);
+    run_line(&cluster.addresses()[0], "keyspace create carts");
+    let carts = cluster.connect_client(0).keyspace("carts");
+    wait_until("both nodes store", || carts.put_with(b"k", b"v", &with_all_replicas()).is_ok());
+    cluster
+}
+
+#[test]
+fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
+    let cluster = start_pair();
+    let addresses = cluster.addresses();
+    let addr = &addresses[0];
+    let dirs = [0, 1].map(|index| {
+        run_line(&addresses[index], "checkpoint create copy");
+        cluster.data_dir(index).join("checkpoints/copy")
+    });
+    let first = format!("cluster detach {}", dirs[0].display());
+    expect_failure(addr, &format!("{first} --name coronet"), 2, "choose another");
+    expect_warning(addr, &format!("{first} --name test"), "without a way back");
+    let repeated = run_line(addr, &format!("{first} {} --name test", dirs[1].display()));
+    assert_eq!(repeated.matches("before").count(), 1, "{repeated}");
+
+    let peers = find_free_addresses::<2>();
+    let view = cluster.connect_client(0).cluster_view().unwrap();
+    let members = coronet_ring::gossip::snapshot::decode(&view).unwrap().delta.members;
+    let initial = format!("{},{}", peers.join(","), members[0].peer_address);
+    let copies = [0, 1].map(|index| {
+        let settings = [
+            ("CORONET_CLUSTER_NAME", "test"),
+            ("CORONET_LISTEN_PEERS", &peers[index]),
+            ("CORONET_CLUSTER_INITIAL_NODES", &initial),
+        ];
+        let copy = Server::start_with(&dirs[index], &settings);
+        wait_until("the original refuses", || {
+            index > 0 || copy.read_log().contains("another cluster")
+        });
+        copy
+    });
+    let get = "--keyspace carts get k --r all";
+    wait_until("the copy serves", || {
+        run_coronet(&copies[0].addr, &split_words(get)).status.success()
+    });
+    run_line(&copies[0].addr, "--keyspace carts delete k");
+    assert_eq!(run_line(addr, get).trim(), "v");
+}
+
+#[test]
+fn member_made_standalone_serves_its_keyspaces() {
+    let mut cluster = start_pair();
+    let addr = &cluster.addresses()[1];
+    let dir = cluster.data_dir(0);
+    let command = format!("cluster standalone {}", dir.display());
+    expect_failure(addr, &command, 1, "in use by a node");
+    cluster.stop_node(0);
+    let [view, log] = ["cluster", "topology"].map(|name| fs::read(dir.join(name)).unwrap());
+    expect_warning(addr, &command, "the cluster loses the writes");
+    // As after an interruption before the last step.
+    fs::write(dir.join("cluster"), view).unwrap();
+    expect_warning(addr, &command, "the cluster loses the writes");
+    // As release 4d45d51d leaves a member that it has made standalone.
+    fs::write(dir.join("topology"), log).unwrap();
+    for _ in 0..2 {
+        run_line(addr, &command);
+        let node = Server::start(&dir);
+        assert_eq!(run_line(&node.addr, "--keyspace carts get k").trim(), "v");
+        run_line(&node.addr, "--keyspace carts put other v");
+        assert!(node.stop().success());
+    }
+}
