@@ -6,8 +6,9 @@ use super::snapshot::Snapshot;
 use crate::hash::key_hash;
 use crate::topology::Topology;
 
-/// The address of a member that has not told its own yet. Clients can parse it, but not connect.
-pub const UNKNOWN_ADDRESS: &str = "0.0.0.0:0";
+/// The address of a member that has not told its own yet. Clients require a valid address; the
+/// kernel fails a TCP connection to this one without sending a packet.
+pub const UNKNOWN_ADDRESS: &str = "255.255.255.255:1";
 
 impl Snapshot {
     /// Every entry that a member has published replaces the one that remains.

@@ -109,7 +109,9 @@ impl<E: NodeEnv> ClusterState<E> {
         }
         self.refresh_placement();
         self.membership.gossip_with_unknown_nodes(self.coordination.links_mut());
-        self.membership.report_all_reached();
+        if is_member {
+            self.membership.report_all_reached();
+        }
         self.publish_link_plan();
         self.coordination.tick(now);
         if now >= self.next_hint_replay {
