@@ -16,6 +16,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     let others = [
         Bug::VotersIgnoreRacks,
         Bug::RefusedChangeProposed,
+        Bug::MembershipFollowsSettings,
+        Bug::OlderMembersIgnored,
         Bug::FlushLosesSums,
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,
