@@ -50,6 +50,7 @@ from .responses import (
     TypedSibling,
     TypedValue,
 )
+from .tls import TlsFiles
 
 __all__ = [
     "AccessError",
@@ -84,6 +85,7 @@ __all__ = [
     "Route",
     "ServerError",
     "Sibling",
+    "TlsFiles",
     "Topology",
     "TypedSibling",
     "TypedValue",

@@ -170,7 +170,7 @@ class AsyncClient:
         return (await self._request_keyspaces(KeyspaceAction.ALTER, name, settings))[0]
 
     async def drop_keyspace(self, name: str) -> None:
-        """Deletes the keyspace and its data on all nodes. The name cannot be used again."""
+        """Deletes the keyspace and its data on all nodes. To reuse it, set `reuse_name`."""
         await self._request_keyspaces(KeyspaceAction.DROP, name, {})
 
     async def list_keyspaces(self) -> list[KeyspaceInfo]:

@@ -148,7 +148,7 @@ class Client:
         return self._thread.run_coroutine(self._client.alter_keyspace(name, **settings))
 
     def drop_keyspace(self, name: str) -> None:
-        """Deletes the keyspace and its data on all nodes. The name cannot be used again."""
+        """Deletes the keyspace and its data on all nodes. To reuse it, set `reuse_name`."""
         self._thread.run_coroutine(self._client.drop_keyspace(name))
 
     def list_keyspaces(self) -> list[KeyspaceInfo]:

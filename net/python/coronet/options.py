@@ -3,6 +3,8 @@
 from ssl import SSLContext
 from typing import Literal, TypedDict
 
+from .tls import TlsFiles
+
 FeedStart = bytes | Literal["now", "oldest"]
 Quorum = int | Literal["one", "quorum", "all", "available"]
 
@@ -28,8 +30,8 @@ class ClientOptions(TypedDict, total=False):
     """Per connection; further requests wait. The node may grant fewer. Default 1024."""
     pinned: bool
     """Sends every request to the first node that responds, without failover."""
-    tls: SSLContext | None
-    """Encrypts all connections. A client certificate in the context logs its user in."""
+    tls: SSLContext | TlsFiles | None
+    """Encrypts all connections. A client certificate logs its user in; `TlsFiles` renews it."""
     user: str | None
     password: str | bytes
     """Without `tls` it is sent only to loopback addresses."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from coronet import (
     Mutation,
     ReplyFlags,
     ServerError,
+    TlsFiles,
 )
 from coronet._core.routing import find_partition
 
@@ -191,6 +193,18 @@ class SecurityTest(TestCase):
             self.directory / "user-admin.crt", self.directory / "user-admin.key"
         )
         self.connect(tls=self.tls).put("other", "v")
+
+    def test_new_connections_use_renewed_files(self) -> None:
+        own = Path(self.enterContext(TemporaryDirectory()))
+        run_coronet(own, "certs create . --client admin")
+        tls = TlsFiles(own / "ca.crt", own / "user-admin.crt")
+        self.assertRaisesRegex(ConnectError, "not trusted", self.connect, tls=tls)
+        shutil.copy(self.directory / "ca.crt", own)
+        # Without its key, the new certificate is not used yet.
+        shutil.copy(self.directory / "user-admin.crt", own)
+        self.assertRaisesRegex(AccessError, "does not trust", self.connect, tls=tls)
+        shutil.copy(self.directory / "user-admin.key", own)
+        self.connect(tls=tls).put("other", "v")
 
     def test_login_survives_a_new_reading_of_the_clock(self) -> None:
         client = self.connect(tls=self.tls, user="shop", password=self.password)

@@ -102,7 +102,8 @@ impl Client {
         self.change_keyspace(KeyspaceAction::Alter, name, settings).await
     }
 
-    /// Deletes a keyspace and its data on all nodes. Its name cannot be used again.
+    /// Deletes a keyspace and its data on all nodes. Creating it again needs the setting
+    /// `reuse_name` with the value `yes`.
     ///
     /// Returns once one node has dropped it durably. Reachable nodes follow at once, the others
     /// when they are back. Repeating the call is safe.

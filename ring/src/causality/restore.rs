@@ -14,14 +14,28 @@ use super::object::{self, Object, ObjectError, ObjectRef, SiblingRef};
 use super::resolve::{Conflicts, select_visible};
 use super::superseded::SupersededWrites;
 use super::update::{AppliedChange, Change, ChangeError, check_age};
-use crate::Actor;
 use crate::data_types::rename_actors;
+use crate::{Actor, Hlc};
 
 /// Encodes a part again with actors that no other run of a restore uses.
 pub fn bind_to_run(part: &[u8], run_id: u64) -> Result<Vec<u8>, ObjectError> {
     let mut bytes = Vec::new();
     rename_object(&ObjectRef::decode(part)?, run_id)?.encode(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Moves all timestamps in the parts of one object forward by the same amount, so that the newest
+/// is at least `floor`.
+pub fn advance_parts(parts: &[Vec<u8>], floor: Hlc) -> Result<Vec<Vec<u8>>, ObjectError> {
+    let parts: Vec<_> =
+        parts.iter().map(|part| ObjectRef::decode(part)).collect::<Result<_, _>>()?;
+    let newest = parts.iter().flat_map(|part| part.siblings()).map(|sibling| sibling.hlc).max();
+    let step = floor.0.saturating_sub(newest.unwrap_or(floor).0);
+    let advanced = parts.iter().map(|part| {
+        let siblings = part.siblings().map(|old| SiblingRef { hlc: Hlc(old.hlc.0 + step), ..old });
+        encode_part(&part.context(), &siblings.collect::<Vec<_>>())
+    });
+    advanced.collect()
 }
 
 /// Encodes what readers need of an object. Plain siblings that together exceed `max_bytes` become
@@ -141,7 +155,7 @@ fn rename_object(part: &ObjectRef<'_>, salt: u64) -> Result<Object, ObjectError>
 mod tests {
     use super::*;
     use crate::causality::update;
-    use crate::{Hlc, merge_all};
+    use crate::merge_all;
 
     fn write_value(stored: Option<&[u8]>, value: Option<&[u8]>) -> Vec<u8> {
         let change = Change { value, ..Change::default() };

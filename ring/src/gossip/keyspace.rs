@@ -26,6 +26,14 @@ pub const MAX_OPTION_BYTES: usize = 256;
 /// The keyspace that always exists.
 pub const DEFAULT_NAME: &str = "default";
 
+/// With the value `yes`, this setting lets a CREATE use the name of a dropped keyspace.
+pub const REUSE_NAME: &str = "reuse_name";
+
+/// Exceeds every version taken from a wall clock, so that no concurrent change undoes a drop.
+const FIRST_DROPPED_VERSION: u64 = 1 << 62;
+/// From there on, each drop and each reuse of the name begins a range of this many versions.
+const VERSIONS_PER_RANGE: u64 = 1 << 32;
+
 /// Arbitrary, but part of the format on disk.
 const FEED_ID_OFFSET: u32 = 0x9e37_79b9;
 
@@ -120,6 +128,17 @@ pub struct KeyspaceDefinition {
 impl KeyspaceDefinition {
     pub fn id(&self) -> KeyspaceId {
         KeyspaceId::of(&self.name)
+    }
+
+    /// How often the name has been used again after a drop.
+    pub fn generation(&self) -> u64 {
+        (self.version.saturating_sub(FIRST_DROPPED_VERSION) / VERSIONS_PER_RANGE).div_ceil(2)
+    }
+
+    /// The version for the drop of this keyspace or, if it is dropped, for the reuse of its name.
+    pub fn next_range_version(&self) -> u64 {
+        let range = self.version / VERSIONS_PER_RANGE + 1;
+        range.saturating_mul(VERSIONS_PER_RANGE).max(FIRST_DROPPED_VERSION)
     }
 
     pub fn replication(&self) -> Replication {

@@ -95,14 +95,22 @@ fn start_tls(files: TlsFiles, config: Config, cpus: &[usize]) -> Result<TlsThrea
         if let Some(loaded) = watch.load_changed(|| load_tls(&files, &config)) {
             settings.replace(loaded);
             log_certificate(&settings.current());
+            next_warning = 0;
         }
         let now = unix_seconds();
         let expires_at = settings.current().expires_at;
         if now >= next_warning && now + EXPIRY_WARNING_SECONDS >= expires_at {
             next_warning = now + SECONDS_PER_DAY;
+            if now < expires_at {
+                next_warning = next_warning.min(expires_at);
+            }
+            let (subject, advice) = match settings.current().ends_with_authority {
+                true => ("authority in tls.ca", "replace it as docs/operating/SECURITY.md says"),
+                false => ("certificate", "renew it with `coronet certs create`"),
+            };
             log_line(format!(
-                "coronetd: the certificate {}; without a valid one, clients and nodes cannot \
-                 connect; renew it with `coronet certs create`",
+                "coronetd: the {subject} {}; without a valid one, clients and nodes cannot \
+                 connect; {advice}",
                 describe_expiry(expires_at)
             ));
         }

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use coronet_net::client::tls::{TlsFileError, read_certificates};
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::{SECONDS_PER_DAY, unix_seconds};
@@ -29,7 +31,7 @@ impl CertificateInfo {
             cluster: read_single_value(subject.iter_organization()),
             unit: read_single_value(subject.iter_organizational_unit()),
             name: read_single_value(subject.iter_common_name()),
-            expires_at: u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0),
+            expires_at: read_expiry(&certificate),
         })
     }
 
@@ -48,6 +50,26 @@ impl CertificateInfo {
             _ => None,
         }
     }
+}
+
+fn read_expiry(certificate: &X509Certificate<'_>) -> u64 {
+    u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0)
+}
+
+/// When the last of the `authorities` that `chain` names as an issuer expires. rustls ignores that
+/// time, but clients that use OpenSSL refuse the chain from then on.
+pub(super) fn find_authority_expiry(
+    chain: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'_>],
+) -> u64 {
+    let [chain, authorities] = [chain, authorities].map(|all| {
+        let parsed = all.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        parsed.map(|(_, certificate)| certificate).collect::<Vec<_>>()
+    });
+    let issuers = authorities.iter().filter(|authority| {
+        chain.iter().any(|issued| issued.issuer().as_raw() == authority.subject().as_raw())
+    });
+    issuers.map(read_expiry).max().unwrap_or(u64::MAX)
 }
 
 /// Returns a phrase such as "expires in 30 days".

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use coronet_net::client::tls::{
-    TlsFileError, load_mutual_config, read_authorities, read_certificates, read_key,
+    TlsFileError, load_fixed_mutual_config, read_authorities, read_certificates, read_key,
 };
 use coronet_ring::NodeId;
 use rustls::client::verify_server_name;
@@ -15,7 +15,7 @@ use rustls::server::{
 };
 use rustls::{ClientConfig, ServerConfig};
 
-use super::certificate::{CertificateInfo, NODE_UNIT};
+use super::certificate::{CertificateInfo, NODE_UNIT, find_authority_expiry};
 use crate::config::PeerAddress;
 use crate::node::access::{NodeName, Principal};
 
@@ -36,8 +36,10 @@ pub struct NodeTls {
     /// Requires a certificate.
     pub for_peers: Arc<ServerConfig>,
     pub for_dialing: Arc<ClientConfig>,
-    /// Unix time at which the first certificate of the node's chain expires.
+    /// Unix time at which the first certificate of the node's chain expires, its authority included.
     pub expires_at: u64,
+    /// A new certificate of the same authority would last no longer.
+    pub(crate) ends_with_authority: bool,
     certificate: CertificateDer<'static>,
     certificate_path: PathBuf,
 }
@@ -58,14 +60,18 @@ impl NodeTls {
         let authorities = Arc::new(read_authorities(&files.ca)?);
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities, default_provider().into());
+        let mut certificates = read_certificates(&files.cert)?;
+        let authority_expiry = find_authority_expiry(&certificates, &read_certificates(&files.ca)?);
+        let chain_expiry = chain.iter().map(|info| info.expires_at).min().unwrap_or(0);
         Ok(NodeTls {
             cluster: cluster.to_owned(),
             name: NodeName(own.name.clone()),
             for_clients: build_server_config(files, verifier.clone().allow_unauthenticated())?,
             for_peers: build_server_config(files, verifier)?,
-            for_dialing: load_mutual_config(&files.ca, &files.cert, &files.key)?,
-            expires_at: chain.iter().map(|info| info.expires_at).min().unwrap_or(0),
-            certificate: read_certificates(&files.cert)?.swap_remove(0),
+            for_dialing: load_fixed_mutual_config(&files.ca, &files.cert, &files.key)?,
+            expires_at: chain_expiry.min(authority_expiry),
+            ends_with_authority: authority_expiry <= chain_expiry,
+            certificate: certificates.swap_remove(0),
             certificate_path: files.cert.clone(),
         })
     }
@@ -113,7 +119,7 @@ fn build_server_config(
         .map_err(|error| TlsFileError::new(&files.cert, error))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, read_key(&files.key)?)
-        .map_err(|error| TlsFileError::new(&files.key, error))?;
+        .map_err(|error| TlsFileError::for_key(&files.key, &error))?;
     // A resumed session would skip the check of the client's certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

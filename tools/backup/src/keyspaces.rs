@@ -2,6 +2,7 @@
 
 use coronet_net::codec::{KeyspaceAction, KeyspaceRequest, Request, Settings};
 use coronet_ring::KeyspaceId;
+use coronet_ring::gossip::keyspace::REUSE_NAME;
 
 use super::catalog::KeyspaceSettings;
 use super::transport::retry_request;
@@ -57,12 +58,24 @@ async fn define_keyspace(
     name: &str,
     wanted: KeyspaceSettings,
 ) -> Result<KeyspaceSettings> {
-    let mut buffer = Vec::new();
-    let pairs = wanted.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let settings = Settings::encode(pairs, &mut buffer);
-    let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
-    let send = async || transport.send_request(Destination::Contact, &request).await;
-    retry_request(transport, send).await.map_err(|source| BackupError::Request {
+    let send = async |extra: Option<(&str, &str)>| {
+        let mut buffer = Vec::new();
+        let pairs = wanted.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let settings = Settings::encode(pairs.chain(extra), &mut buffer);
+        let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
+        retry_request(transport, async || {
+            transport.send_request(Destination::Contact, &request).await
+        })
+        .await
+    };
+    let result = match send(None).await {
+        // The name was dropped. Nodes of earlier releases neither offer nor accept the setting.
+        Err(error) if error.to_string().contains(REUSE_NAME) => {
+            send(Some((REUSE_NAME, "yes"))).await
+        }
+        result => result,
+    };
+    result.map_err(|source| BackupError::Request {
         action: format!("cannot define keyspace {name} (--only with --into chooses another name)"),
         source,
     })?;

@@ -33,6 +33,7 @@ pub mod reader;
 pub mod remove;
 pub mod repository;
 pub mod restore;
+mod restore_clock;
 mod restore_key;
 mod stored_env;
 #[cfg(test)]

@@ -3,12 +3,13 @@
 use std::cell::{Cell, OnceCell};
 
 use futures_util::future::try_join;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::rate_limit::RateLimit;
 use super::reader::{BackupObject, BackupReader};
+pub use super::restore_clock::RestoreClock;
 use super::restore_key::{KeyOutcome, KeyRestore, RestoredValue};
 use super::transport::retry_request;
 use super::{BackupError, Result, Transport};
@@ -52,6 +53,42 @@ pub async fn restore_objects(
     options: &RestoreOptions,
     progress: &RestoreProgress,
 ) -> Result<()> {
+    restore_with_clock(transport, reader, options, progress, None).await
+}
+
+/// Like [`restore_objects`]; `clock` advances the timestamps that consumers of a feed may see.
+pub async fn restore_with_clock(
+    transport: &impl Transport,
+    reader: &BackupReader,
+    options: &RestoreOptions,
+    progress: &RestoreProgress,
+    clock: Option<&RestoreClock>,
+) -> Result<()> {
+    let write = async |found: BackupObject<'_>| {
+        let counter = match restore_object(transport, reader, options, &found, clock).await? {
+            None => return Ok(()),
+            Some(KeyOutcome::Restored) => &progress.restored,
+            Some(KeyOutcome::Equal) => &progress.equal,
+            Some(KeyOutcome::Kept) => &progress.kept,
+            Some(KeyOutcome::TooLarge) => {
+                progress.first_too_large.get_or_init(|| found.key);
+                &progress.too_large
+            }
+        };
+        counter.update(|count| count + 1);
+        Ok(())
+    };
+    write_objects(transport, reader, options, write).await
+}
+
+/// Calls `write` for many objects at a time, within the prefix and the rate of `options`.
+pub async fn write_objects<'a, E: From<BackupError>>(
+    transport: &impl Transport,
+    reader: &'a BackupReader,
+    options: &RestoreOptions,
+    write: impl AsyncFn(BackupObject<'a>) -> std::result::Result<(), E>,
+) -> std::result::Result<(), E> {
+    let write = &write;
     let budget = Semaphore::new(MAX_PENDING_BYTES);
     let budget = &budget;
     let rate_limit = RateLimit::new(options.bytes_per_second);
@@ -70,21 +107,11 @@ pub async fn restore_objects(
     let received = stream::poll_fn(|context| receiver.poll_recv(context)).map(Ok);
     let writing =
         received.try_for_each_concurrent(MAX_PENDING_KEYS, |(found, permit)| async move {
-            let counter = match restore_object(transport, reader, options, &found).await? {
-                None => return Ok(()),
-                Some(KeyOutcome::Restored) => &progress.restored,
-                Some(KeyOutcome::Equal) => &progress.equal,
-                Some(KeyOutcome::Kept) => &progress.kept,
-                Some(KeyOutcome::TooLarge) => {
-                    progress.first_too_large.get_or_init(|| found.key);
-                    &progress.too_large
-                }
-            };
-            counter.update(|count| count + 1);
+            write(found).await?;
             drop(permit);
             Ok(())
         });
-    try_join(reading, writing).await.map(drop)
+    try_join(reading.err_into(), writing).await.map(drop)
 }
 
 /// `None` if the object is deleted or has expired.
@@ -93,6 +120,7 @@ async fn restore_object(
     reader: &BackupReader,
     options: &RestoreOptions,
     found: &BackupObject<'_>,
+    clock: Option<&RestoreClock>,
 ) -> Result<Option<KeyOutcome>> {
     let conflicts = reader.catalog.keyspaces[found.keyspace].conflicts();
     let now = transport.wall_micros() / 1000;
@@ -109,7 +137,9 @@ async fn restore_object(
         return Ok(Some(KeyOutcome::TooLarge));
     }
     let keyspace = options.into.as_deref().unwrap_or(found.keyspace);
-    let restore = KeyRestore { keyspace, key: &found.key, value, overwrite: options.overwrite };
+    let clock = clock.filter(|clock| clock.is_watched(keyspace));
+    let restore =
+        KeyRestore { keyspace, key: &found.key, value, overwrite: options.overwrite, clock };
     let outcome = retry_request(transport, async || restore.run(transport).await).await;
     outcome.map(Some).map_err(|source| {
         let action = format!("cannot restore \"{}\" in {keyspace}", found.key.escape_ascii());

@@ -7,10 +7,11 @@ use coronet_net::codec::{GetReply, PutBody, Request};
 use coronet_net::{ErrorCode, Limits, ReplyFlags};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::context::count_entries;
-use coronet_ring::causality::restore::{bind_to_run, encode_parts};
+use coronet_ring::causality::restore::{advance_parts, bind_to_run, encode_parts};
 use coronet_ring::data_types::read_value;
 use coronet_ring::{Conflicts, Expiry, Hlc, ObjectError, ObjectRef, select_visible};
 
+use super::restore_clock::RestoreClock;
 use super::transport::retry_request;
 use super::{Destination, Transport};
 
@@ -26,7 +27,6 @@ pub enum KeyOutcome {
 }
 
 /// A sibling as a GET returns it.
-#[derive(PartialEq, Eq)]
 struct VisibleSibling<'a> {
     hlc: Hlc,
     expiry: Expiry,
@@ -73,14 +73,16 @@ impl<'a> RestoredValue<'a> {
             || REQUEST_OVERHEAD_BYTES + key.len() + largest > limits.max_frame as usize
     }
 
-    fn has_all_of(&self, reply: &GetReply<'_>) -> bool {
-        reply.iter().all(|sibling| {
-            let value = Cow::Borrowed(sibling.value);
-            self.siblings.contains(&VisibleSibling {
-                hlc: sibling.hlc,
-                expiry: sibling.expiry,
-                value,
-            })
+    /// `can_be_later`: an earlier restore may have advanced the timestamps.
+    fn has_all_of(&self, reply: &GetReply<'_>, can_be_later: bool) -> bool {
+        let mut unmatched: Vec<_> = self.siblings.iter().collect();
+        reply.iter().all(|found| {
+            let index = unmatched.iter().position(|saved| {
+                (can_be_later || saved.hlc == found.hlc)
+                    && saved.expiry == found.expiry
+                    && saved.value == found.value
+            });
+            index.map(|index| unmatched.swap_remove(index)).is_some()
         })
     }
 }
@@ -90,6 +92,8 @@ pub struct KeyRestore<'a> {
     pub key: &'a [u8],
     pub value: RestoredValue<'a>,
     pub overwrite: bool,
+    /// `None` retains the saved timestamps.
+    pub clock: Option<&'a RestoreClock>,
 }
 
 impl KeyRestore<'_> {
@@ -111,7 +115,7 @@ impl KeyRestore<'_> {
             KeyOutcome::Restored => {}
             outcome => return Ok(outcome),
         }
-        for value in &self.value.parts {
+        for value in self.stamp_parts(&present).await?.iter() {
             let body = PutBody { key: self.key, context: present.context(), value };
             let request = Request::Restore(body);
             // The same request gets the same dots. After a new read, each attempt would add an
@@ -127,9 +131,15 @@ impl KeyRestore<'_> {
         Ok(KeyOutcome::Restored)
     }
 
+    async fn stamp_parts(&self, present: &GetReply<'_>) -> Result<Cow<'_, [Vec<u8>]>, ClientError> {
+        let Some(clock) = self.clock else { return Ok(Cow::Borrowed(&self.value.parts)) };
+        let parts = advance_parts(&self.value.parts, clock.fetch_floor(present).await?);
+        parts.map(Cow::Owned).map_err(|error| ClientError::Protocol(error.to_string()))
+    }
+
     fn choose_outcome(&self, present: &GetReply<'_>) -> KeyOutcome {
         let count = present.iter().count();
-        let is_subset = count > 0 && self.value.has_all_of(present);
+        let is_subset = count > 0 && self.value.has_all_of(present, self.clock.is_some());
         let entries = count_entries(present.context());
         // An interrupted restore looks like the deletion of one sibling. Restoring that sibling
         // does less harm than losing a saved one.
@@ -166,7 +176,8 @@ mod tests {
             value: b"v",
         });
         reply.finish(|context| context.extend([0; 200]));
-        let restore = KeyRestore { keyspace: "default", key: b"k", value, overwrite: false };
+        let restore =
+            KeyRestore { keyspace: "default", key: b"k", value, overwrite: false, clock: None };
         restore.choose_outcome(&GetReply::decode(&body).unwrap())
     }
 

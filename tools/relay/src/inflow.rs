@@ -152,7 +152,7 @@ async fn read_source<E: RelayEnv>(
 }
 
 /// Succeeds if each replica has the object, or another one has a hint for it.
-async fn store_object<E: RelayEnv>(
+pub(super) async fn store_object<E: RelayEnv>(
     home: &RouteEnd<'_, E>,
     written: &WrittenKey,
     object: &[u8],

@@ -7,6 +7,7 @@
 //! * [`comparison`]: anti-entropy between the regions, after a gap in a journal and in rounds.
 //! * [`export`], [`clearance`]: bring each tombstone to every replica of every partner, and then
 //!   permit its collection.
+//! * [`fill`]: takes the objects that the partner has not changed from a backup instead.
 //! * [`inflow`], [`route`]: the state and the requests that these share.
 //!
 //! A relay stores nothing, and several may run at once without harm. To save traffic, one is active
@@ -20,6 +21,7 @@ mod clearance;
 mod comparison;
 mod error;
 mod export;
+mod fill;
 mod gateway;
 mod inflow;
 mod journals;
@@ -36,6 +38,7 @@ use coronet_ring::region::message::RelayReport;
 use futures_util::future::{join, join_all, select};
 
 pub use error::RelayError;
+pub use fill::{Fill, FillOutcome};
 use gateway::GatewayClient;
 use inflow::Inflow;
 pub use view::RegionView;

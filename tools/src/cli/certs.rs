@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anstream::eprintln;
 use clap::{Args, Subcommand};
+use coronet_net::client::tls::load_fixed_mutual_config;
 use coronet_server::config::ClusterSettings;
 use coronet_server::security::certificate::{
     CertificateInfo, NODE_UNIT, USER_UNIT, describe_expiry,
@@ -114,6 +116,7 @@ fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
         create_authority(args, &ca_path)?;
     }
     let authority = CertificateInfo::read_all(&ca_path)?.swap_remove(0);
+    check_authority(&authority, &ca_path, args.days)?;
     let ca_key = KeyPair::from_pem(&read_text(&ca_key_path)?)?;
     let issuer = Issuer::from_ca_cert_pem(&read_text(&ca_path)?, ca_key)?;
     let issue = |unit: &str, name: &str, hosts: Vec<String>| {
@@ -143,6 +146,28 @@ fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
         issue(USER_UNIT, user, Vec::new())?;
     }
     Ok(Exit::Ok)
+}
+
+/// Fails if no node would accept the certificates that the authority at `path` issues now.
+fn check_authority(authority: &CertificateInfo, path: &Path, days: u64) -> Result<(), CliError> {
+    const ADVICE: &str = "replace the authority as docs/operating/SECURITY.md says";
+    let name = path.display();
+    let expiry = describe_expiry(authority.expires_at);
+    let seconds_left = authority.expires_at.saturating_sub(unix_seconds());
+    if seconds_left == 0 {
+        return Err(CliError::new(Exit::Data, format!("the authority {name} {expiry}: {ADVICE}")));
+    }
+    if load_fixed_mutual_config(path, path, &path.with_extension("key")).is_err() {
+        let text = format!(
+            "ca.key is missing, unreadable, or not the key of the first certificate in {name}: \
+             put that key back, or {ADVICE}"
+        );
+        return Err(CliError::new(Exit::Data, text));
+    }
+    if seconds_left.div_ceil(SECONDS_PER_DAY) < days {
+        eprintln!("warning: the authority {expiry}, and its certificates with it; {ADVICE}");
+    }
+    Ok(())
 }
 
 fn create_authority(args: &CreateArgs, path: &Path) -> Result<(), CliError> {

@@ -21,12 +21,12 @@ pub enum KeyspaceCommand {
     /// List keyspaces and their settings.
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Delete a keyspace and its data on all nodes. Its name cannot be used again.
+    /// Delete a keyspace and its data on all nodes. Only a restore uses its name again.
     #[command(visible_aliases = ["rm", "delete"])]
     Drop {
         /// Name of the keyspace.
         name: String,
-        /// Confirm that data and name are lost.
+        /// Confirm that the data is lost.
         #[arg(long)]
         yes: bool,
     },
@@ -156,7 +156,7 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
         }
         KeyspaceCommand::Drop { name, yes } => {
             let loss = format!(
-                "this deletes all data of {name} on all nodes, and the name cannot be used again"
+                "this deletes all data of {name} on all nodes, and only a restore uses the name again"
             );
             require_flag(&loss, "--yes", *yes)?;
             client.drop_keyspace(name).await?;

@@ -58,7 +58,8 @@ pub async fn print_changes(client: &Client, args: &WatchArgs) -> Result<Exit, Cl
     let mut missing_nodes = 0;
     loop {
         let previous = watch.position().to_vec();
-        let batch = if args.once { watch.next().await? } else { fetch_batch(&mut watch).await? };
+        let batch =
+            if args.once { watch.next().await? } else { fetch_batch(client, &mut watch).await? };
         if batch.missing_nodes > missing_nodes {
             eprintln!(
                 "nodes that do not respond: {}; changes that only they have are delayed; see \
@@ -78,19 +79,24 @@ pub async fn print_changes(client: &Client, args: &WatchArgs) -> Result<Exit, Cl
 }
 
 /// Retries while the cluster is unavailable.
-async fn fetch_batch(watch: &mut Watch) -> Result<ChangeBatch, CliError> {
+async fn fetch_batch(client: &Client, watch: &mut Watch) -> Result<ChangeBatch, CliError> {
     loop {
-        match watch.next().await {
-            // A keyspace that no node knows was dropped.
-            Err(error)
-                if error.is_retryable() && error.code() != Some(ErrorCode::UnknownKeyspace) =>
-            {
-                eprintln!("{error}; retrying in {RETRY_BACKOFF:?}");
-                tokio::time::sleep(RETRY_BACKOFF).await;
-            }
+        let error = match watch.next().await {
+            Err(error) if error.is_retryable() => error,
             result => return Ok(result?),
+        };
+        if error.code() == Some(ErrorCode::UnknownKeyspace) && is_keyspace_gone(client).await {
+            return Err(error.into());
         }
+        eprintln!("{error}; retrying in {RETRY_BACKOFF:?}");
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
+}
+
+/// A node that is starting lists a keyspace before it serves it.
+async fn is_keyspace_gone(client: &Client) -> bool {
+    let listed = client.keyspaces().await;
+    listed.is_ok_and(|all| all.iter().all(|keyspace| keyspace.id != client.keyspace_id()))
 }
 
 fn print_change(change: &Change, args: &WatchArgs) -> Result<(), CliError> {

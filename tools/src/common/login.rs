@@ -39,7 +39,8 @@ pub struct LoginArgs {
 }
 
 impl LoginArgs {
-    /// Reads the certificates and the password. All later connections of the process use them.
+    /// Reads the certificates and the password. All later connections of the process use them, and
+    /// notice renewed certificates and authorities.
     pub fn install(&self) -> Result<(), CliError> {
         let tls = self.load_tls()?;
         let credentials = self.load_credentials()?;

@@ -5,6 +5,7 @@ from ssl import SSLContext
 from typing import Literal
 
 from ..options import Quorum
+from ..tls import TlsFiles
 
 TOKEN_BYTES = 16
 _MAX_QUORUM = 252
@@ -25,7 +26,7 @@ class ClientSettings:
     max_retries: int = 8
     max_in_flight: int = 1024
     pinned: bool = False
-    tls: SSLContext | None = None
+    tls: SSLContext | TlsFiles | None = None
     user: str | None = None
     password: str | bytes = field(default=b"", repr=False)
 

@@ -15,6 +15,8 @@ from .._core.layout import Layout, decode_layout
 from .._core.requests import build_hello
 from .._core.settings import ClientSettings
 from ..errors import ConnectError, ConnectionLostError, CoronetError, ErrorCode, create_server_error
+from ..tls import TlsFiles
+from .tls_failure import describe_tls_failure
 
 # More output is written at once, without waiting for the requests of other tasks.
 _MAX_UNFLUSHED_BYTES = 64 << 10
@@ -61,7 +63,8 @@ class Link(asyncio.Protocol):
                 raise cause from None
             # In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
             if isinstance(cause, ssl.SSLError):
-                raise create_server_error(ErrorCode.UNAUTHENTICATED, f"TLS: {cause}") from cause
+                text = f"TLS: {describe_tls_failure(cause)}"
+                raise create_server_error(ErrorCode.UNAUTHENTICATED, text) from cause
             raise
         self._set_clock(self.layout)
         self._reader.max_reply = self.layout.limits.max_reply
@@ -186,10 +189,11 @@ class Link(asyncio.Protocol):
 
 async def open_link(address: Address, core: int, settings: ClientSettings) -> Link:
     loop = asyncio.get_running_loop()
+    tls = settings.tls.load_context() if isinstance(settings.tls, TlsFiles) else settings.tls
     try:
         async with asyncio.timeout(settings.connect_timeout):
             _, link = await loop.create_connection(
-                lambda: Link(address), address.host, address.port, ssl=settings.tls
+                lambda: Link(address), address.host, address.port, ssl=tls
             )
             try:
                 await link.exchange_hello(core, settings)
@@ -206,4 +210,6 @@ def _describe_cause(error: Exception) -> str:
         return "connection refused: check the address, or start a node with `coronetd dev`"
     if isinstance(error, TimeoutError):
         return "no reply: check the address, or raise connect_timeout"
+    if isinstance(error, ssl.SSLError):
+        return describe_tls_failure(error)
     return str(error) or type(error).__name__

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{LinkInner, Reply};
 use crate::client::ClientError;
-use crate::client::tls::TLS_ALERT;
+use crate::client::tls::{TLS_ALERT, describe_failure};
 use crate::codec::{ErrorReply, Hello, HelloReply, Request};
 use crate::error::{ErrorCode, Status};
 use crate::frame::{ParseOutcome, ReplyFrame, RequestHeader};
@@ -62,7 +62,7 @@ fn to_handshake_error(error: io::Error) -> ClientError {
     // In TLS 1.3, a node refuses a certificate after the client has finished its handshake.
     ClientError::Server {
         code: ErrorCode::Unauthenticated,
-        text: format!("TLS: {error}; check the client certificate"),
+        text: format!("TLS: {}; check the client certificate", describe_failure(&error)),
         possibly_applied: false,
     }
 }

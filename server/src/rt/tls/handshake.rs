@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coronet_net::client::tls::parse_server_name;
+use coronet_net::client::tls::{describe_failure, parse_server_name};
 use rustls::Connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -185,7 +185,7 @@ impl Handshaker {
         let is_probe =
             matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
         if !is_probe && self.refusals.lock().is_ok_and(|mut log| log.admit_line()) {
-            let cause = error.to_string();
+            let cause = describe_failure(error);
             log_line(format_audit_line(unix_seconds(), "tls-failed", Some(address), "", &cause));
         }
     }

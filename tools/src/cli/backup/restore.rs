@@ -15,12 +15,13 @@ use super::run_with_progress;
 use super::transport::ClientTransport;
 use crate::cli::admin::parse_rate;
 use crate::cli::confirm::confirm_loss;
+use crate::cli::region::restore::{FillTarget, has_partners, wait_for_partners};
 use crate::cli::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 use coronet_backup::catalog::format_time;
 use coronet_backup::keyspaces::restore_definition;
 use coronet_backup::reader::BackupReader;
-use coronet_backup::restore::{RestoreOptions, RestoreProgress, restore_objects};
+use coronet_backup::restore::{RestoreClock, RestoreOptions, RestoreProgress, restore_with_clock};
 use coronet_backup::{BackupError, Destination, Transport};
 
 #[derive(Debug, Args)]
@@ -42,6 +43,14 @@ pub struct RestoreArgs {
     /// Replace other values and deletions that the cluster has for a key of the backup.
     #[arg(long)]
     overwrite: bool,
+    /// Fill a new region from a backup of this other region, after `coronet region add` in both.
+    /// Keys that have changed there since are left to the relay.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["into", "overwrite"])]
+    from_region: Option<String>,
+    /// Do not wait for the writes of other regions. A value that has yet to arrive becomes a
+    /// sibling of the restored one, and such counters add up.
+    #[arg(long, conflicts_with = "from_region")]
+    without_regions: bool,
     /// Accept without a question that deleted keys return, and that counters in use can restart or
     /// count twice. Scripts are warned, but not asked.
     #[arg(long)]
@@ -102,15 +111,14 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     if keyspace != DEFAULT_NAME && args.only.is_empty() {
         return Err(CliError::usage("--keyspace does not apply to a restore: use --only"));
     }
-    let reader = open_selection(args).await?;
+    let mut reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
-    let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
-    let warning = format!(
-        "keys that were deleted after the backup can return{replaced}; a counter that a client, a \
-         hint or another restore writes meanwhile can restart from 0 or count twice"
-    );
-    confirm_loss(&warning, "restore the backup?", args.yes)?;
-    restore_definitions(&transport, &reader, args).await?;
+    let method = match &args.from_region {
+        Some(name) => {
+            prepare_fill(FillTarget::find(addr, name).await?, &transport, &mut reader, args).await?
+        }
+        None => prepare_writes(&transport, &reader, args).await?,
+    };
     let options = RestoreOptions {
         run_id: draw_random()?,
         prefix: args.prefix.clone().unwrap_or_default().into_encoded_bytes(),
@@ -119,11 +127,25 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
         bytes_per_second: args.rate,
     };
     let progress = RestoreProgress::default();
-    let restore = restore_objects(&transport, &reader, &options, &progress);
+    let restore = async {
+        Ok(match &method {
+            Method::Fill(target) => {
+                target.fill_objects(&transport, &reader, &options, &progress).await
+            }
+            Method::Write(clock) => {
+                let writing =
+                    restore_with_clock(&transport, &reader, &options, &progress, Some(clock));
+                writing.await.map_err(CliError::from)
+            }
+        })
+    };
     let describe = || format!("backup {}: {}", reader.catalog.name, format_progress(&progress));
-    let result = run_with_progress(restore, describe).await;
+    let result = run_with_progress(Box::pin(restore), describe).await;
+    let result = result.unwrap_or_else(|error| Err(error.into()));
     result.inspect_err(|_| eprintln!("{} so far; a restore is safe to repeat", describe()))?;
-    if progress.kept.get() > 0 && !args.overwrite {
+    if let Some(name) = &args.from_region {
+        eprintln!("`coronet region relay` brings what {name} has written since the backup");
+    } else if progress.kept.get() > 0 && !args.overwrite {
         eprintln!("keys with other values or a deletion were kept; --overwrite replaces them");
     }
     match args.json {
@@ -137,6 +159,48 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
         key.escape_ascii(),
     );
     Err(CliError::new(Exit::Data, text))
+}
+
+/// How the objects reach the target.
+enum Method<'a> {
+    /// As client writes, under new actors.
+    Write(RestoreClock),
+    /// As imports from a partner, with their dots.
+    Fill(Box<FillTarget<'a>>),
+}
+
+async fn prepare_writes(
+    transport: &ClientTransport,
+    reader: &BackupReader,
+    args: &RestoreArgs,
+) -> Result<Method<'static>, CliError> {
+    let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
+    let warning = format!(
+        "keys that were deleted after the backup can return{replaced}; a counter that a client, a \
+         hint or another restore writes meanwhile can restart from 0 or count twice"
+    );
+    confirm_loss(&warning, "restore the backup?", args.yes)?;
+    let has_partners = has_partners(&transport.cluster).await?;
+    let clock = RestoreClock::open(&transport.cluster, has_partners).await?;
+    restore_definitions(transport, reader, args).await?;
+    if has_partners && !args.without_regions {
+        wait_for_partners(&transport.cluster).await?;
+    }
+    Ok(Method::Write(clock))
+}
+
+async fn prepare_fill<'a>(
+    target: FillTarget<'a>,
+    transport: &ClientTransport,
+    reader: &mut BackupReader,
+    args: &RestoreArgs,
+) -> Result<Method<'a>, CliError> {
+    for (name, _) in reader.catalog.keyspaces.extract_if(.., |name, _| !target.is_replicated(name))
+    {
+        eprintln!("keyspace {name} is skipped: the other region does not replicate it");
+    }
+    restore_definitions(transport, reader, args).await?;
+    Ok(Method::Fill(Box::new(target)))
 }
 
 async fn restore_definitions(

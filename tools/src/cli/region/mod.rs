@@ -3,7 +3,9 @@
 //! `add` and `remove` change only the topology of the region at `--addr`. Two regions exchange
 //! objects while each lists the other, so either operator can end that alone.
 
+mod overlap;
 mod relay_env;
+pub(super) mod restore;
 mod status;
 mod time_offset;
 
@@ -38,6 +40,10 @@ pub enum RegionAction {
         /// Add a new region without asking.
         #[arg(long)]
         yes: bool,
+        /// Add it although both clusters have the same keys: their values become siblings, and
+        /// their counters add up.
+        #[arg(long)]
+        merge: bool,
     },
     /// Stop replicating with a region permanently, and collect tombstones without it.
     #[command(override_usage = "coronet region remove [OPTIONS] --yes <NAME>")]
@@ -64,14 +70,13 @@ impl From<RelayError> for CliError {
 }
 
 pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
-    let client = connect_pinned(addr).await?;
-    let home = fetch_view(&client).await?;
     match action {
-        RegionAction::Add { name, addresses, yes } => {
-            add_region(&client, &home, name, addresses, *yes).await?
+        RegionAction::Add { name, addresses, yes, merge } => {
+            add_region(addr, name, addresses, *yes, *merge).await?
         }
-        RegionAction::Remove { name, .. } => remove_region(&client, &home, name).await?,
+        RegionAction::Remove { name, .. } => remove_region(addr, name).await?,
         RegionAction::Status { json } => {
+            let (client, home) = connect_region(addr).await?;
             let exit = print_status(&RegionStatus::new(&home), *json)?;
             // A monitoring script must not wait for a region that is cut off.
             if !json {
@@ -81,15 +86,29 @@ pub async fn run(addr: &str, action: &RegionAction) -> Result<Exit, CliError> {
             }
             return Ok(exit);
         }
-        RegionAction::Relay => {
-            drop(client);
-            let random = RandomState::new().hash_one(std::process::id());
-            let env = TokioRelayEnv::new();
-            let relay = Relay::new(&env, addr, random);
-            join(relay.run(), time_offset::log_warnings(&env, addr)).await;
-        }
+        RegionAction::Relay => run_relay(addr).await?,
     }
     Ok(Exit::Ok)
+}
+
+/// Fails at the start if a node refuses the relay, but waits for nodes that are down.
+async fn run_relay(addr: &str) -> Result<(), CliError> {
+    if let Err(error) = connect_region(addr).await
+        && !matches!(error.exit, Exit::Unavailable | Exit::InDoubt)
+    {
+        return Err(error);
+    }
+    let random = RandomState::new().hash_one(std::process::id());
+    let env = TokioRelayEnv::new(addr);
+    let relay = Relay::new(&env, addr, random);
+    join(relay.run(), time_offset::log_warnings(&env, addr)).await;
+    Ok(())
+}
+
+async fn connect_region(addr: &str) -> Result<(Client, RegionView), CliError> {
+    let client = connect_pinned(addr).await?;
+    let view = fetch_view(&client).await?;
+    Ok((client, view))
 }
 
 async fn fetch_view(client: &Client) -> Result<RegionView, CliError> {
@@ -98,13 +117,14 @@ async fn fetch_view(client: &Client) -> Result<RegionView, CliError> {
 }
 
 async fn add_region(
-    client: &Client,
-    home: &RegionView,
+    addr: &str,
     name: &str,
     addresses: &str,
     has_yes: bool,
+    can_merge: bool,
 ) -> Result<(), CliError> {
-    let partner = fetch_view(&connect_pinned(addresses).await?).await?;
+    let (client, home) = connect_region(addr).await?;
+    let (partner_client, partner) = connect_region(addresses).await?;
     if partner.id() == home.id() {
         let text = format!("{addresses} is this cluster or a copy of it: name another cluster");
         return Err(CliError::usage(text));
@@ -124,6 +144,9 @@ async fn add_region(
     }
     home.check_partitions(&partner)?;
     if !home.regions().partners.contains_key(&partner.id()) {
+        if !can_merge && !overlap::has_common_partner(&home, &partner) {
+            overlap::refuse_common_keys(&client, &partner_client).await?;
+        }
         let risks = describe_risks(home.cluster_version(), partner.cluster_version());
         confirm_loss(&risks, "add the region?", has_yes)?;
     }
@@ -140,9 +163,9 @@ async fn add_region(
 
 fn describe_risks(home: ClusterVersion, partner: ClusterVersion) -> String {
     let mut text = String::from(
-        "deleted keys return in all regions if one was filled from an old backup, starts on old \
-         copies of its data directories, or restores a node of a keyspace with N = 1; start such \
-         nodes empty instead",
+        "deleted keys return in all regions if one was filled from an old backup without \
+         --from-region, starts on old copies of its data directories, or restores a node of a \
+         keyspace with N = 1; start such nodes empty instead",
     );
     if home != partner && home.min(partner) == ClusterVersion::FIRST {
         text.push_str(
@@ -153,7 +176,8 @@ fn describe_risks(home: ClusterVersion, partner: ClusterVersion) -> String {
     text
 }
 
-async fn remove_region(client: &Client, home: &RegionView, name: &str) -> Result<(), CliError> {
+async fn remove_region(addr: &str, name: &str) -> Result<(), CliError> {
+    let (client, home) = connect_region(addr).await?;
     let id = home.regions().find_partner(name).ok_or_else(|| {
         CliError::usage(format!("there is no region {name}: see `coronet region status`"))
     })?;

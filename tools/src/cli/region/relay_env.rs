@@ -1,9 +1,11 @@
 //! Runs a relay on tokio and the client library, with the TLS settings and user of this process.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime};
 
 use anstream::eprintln;
-use coronet_net::client::Client;
+use coronet_net::ErrorCode;
+use coronet_net::client::{Client, ClientError};
 use coronet_net::codec::ClusterRequest;
 
 use crate::common::login::Login;
@@ -16,11 +18,28 @@ const MAX_FRAME_OVERHEAD_BYTES: usize = 256;
 
 pub(super) struct TokioRelayEnv {
     started_at: Instant,
+    /// Nodes of the relay's own region.
+    home: String,
+    /// Even the own region refuses the login, as after the expiry of a certificate. The relay then
+    /// gives up its open connections, so that a standby takes over.
+    is_locked_out: Cell<bool>,
 }
 
 impl TokioRelayEnv {
-    pub(super) fn new() -> Self {
-        TokioRelayEnv { started_at: Instant::now() }
+    pub(super) fn new(home: &str) -> Self {
+        TokioRelayEnv {
+            started_at: Instant::now(),
+            home: home.to_owned(),
+            is_locked_out: Cell::new(false),
+        }
+    }
+}
+
+/// Whether either side has refused the certificate or password of the other.
+fn is_refusal(error: &ClientError) -> bool {
+    match error {
+        ClientError::Connect { source, .. } => source.kind() == std::io::ErrorKind::InvalidData,
+        _ => error.code() == Some(ErrorCode::Unauthenticated),
     }
 }
 
@@ -29,7 +48,16 @@ impl RelayEnv for TokioRelayEnv {
 
     async fn connect(&self, address: &str) -> Result<Client, RelayError> {
         let builder = Login::current().client_builder().name("coronet region relay").pinned();
-        Ok(builder.request_timeout(CALL_TIMEOUT).connect(address).await?)
+        let connected = builder.clone().request_timeout(CALL_TIMEOUT).connect(address).await;
+        match &connected {
+            Ok(_) => self.is_locked_out.set(false),
+            Err(error) if is_refusal(error) && !self.is_locked_out.get() => {
+                let at_home = builder.connect(self.home.as_str()).await;
+                self.is_locked_out.set(at_home.is_err_and(|error| is_refusal(&error)));
+            }
+            Err(_) => {}
+        }
+        Ok(connected?)
     }
 
     async fn call(
@@ -37,6 +65,9 @@ impl RelayEnv for TokioRelayEnv {
         client: &Client,
         request: ClusterRequest<'_>,
     ) -> Result<Vec<u8>, RelayError> {
+        if self.is_locked_out.get() {
+            return Err(RelayError::Disconnected);
+        }
         // The node would close the connection, and so fail all other requests.
         let max_frame = client.layout().limits().max_frame as usize;
         let limit = max_frame.saturating_sub(MAX_FRAME_OVERHEAD_BYTES);

@@ -1,6 +1,7 @@
 //! Backups and restores: test data, and its comparison between two clusters.
 
 mod clusters;
+mod composition;
 mod point_in_time;
 mod repository;
 mod s3;

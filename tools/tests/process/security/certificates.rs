@@ -1,6 +1,9 @@
 //! Which certificates clients and nodes accept, and their renewal.
 
+use coronet_net::client::blocking;
+use coronet_net::client::tls::{load_config, load_mutual_config};
 use coronet_server::config::Config;
+use coronet_server::security::certificate::CertificateInfo;
 use coronet_server::security::{NodeTls, TlsFiles};
 
 use super::{ADMIN, Site, wait_for_log};
@@ -70,6 +73,7 @@ fn only_valid_certificates_of_listed_users_log_in() {
     assert!(is_refused(&site, "user-admin.crt"));
     site.expect_success("certs create . --client admin --days 0");
     wait_until("the certificate expires", || is_refused(&site, "user-admin.crt"));
+    site.expect_failure(&format!("ping {ADMIN}"), 7, "certificate has expired");
     site.expect_failure("certs show user-admin.crt", 8, "");
 }
 
@@ -78,7 +82,9 @@ fn new_certificates_apply_without_closing_connections() {
     let site = Site::create();
     let node = site.start_node(&site.addr, &[]);
     // The client trusts only the old authority, so it could not reconnect.
-    let client = site.connect_shop();
+    std::fs::copy(site.path("ca.crt"), site.path("old-ca.crt")).unwrap();
+    let builder = site.configure_shop().tls(load_config(&site.path("old-ca.crt")).unwrap());
+    let client = blocking::Client::connect_with(builder, site.addr.as_str()).unwrap();
     client.put(b"shop/a", b"1").unwrap();
     std::fs::remove_file(site.path("ca.crt")).unwrap();
     std::fs::remove_file(site.path("ca.key")).unwrap();
@@ -106,4 +112,46 @@ fn incomplete_or_mismatched_settings_are_refused() {
         let error = NodeTls::load(&files, cluster).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn client_follows_its_files_to_another_authority() {
+    let site = Site::create();
+    let _node = site.start_node(&site.addr, &[]);
+    site.expect_success("certs create old --client admin");
+    let names = ["ca.crt", "user-admin.crt", "user-admin.key"];
+    let [ca, cert, key] = names.map(|name| site.path("old").join(name));
+    let builder = super::Client::builder().tls(load_mutual_config(&ca, &cert, &key).unwrap());
+    let builder = builder.connect_timeout(super::READ_TIMEOUT);
+    let connect = || blocking::Client::connect_with(builder.clone(), site.addr.as_str()).map(drop);
+    for (name, cause) in
+        names.into_iter().zip(["not trusted here", "does not trust", "does not trust"])
+    {
+        let error = connect().unwrap_err().to_string();
+        assert!(error.contains(cause), "before {name} is renewed: {error}");
+        std::fs::copy(site.path(name), site.path("old").join(name)).unwrap();
+    }
+    connect().unwrap();
+    std::fs::write(&ca, "").unwrap();
+    connect().unwrap();
+}
+
+#[test]
+fn authority_that_has_ended_is_reported() {
+    let site = Site::create();
+    let read = |name| std::fs::read_to_string(site.path(name)).unwrap();
+    let info = CertificateInfo::read_all(&site.path("ca.crt")).unwrap().remove(0);
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, info.cluster);
+    params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, info.unit);
+    params.distinguished_name.push(rcgen::DnType::CommonName, info.name);
+    params.not_after = rcgen::date_time_ymd(2000, 1, 1);
+    let expired = params.self_signed(&rcgen::KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
+
+    std::fs::write(site.path("ca.key"), read("user-admin.key")).unwrap();
+    site.expect_failure("certs create . --client admin", 8, "not the key");
+    std::fs::write(site.path("ca.crt"), expired.pem()).unwrap();
+    site.expect_failure("certs create . --client admin", 8, "has expired");
+    wait_for_log(&site.start_node(&site.addr, &[]), "the authority in tls.ca has expired");
 }

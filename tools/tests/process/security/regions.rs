@@ -36,3 +36,18 @@ fn relay_with_rights_fetches_values_and_exports_tombstones() {
     let get = format!("get shop/a {ADMIN}");
     wait_until("the tombstone arrives", || site.run_command(&get).status.code() == Some(3));
 }
+
+#[test]
+fn relay_waits_for_a_node_and_for_a_renewed_certificate() {
+    let site = Site::create();
+    site.expect_success("certs create . --client admin --days 0");
+    let mut relay = build_command(&site.addr, &["region", "relay"]);
+    let relay = Background::start(relay.args(ADMIN.split(' ')).current_dir(&site.dir));
+    wait_until("the relay waits", || relay.read_log().contains("retrying"));
+    // A certificate is valid through the second of its expiry.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let node = start_region(&site, &site.addr);
+    super::wait_for_log(&node, "has expired");
+    site.expect_success("certs create . --client admin");
+    wait_until("the relay connects", || relay.read_log().contains("connected to this region"));
+}

@@ -99,7 +99,7 @@ impl<E: NodeEnv> Agreements<E> {
         }
     }
 
-    fn check_keyspace(
+    pub(super) fn check_keyspace(
         &self,
         keyspace: KeyspaceId,
         member: &Member,

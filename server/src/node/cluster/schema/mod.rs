@@ -5,16 +5,18 @@
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
 //! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). The name of a
-//! dropped keyspace is never used again.
+//! dropped keyspace is used again only on request, once all nodes have deleted its data ([`reuse`]).
 
 mod agreement;
+mod reuse;
 
 use std::rc::Rc;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
 use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
 use crate::node::NodeEnv;
@@ -28,9 +30,17 @@ use crate::node::keyspaces::{
 };
 use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
 use agreement::Agreements;
+use reuse::{DropChecks, list_cores};
 
-/// Exceeds every version taken from a wall clock, so that no concurrent change undoes a drop.
-const DROPPED_VERSION: u64 = 1 << 62;
+/// Returns the request without [`REUSE_NAME`], and whether it is a CREATE that had that setting.
+fn split_off_reuse(request: &KeyspaceCommand) -> (KeyspaceCommand, bool) {
+    let mut rest = request.clone();
+    if request.action == KeyspaceAction::Create {
+        rest.settings.retain(|(name, value)| name != REUSE_NAME || value != "yes");
+    }
+    let can_reuse = rest.settings.len() < request.settings.len();
+    (rest, can_reuse)
+}
 
 /// The new definition records the serving N, to which its R and W refer. During a change of N that
 /// would replace the N of the old replicas.
@@ -54,6 +64,7 @@ pub(super) struct Schema<E: NodeEnv> {
     config: Rc<ClusterConfig>,
     rollout: Rollout<E>,
     agreements: Agreements<E>,
+    drop_checks: DropChecks,
 }
 
 impl<E: NodeEnv> Schema<E> {
@@ -61,6 +72,7 @@ impl<E: NodeEnv> Schema<E> {
         Schema {
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             agreements: Agreements::new(env.clone(), partition_map.partitions()),
+            drop_checks: DropChecks::default(),
             env,
             config,
         }
@@ -74,6 +86,11 @@ impl<E: NodeEnv> Schema<E> {
         cycle: Cycle,
     ) {
         self.agreements.tick(&mut self.rollout, membership.members(), coordination, cycle);
+        for keyspace in self.drop_checks.take_due_keyspaces(self.env.now()) {
+            for (member, core) in list_cores(membership.members()) {
+                self.agreements.check_keyspace(keyspace, member, core, cycle, coordination);
+            }
+        }
         self.rollout.tick(membership.saves(), membership.members().topology());
     }
 
@@ -102,6 +119,7 @@ impl<E: NodeEnv> Schema<E> {
         response: &ReplicaResponse,
     ) {
         self.agreements.on_keyspace_check(from, keyspace, core, response);
+        self.drop_checks.record_response(keyspace, (from, core), response);
     }
 
     /// Returns whether the command has dropped a keyspace.
@@ -172,11 +190,28 @@ impl<E: NodeEnv> Schema<E> {
         }
     }
 
+    /// A node that has missed the drop would bring the old data back (decision 0032).
+    fn check_reuse(
+        &mut self,
+        dropped: &KeyspaceDefinition,
+        membership: &Membership<E>,
+    ) -> Result<(), (ErrorCode, String)> {
+        let upgrade = membership.upgrade();
+        if upgrade.cluster_version() == ClusterVersion::FIRST {
+            let is_rising = upgrade.pledge() > ClusterVersion::FIRST;
+            let code = if is_rising { ErrorCode::Busy } else { ErrorCode::InvalidArgument };
+            let text = "a dropped name needs cluster version 2: run `coronet cluster upgrade`";
+            return Err((code, text.to_owned()));
+        }
+        self.drop_checks.require_deletion(dropped, membership.members(), self.env.now())
+    }
+
     fn define_keyspace(
         &mut self,
         request: &KeyspaceCommand,
         membership: &mut Membership<E>,
     ) -> Result<KeyspaceId, (ErrorCode, String)> {
+        let (request, can_reuse) = &split_off_reuse(request);
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
             let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
@@ -187,6 +222,7 @@ impl<E: NodeEnv> Schema<E> {
         // A keyspace may wait for nodes that join later.
         let nodes = u8::try_from(table.nodes().len()).unwrap_or(u8::MAX);
         let max_n = nodes.max(self.config.replicas).min(table.max_replicas());
+        let n = self.config.replicas.min(max_n);
         let id = KeyspaceId::of(&request.name);
         let known = membership.members().gossip().definitions().get(&id);
         let known = known.filter(|keyspace| keyspace.name == request.name).cloned();
@@ -198,12 +234,21 @@ impl<E: NodeEnv> Schema<E> {
                 ));
             }
             (KeyspaceAction::Drop, Some(present)) if present.dropped => return Ok(id),
-            (KeyspaceAction::Drop, Some(present)) => {
-                KeyspaceDefinition { dropped: true, version: DROPPED_VERSION, ..present }
+            (KeyspaceAction::Drop, Some(present)) => KeyspaceDefinition {
+                dropped: true,
+                version: present.next_range_version(),
+                ..present
+            },
+            (_, Some(present)) if present.dropped && *can_reuse => {
+                let definition = create_definition(request, n, max_n).map_err(invalid)?;
+                self.check_reuse(&present, membership)?;
+                KeyspaceDefinition { version: present.next_range_version(), ..definition }
             }
-            // A node that has missed the drop would bring the old data back (decision 0032).
             (_, Some(KeyspaceDefinition { dropped: true, name, .. })) => {
-                return Err(invalid(format!("keyspace {name} was dropped: use another name")));
+                return Err(invalid(format!(
+                    "keyspace {name} was dropped: use another name, restore it from a backup, or \
+                     create it from a client library with the setting {REUSE_NAME}=yes"
+                )));
             }
             (KeyspaceAction::Alter, Some(present)) => {
                 alter_keyspace(request, &present, membership.members().topology())
@@ -217,7 +262,6 @@ impl<E: NodeEnv> Schema<E> {
                 return Err((ErrorCode::UnknownKeyspace, text));
             }
             (_, present) => {
-                let n = self.config.replicas.min(max_n);
                 let definition = create_definition(request, n, max_n).map_err(invalid)?;
                 match present {
                     // A repeated request, perhaps because the reply was lost.

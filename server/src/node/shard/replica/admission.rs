@@ -108,7 +108,11 @@ impl<E: NodeEnv> Replica<E> {
             return self.context.refuse_rpc(rpc_id, ReplicaError::NotReplica);
         }
         let Some(keyspace) = self.store.keyspaces().get(request.keyspace) else {
-            return self.context.refuse_rpc(rpc_id, ReplicaError::UnknownKeyspace);
+            // "Unknown" confirms a drop to a node that is about to use the name again.
+            let is_deleting = self.store.keyspaces().is_deleting(request.keyspace);
+            let error =
+                if is_deleting { ReplicaError::Busy } else { ReplicaError::UnknownKeyspace };
+            return self.context.refuse_rpc(rpc_id, error);
         };
         if request.request.is_refused_if_incomplete()
             && self.store.incomplete().len() > 0

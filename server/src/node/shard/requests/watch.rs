@@ -24,6 +24,8 @@ use crate::node::{NodeEnv, PendingReply, to_micros};
 
 /// Bounds the keys and objects of a page, unless it has a single change.
 const MAX_WATCH_PAGE_BYTES: usize = 512 << 10;
+/// A position from before more drops of its keyspace is refused as that of another keyspace.
+const MAX_RECOGNIZED_GENERATIONS: usize = 16;
 
 pub(super) struct Watches<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -65,16 +67,9 @@ impl<E: NodeEnv> Watches<E> {
             ^ self.context.config().context_secret;
         let position = match watch.position {
             [] => FeedPosition::new(watch.origin),
-            bytes => {
-                FeedPosition::decode(bytes, binding, self.context.partition_map().partitions())
-                    .map_err(|_| {
-                        RequestError::new(
-                            ErrorCode::BadCursor,
-                            FeedPosition::describe_refusal(bytes, binding),
-                        )
-                    })?
-            }
+            bytes => self.decode_position(bytes, binding, keyspace.generation)?,
         };
+        let binding = binding ^ keyspace.generation;
         let arrived = to_micros(reply.to.arrived);
         let timeout = compute_deadline(request.header, reply.to.arrived).saturating_sub(arrived);
         let wait = Micros::from(watch.wait_ms.min(WatchBody::MAX_WAIT_MS)) * 1000;
@@ -93,6 +88,30 @@ impl<E: NodeEnv> Watches<E> {
         client.change_format = watch.format;
         self.router.start_coordinator(client.into(), keyspace, key, operation);
         Ok(ReplyState::Pending)
+    }
+
+    /// `binding` is that of generation 0.
+    fn decode_position(
+        &self,
+        bytes: &[u8],
+        binding: u64,
+        generation: u64,
+    ) -> Result<FeedPosition, RequestError> {
+        let partitions = self.context.partition_map().partitions();
+        let decode =
+            |generation: u64| FeedPosition::decode(bytes, binding ^ generation, partitions);
+        decode(generation).map_err(|_| {
+            if (0..generation).rev().take(MAX_RECOGNIZED_GENERATIONS).any(|old| decode(old).is_ok())
+            {
+                let text =
+                    "the keyspace was dropped since: start a new watch, then read the keys again";
+                return RequestError::new(ErrorCode::PositionTooOld, text);
+            }
+            RequestError::new(
+                ErrorCode::BadCursor,
+                FeedPosition::describe_refusal(bytes, binding ^ generation),
+            )
+        })
     }
 
     fn describe_cluster(&self, keyspace: &OpenKeyspace<E>) -> Result<FeedCluster, RequestError> {

@@ -4,7 +4,7 @@
 //! requests for the keyspace, because it cannot determine whether a key exists.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
@@ -29,6 +29,8 @@ use crate::node::{ControlMessage, NodeEnv};
 pub(in crate::node::shard) struct OpenKeyspace<E: NodeEnv> {
     pub id: KeyspaceId,
     pub name: String,
+    /// See [`KeyspaceDefinition::generation`].
+    pub generation: u64,
     pub tree: TreeReader<E>,
     /// N of the definition; the topology may override it.
     pub n: u8,
@@ -60,6 +62,12 @@ fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
     coronet_lsm::KeyspaceId(id.0)
 }
 
+#[derive(PartialEq, Eq)]
+enum Deletion {
+    Pending,
+    Durable,
+}
+
 pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     context: Rc<Context<E>>,
     engine: Engine<E>,
@@ -67,7 +75,7 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     /// The default keyspace is always open, and its requests need no hash lookup.
     default: RefCell<Rc<OpenKeyspace<E>>>,
     others: RefCell<Map<u32, Rc<OpenKeyspace<E>>>>,
-    dropped: RefCell<BTreeSet<KeyspaceId>>,
+    dropped: RefCell<BTreeMap<KeyspaceId, Deletion>>,
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
@@ -87,8 +95,17 @@ impl<E: NodeEnv> Keyspaces<E> {
         let conflicts = Conflicts::default();
         let settings = EngineSettings::default();
         let name = DEFAULT_NAME.to_owned();
-        let default =
-            OpenKeyspace { id, name, tree, n, quorums: None, conflicts, settings, feed: None };
+        let default = OpenKeyspace {
+            id,
+            name,
+            generation: 0,
+            tree,
+            n,
+            quorums: None,
+            conflicts,
+            settings,
+            feed: None,
+        };
         Ok(Keyspaces {
             context: Rc::clone(context),
             engine,
@@ -124,6 +141,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         *default = Rc::new(OpenKeyspace {
             id: default.id,
             name: default.name.clone(),
+            generation: 0,
             tree: default.tree.clone(),
             n: definition.n,
             quorums: Some(read_quorums(definition)),
@@ -164,18 +182,24 @@ impl<E: NodeEnv> Keyspaces<E> {
     }
 
     pub fn is_dropped(&self, id: KeyspaceId) -> bool {
-        self.dropped.borrow().contains(&id)
+        self.dropped.borrow().contains_key(&id)
+    }
+
+    /// Whether the engine may still have objects of this dropped keyspace.
+    pub fn is_deleting(&self, id: KeyspaceId) -> bool {
+        self.dropped.borrow().get(&id) == Some(&Deletion::Pending)
     }
 
     /// Stops serving the keyspace, then deletes its data.
     async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
         self.others.borrow_mut().remove(&id.0);
-        self.dropped.borrow_mut().insert(id);
+        self.dropped.borrow_mut().insert(id, Deletion::Pending);
         for tree in [id.feed_id(), id].map(to_engine_id) {
             if self.engine.keyspaces().await.iter().any(|(known, _)| *known == tree) {
                 self.engine.drop_keyspace(tree).await?;
             }
         }
+        self.dropped.borrow_mut().insert(id, Deletion::Durable);
         Ok(())
     }
 
@@ -223,6 +247,12 @@ impl<E: NodeEnv> Keyspaces<E> {
         if definition.dropped {
             return self.remove(id).await.map_err(to_text);
         }
+        let generation = definition.generation();
+        // A node on an old copy of its disk has missed the drop between two generations.
+        if self.is_deleting(id) || self.get(id).is_some_and(|open| open.generation < generation) {
+            self.remove(id).await.map_err(to_text)?;
+        }
+        self.dropped.borrow_mut().remove(&id);
         let settings = EngineSettings::parse(&definition.options)?;
         let tree = self.open_tree(id, &settings).await.map_err(to_text)?;
         let feed = match settings.feed_bytes {
@@ -236,6 +266,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         let keyspace = Rc::new(OpenKeyspace {
             id,
             name: definition.name.clone(),
+            generation,
             tree: TreeReader::new(tree),
             n: definition.n,
             quorums: Some(read_quorums(definition)),

@@ -1,20 +1,26 @@
 //! TLS settings of a client, and the PEM files that they are read from.
 
+mod failure;
+mod renewal;
+
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::WantsClientCert;
+use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::address::Address;
+pub use failure::describe_failure;
+use renewal::Renewed;
 
 /// Start of the record with which a TLS server refuses plain bytes.
 pub const TLS_ALERT: [u8; 5] = [21, 3, 3, 0, 2];
@@ -32,28 +38,66 @@ impl TlsFileError {
     pub fn new(path: &Path, cause: impl Display) -> Self {
         TlsFileError { path: path.to_owned(), cause: cause.to_string() }
     }
+
+    /// rustls has refused the key at `path` for its certificate.
+    pub fn for_key(path: &Path, error: &rustls::Error) -> Self {
+        match error {
+            rustls::Error::InconsistentKeys(_) => Self::new(
+                path,
+                "it is the key of another certificate: copy both files of a renewal",
+            ),
+            _ => Self::new(path, error),
+        }
+    }
 }
 
 /// Loads settings that accept nodes whose certificates are signed by an authority in the file `ca`.
+///
+/// Each new connection uses the present contents of the file, or else the last usable ones.
 pub fn load_config(ca: &Path) -> Result<Arc<ClientConfig>, TlsFileError> {
     Ok(Arc::new(start_config(ca)?.with_no_client_auth()))
 }
 
-/// Like [`load_config`], for a client that logs in with a certificate.
+/// Like [`load_config`], for a client that logs in with a certificate. Follows all three files.
 pub fn load_mutual_config(
     ca: &Path,
     cert: &Path,
     key: &Path,
 ) -> Result<Arc<ClientConfig>, TlsFileError> {
-    let config = start_config(ca)?.with_client_auth_cert(read_certificates(cert)?, read_key(key)?);
-    config.map(Arc::new).map_err(|error| TlsFileError::new(key, error))
+    let config = start_config(ca)?;
+    let certificate = Renewed::open([cert, key], |[cert, key]| {
+        let pair =
+            CertifiedKey::from_der(read_certificates(cert)?, read_key(key)?, &default_provider());
+        pair.map(Arc::new).map_err(|error| TlsFileError::for_key(key, &error))
+    })?;
+    Ok(Arc::new(config.with_client_cert_resolver(certificate)))
+}
+
+/// Like [`load_mutual_config`], but reads the files once, for a caller that checks each renewal.
+pub fn load_fixed_mutual_config(
+    ca: &Path,
+    cert: &Path,
+    key: &Path,
+) -> Result<Arc<ClientConfig>, TlsFileError> {
+    let config = select_versions(ca)?.with_root_certificates(read_authorities(ca)?);
+    let config = config.with_client_auth_cert(read_certificates(cert)?, read_key(key)?);
+    config.map(Arc::new).map_err(|error| TlsFileError::for_key(key, &error))
 }
 
 fn start_config(ca: &Path) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsFileError> {
-    let builder = ClientConfig::builder_with_provider(default_provider().into())
+    let verifier = Renewed::open([ca], |[ca]| {
+        let authorities = Arc::new(read_authorities(ca)?);
+        let builder =
+            WebPkiServerVerifier::builder_with_provider(authorities, default_provider().into());
+        builder.build().map_err(|error| TlsFileError::new(ca, error))
+    })?;
+    Ok(select_versions(ca)?.dangerous().with_custom_certificate_verifier(verifier))
+}
+
+fn select_versions(ca: &Path) -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, TlsFileError> {
+    ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()
-        .map_err(|error| TlsFileError::new(ca, error))?;
-    Ok(builder.with_root_certificates(read_authorities(ca)?))
+        .map_err(|error| TlsFileError::new(ca, error))
 }
 
 /// Returns at least one certificate.
@@ -94,5 +138,6 @@ pub(super) async fn encrypt_stream(
     stream: TcpStream,
 ) -> io::Result<TlsStream<TcpStream>> {
     let name = parse_server_name(host)?;
-    TlsConnector::from(Arc::clone(config)).connect(name, stream).await
+    let connected = TlsConnector::from(Arc::clone(config)).connect(name, stream).await;
+    connected.map_err(|error| io::Error::new(error.kind(), describe_failure(&error)))
 }

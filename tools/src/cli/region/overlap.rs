@@ -1,0 +1,68 @@
+//! Finds keys that two clusters have before they are paired, as a restore leaves them.
+//!
+//! Restored values have new actors, so regions would merge them with their originals.
+
+use coronet_net::client::{Client, ClientError};
+use coronet_relay::RegionView;
+use coronet_ring::causality::context::count_entries;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::common::exit::CliError;
+
+/// For each keyspace and cluster.
+const MAX_SAMPLED_KEYS: usize = 1000;
+const MAX_READS_IN_FLIGHT: usize = 16;
+
+/// Such regions have the same keys by replication.
+pub(super) fn has_common_partner(home: &RegionView, other: &RegionView) -> bool {
+    home.regions().partners.keys().any(|id| other.regions().partners.contains_key(id))
+}
+
+pub(super) async fn refuse_common_keys(home: &Client, other: &Client) -> Result<(), CliError> {
+    match describe_common_key(home, other).await {
+        Ok(None) => Ok(()),
+        Ok(Some(key)) => Err(CliError::usage(format!(
+            "both clusters have {key}, so values would become siblings and counters add up; if one \
+             is a copy or was restored, start it on empty data directories, add it, and use \
+             `coronet restore --from-region`; for independent data, add --merge"
+        ))),
+        Err(error) => {
+            let text = format!(
+                "cannot look for keys that both clusters have (--merge skips that): {error}"
+            );
+            Err(CliError::new(CliError::from(error).exit, text))
+        }
+    }
+}
+
+async fn describe_common_key(home: &Client, other: &Client) -> Result<Option<String>, ClientError> {
+    let theirs = other.keyspaces().await?;
+    let mut shared = home.keyspaces().await?;
+    shared.retain(|ours| theirs.iter().any(|keyspace| keyspace.name == ours.name));
+    for name in shared.iter().map(|keyspace| &keyspace.name) {
+        for (listed, read) in [(home, other), (other, home)] {
+            if let Some(key) = find_known_key(&listed.keyspace(name), &read.keyspace(name)).await? {
+                return Ok(Some(format!("the key \"{}\" in {name}", key.escape_ascii())));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// A key of `listed` for which `read` has a value or a tombstone.
+async fn find_known_key(listed: &Client, read: &Client) -> Result<Option<Vec<u8>>, ClientError> {
+    let mut listing = listed.list(b"");
+    let mut keys = Vec::new();
+    while keys.len() < MAX_SAMPLED_KEYS
+        && let Some(entry) = listing.next().await?
+    {
+        keys.push(entry.key);
+    }
+    let reads = stream::iter(keys).map(|key| async move {
+        let found = read.get(&key).await;
+        found.map(|found| (count_entries(found.context.as_ref()) > 0).then_some(key))
+    });
+    let known =
+        reads.buffered(MAX_READS_IN_FLIGHT).try_filter_map(|key| std::future::ready(Ok(key)));
+    std::pin::pin!(known).try_next().await
+}
