@@ -15,7 +15,7 @@ use anstream::eprintln;
 use clap::Subcommand;
 use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
-use coronet_ring::region::partners::RegionCommand;
+use coronet_ring::region::partners::{RegionCommand, RegionError};
 use coronet_ring::topology::Command;
 use coronet_ring::upgrade::ClusterVersion;
 use futures_util::future::join;
@@ -142,10 +142,13 @@ async fn add_region(
              bootstrap it again on empty data directories"
         )));
     }
+    if home.regions().removed.contains(&partner.id()) {
+        return Err(CliError::usage(RegionError::Removed.to_string()));
+    }
     home.check_partitions(&partner)?;
     if !home.regions().partners.contains_key(&partner.id()) {
         if !can_merge && !overlap::has_common_partner(&home, &partner) {
-            overlap::refuse_common_keys(&client, &partner_client).await?;
+            overlap::refuse_common_keys(&client, &partner_client, &home).await?;
         }
         let risks = describe_risks(home.cluster_version(), partner.cluster_version());
         confirm_loss(&risks, "add the region?", has_yes)?;

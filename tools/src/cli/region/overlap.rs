@@ -18,8 +18,12 @@ pub(super) fn has_common_partner(home: &RegionView, other: &RegionView) -> bool 
     home.regions().partners.keys().any(|id| other.regions().partners.contains_key(id))
 }
 
-pub(super) async fn refuse_common_keys(home: &Client, other: &Client) -> Result<(), CliError> {
-    match describe_common_key(home, other).await {
+pub(super) async fn refuse_common_keys(
+    home: &Client,
+    other: &Client,
+    view: &RegionView,
+) -> Result<(), CliError> {
+    match describe_common_key(home, other, view).await {
         Ok(None) => Ok(()),
         Ok(Some(key)) => Err(CliError::usage(format!(
             "both clusters have {key}, so values would become siblings and counters add up; if one \
@@ -35,9 +39,14 @@ pub(super) async fn refuse_common_keys(home: &Client, other: &Client) -> Result<
     }
 }
 
-async fn describe_common_key(home: &Client, other: &Client) -> Result<Option<String>, ClientError> {
+async fn describe_common_key(
+    home: &Client,
+    other: &Client,
+    view: &RegionView,
+) -> Result<Option<String>, ClientError> {
     let theirs = other.keyspaces().await?;
     let mut shared = home.keyspaces().await?;
+    shared.retain(|ours| view.state.keyspaces.contains_key(&ours.id));
     shared.retain(|ours| theirs.iter().any(|keyspace| keyspace.name == ours.name));
     for name in shared.iter().map(|keyspace| &keyspace.name) {
         for (listed, read) in [(home, other), (other, home)] {

@@ -11,7 +11,7 @@ use crate::{expect_failure, run_line};
 
 /// Tombstones are collected within seconds.
 const SETTINGS: &[(&str, &str)] =
-    &[("CORONET_CLUSTER_REPAIR_INTERVAL", "1s"), ("CORONET_PARTITIONS", "16")];
+    &[("CORONET_CLUSTER_REPAIR_INTERVAL", "3s"), ("CORONET_PARTITIONS", "16")];
 
 fn wait_for_collection(client: &Client) {
     wait_until("a tombstone is collected", || {
