@@ -64,6 +64,22 @@ pub struct Catalog {
     pub added_bytes: u64,
 }
 
+/// The content of a catalog's file.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredCatalog {
+    #[serde(flatten)]
+    pub catalog: Catalog,
+    /// Above the order of all earlier backups, whatever the clocks say. Older releases omit it.
+    #[serde(default)]
+    pub order: Option<u64>,
+}
+
+impl StoredCatalog {
+    pub fn order(&self) -> u64 {
+        self.order.unwrap_or(self.catalog.started_micros)
+    }
+}
+
 /// Values by name, as the KEYSPACE operation lists them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceSettings(pub BTreeMap<String, String>);

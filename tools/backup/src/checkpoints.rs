@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_net::client::ClientError;
-use coronet_net::codec::{AdminRequest, KeyspaceInfo, Request, StatsReply};
+use coronet_net::codec::{AdminRequest, KeyspaceInfo, Request, StatsReply, TopologyReply};
 use coronet_net::report::{MemberStatus, NodeStatus};
-use coronet_ring::Cycle;
+use coronet_ring::{Cycle, PlacementTable};
 use futures_util::future::join_all;
 
 use super::catalog::KeyspaceSettings;
-use super::transport::{Destination, Transport};
+use super::transport::{Destination, Outage, Transport};
 use super::{BackupError, Result};
 
 const MAX_ATTEMPTS: u32 = 10;
-/// The pause before a retry is 1 s times the number of failed attempts.
+/// The pause before a retry is 1 s times the number of inconsistent attempts.
 const ATTEMPT_BACKOFF: Duration = Duration::from_secs(1);
 /// A tombstone is collected 4 cycles after the last one in which a replica can have its ghost.
 const MAX_CYCLE_SPREAD: u64 = 3;
@@ -35,7 +35,7 @@ pub struct NodeState {
 pub struct Survey {
     /// The nodes whose data can be trusted.
     pub nodes: Vec<NodeState>,
-    /// One sentence for each other member.
+    /// One sentence for each other member that may have data.
     pub missing: Vec<String>,
 }
 
@@ -51,13 +51,34 @@ pub async fn take_checkpoints(
     prefix: &str,
     max_missing: usize,
 ) -> Result<ClusterCheckpoint> {
-    for attempt in 1..MAX_ATTEMPTS {
-        match try_checkpoints(transport, prefix, max_missing).await {
-            Err(BackupError::Unsettled(_)) => transport.sleep(ATTEMPT_BACKOFF * attempt).await,
-            result => return result,
+    let mut unsettled_attempts = 0;
+    let mut outage = Outage::default();
+    let mut is_repeated = false;
+    loop {
+        let error = match try_checkpoints(transport, prefix, max_missing).await {
+            Ok(checkpoint) => return Ok(checkpoint),
+            Err(error) => error,
+        };
+        let can_retry = match &error {
+            BackupError::Unsettled(_) => {
+                unsettled_attempts += 1;
+                unsettled_attempts < MAX_ATTEMPTS
+            }
+            // The operator learns at once of a node that is down from the start.
+            BackupError::NodesMissing { .. } => {
+                is_repeated && outage.admit_retry(transport, &error)
+            }
+            BackupError::Cluster(source) | BackupError::Request { source, .. } => {
+                source.is_retryable() && outage.admit_retry(transport, &error)
+            }
+            _ => false,
+        };
+        if !can_retry {
+            return Err(error);
         }
+        is_repeated = true;
+        transport.sleep(ATTEMPT_BACKOFF * unsettled_attempts.max(1)).await;
     }
-    try_checkpoints(transport, prefix, max_missing).await
 }
 
 async fn try_checkpoints(
@@ -68,7 +89,8 @@ async fn try_checkpoints(
     let members = transport.fetch_status(Destination::Contact).await?.members;
     remove_checkpoints(transport, &members, prefix).await;
     let started_at = transport.now();
-    let before = Survey::take(transport, &members).await;
+    let mut before = Survey::take(transport, &members).await;
+    before.excuse_unplaced_members(transport, &members).await?;
     if before.missing.len() > max_missing || before.nodes.is_empty() {
         let reasons = before.missing.join("; ");
         return Err(BackupError::NodesMissing { count: before.missing.len(), reasons });
@@ -172,6 +194,43 @@ impl Survey {
             survey.missing.push(format!("node {} {reason}", member.address));
         }
         survey
+    }
+
+    /// A node that has joined, but is in no placement, is neither replica nor fallback: the backup
+    /// is complete without it. `members` are those of [`Survey::take`].
+    async fn excuse_unplaced_members(
+        &mut self,
+        transport: &impl Transport,
+        members: &[MemberStatus],
+    ) -> Result<()> {
+        let is_missing =
+            |member: &&MemberStatus| self.nodes.iter().all(|node| node.member != **member);
+        let mut missing = Vec::new();
+        for (member, reason) in members.iter().filter(is_missing).zip(&self.missing) {
+            if member.partitions > 0 || self.can_have_data(transport, member).await? {
+                missing.push(reason.clone());
+            }
+        }
+        self.missing = missing;
+        Ok(())
+    }
+
+    /// Asks every node, because the contact may not know the newest placement.
+    async fn can_have_data(
+        &self,
+        transport: &impl Transport,
+        member: &MemberStatus,
+    ) -> Result<bool> {
+        for node in &self.nodes {
+            let reply = transport.send_request(Destination::Node(&node.member), &Request::Topology);
+            let table = TopologyReply::decode(&reply.await?.body)?.table;
+            let Ok(table) = PlacementTable::decode(&table) else { return Ok(true) };
+            let is_placed = table.nodes().iter().any(|placed| placed.id.to_string() == member.node);
+            if is_placed || node.status.ring.moving_partitions > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(self.nodes.is_empty())
     }
 
     /// Fails if some node knows a member that the contact has not listed.

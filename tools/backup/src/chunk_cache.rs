@@ -2,12 +2,13 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
+use std::io;
 use std::rc::Rc;
 
 use futures_util::future::try_join_all;
 
 use super::catalog::{CHUNK_BYTES, ChunkId};
-use super::{Repository, Result};
+use super::{BackupError, Repository, Result};
 
 /// Chunks that a sequential reader fetches at once, to hide the latency of S3.
 const READAHEAD_CHUNKS: usize = 4;
@@ -24,6 +25,8 @@ pub struct ChunkCache {
     chunks: RefCell<VecDeque<CachedChunk>>,
     /// All chunks that were fetched intact, including evicted ones.
     verified: RefCell<BTreeSet<ChunkId>>,
+    /// Why an engine could not reach the store.
+    access_failure: RefCell<Option<BackupError>>,
 }
 
 impl ChunkCache {
@@ -34,6 +37,7 @@ impl ChunkCache {
             max_chunks,
             chunks: RefCell::default(),
             verified: RefCell::default(),
+            access_failure: RefCell::default(),
         }
     }
 
@@ -50,6 +54,24 @@ impl ChunkCache {
         let is_sequential = index > 0 && self.find_chunk(file[index - 1]).is_some();
         let ids = file[index..].iter().take(if is_sequential { READAHEAD_CHUNKS } else { 1 });
         Ok(try_join_all(ids.map(|id| self.load_chunk(*id))).await?.swap_remove(0))
+    }
+
+    /// An engine repeats a failed read, then reports damage. So a failure to reach the store is
+    /// retained for [`Self::take_access_failure`], and fails all reads until then.
+    pub async fn read_for_engine(&self, file: &[ChunkId], index: usize) -> io::Result<Rc<Vec<u8>>> {
+        if self.access_failure.borrow().is_none() {
+            match self.read_chunk(file, index).await {
+                Err(error) if error.is_access_failure() => {
+                    self.access_failure.replace(Some(error));
+                }
+                read => return read.map_err(io::Error::other),
+            }
+        }
+        Err(io::Error::other("the repository is out of reach"))
+    }
+
+    pub fn take_access_failure(&self) -> Result<()> {
+        self.access_failure.take().map_or(Ok(()), Err)
     }
 
     fn find_chunk(&self, id: ChunkId) -> Option<Rc<Vec<u8>>> {

@@ -10,10 +10,10 @@ use coronet_ring::CoreId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::PutMode;
 
-use super::catalog::{CHUNK_BYTES, Catalog, ChunkId, NodeCopy, StoredFile};
+use super::catalog::{CHUNK_BYTES, Catalog, ChunkId, NodeCopy, StoredCatalog, StoredFile};
 use super::checkpoints::{NodeState, remove_checkpoints, take_checkpoints};
 use super::rate_limit::RateLimit;
-use super::repository::{encode_json, format_catalog_path, format_chunk_path};
+use super::repository::{encode_json, format_chunk_path};
 use super::transport::{Destination, Transport, retry_request};
 use super::{BackupError, Repository, Result};
 
@@ -49,7 +49,9 @@ pub async fn create_backup(
     options: &BackupOptions,
     progress: &BackupProgress,
 ) -> Result<Catalog> {
-    let earlier = repository.read_catalogs().await?;
+    let earlier = repository.read_stored_catalogs().await?;
+    let min_order = earlier.last().map_or(0, |last| last.order().saturating_add(1));
+    let earlier: Vec<_> = earlier.into_iter().map(|stored| stored.catalog).collect();
     check_earlier_backups(transport, &earlier, options).await?;
     let started_micros = transport.wall_micros();
     let prefix = format_checkpoint_prefix(repository);
@@ -83,9 +85,9 @@ pub async fn create_backup(
         read_bytes: progress.read_bytes.get(),
         added_bytes: progress.added_bytes.get(),
     };
-    let path = format_catalog_path(&catalog.name);
-    repository.write_file(&path, encode_json(&catalog), PutMode::Create).await?;
-    Ok(catalog)
+    let stored = StoredCatalog { catalog, order: Some(min_order.max(started_micros)) };
+    repository.write_catalog(&stored).await?;
+    Ok(stored.catalog)
 }
 
 /// Scheduled backups of an empty replacement must not displace those of a lost cluster.
@@ -98,7 +100,8 @@ async fn check_earlier_backups(
         return Err(BackupError::Exists(options.name.clone()));
     }
     let Some(last) = earlier.last().filter(|_| !options.is_new_cluster) else { return Ok(()) };
-    let members = transport.fetch_status(Destination::Contact).await?.members;
+    let fetch = async || transport.fetch_status(Destination::Contact).await;
+    let members = retry_request(transport, fetch).await?.members;
     match last.nodes.iter().any(|copy| members.iter().any(|member| member.node == copy.id)) {
         true => Ok(()),
         false => Err(BackupError::OtherCluster(last.name.clone())),
@@ -107,9 +110,10 @@ async fn check_earlier_backups(
 
 /// Removes the checkpoints for this repository. Returns the nodes that may still have one.
 pub async fn clean_up_nodes(transport: &impl Transport, repository: &Repository) -> Vec<String> {
-    let Ok(status) = transport.fetch_status(Destination::Contact).await else {
+    let Ok(mut status) = transport.fetch_status(Destination::Contact).await else {
         return vec!["each node".to_owned()];
     };
+    status.members.retain(|member| member.reachable || member.partitions > 0);
     remove_checkpoints(transport, &status.members, &format_checkpoint_prefix(repository)).await
 }
 

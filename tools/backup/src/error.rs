@@ -7,12 +7,13 @@ use coronet_net::codec::DecodeError;
 use thiserror::Error;
 
 use super::repository::{FORMAT_VERSION, HEADER_PATH};
+use super::store_failure::{StoreFailure, describe_error, suggest_fix};
 
 pub type Result<T> = std::result::Result<T, BackupError>;
 
 #[derive(Debug, Error)]
 pub enum BackupError {
-    #[error("cannot use the repository: {0}; check its location, free space and credentials")]
+    #[error("cannot use the repository: {}; {}", describe_error(.0), suggest_fix(.0))]
     Store(#[from] object_store::Error),
     #[error("{0} is not a repository: check the location, or create a backup there")]
     NoRepository(String),
@@ -59,13 +60,17 @@ pub enum BackupError {
     Unreadable { name: String, path: String },
     #[error("backup {0} exists: choose another name")]
     Exists(String),
-    #[error("another command is changing the repository: wait, or if it was killed, delete {0}")]
+    #[error(
+        "another command is changing the repository: wait; if it was killed, wait 10 minutes or \
+         delete {0}"
+    )]
     Locked(String),
-    #[error("the lock could not be renewed for 3 minutes: repeat the command, which cleans up")]
+    #[error("the lock could not be renewed for 7 minutes: repeat the command, which cleans up")]
     LockExpired,
     #[error(
         "{reasons}; repeat the backup when all nodes serve, or pass --allow-missing {count} to \
-         give up the writes that no other node has"
+         give up the writes that no other node has; `coronet cluster commit --remove NODE` removes \
+         a node that is gone for good"
     )]
     NodesMissing { count: usize, reasons: String },
     #[error("the checkpoints are inconsistent, because {0}: repeat the backup later")]
@@ -81,6 +86,19 @@ pub enum BackupError {
 impl BackupError {
     /// A file has a valid seal, so it is as its writer left it, but cannot be decoded.
     pub(super) const NEWER_FILE: Self = BackupError::Format(FORMAT_VERSION);
+
+    /// `None` unless a request to the directory or bucket has failed.
+    pub fn store_failure(&self) -> Option<StoreFailure> {
+        match self {
+            BackupError::Store(error) => Some(StoreFailure::of(error)),
+            _ => None,
+        }
+    }
+
+    /// Whether the store is out of reach, which says nothing about the files in it.
+    pub(super) fn is_access_failure(&self) -> bool {
+        matches!(self.store_failure(), Some(StoreFailure::Temporary | StoreFailure::Denied))
+    }
 }
 
 fn describe_format(found: u32) -> String {

@@ -10,7 +10,8 @@
 //! it like a client unless the target already knows it ([`restore`]). So the clusters may differ
 //! in nodes, cores and partitions.
 //!
-//! Both reach the cluster through a [`Transport`], so the simulator runs the same code.
+//! Both reach the cluster through a [`Transport`], so the simulator runs the same code. Requests to
+//! the repository are repeated by a [`RetryPolicy`] while their [`StoreFailure`] is temporary.
 //!
 //! Limits: a reader holds the unflushed WAL of one core of each node, its cache, and a slice of the
 //! change log of the same size as the cache.
@@ -23,6 +24,7 @@ pub mod change_log;
 pub mod checkpoints;
 mod chunk_cache;
 mod cipher;
+mod clutter;
 pub mod create;
 mod error;
 pub mod follow;
@@ -34,6 +36,8 @@ pub mod remove;
 pub mod repository;
 pub mod restore;
 mod restore_key;
+mod store;
+mod store_failure;
 mod stored_env;
 #[cfg(test)]
 mod tests;
@@ -42,6 +46,8 @@ pub mod verify;
 
 pub use error::{BackupError, Result};
 pub use repository::{Location, Repository};
+pub use store::RetryPolicy;
+pub use store_failure::StoreFailure;
 pub use transport::{Destination, Transport};
 
 #[cfg(test)]

@@ -90,7 +90,9 @@ impl BackupReader {
         let slices = log_bytes / self.memory_bytes.max(1) + 1;
         let slice_len = u64::from(self.catalog.partitions).div_ceil(slices) as u16; // at most 2^15
         for start in self.partitions.clone().step_by(slice_len.into()) {
-            self.visit_slice(start..self.partitions.end.min(start + slice_len), &mut visit).await?;
+            let slice = start..self.partitions.end.min(start + slice_len);
+            let visited = self.visit_slice(slice, &mut visit).await;
+            self.cache.take_access_failure().and(visited)?;
         }
         Ok(())
     }
@@ -109,6 +111,7 @@ impl BackupReader {
             let openings =
                 self.catalog.nodes.iter().map(|node| self.open_engine(node, slice.start));
             let engines = try_join_all(openings).await?;
+            self.cache.take_access_failure()?;
             let end = engines.iter().map(|engine| engine.partitions.end).fold(slice.end, u16::min);
             for keyspace in self.catalog.keyspaces.keys() {
                 let logged = logged.entry(keyspace).or_default();
@@ -131,8 +134,10 @@ impl BackupReader {
         let core = map.core_of(PartitionId(partition));
         let files = self.repository.read_engine_files(node.engines[usize::from(core.0)]).await;
         let dir = PathBuf::from(format!("core-{:03}", core.0));
-        let env =
-            StoredEnv::new(&dir, files.map_err(|error| blame_node(node, error))?, &self.cache);
+        let blame = |error: BackupError| {
+            if error.is_access_failure() { error } else { blame_node(node, error) }
+        };
+        let env = StoredEnv::new(&dir, files.map_err(blame)?, &self.cache);
         let reader = CheckpointReader::open(env, &dir).await;
         let reader = reader.map_err(|error| blame_node(node, describe_engine_error(&error)))?;
         Ok(OpenEngine { node, partitions: map.range_of(core), reader })

@@ -3,20 +3,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use coronet_net::codec::is_valid_checkpoint_name;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore, PutMode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, ChunkId, StoredFile};
+use super::catalog::{Catalog, ChunkId, StoredCatalog, StoredFile};
 use super::cipher::Cipher;
+use super::clutter::{has_only_clutter, is_clutter};
+use super::store::{RetryPolicy, Store};
+use super::store_failure::{StoreFailure, mark_in_doubt};
 use super::{BackupError, Result};
 
 pub(super) const FORMAT_VERSION: u32 = 1;
 pub(super) const HEADER_PATH: &str = "repository.json";
 /// The header stores the chunk id of this text, which distinguishes a wrong key from damage.
 const KEY_CHECK: &[u8] = b"key check";
+/// Clocks that are right differ by less than a minute.
+const MAX_CLOCK_SKEW_MICROS: u64 = 60_000_000;
 
 /// The only file without a seal.
 #[derive(Serialize, Deserialize)]
@@ -51,38 +56,67 @@ pub struct Location {
 #[derive(Clone)]
 pub struct Repository {
     id: String,
-    store: Arc<dyn ObjectStore>,
+    store: Arc<Store>,
     cipher: Arc<Cipher>,
 }
 
 impl Repository {
+    /// Leaves retries and timeouts to the store of the location.
     pub async fn open(location: &Location) -> Result<Self> {
-        let bytes = fetch_bytes(&location.store, HEADER_PATH).await?;
+        Self::read_header(location, Store::new(&location.store, None)).await
+    }
+
+    pub async fn open_with(location: &Location, policy: RetryPolicy) -> Result<Self> {
+        Self::read_header(location, Store::new(&location.store, Some(policy))).await
+    }
+
+    async fn read_header(location: &Location, store: Arc<Store>) -> Result<Self> {
+        let bytes = store.read_file(HEADER_PATH).await?;
         let bytes = bytes.ok_or_else(|| BackupError::NoRepository(location.name.clone()))?;
         let header = Header::decode(&bytes, location)?;
         let cipher = Arc::new(Cipher::new(&header.id, location.secret.as_deref())?);
         match header.key_check {
             None if location.secret.is_some() => Err(BackupError::NotEncrypted),
             Some(check) if check != cipher.name_chunk(KEY_CHECK) => Err(BackupError::WrongKey),
-            _ => Ok(Repository { id: header.id, store: Arc::clone(&location.store), cipher }),
+            _ => Ok(Repository { id: header.id, store, cipher }),
         }
     }
 
     /// `random` becomes the id of a new repository.
     pub async fn open_or_create(location: &Location, random: u64) -> Result<Self> {
-        match Self::open(location).await {
+        Self::ensure_header(location, Store::new(&location.store, None), random).await
+    }
+
+    pub async fn open_or_create_with(
+        location: &Location,
+        random: u64,
+        policy: RetryPolicy,
+    ) -> Result<Self> {
+        Self::ensure_header(location, Store::new(&location.store, Some(policy)), random).await
+    }
+
+    async fn ensure_header(location: &Location, store: Arc<Store>, random: u64) -> Result<Self> {
+        match Self::read_header(location, Arc::clone(&store)).await {
             Err(BackupError::NoRepository(_)) => {}
             opened => return opened,
         }
-        if location.store.list(None).try_next().await?.is_some() {
+        if !has_only_clutter(&store).await? {
             return Err(BackupError::NotEmpty(location.name.clone()));
         }
         let id = format!("{random:016x}");
         let cipher = Cipher::new(&id, location.secret.as_deref())?;
         let key_check = location.secret.as_ref().map(|_| cipher.name_chunk(KEY_CHECK));
         let header = encode_json(&Header { format: FORMAT_VERSION, id, key_check });
-        location.store.put_opts(&HEADER_PATH.into(), header.into(), PutMode::Create.into()).await?;
-        Self::open(location).await
+        match store.write_file(HEADER_PATH, header, PutMode::Create).await {
+            // Another command has created the repository meanwhile.
+            Err(object_store::Error::AlreadyExists { .. }) => {}
+            written => written?,
+        }
+        Self::read_header(location, store).await
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
     }
 
     pub fn id(&self) -> &str {
@@ -90,7 +124,7 @@ impl Repository {
     }
 
     pub(super) async fn read_file(&self, path: &str) -> Result<Vec<u8>> {
-        let sealed = fetch_bytes(&self.store, path).await?;
+        let sealed = self.store.read_file(path).await?;
         let sealed = sealed.ok_or_else(|| BackupError::Missing(path.to_owned()))?;
         self.cipher.unseal_file(path, sealed).ok_or_else(|| BackupError::Damaged(path.to_owned()))
     }
@@ -102,21 +136,18 @@ impl Repository {
     /// The file appears atomically and is durable on return.
     pub(super) async fn write_file(&self, path: &str, bytes: Vec<u8>, mode: PutMode) -> Result<()> {
         let sealed = self.cipher.seal_file(path, bytes)?;
-        self.store.put_opts(&path.into(), sealed.into(), mode.into()).await?;
-        Ok(())
+        Ok(self.store.write_file(path, sealed, mode).await?)
     }
 
     /// The files below a directory, sorted by path.
     pub(super) async fn list_files(&self, dir: &str) -> Result<Vec<ObjectMeta>> {
-        let mut files: Vec<_> = self.store.list(Some(&dir.into())).try_collect().await?;
+        let mut files = self.store.list_files(&dir.into(), usize::MAX, Some).await?;
         files.sort_by(|a, b| a.location.cmp(&b.location));
         Ok(files)
     }
 
     pub(super) async fn delete_files(&self, paths: Vec<Path>) -> Result<()> {
-        let mut deletions = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
-        while deletions.try_next().await?.is_some() {}
-        Ok(())
+        Ok(self.store.delete_files(&paths).await?)
     }
 
     pub(super) fn name_chunk(&self, content: &[u8]) -> ChunkId {
@@ -128,12 +159,12 @@ impl Repository {
     }
 
     pub(super) async fn list_chunks(&self) -> Result<BTreeSet<ChunkId>> {
-        let mut files = self.store.list(Some(&"chunks".into()));
-        let mut chunks = BTreeSet::new();
-        while let Some(file) = files.try_next().await? {
-            chunks.extend(ChunkId::try_from(to_file_name(&file)));
-        }
-        Ok(chunks)
+        let select = |file: ObjectMeta| {
+            let id = ChunkId::try_from(to_file_name(&file)).ok()?;
+            (file.location.as_ref() == format_chunk_path(id)).then_some(id)
+        };
+        let chunks = self.store.list_files(&"chunks".into(), usize::MAX, select).await?;
+        Ok(chunks.into_iter().collect())
     }
 
     pub(super) async fn read_engine_files(&self, list: ChunkId) -> Result<Vec<StoredFile>> {
@@ -141,7 +172,24 @@ impl Repository {
     }
 
     pub async fn list_backup_names(&self) -> Result<Vec<String>> {
-        Ok(self.list_files("backups").await?.iter().map(to_file_name).collect())
+        let mut names = Vec::new();
+        for file in self.list_files("backups").await? {
+            if !is_clutter(&file.location) || self.is_catalog(&file).await? {
+                names.push(to_file_name(&file));
+            }
+        }
+        Ok(names)
+    }
+
+    /// A backup may have a name like `Thumbs.db`; only the seal tells it from clutter.
+    async fn is_catalog(&self, file: &ObjectMeta) -> Result<bool> {
+        if !is_valid_checkpoint_name(&to_file_name(file)) {
+            return Ok(false);
+        }
+        match self.read_file(file.location.as_ref()).await {
+            Err(BackupError::Damaged(_) | BackupError::Missing(_)) => Ok(false),
+            read => read.map(|_| true),
+        }
     }
 
     pub async fn read_catalog(&self, name: &str) -> Result<Catalog> {
@@ -151,18 +199,44 @@ impl Repository {
         }
     }
 
-    /// All backups, oldest first.
+    /// All backups, in the order of their creation.
     pub async fn read_catalogs(&self) -> Result<Vec<Catalog>> {
+        Ok(self.read_stored_catalogs().await?.into_iter().map(|stored| stored.catalog).collect())
+    }
+
+    /// A backup whose place in that order is unknown. Only their times order the backups of older
+    /// releases, and this one's is in the future.
+    pub async fn find_misdated_backup(&self, now_micros: u64) -> Result<Option<Catalog>> {
+        let mut catalogs = self.read_stored_catalogs().await?;
+        catalogs.retain(|stored| stored.order.is_none());
+        let limit = now_micros.saturating_add(MAX_CLOCK_SKEW_MICROS);
+        let last = catalogs.pop().map(|stored| stored.catalog);
+        Ok(last.filter(|last| last.started_micros > limit && !catalogs.is_empty()))
+    }
+
+    pub(super) async fn read_stored_catalogs(&self) -> Result<Vec<StoredCatalog>> {
         let mut catalogs = Vec::new();
         for name in self.list_backup_names().await? {
-            match self.read_catalog(&name).await {
+            match self.read_json(&format_catalog_path(&name)).await {
                 // Another command has removed the backup since the listing.
-                Err(BackupError::Unknown(_)) => {}
+                Err(BackupError::Missing(_)) => {}
                 catalog => catalogs.push(catalog?),
             }
         }
-        catalogs.sort_by_key(|catalog| catalog.started_micros);
+        catalogs.sort_by_key(StoredCatalog::order);
         Ok(catalogs)
+    }
+
+    pub(super) async fn write_catalog(&self, stored: &StoredCatalog) -> Result<()> {
+        let path = format_catalog_path(&stored.catalog.name);
+        match self.write_file(&path, encode_json(stored), PutMode::Create).await {
+            Err(BackupError::Store(error))
+                if StoreFailure::of(&error) == StoreFailure::Temporary =>
+            {
+                Err(mark_in_doubt(error).into())
+            }
+            written => written,
+        }
     }
 }
 
@@ -182,11 +256,4 @@ pub(super) fn encode_json(value: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn to_file_name(file: &ObjectMeta) -> String {
     file.location.filename().unwrap_or_default().to_owned()
-}
-
-async fn fetch_bytes(store: &Arc<dyn ObjectStore>, path: &str) -> Result<Option<Vec<u8>>> {
-    match store.get(&path.into()).await {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
-        file => Ok(Some(file?.bytes().await?.into())),
-    }
 }

@@ -43,8 +43,8 @@ impl File for OpenFile {
         let end = self.stored.bytes.min(offset.saturating_add(len as u64));
         let mut buffer = AlignedBuf::with_capacity(end.saturating_sub(offset) as usize);
         while offset < end {
-            let chunk = self.cache.read_chunk(&self.stored.chunks, (offset / CHUNK_BYTES) as usize);
-            let chunk = chunk.await.map_err(io::Error::other)?;
+            let index = (offset / CHUNK_BYTES) as usize;
+            let chunk = self.cache.read_for_engine(&self.stored.chunks, index).await?;
             let start = offset % CHUNK_BYTES;
             let count = (CHUNK_BYTES - start).min(end - offset);
             let bytes = chunk.get(start as usize..(start + count) as usize);

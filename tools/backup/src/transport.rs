@@ -1,5 +1,6 @@
 //! How backups and restores reach a cluster: through the client library, or in the simulator.
 
+use std::error::Error;
 use std::time::Duration;
 
 use coronet_net::client::{ClientError, RawReply};
@@ -31,10 +32,18 @@ pub trait Transport {
     /// Monotonic time since an arbitrary origin.
     fn now(&self) -> Duration;
 
-    /// Microseconds since the Unix epoch.
+    /// Microseconds since the Unix epoch, in cluster time.
     fn wall_micros(&self) -> u64;
 
     async fn sleep(&self, duration: Duration);
+
+    /// A request is repeated for this long after its first failure.
+    fn retry_timeout(&self) -> Duration {
+        RETRY_TIMEOUT
+    }
+
+    /// Receives the error of each attempt that is repeated.
+    fn report_retry(&self, _error: &dyn Error) {}
 
     async fn fetch_status(&self, from: Destination<'_>) -> Result<NodeStatus, ClientError> {
         let reply = self.send_request(from, &Request::Report(ReportKind::Status)).await?;
@@ -54,7 +63,7 @@ pub trait Transport {
     }
 }
 
-/// A request is repeated for 60 s, which outlasts the restart of a node.
+/// Outlasts the restart of a node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -63,14 +72,32 @@ pub async fn retry_request<T>(
     transport: &impl Transport,
     attempt: impl AsyncFn() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    let deadline = transport.now() + RETRY_TIMEOUT;
+    let mut outage = Outage::default();
     loop {
         match attempt().await {
-            Err(error) if is_temporary(&error) && transport.now() < deadline => {
+            Err(error) if is_temporary(&error) && outage.admit_retry(transport, &error) => {
                 transport.sleep(RETRY_BACKOFF).await;
             }
             result => return result,
         }
+    }
+}
+
+/// The failures of one operation.
+#[derive(Default)]
+pub struct Outage {
+    started_at: Option<Duration>,
+}
+
+impl Outage {
+    /// Records a failure. Returns whether there is time for another attempt.
+    pub fn admit_retry(&mut self, transport: &impl Transport, error: &dyn Error) -> bool {
+        let now = transport.now();
+        let has_time = now - *self.started_at.get_or_insert(now) < transport.retry_timeout();
+        if has_time {
+            transport.report_retry(error);
+        }
+        has_time
     }
 }
 

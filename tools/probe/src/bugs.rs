@@ -153,6 +153,8 @@ crate::named_enum! {
         RemovedMemberReturns = "removed-member-returns",
         /// A typed value combines the entries of its actors without waiting for the other copies.
         ActorsCombinedEarly = "actors-combined-early",
+        /// A backup command ends at the first temporary error of its repository.
+        OutageEndsBackup = "outage-ends-backup",
         /// A restore takes the copy of one node instead of merging all.
         RestoreReadsOneCopy = "restore-reads-one-copy",
         /// A restore takes a key that was just deleted for an unknown one.

@@ -45,7 +45,9 @@ pub struct CreateArgs {
 
 pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
     let transport = ClientTransport::connect(addr, Quorum::default()).await?;
+    transport.set_retry_timeout(args.repository.retry_timeout());
     let repository = args.repository.open_or_create().await?;
+    args.repository.create_reserve();
     let time = format_time(transport.wall_micros()).replace(':', "");
     let options = BackupOptions {
         name: args.name.clone().unwrap_or(time),

@@ -27,7 +27,7 @@ pub struct FollowArgs {
 pub async fn run(addr: &str, args: &FollowArgs) -> Result<(), CliError> {
     let follower = Follower {
         client: &connect(addr).await?,
-        repository: &args.repository.open().await?,
+        repository: &args.repository.open_for_service().await?,
         interval: Duration::from_secs(args.interval),
         max_missing_nodes: args.allow_missing,
         notify: &|message| eprintln!("{message}"),

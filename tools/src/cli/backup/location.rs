@@ -4,17 +4,21 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anstream::eprintln;
 use clap::Args;
 use object_store::ObjectStore;
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
-use object_store::prefix::PrefixStore;
 
+use super::bucket::open_bucket;
+use super::report_retry;
+use super::reserve::{create_reserve, release_reserve};
 use crate::common::exit::CliError;
 use coronet_backup::change_log::format_log_dir;
-use coronet_backup::{BackupError, Location, Repository};
+use coronet_backup::{BackupError, Location, Repository, RetryPolicy};
+
+pub const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub struct RepositoryArgs {
@@ -23,32 +27,61 @@ pub struct RepositoryArgs {
     /// Encrypt and decrypt with this file of at least 32 random bytes.
     #[arg(long, value_name = "FILE", env = "CORONET_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
+    /// Repeat a request that fails temporarily for this long, as in 30s or 1h. The default is 5m,
+    /// and no limit for `follow`.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    retry_for: Option<Duration>,
 }
 
 impl RepositoryArgs {
     pub async fn open(&self) -> Result<Repository, CliError> {
-        Ok(Repository::open(&self.resolve_location()?).await?)
+        let policy = build_policy(self.retry_timeout());
+        Ok(Repository::open_with(&self.resolve_location().await?, policy).await?)
+    }
+
+    /// For a command that runs until it is stopped.
+    pub async fn open_for_service(&self) -> Result<Repository, CliError> {
+        let policy = build_policy(self.retry_for.unwrap_or(Duration::MAX));
+        Ok(Repository::open_with(&self.resolve_location().await?, policy).await?)
+    }
+
+    pub fn retry_timeout(&self) -> Duration {
+        self.retry_for.unwrap_or(DEFAULT_RETRY_TIMEOUT)
+    }
+
+    /// `None` for a bucket.
+    fn directory(&self) -> Option<&Path> {
+        (!self.repository.contains("://")).then(|| Path::new(&self.repository))
+    }
+
+    /// Ignores errors: a backup works without the reserve, and reports a full disk itself.
+    pub fn create_reserve(&self) {
+        let _ = self.directory().map(create_reserve);
+    }
+
+    /// Returns whether there was one.
+    pub fn release_reserve(&self) -> bool {
+        self.directory().is_some_and(|root| release_reserve(root).is_ok())
     }
 
     pub async fn open_or_create(&self) -> Result<Repository, CliError> {
-        if !self.repository.contains("://") {
+        if let Some(root) = self.directory() {
             // A repository has all data of the cluster, so other users get no access.
             let mut builder = std::fs::DirBuilder::new();
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-            let created = builder.recursive(true).create(&self.repository);
+            let created = builder.recursive(true).create(root);
             created.map_err(|error| CliError::local(&self.repository, &error))?;
         }
-        Ok(Repository::open_or_create(&self.resolve_location()?, draw_random()?).await?)
+        let location = self.resolve_location().await?;
+        let policy = build_policy(self.retry_timeout());
+        Ok(Repository::open_or_create_with(&location, draw_random()?, policy).await?)
     }
 
     /// Removes what killed commands have left in a directory: the store neither lists nor deletes
     /// files that are partly written. The caller holds the lock. A follower does not, so the logs
     /// of remaining backups stay as they are.
     pub async fn remove_partial_files(&self, repository: &Repository) -> Result<(), BackupError> {
-        if self.repository.contains("://") {
-            return Ok(());
-        }
-        let root = Path::new(&self.repository);
+        let Some(root) = self.directory() else { return Ok(()) };
         let catalogs = repository.read_catalogs().await?;
         let logs: Vec<_> = catalogs.iter().map(|it| root.join(format_log_dir(it))).collect();
         for part in ["chunks", "logs"].map(|part| root.join(part)) {
@@ -61,11 +94,11 @@ impl RepositoryArgs {
         Ok(())
     }
 
-    fn resolve_location(&self) -> Result<Location, CliError> {
+    async fn resolve_location(&self) -> Result<Location, CliError> {
         let name = self.repository.clone();
         let store = match name.split_once("://") {
             None => open_directory(&name)?,
-            Some(("s3", rest)) => open_bucket(rest)?,
+            Some(("s3", rest)) => open_bucket(rest).await?,
             Some((scheme, _)) => {
                 let text = format!("{scheme}:// is not supported: use s3:// or a directory");
                 return Err(CliError::usage(text));
@@ -106,10 +139,11 @@ fn open_directory(path: &str) -> Result<Arc<dyn ObjectStore>, CliError> {
     Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
 }
 
-fn open_bucket(path: &str) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
+fn build_policy(retry_timeout: Duration) -> RetryPolicy {
+    let mut policy = RetryPolicy::new(retry_timeout);
+    policy.report_retry = report_retry;
+    policy.notify = |text| eprintln!("{text}");
+    policy
 }
 
 pub fn draw_random() -> Result<u64, BackupError> {

@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use super::create::warn_of_missing_nodes;
 use super::location::{RepositoryArgs, draw_random};
-use super::run_with_progress;
+use super::{read_own_clock, run_with_progress};
 use crate::cli::checkpoint::parse_name;
 use crate::cli::options::parse_size;
 use crate::cli::{print, print_json};
-use crate::common::exit::CliError;
+use crate::common::exit::{CliError, Exit};
 use crate::common::html::Table;
 use coronet_backup::catalog::{Catalog, format_time};
 use coronet_backup::change_log::ChangeLog;
@@ -22,7 +22,7 @@ use coronet_backup::lock::run_locked;
 use coronet_backup::reader::BackupReader;
 use coronet_backup::remove::{remove_backups, select_old_backups};
 use coronet_backup::verify::verify_backup;
-use coronet_backup::{BackupError, Repository};
+use coronet_backup::{BackupError, Repository, StoreFailure};
 
 #[derive(Debug, Args)]
 pub struct LsArgs {
@@ -36,7 +36,7 @@ pub struct LsArgs {
 #[derive(Debug, Args)]
 pub struct SourceArgs {
     #[command(flatten)]
-    repository: RepositoryArgs,
+    pub(super) repository: RepositoryArgs,
     /// Read this backup; the default is the newest.
     #[arg(value_parser = parse_name)]
     name: Option<String>,
@@ -66,7 +66,10 @@ impl SourceArgs {
         let repository = self.repository.open().await?;
         let mut catalogs = match &self.name {
             Some(name) => vec![repository.read_catalog(name).await?],
-            None => repository.read_catalogs().await?,
+            None => {
+                check_order(&repository).await?;
+                repository.read_catalogs().await?
+            }
         };
         catalogs.retain(|catalog| until.is_none_or(|until| catalog.ended_micros <= until));
         let mut catalog = catalogs.pop().ok_or_else(|| {
@@ -86,6 +89,19 @@ impl SourceArgs {
         warn_of_missing_nodes(&catalog);
         Ok(BackupReader::new(&repository, catalog, self.memory)?)
     }
+}
+
+/// Fails if the newest backup is unknown.
+async fn check_order(repository: &Repository) -> Result<(), CliError> {
+    let Some(backup) = repository.find_misdated_backup(read_own_clock()).await? else {
+        return Ok(());
+    };
+    Err(CliError::usage(format!(
+        "backup {} is dated {}, in the future, so the order of backups is unknown: check this \
+         machine's clock, name a backup, or remove that one",
+        backup.name,
+        format_time(backup.started_micros),
+    )))
 }
 
 #[derive(Serialize)]
@@ -145,7 +161,12 @@ pub async fn run_verify(args: &SourceArgs) -> Result<(), CliError> {
 
 pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
     let repository = args.repository.open().await?;
-    let removal = async {
+    if args.keep.is_some() {
+        check_order(&repository).await?;
+    }
+    let has_started = Cell::new(false);
+    let remove = async || {
+        has_started.set(true);
         let names = match args.keep {
             Some(count) => select_old_backups(&repository.read_catalogs().await?, count.get()),
             None => args.names.clone(),
@@ -154,6 +175,19 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
         args.repository.remove_partial_files(&repository).await?;
         Ok(format!("removed {} backups and {chunks} chunks\n", names.len()))
     };
-    let work = run_with_progress(removal, || "removing unused chunks".to_owned());
-    print(run_locked(&repository, draw_random()?, work).await?.as_bytes())
+    let lock_and_remove = async || {
+        let work = run_with_progress(remove(), || "removing unused chunks".to_owned());
+        run_locked(&repository, draw_random()?, work).await
+    };
+    let mut result = lock_and_remove().await;
+    let failure = result.as_ref().err().and_then(BackupError::store_failure);
+    if failure == Some(StoreFailure::Full) && !has_started.get() {
+        if !args.repository.release_reserve() {
+            let text = "the repository has no space for a lock: free 1 MiB, or raise its quota";
+            return Err(CliError::new(Exit::Data, text));
+        }
+        result = lock_and_remove().await;
+        args.repository.create_reserve();
+    }
+    print(result?.as_bytes())
 }

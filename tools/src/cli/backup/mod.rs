@@ -3,23 +3,28 @@
 //! The logic is in [`coronet_backup`]. Long commands print their progress every 5 s, and release the
 //! lock and the checkpoints after Ctrl-C.
 
+mod bucket;
 mod create;
 mod follow;
 mod location;
 mod manage;
+mod reserve;
 pub mod restore;
 mod transport;
+mod window;
 
-use std::time::{Duration, Instant};
+use std::cell::Cell;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anstream::eprintln;
 use clap::Subcommand;
 
 use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
-use coronet_backup::BackupError;
+use coronet_backup::{BackupError, StoreFailure};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
@@ -71,6 +76,20 @@ async fn run_with_progress<T>(
     }
 }
 
+/// Prints at most one line in 30 s, however many requests fail.
+fn report_retry(error: &str) {
+    thread_local!(static PRINTED_AT: Cell<Option<Instant>> = const { Cell::new(None) });
+    if PRINTED_AT.get().is_none_or(|at| at.elapsed() >= RETRY_REPORT_INTERVAL) {
+        PRINTED_AT.set(Some(Instant::now()));
+        eprintln!("{error}; trying again, see --retry-for");
+    }
+}
+
+/// Microseconds since the Unix epoch, by the clock of this machine.
+fn read_own_clock() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+}
+
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> CliError {
         let exit = match &error {
@@ -88,8 +107,13 @@ impl From<BackupError> for CliError {
             | BackupError::LockExpired
             | BackupError::NodesMissing { .. }
             | BackupError::Unsettled(_) => Exit::Unavailable,
-            BackupError::Store(_)
-            | BackupError::NoRepository(_)
+            BackupError::Store(source) => match StoreFailure::of(source) {
+                StoreFailure::Temporary => Exit::Unavailable,
+                StoreFailure::InDoubt => Exit::InDoubt,
+                StoreFailure::Denied => Exit::Denied,
+                _ => Exit::Data,
+            },
+            BackupError::NoRepository(_)
             | BackupError::Format(_)
             | BackupError::Missing(_)
             | BackupError::Damaged(_)

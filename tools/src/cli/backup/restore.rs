@@ -104,6 +104,7 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     }
     let reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
+    transport.set_retry_timeout(args.source.repository.retry_timeout());
     let replaced = if args.overwrite { ", and later writes are replaced" } else { "" };
     let warning = format!(
         "keys that were deleted after the backup can return{replaced}; a counter that a client, a \

@@ -1,12 +1,16 @@
 //! Backups and restores: test data, and its comparison between two clusters.
 
 mod clusters;
+mod fault_proxy;
 mod point_in_time;
 mod repository;
 mod s3;
+mod s3_server;
+mod surroundings;
 
 use std::collections::BTreeMap;
-use std::process::Child;
+use std::io::Write;
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use coronet_net::client::{Client, ListOptions, blocking};
@@ -119,4 +123,24 @@ fn assert_same_contents(found: &Contents, expected: &Contents) {
 
 fn run_json(addr: &str, line: &str) -> serde_json::Value {
     serde_json::from_str(&run_line(addr, &format!("{line} --json"))).unwrap()
+}
+
+/// Checks the exit code of a command and a part of its message. Returns its standard output.
+#[track_caller]
+fn expect_exit(command: &mut Command, code: i32, message: &str) -> String {
+    let output = command.output().unwrap();
+    let has_message = String::from_utf8_lossy(&output.stderr).contains(message);
+    assert!(output.status.code() == Some(code) && has_message, "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns `is_installed`. Without its tool a test fails in CI, and is skipped elsewhere.
+fn require_tool(is_installed: bool, advice: &str) -> bool {
+    if !is_installed {
+        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{advice}");
+        // The test harness would hide `eprintln!`.
+        let mut stderr = std::io::stderr();
+        writeln!(stderr, "SKIPPED: a test of backups lacks its tool: {advice}").unwrap();
+    }
+    is_installed
 }

@@ -1,78 +1,147 @@
-//! A repository on moto, a local S3 server that `.ci/install-moto` installs.
+//! A repository on S3, through outages, lost replies, slow links and missing rights.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::{Background, assert_same_contents, connect, read_samples, write_samples};
+use coronet_backup::{Location, Repository, RetryPolicy};
+use coronet_probe::{AVAILABLE, Bug, Watch};
+use object_store::prefix::PrefixStore;
+
+use super::fault_proxy::Fault;
+use super::s3_server::Bucket;
+use super::{assert_same_contents, connect, expect_exit, read_samples, write_samples};
 use crate::cluster::wait_until;
-use crate::support::{build_command, find_free_addresses};
-use crate::{split_words, start_node};
+use crate::start_node;
+use crate::support::Background;
 
-const MOTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/moto/bin/moto_server");
-
-/// A moto process with the bucket `backups`; killed on drop.
-struct S3Server {
-    _process: Background,
-    addr: String,
-}
-
-impl S3Server {
-    fn start() -> S3Server {
-        let [addr] = find_free_addresses();
-        let (host, port) = addr.split_once(':').unwrap();
-        let mut command = Command::new(MOTO);
-        command.args(["--host", host, "--port", port]);
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let server = S3Server { _process: Background(child), addr };
-        wait_until("moto listens", || TcpStream::connect(&server.addr).is_ok());
-        let mut stream = TcpStream::connect(&server.addr).unwrap();
-        write!(stream, "PUT /backups HTTP/1.0\r\nHost: {}\r\n\r\n", server.addr).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        assert!(response.contains(" 200 "), "{response}");
-        server
-    }
-
-    fn run_line(&self, addr: &str, line: &str) -> String {
-        let mut command = build_command(addr, &split_words(line));
-        // The user's credentials, endpoints and proxies must not take part.
-        command.env_clear().envs([
-            ("CORONET_ADDR", addr),
-            ("AWS_ENDPOINT_URL", &format!("http://{}", self.addr)),
-            ("AWS_ALLOW_HTTP", "true"),
-            ("AWS_ACCESS_KEY_ID", "test"),
-            ("AWS_SECRET_ACCESS_KEY", "test"),
-        ]);
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-}
+/// Exceeds the 11 attempts that `object_store` makes by default.
+const OUTAGE_REQUESTS: usize = 12;
 
 #[test]
-fn encrypted_backup_on_s3_is_pruned_verified_and_restored() {
-    if !Path::new(MOTO).exists() {
-        let advice = "the test of S3 needs moto: run .ci/install-moto";
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{advice}");
-        // The test harness would hide `eprintln!`.
-        let mut stderr = std::io::stderr();
-        return writeln!(stderr, "SKIPPED: {advice}").unwrap();
-    }
-    let s3 = S3Server::start();
+fn encrypted_backup_is_pruned_verified_and_restored_through_outages() {
+    let Some(s3) = Bucket::open() else { return };
     let (scratch, source) = start_node();
     let key = scratch.path().join("key");
     std::fs::write(&key, [1; 32]).unwrap();
     let repository = format!("s3://backups/some/prefix --key-file {}", key.display());
+    s3.create_folder("some/prefix");
+    s3.create_folder("some/prefix/backups");
     s3.run_line(&source.addr, &format!("backup create {repository} empty"));
     write_samples(&connect(&source.addr));
-    s3.run_line(&source.addr, &format!("backup create {repository} full"));
+    let run_through_outage = |addr: &str, line: String| {
+        s3.proxy.schedule_outage("/chunks/", OUTAGE_REQUESTS);
+        s3.expect_exit(addr, &line, 0, "trying again");
+    };
+    run_through_outage(&source.addr, format!("backup create {repository} full"));
     s3.run_line(&source.addr, &format!("backup rm {repository} empty"));
     let listing = s3.run_line(&source.addr, &format!("backup ls {repository}"));
     assert!(listing.contains("full") && !listing.contains("empty"), "{listing}");
-    s3.run_line(&source.addr, &format!("backup verify {repository}"));
+    run_through_outage(&source.addr, format!("backup verify {repository}"));
     let (_scratch, target) = start_node();
-    s3.run_line(&target.addr, &format!("restore {repository}"));
+    run_through_outage(&target.addr, format!("restore {repository}"));
     assert_same_contents(&read_samples(&target.addr), &read_samples(&source.addr));
+}
+
+#[test]
+fn create_and_follow_go_on_in_an_append_only_bucket_that_loses_replies() {
+    let Some(s3) = Bucket::open() else { return };
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    connect(addr).alter_keyspace("default", &[("feed", "16MiB")]).unwrap();
+    let mut seen = BTreeSet::new();
+    s3.proxy.set_rule(move |request| match (&request[..3], seen.insert(request.to_owned())) {
+        ("GET", is_first) => is_first.then_some(Fault::CutReply),
+        ("PUT", true) => Some(Fault::LoseReply),
+        // The server itself refuses to repeat a conditional PUT.
+        ("PUT", false) if !request.contains("/chunks/") && !request.contains("/locks/") => None,
+        _ => Some(Fault::Refuse(403)),
+    });
+    s3.run_line(addr, "backup create s3://backups/lossy first");
+    s3.run_line(addr, "backup create s3://backups/lossy second");
+    s3.expect_exit(addr, "backup rm s3://backups/lossy first", 7, "their rights");
+    let follow = "backup follow s3://backups/lossy --interval 1";
+    let follower = Background::start(&mut s3.build_command(addr, follow));
+    let write_and_wait = |key: &[u8], count: &str| {
+        connect(addr).put(key, b"value").unwrap();
+        let verify = || s3.run_line(addr, "backup verify s3://backups/lossy");
+        wait_until("the key is logged", || verify().contains(count));
+    };
+    write_and_wait(b"first", " 1 keys");
+    let mut refusals = std::iter::repeat_n(Fault::Refuse(503), OUTAGE_REQUESTS);
+    s3.proxy.set_rule(move |request| request.starts_with("PUT").then(|| refusals.next())?);
+    write_and_wait(b"second", " 2 keys");
+    assert!(follower.read_log().contains("trying again"));
+}
+
+#[test]
+fn exit_code_tells_an_outage_from_what_needs_a_person() {
+    let Some(s3) = Bucket::open() else { return };
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    s3.run_line(addr, "backup create s3://backups/codes first");
+    // The first chunk lists the files; the engine reads the second.
+    for (intact, status, code, message) in [
+        (0, 503, 5, "is back"),
+        (1, 503, 5, "is back"),
+        (1, 403, 7, "rights"),
+        (1, 404, 8, "missing"),
+    ] {
+        let mut chunks = 0;
+        s3.proxy.set_rule(move |request| {
+            chunks += usize::from(request.contains("/chunks/"));
+            (chunks > intact).then_some(Fault::Refuse(status))
+        });
+        s3.expect_exit(addr, "backup verify s3://backups/codes --retry-for 0s", code, message);
+    }
+    for (status, code, message) in [(500, 6, "whether the backup exists"), (507, 8, "free some")] {
+        s3.proxy
+            .set_rule(move |request| request.ends_with("/second").then_some(Fault::Refuse(status)));
+        s3.expect_exit(
+            addr,
+            "backup create s3://backups/codes second --retry-for 0s",
+            code,
+            message,
+        );
+    }
+    let list = || s3.build_command(addr, "backup ls s3://backups/codes");
+    for (name, value, code, message) in [
+        ("AWS_SECRET_ACCESS_KEY", "wrong", 7, "credentials"),
+        ("AWS_ACCESS_KEY_ID", "dummy\r", 2, "AWS_ACCESS_KEY_ID"),
+        ("AWS_ALLOW_HTTP", "false", 2, "AWS_ALLOW_HTTP=true"),
+        ("AWS_ENDPOINT_URL", s3.proxy.url.trim_start_matches("http://"), 2, "use a URL"),
+    ] {
+        expect_exit(list().env(name, value), code, message);
+    }
+    expect_exit(
+        list().env("AWS_PROFILE", "shop").env_remove("AWS_ACCESS_KEY_ID"),
+        2,
+        "no profiles",
+    );
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn can_create_repository(s3: &Bucket, prefix: &str) -> bool {
+    let store = Arc::new(PrefixStore::new(s3.connect(), prefix));
+    let location = Location { name: prefix.into(), store, secret: None };
+    let mut policy = RetryPolicy::new(Duration::from_secs(60));
+    policy.request_timeout = Duration::from_millis(50);
+    Repository::open_or_create_with(&location, 7, policy).await.is_ok()
+}
+
+#[test]
+fn link_that_is_slower_than_the_timeout_gets_more_time() {
+    let Some(s3) = Bucket::open() else { return };
+    s3.proxy.set_rule(|_| Some(Fault::DelayReply(Duration::from_millis(80))));
+    assert!(can_create_repository(&s3, "slow"));
+}
+
+#[test]
+fn outage_finds_the_seeded_bug() {
+    let Some(s3) = Bucket::open() else { return };
+    for bug in [AVAILABLE.then_some(Bug::OutageEndsBackup), None] {
+        let _watch = Watch::start(bug);
+        s3.proxy.schedule_outage("", 3);
+        assert_eq!(can_create_repository(&s3, "seeded"), bug.is_none());
+    }
 }
