@@ -55,12 +55,7 @@ impl FaultProxy {
 }
 
 fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io::Result<()> {
-    let mut reader = BufReader::new(client);
-    let mut head = String::new();
-    while reader.read_line(&mut head)? > 2 {}
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
-    reader.read_exact(&mut body)?;
+    let (head, body) = read_message(client)?;
     let Some((request, _)) = head.split_once(" HTTP/") else { return Ok(()) };
     let fault = rule.lock().unwrap()(request);
     if let Some(Fault::Refuse(status)) = fault {
@@ -69,8 +64,8 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
     let mut server = TcpStream::connect(server)?;
     server.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
     server.write_all(&body)?;
-    let mut reply = Vec::new();
-    server.read_to_end(&mut reply)?;
+    let (head, body) = read_message(&server)?;
+    let mut reply = [head.into_bytes(), body].concat();
     match fault {
         Some(Fault::LoseReply) => reply.clear(),
         Some(Fault::CutReply) => reply.truncate(reply.len().saturating_sub(1)),
@@ -78,4 +73,20 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
         Some(Fault::Refuse(_)) | None => {}
     }
     client.write_all(&reply)
+}
+
+/// Returns head and body. Does not wait for the end of the stream, which SeaweedFS may delay.
+fn read_message(stream: &TcpStream) -> io::Result<(String, Vec<u8>)> {
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
+    while reader.read_line(&mut head)? > 2 {}
+    let headers = head.to_ascii_lowercase();
+    let length = headers.lines().find_map(|line| line.strip_prefix("content-length: "));
+    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+    reader.read_exact(&mut body)?;
+    // Only XML is chunked, which cannot contain the last chunk.
+    if headers.contains("transfer-encoding: chunked") {
+        while !body.ends_with(b"0\r\n\r\n") && reader.read_until(b'\n', &mut body)? > 0 {}
+    }
+    Ok((head, body))
 }

@@ -17,7 +17,7 @@ const WEED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/seaweedfs/bin
 const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "dummy"), ("AWS_SECRET_ACCESS_KEY", "dummy")];
 const OPTIONS: &str = "-logtostderr server -s3 -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 \
-    -master.telemetry=false -master.raftHashicorp -master.volumeSizeLimitMB=64 -volume.max=32 \
+    -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=32 \
     -volume.minFreeSpace=0 -s3.port.iceberg=0 -filer.localSocket=filer.sock -s3.localSocket=s3.sock";
 
 /// A process with the bucket `backups`; killed on drop.
