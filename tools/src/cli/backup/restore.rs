@@ -113,6 +113,7 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     }
     let mut reader = open_selection(args).await?;
     let transport = connect_target(addr, args).await?;
+    transport.set_retry_timeout(args.source.repository.retry_timeout());
     let method = match &args.from_region {
         Some(name) => {
             prepare_fill(FillTarget::find(addr, name).await?, &transport, &mut reader, args).await?
