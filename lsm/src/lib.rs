@@ -52,7 +52,9 @@ mod write;
 pub use block::Codec;
 pub use cache::{BlockCache, CacheStats};
 pub use compaction::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
-pub use engine::{Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace};
+pub use engine::{
+    Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace, remove_spare_segment,
+};
 pub use error::{Error, Result};
 pub use keyspace::{KeyspaceId, KeyspaceOptions};
 pub use leaves::{LeafMask, leaf_of_key};

@@ -36,6 +36,7 @@ pub(crate) use inner::{EngineInner, FloorChange};
 pub(crate) use keyspace_tree::KeyspaceTree;
 pub use keyspaces::Keyspace;
 pub(crate) use memtables::{ImmutableMemtable, MemtableSet, ReplayLimits};
+pub use open::remove_spare_segment;
 pub(crate) use open::{SEQ_GAP, create_dir};
 
 use crate::env::Env;

@@ -8,7 +8,7 @@ use crate::blob::parse_blob_uid;
 use crate::cache::BlockCache;
 use crate::compaction::run_compactions;
 use crate::engine::CompactionFilter;
-use crate::env::{Env, TaskClass};
+use crate::env::{Env, File, OpenMode, TaskClass};
 use crate::flush::run_flushes;
 use crate::legacy::{find_old_segments, load_or_convert};
 use crate::memtable::ChunkPool;
@@ -22,7 +22,7 @@ use crate::version::manifest_state::KeyspaceState;
 use crate::version::quarantine::{self, Quarantine};
 use crate::version::set::{TableResources, open_tables};
 use crate::version::{ManifestStore, PlacedTable, VersionSet, parse_table_id};
-use crate::wal::{Wal, WalContext, replay_wal};
+use crate::wal::{Wal, WalContext, find_spare, replay_wal};
 use crate::write::Record;
 use crate::{Error, KeyspaceId, Options, Result, Seq, TableId};
 use coronet_probe::{Mark, mark};
@@ -58,6 +58,23 @@ pub(crate) async fn open_engine<E: Env>(
     engine.tree(KeyspaceId::DEFAULT)?.compactor.set_filter(filter);
     engine.env.spawn(TaskClass::Background, engine.clone().limit_wal_size());
     Ok(engine)
+}
+
+/// Frees space by deleting one unused WAL segment of the engine in `dir`, which must not be open.
+/// Returns whether it had one.
+pub async fn remove_spare_segment<E: Env>(env: &E, dir: &Path) -> Result<bool> {
+    let loaded = manifest::load_manifest(env, dir).await?;
+    let floor = loaded.state.counters.wal_floor;
+    let Some(spare) = find_spare(env, dir, floor).await? else { return Ok(false) };
+    // A killed process may not have synced the edit that released the segment.
+    let path = manifest::build_manifest_path(dir, loaded.number);
+    let sync = async {
+        env.open(&path, OpenMode::ReadWrite).await?.sync().await?;
+        env.sync_dir(dir).await
+    };
+    sync.await.map_err(|e| Error::io("sync", &path, &e))?;
+    env.remove(&spare).await.map_err(|e| Error::io("remove", &spare, &e))?;
+    Ok(true)
 }
 
 /// Adds a keyspace to the engine and starts its tasks.
@@ -114,14 +131,10 @@ async fn recover_engine<E: Env>(
     let manifest = loop {
         let opened = ManifestStore::open(env, dir, highest, state.clone(), stats.clone()).await;
         match opened {
-            // A spare WAL segment makes room for the manifest, so that a full disk can be read.
-            Err(error) if error.is_disk_full() => {
-                let Some(spare) = replayed.pop_spare() else { return Err(error) };
-                env.remove(&spare).await.map_err(|e| Error::io("remove", &spare, &e))?;
-                highest += 1;
-            }
-            opened => break opened?,
+            Ok(manifest) => break manifest,
+            Err(error) => replayed.make_room(env, error).await?,
         }
+        highest += 1;
     };
     // Delete these files only now: the durable manifest no longer lists them.
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());

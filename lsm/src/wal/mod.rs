@@ -24,7 +24,8 @@
 //!
 //! Invariants: a segment gets a successor only when it is durable as a whole; replay relies on this
 //! to distinguish a torn tail from damage. After a failed write or sync every further write fails
-//! until the engine is reopened: what is on the device is unknown.
+//! until the engine is reopened: what is on the device is unknown. Only a write that lacks space is
+//! repeated.
 
 pub(crate) mod format;
 mod handle;
@@ -38,6 +39,6 @@ mod writer;
 
 pub(crate) use handle::Wal;
 pub(crate) use pin::PinnedSegment;
-pub(crate) use replay::{find_early_end, find_gap, replay_wal};
+pub(crate) use replay::{find_early_end, find_gap, find_spare, replay_wal};
 pub(crate) use segments::{build_segment_path, parse_segment_id};
 pub(crate) use state::WalContext;

@@ -32,9 +32,12 @@ pub struct RecoveredWal<F> {
 }
 
 impl<F> RecoveredWal<F> {
-    /// Closes a spare segment; returns its file to delete.
-    pub fn pop_spare(&mut self) -> Option<PathBuf> {
-        self.spare.pop().map(|segment| segment.path)
+    /// Deletes a spare segment, so that a full disk can be read. Returns `error` if that cannot
+    /// cure it.
+    pub async fn make_room(&mut self, env: &impl Env, error: Error) -> Result<()> {
+        let spare = self.spare.pop_if(|_| error.is_disk_full());
+        let path = spare.map(|segment| segment.path).ok_or(error)?;
+        env.remove(&path).await.map_err(|e| Error::io("remove", &path, &e))
     }
 }
 
@@ -81,7 +84,9 @@ pub(crate) async fn replay_wal<E: Env>(
         let mut reader = SegmentReader::new(&segment, i + 1 == count);
         let end = reader.replay_batches(env, &header, &mut sink).await?;
         if reader.is_last {
-            reader.rewrite_range(env, end.synced_to, end.offset).await?;
+            while let Err(error) = reader.rewrite_range(env, end.synced_to, end.offset).await {
+                replayed.make_room(env, error).await?;
+            }
         }
         // A killed process may have left batches that were written but not synced. Readers see them
         // from here on, and the next segment's header relies on them.
@@ -98,6 +103,19 @@ pub(crate) async fn replay_wal<E: Env>(
         });
     }
     Ok(replayed)
+}
+
+/// A segment that a replay from generation `floor` does not need.
+pub(crate) async fn find_spare<E: Env>(env: &E, dir: &Path, floor: u64) -> Result<Option<PathBuf>> {
+    let found = find_segments(env, dir).await?.into_iter();
+    match found.min_by_key(|(_, header)| header.map(|header| header.generation)) {
+        Some((segment, Some(header))) => Ok((header.generation < floor).then_some(segment.path)),
+        Some((segment, None)) => {
+            check_missing_header(env, &segment, floor, &Counters::default()).await?;
+            Ok(Some(segment.path))
+        }
+        None => Ok(None),
+    }
 }
 
 async fn find_segments<E: Env>(

@@ -47,13 +47,6 @@ impl<F: File> Segment<F> {
         written.map_err(|e| Error::io("write", &self.path, &e))?;
         Ok(buf)
     }
-
-    /// See [`File::write_synced_at`].
-    pub async fn write_synced_at(&self, offset: u64, buf: AlignedBuf) -> Result<AlignedBuf> {
-        let (written, buf) = self.file.write_synced_at(offset, buf).await;
-        written.map_err(|e| Error::io("write and sync", &self.path, &e))?;
-        Ok(buf)
-    }
 }
 
 /// A full segment. It is needed until all of its entries are in SSTables.
@@ -80,16 +73,15 @@ pub struct ActiveSegment<F> {
 }
 
 impl<F: File> ActiveSegment<F> {
-    /// Writes the header of a spare segment.
-    pub async fn activate(segment: Segment<F>, header: SegmentHeader) -> Result<Self> {
-        segment.write_at(0, header.encode()).await?;
-        Ok(ActiveSegment {
+    /// `header` must have been written to the segment.
+    pub fn new(segment: Segment<F>, header: SegmentHeader) -> Self {
+        ActiveSegment {
             segment,
             offset: PAGE_BYTES as u64,
             chain: header.compute_chain_seed(),
             last: header.previous_seq,
             header,
-        })
+        }
     }
 
     pub fn has_room(&self, len: u64) -> bool {

@@ -9,8 +9,8 @@ use super::pin::ActiveExtent;
 use super::segments::{ActiveSegment, Segment};
 use super::state::{CommitGroup, Phase, WalInner};
 use super::syncer::{UnsyncedGroup, WrittenExtent};
-use crate::env::{AlignedBuf, Env, PAGE_BYTES};
-use crate::{Result, Seq};
+use crate::env::{AlignedBuf, Env, File, PAGE_BYTES};
+use crate::{Error, Result, Seq};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use std::rc::Rc;
 use std::time::Duration;
@@ -137,10 +137,7 @@ impl<E: Env> Writer<E> {
         // In a backlog of full groups, one sync for several is faster.
         let has_backlog = !inner.state.borrow().full_groups.is_empty();
         let is_synced = group.is_durable && synced_to == active.offset && !has_backlog;
-        let buf = match is_synced {
-            true => active.segment.write_synced_at(active.offset, buf).await?,
-            false => active.segment.write_at(active.offset, buf).await?,
-        };
+        let buf = write_pages(&inner, &active.segment, active.offset, buf, is_synced).await?;
         active.offset += len;
         active.last = group.last();
         inner.record_write(len, buf, active.offset, active.segment.len - active.offset);
@@ -197,7 +194,8 @@ impl<E: Env> Writer<E> {
         };
         inner.segments_changed.notify();
         mark(Mark::WalSegment);
-        ActiveSegment::activate(spare, header).await
+        write_pages(&inner, &spare, 0, header.encode(), false).await?;
+        Ok(ActiveSegment::new(spare, header))
     }
 
     /// Takes a spare segment of at least `len` bytes; waits until one can be prepared.
@@ -218,25 +216,12 @@ impl<E: Env> Writer<E> {
             match inner.add_spare(oversized).await {
                 Ok(()) => {}
                 Err(error) if inner.is_closing() => return Err(error),
-                Err(error) if error.is_disk_full() => self.free_reserve(pause).await,
+                Err(error) if error.is_disk_full() => free_reserve(inner).await,
                 Err(_) => {
                     inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await
                 }
             }
         }
-    }
-
-    /// Deletes the reserve, to make room for an oversized segment, and waits for `pause` or until
-    /// segments change.
-    async fn free_reserve(&self, pause: Duration) {
-        let inner = &*self.inner;
-        let reserve = inner.release_reserve();
-        let epoch = inner.segments_changed.epoch();
-        for path in reserve {
-            // If the removal fails, the next open deletes the file.
-            let _ = inner.env.remove(&path).await;
-        }
-        inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await;
     }
 
     /// Waits until everything written is synced.
@@ -246,4 +231,44 @@ impl<E: Env> Writer<E> {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the buffer for reuse. A file system that copies on write needs space even to overwrite
+/// a prepared segment, so this waits for space. Repeating is safe: the same bytes go to the same
+/// place, and a synced write covers only its own bytes.
+async fn write_pages<E: Env>(
+    inner: &WalInner<E>,
+    segment: &Segment<E::File>,
+    offset: u64,
+    mut buf: AlignedBuf,
+    is_synced: bool,
+) -> Result<AlignedBuf> {
+    loop {
+        let (written, returned) = match is_synced {
+            true => segment.file.write_synced_at(offset, buf).await,
+            false => segment.file.write_at(offset, buf).await,
+        };
+        let Err(cause) = written else { return Ok(returned) };
+        let op = if is_synced { "write and sync" } else { "write" };
+        let error = Error::io(op, &segment.path, &cause);
+        if !error.is_disk_full() || inner.is_closing() {
+            return Err(error);
+        }
+        Box::pin(free_reserve(inner)).await;
+        inner.check_failure()?;
+        buf = returned;
+    }
+}
+
+/// Deletes the reserve, to make room for an accepted batch, and waits for one probe interval or
+/// until segments change.
+async fn free_reserve<E: Env>(inner: &WalInner<E>) {
+    let reserve = inner.release_reserve();
+    let epoch = inner.segments_changed.epoch();
+    for path in reserve {
+        // If the removal fails, the next open deletes the file.
+        let _ = inner.env.remove(&path).await;
+    }
+    let pause = inner.options.full_probe_interval;
+    inner.segments_changed.wait_changed_within(&inner.env, epoch, pause).await;
 }

@@ -1,16 +1,17 @@
-//! The version of the cluster, and the releases and clocks of its nodes.
+//! The version of the cluster, and the releases, clocks and concerns of its nodes.
 
 use coronet_ring::upgrade::ClusterVersion;
 use serde::Deserialize;
 
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
-use crate::report::{ClockStatus, ReportKind, VersionStatus};
+use crate::report::{ClockStatus, Concern, ReportKind, VersionStatus};
 
 #[derive(Deserialize)]
 struct StatusDocument {
     versions: Option<VersionStatus>,
     clocks: Option<ClockStatus>,
+    concerns: Option<Vec<Concern>>,
 }
 
 impl Client {
@@ -24,6 +25,12 @@ impl Client {
     /// connected to first measures it. `None` if that node runs release 0.1.0.
     pub async fn clocks(&self) -> Result<Option<ClockStatus>, ClientError> {
         Ok(self.fetch_status_document().await?.clocks)
+    }
+
+    /// Reads what needs a person on the node that this client connected to first. `None` if the
+    /// release of that node does not report it.
+    pub async fn concerns(&self) -> Result<Option<Vec<Concern>>, ClientError> {
+        Ok(self.fetch_status_document().await?.concerns)
     }
 
     async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {

@@ -40,6 +40,15 @@ pub enum FrontEndProtocol {
 }
 
 impl FrontEndProtocol {
+    /// The only reply on a connection above the node's limit.
+    pub fn encode_refusal(self, text: &str) -> Vec<u8> {
+        match self {
+            FrontEndProtocol::Http => http::encode_unavailable(text),
+            // Client libraries recognize the words of Redis.
+            FrontEndProtocol::Resp => b"-ERR max number of clients reached\r\n".to_vec(),
+        }
+    }
+
     /// The name of the protocol's port in operator messages.
     pub fn port_name(self) -> &'static str {
         match self {

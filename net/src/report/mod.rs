@@ -6,12 +6,14 @@
 //! protocol: readers ignore unknown fields and take defaults for missing ones.
 
 mod clocks;
+mod concern;
 mod explanation;
 mod settings;
 mod status;
 mod versions;
 
 pub use clocks::{ClockOffset, ClockStatus};
+pub use concern::Concern;
 pub use explanation::{ExplainedReplica, Explanation, Step};
 pub use settings::SettingStatus;
 pub use status::{
@@ -33,7 +35,8 @@ pub enum ReportKind {
     Liveness = 1,
     /// Whether a load balancer should send requests to the node.
     Readiness = 2,
-    /// A [`NodeStatus`], with a [`VersionStatus`] as `versions` and a [`ClockStatus`] as `clocks`.
+    /// A [`NodeStatus`], with a [`VersionStatus`] as `versions`, a [`ClockStatus`] as `clocks` and
+    /// an array of [`Concern`] as `concerns`.
     Status = 3,
     /// The text format of Prometheus.
     Metrics = 4,

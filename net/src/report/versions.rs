@@ -3,7 +3,7 @@
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
-use super::{ClockStatus, NodeStatus};
+use super::{ClockStatus, Concern, NodeStatus};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,6 +34,7 @@ struct StatusDocument<'a> {
     status: &'a NodeStatus,
     versions: &'a VersionStatus,
     clocks: &'a ClockStatus,
+    concerns: &'a [Concern],
 }
 
 impl VersionStatus {
@@ -43,8 +44,18 @@ impl VersionStatus {
 
     /// The status as JSON, with the members `versions` and `clocks`.
     pub fn encode_in(&self, status: &NodeStatus, clocks: &ClockStatus) -> String {
+        self.encode_with_concerns(status, clocks, &[])
+    }
+
+    /// Like [`Self::encode_in`], for a node that may need a person.
+    pub fn encode_with_concerns(
+        &self,
+        status: &NodeStatus,
+        clocks: &ClockStatus,
+        concerns: &[Concern],
+    ) -> String {
         // Strings and numbers can always be encoded.
-        serde_json::to_string(&StatusDocument { status, versions: self, clocks })
+        serde_json::to_string(&StatusDocument { status, versions: self, clocks, concerns })
             .unwrap_or_default()
     }
 }

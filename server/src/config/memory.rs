@@ -18,22 +18,24 @@ fn read_available_memory(proc: &Path, cgroups: &Path) -> u64 {
         parse_mem_total(&read_file(&proc.join("meminfo"))).unwrap_or(FALLBACK_MEMORY_BYTES);
     let memberships = read_file(&proc.join("self/cgroup"));
     let limits =
-        memberships.lines().filter_map(parse_membership).flat_map(|(root, group, file)| {
+        memberships.lines().filter_map(parse_membership).flat_map(|(root, group, files)| {
             let groups = Path::new(group).ancestors();
-            groups.map(move |group| cgroups.join(root).join(group).join(file))
+            let dirs = groups.map(move |group| cgroups.join(root).join(group));
+            dirs.flat_map(move |dir| files.iter().map(move |file| dir.join(file)))
         });
     // A group without a limit has the text `max` (version 2) or a huge number (version 1).
     limits.filter_map(|file| read_file(&file).trim().parse::<u64>().ok()).fold(machine, u64::min)
 }
 
-/// The hierarchy's directory, the group in it and the file with its memory limit, from a line of
+/// The hierarchy's directory, the group in it and the files with its memory limits, from a line of
 /// `/proc/self/cgroup`: `0::/GROUP` (version 2) or `N:memory:/GROUP` (version 1).
-fn parse_membership(line: &str) -> Option<(&'static str, &str, &'static str)> {
+fn parse_membership(line: &str) -> Option<(&'static str, &str, &'static [&'static str])> {
     let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
     if controllers.is_empty() {
-        Some(("", group, "memory.max"))
+        // Above `memory.high` the kernel throttles the process.
+        Some(("", group, &["memory.max", "memory.high"]))
     } else if controllers.split(',').any(|controller| controller == "memory") {
-        Some(("memory", group, "memory.limit_in_bytes"))
+        Some(("memory", group, &["memory.limit_in_bytes"]))
     } else {
         None
     }
@@ -65,6 +67,8 @@ mod tests {
         assert_eq!(read_available_memory(&proc, &cgroups), 16 * GIB);
         fs::write(cgroups.join("a/memory.max"), format!("{}\n", 4 * GIB)).unwrap();
         assert_eq!(read_available_memory(&proc, &cgroups), 4 * GIB);
+        fs::write(cgroups.join("a/b/memory.high"), format!("{GIB}\n")).unwrap();
+        assert_eq!(read_available_memory(&proc, &cgroups), GIB);
     }
 
     /// In a container, the path of the group is that of the host, and only its limit is visible.

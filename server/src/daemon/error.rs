@@ -7,7 +7,7 @@ use crate::data_dir::DataDirError;
 use crate::data_dir::legacy::MigrationError;
 use crate::node::OpenError;
 use crate::rt::RtError;
-use crate::rt::preflight::StartError;
+use crate::rt::preflight::{StartError, is_disk_full};
 use crate::security::users_file::UsersFileError;
 
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +88,9 @@ impl DaemonError {
             | DaemonError::Tls(_)
             | DaemonError::Users(_)
             | DaemonError::NoDataDir => 64,
+            // systemd retries 76, but not 65.
+            DaemonError::DataDir(error) if error.is_disk_full() => 76,
+            DaemonError::ClusterView(error) if is_disk_full(error) => 76,
             DaemonError::DataDir(_)
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)

@@ -159,9 +159,7 @@ fn run_dev(args: &DevArgs) -> Result<(), ExitCause> {
 }
 
 fn create_temporary_dir() -> Result<tempfile::TempDir, DaemonError> {
-    tempfile::Builder::new()
-        .prefix("coronet-dev-")
-        .tempdir()
+    crate::rt::preflight::create_temporary_dir()
         .map_err(|error| DaemonError::TemporaryDir(error.to_string()))
 }
 

@@ -229,7 +229,7 @@ fn read_free_bytes(dir: &Path) -> std::io::Result<u64> {
 /// Otherwise systemd would end a long conversion, which then starts again.
 fn extend_start_timeout() {
     // The report of readiness logs it if systemd cannot be reached.
-    let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(CONVERSION_STEP_MICROS)]);
+    let _ = super::service_manager::notify(NotifyState::ExtendTimeoutUsec(CONVERSION_STEP_MICROS));
 }
 
 fn build_cluster_config(

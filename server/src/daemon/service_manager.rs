@@ -1,5 +1,8 @@
 //! Reports start, progress and stop to systemd. Without `NOTIFY_SOCKET` nothing is sent.
 
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -65,12 +68,22 @@ fn feed_watchdog(manager: &Weak<ServiceManager>, interval: Duration) {
 }
 
 fn send_state(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+    if let Err(error) = notify(state) {
         log_line(format!(
             "coronetd: cannot notify systemd: {error}; it may restart this node; check \
              NOTIFY_SOCKET, and that the unit allows AF_UNIX"
         ));
     }
+}
+
+/// `sd_notify::notify` takes an abstract name, which begins with `@`, for a path.
+pub(super) fn notify(state: NotifyState<'_>) -> io::Result<()> {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address).map(drop)
 }
 
 #[cfg(test)]

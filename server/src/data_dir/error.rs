@@ -1,6 +1,7 @@
 //! Errors of a data directory; each names the path, the cause and the fix.
 
 use std::io;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 
 use coronet_ring::PartitionMapError;
@@ -10,7 +11,7 @@ use super::file_error::{FileError, FileErrorKind};
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DataDirError {
-    #[error("cannot {op} {path}: {message}; check the path, its permissions and the disk", path = path.display())]
+    #[error("cannot {op} {path}: {message}; {fix}", path = path.display(), fix = suggest_fix(*kind))]
     Io { op: &'static str, path: PathBuf, kind: io::ErrorKind, message: String },
     #[error(
         "{path} {kind}; restore it from a backup of this data directory",
@@ -34,6 +35,11 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self, DataDirError::Io { kind: StorageFull | QuotaExceeded, .. })
+            || matches!(self, DataDirError::Engine(error) if error.is_disk_full())
+    }
+
     pub(super) fn identity(path: &Path, error: FileError) -> Self {
         let path = path.to_owned();
         match error.kind {
@@ -51,5 +57,12 @@ impl DataDirError {
             kind: error.kind(),
             message: error.to_string(),
         }
+    }
+}
+
+fn suggest_fix(kind: io::ErrorKind) -> &'static str {
+    match kind {
+        StorageFull | QuotaExceeded => "free space on that disk",
+        _ => "check the path, its permissions and the disk",
     }
 }

@@ -34,8 +34,8 @@ pub use layout::{core_dir, generation_dir};
 
 use std::path::{Path, PathBuf};
 
-use coronet_lsm::Options;
 use coronet_lsm::env::Env;
+use coronet_lsm::{Options, remove_spare_segment};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::{Incarnation, NodeId, PartitionMap};
 
@@ -92,7 +92,7 @@ impl DataDir {
         if !is_new && !was_clean && !seeded(Bug::OldIncarnation) {
             mark(Mark::NewIncarnation);
             identity.incarnation = Incarnation(env.random().max(1));
-            identity.write(env, dir).await?;
+            replace_identity(env, dir, &identity).await?;
         }
         layout::remove_other_generations(env, dir, identity.generation).await?;
         let mut changed_from = None;
@@ -121,7 +121,11 @@ impl DataDir {
 
     /// Call after all engines were closed, and only if no core renewed its incarnation.
     pub async fn record_clean_shutdown<E: Env>(&self, env: &E) -> Result<(), DataDirError> {
-        clean_shutdown::write_record(env, &self.dir, self.identity.incarnation).await
+        match clean_shutdown::write_record(env, &self.dir, self.identity.incarnation).await {
+            // Without the record, the next start only renews the incarnation.
+            Err(error) if error.is_disk_full() => Ok(()),
+            written => written,
+        }
     }
 
     pub fn identity(&self) -> &Identity {
@@ -146,6 +150,25 @@ impl DataDir {
         }
         Ok(())
     }
+}
+
+/// On a full disk, a spare WAL segment of any core makes room.
+async fn replace_identity<E: Env>(
+    env: &E,
+    dir: &Path,
+    identity: &Identity,
+) -> Result<(), DataDirError> {
+    let mut written = identity.write(env, dir).await;
+    for core in 0..identity.cores {
+        let engine_dir = layout::core_dir(dir, identity.generation, core);
+        while written.as_ref().is_err_and(DataDirError::is_disk_full)
+            // An engine reports its errors when it opens.
+            && remove_spare_segment(env, &engine_dir).await.unwrap_or(false)
+        {
+            written = identity.write(env, dir).await;
+        }
+    }
+    written
 }
 
 /// Gives a new directory its identity. If engines exist without one, the identity was lost, and

@@ -204,7 +204,8 @@ impl<E: NodeEnv> Control<E> {
     fn send_due_reports(&self) {
         let state = &mut *self.state.borrow_mut();
         if state.collector.is_due(state.env.now()) {
-            state.collector.send_replies(&state.env, &self.cluster.build_report(), &state.health);
+            let report = self.cluster.build_report(state.health.find_stall(state.env.now()));
+            state.collector.send_replies(&state.env, &report, &state.health);
         }
     }
 
@@ -314,7 +315,11 @@ impl<E: NodeEnv> State<E> {
     }
 
     fn on_pong(&mut self, core: CoreId, condition: CoreCondition) {
+        let was_full = self.health.is_disk_full();
         self.health.set_condition(core, condition);
+        if self.health.is_disk_full() && !was_full {
+            self.env.log("the disk is full; writes are refused and transfers wait; free space");
+        }
         let now = self.env.now();
         let Some(health) = self.cores.get_mut(&core) else { return };
         health.last_pong = now;

@@ -85,6 +85,11 @@ pub trait NodeEnv: Env {
         None
     }
 
+    /// Free space on the disk of `dir`, if the shell measures it.
+    fn free_bytes(&self, _dir: &std::path::Path) -> Option<u64> {
+        None
+    }
+
     /// The release as which the node acts; the simulator also runs earlier ones.
     fn release(&self) -> Release {
         Release::this()

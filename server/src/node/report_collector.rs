@@ -7,7 +7,7 @@ use coronet_net::ErrorCode;
 use coronet_net::report::{ReportKind, SettingStatus};
 use coronet_ring::CoreId;
 
-use super::monitor::{ClusterReport, CoreReport, Health, metrics, status};
+use super::monitor::{ClusterReport, CoreReport, Health, concerns, metrics, status};
 use super::{CoreMessage, NodeEnv, ReplyAddress};
 use crate::config::Config;
 
@@ -87,6 +87,7 @@ impl Collector {
         let mut cores = std::mem::take(&mut self.reports);
         cores.sort_by_key(|report| report.core);
         let status = status::summarize_reports(&cores, cluster, health);
+        let concerns = concerns::list_concerns(&cores, cluster, health, env.certificate_expiry());
         let mut metrics = None;
         for ReportRequest { reply_to, kind } in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
@@ -101,7 +102,9 @@ impl Collector {
                 };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
-                send_text(env, &reply_to, &cluster.versions.encode_in(&status, &cluster.clocks));
+                let json =
+                    cluster.versions.encode_with_concerns(&status, &cluster.clocks, &concerns);
+                send_text(env, &reply_to, &json);
             }
         }
     }

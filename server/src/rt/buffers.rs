@@ -16,11 +16,14 @@ use super::ring::Ring;
 const BUFFER_COUNT: u16 = 256;
 /// Holds several pipelined requests or a piece of a large value.
 const BUFFER_BYTES: usize = 16 * 1024;
+const ENTRIES_BYTES: usize = BUFFER_COUNT as usize * size_of::<BufRingEntry>();
 pub(super) const BUFFER_GROUP: u16 = 1;
 
 pub(super) struct ReceiveBuffers {
-    /// Shared with the kernel, which requires page alignment.
+    /// Shared with the kernel.
     entries: AlignedBuf,
+    /// Points into `entries`, at a boundary of the kernel's pages.
+    first_entry: *mut BufRingEntry,
     data: AlignedBuf,
     tail: u16,
     is_registered: bool,
@@ -29,14 +32,14 @@ pub(super) struct ReceiveBuffers {
 impl ReceiveBuffers {
     #[allow(unsafe_code)]
     pub(super) fn register(ring: &Ring) -> io::Result<Self> {
-        let mut entries = AlignedBuf::zeroed(usize::from(BUFFER_COUNT) * size_of::<BufRingEntry>());
-        let address = entries.as_mut_ptr() as u64;
+        let (entries, first_entry) = allocate_entries(rustix::param::page_size());
+        let address = first_entry as u64;
         // SAFETY: the memory lives until `release` unregisters it; without `release` it leaks.
         ring.with_submitter(|submitter| unsafe {
             submitter.register_buf_ring_with_flags(address, BUFFER_COUNT, BUFFER_GROUP, 0)
         })?;
         let data = AlignedBuf::zeroed(usize::from(BUFFER_COUNT) * BUFFER_BYTES);
-        let mut buffers = Self { entries, data, tail: 0, is_registered: true };
+        let mut buffers = Self { entries, first_entry, data, tail: 0, is_registered: true };
         for id in 0..BUFFER_COUNT {
             buffers.push_buffer(id);
         }
@@ -59,11 +62,10 @@ impl ReceiveBuffers {
         let at = usize::from(self.tail & (BUFFER_COUNT - 1));
         let start = usize::from(id) * BUFFER_BYTES;
         let address = self.data.spare_mut()[start..start + BUFFER_BYTES].as_mut_ptr() as u64;
-        let entry = self.entries.spare_mut().as_mut_ptr().cast::<BufRingEntry>();
         // SAFETY: `at` is below BUFFER_COUNT and the memory holds as many aligned entries. The
         // kernel reads an entry only after the tail has passed it. The setters do not touch the
         // reserved field of the first entry, which is the tail.
-        let entry = unsafe { &mut *entry.add(at) };
+        let entry = unsafe { &mut *self.first_entry.add(at) };
         entry.set_addr(address);
         entry.set_len(BUFFER_BYTES as u32);
         entry.set_bid(id);
@@ -72,7 +74,7 @@ impl ReceiveBuffers {
 
     #[allow(unsafe_code)]
     fn publish_tail(&mut self) {
-        let base = self.entries.as_ptr().cast::<BufRingEntry>();
+        let base = self.first_entry;
         // SAFETY: `base` is the group's first entry; its tail field is an aligned u16 that lives as
         // long as the group and that only this thread writes.
         unsafe {
@@ -95,6 +97,27 @@ impl Drop for ReceiveBuffers {
             // The kernel may still write to this memory: leak it.
             std::mem::forget(std::mem::take(&mut self.entries));
             std::mem::forget(std::mem::take(&mut self.data));
+        }
+    }
+}
+
+/// An `AlignedBuf` is aligned to 4 KiB, but the pages of the kernel may have 16 or 64 KiB.
+fn allocate_entries(page_bytes: usize) -> (AlignedBuf, *mut BufRingEntry) {
+    let mut memory = AlignedBuf::zeroed(ENTRIES_BYTES + page_bytes);
+    let first = memory.as_mut_ptr().map_addr(|start| start.next_multiple_of(page_bytes));
+    (memory, first.cast())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_begin_at_a_page_of_any_size() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            let (memory, first) = allocate_entries(page_bytes);
+            assert_eq!(first.addr() % page_bytes, 0);
+            assert!(first.addr() + ENTRIES_BYTES <= memory.as_ptr_range().end.addr());
         }
     }
 }

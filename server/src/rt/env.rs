@@ -243,6 +243,11 @@ impl NodeEnv for RtEnv {
         Some(self.core.tls.get()?.certificate_expiry())
     }
 
+    fn free_bytes(&self, dir: &Path) -> Option<u64> {
+        // A local file system answers from memory.
+        super::preflight::read_free_bytes(dir).ok()
+    }
+
     fn cpu_micros(&self) -> Option<u64> {
         // The kernel serves this file from memory, so the read does not block the executor.
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;

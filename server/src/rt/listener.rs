@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use io_uring::{opcode, types};
 
 use super::core::{Core, Envelope};
+use super::refusals::Refusals;
 use super::ring::{Completion, OpKind, encode_tag};
 use super::serve::NetStats;
 use crate::node::ConnKind;
@@ -38,6 +39,7 @@ pub(super) struct Listener {
     next_core: usize,
     data_cores: usize,
     limit: usize,
+    refusals: Refusals,
     kind: ConnKind,
     /// Identifies the listener in the tags of its operations. Unique per core.
     pub(super) index: u64,
@@ -72,6 +74,7 @@ impl Listener {
             next_core: 0,
             data_cores,
             limit,
+            refusals: Refusals::new(kind, limit),
             index: 0,
             kind,
         }
@@ -93,6 +96,7 @@ impl Listener {
     }
 
     pub(super) fn tick(&mut self, core: &Core) {
+        self.refusals.tick(core.now());
         if self.phase == Phase::BackingOff {
             self.phase = Phase::Accepting;
         }
@@ -147,7 +151,10 @@ impl Listener {
             || core.process.connections.load(Ordering::Relaxed) >= self.limit
         {
             stats.refused += 1;
-            return None; // dropping closes
+            if self.phase != Phase::Closing {
+                self.refusals.push(socket.into(), core.now());
+            }
+            return None;
         }
         core.process.connections.fetch_add(1, Ordering::Relaxed);
         stats.accepted += 1;

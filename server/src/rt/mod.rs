@@ -53,6 +53,7 @@ mod log;
 mod log_file;
 mod op;
 mod park_timer;
+mod refusals;
 mod ring;
 mod serve;
 mod socket;

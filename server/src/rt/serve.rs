@@ -104,7 +104,7 @@ pub struct ServeOptions {
     pub peer_listener: Option<TcpListener>,
     /// Clients are distributed over cores 0 to `data_cores - 1`.
     pub data_cores: u16,
-    /// Limit of open connections of all cores. Further clients are disconnected and counted.
+    /// Limit of open connections of all cores. Further clients are refused and counted.
     pub connection_limit: usize,
     /// Longest wait for requests in flight when the node stops.
     pub drain_timeout: Duration,

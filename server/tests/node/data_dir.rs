@@ -6,8 +6,9 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_lsm::{Engine, Error, Options, SyncMode, WriteBatch};
 use coronet_ring::PartitionMap;
+use coronet_server::daemon::DaemonError;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions};
-use coronet_sim::{Sim, SimEnv, for_each_seed};
+use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
 
 const DIR: &str = "/data";
 const PARTITIONS: u32 = 16;
@@ -268,4 +269,65 @@ fn damaged_or_foreign_clean_shutdown_is_invalid() {
     let again = dir.open(1);
     assert_eq!(crashed.identity(), first.identity());
     assert_ne!(again.identity().incarnation, renewed.identity().incarnation);
+}
+
+fn limit_disk(env: &SimEnv, capacity: Option<u64>) {
+    env.disk().set_faults(Faults { capacity, ..Faults::none() });
+}
+
+#[test]
+fn node_stops_and_starts_on_a_disk_without_a_free_block() {
+    for is_copy_on_write in [false, true] {
+        let sim = Sim::new(5);
+        let env = sim.node_env("a");
+        if is_copy_on_write {
+            env.disk().enable_copy_on_write();
+        }
+        sim.block_on(async {
+            let before = open_data_dir(&env, 2).await.unwrap();
+            write_keys(&env, &before, 0, KEYS).await;
+            limit_disk(&env, Some(env.disk().used()));
+            before.record_clean_shutdown(&env).await.unwrap();
+            let after = open_data_dir(&env, 2).await.unwrap();
+            assert_ne!(after.identity().incarnation, before.identity().incarnation);
+            limit_disk(&env, Some(env.disk().used()));
+            check_keys(&env, &after, KEYS).await;
+
+            // Another writer takes all that is freed: only spare segments may go.
+            limit_disk(&env, Some(0));
+            let error = open_data_dir(&env, 2).await.unwrap_err();
+            assert_eq!(DaemonError::from(error).exit_code(), 76);
+            limit_disk(&env, None);
+            check_keys(&env, &open_data_dir(&env, 2).await.unwrap(), KEYS).await;
+        });
+    }
+}
+
+#[test]
+fn wal_outlasts_a_full_disk_that_copies_on_write() {
+    let sim = Sim::new(6);
+    let env = sim.node_env("a");
+    env.disk().enable_copy_on_write();
+    let open = |env: &SimEnv| {
+        let options = Options { reserve_segments: 1, ..Options::tiny() };
+        sim.block_on(Engine::open(env.clone(), Path::new(DIR), options)).unwrap()
+    };
+    let engine = open(&env);
+    // The first write meets the full disk with the header of a segment, the second with its batch.
+    for key in [b"a", b"b"] {
+        sim.run_for(Duration::from_secs(30));
+        limit_disk(&env, Some(0));
+        let mut batch = WriteBatch::new();
+        batch.put(key, b"v");
+        let commit = engine.write(&batch, SyncMode::Durable).unwrap();
+        sim.run_for(Duration::from_secs(30));
+        assert!(engine.check_writable().unwrap_err().is_disk_full());
+        limit_disk(&env, None);
+        sim.block_on(commit).unwrap();
+    }
+    drop(engine);
+    let engine = open(&sim.crash(&env));
+    for key in [b"a", b"b"] {
+        assert_eq!(sim.block_on(engine.get(key)).unwrap(), Some(b"v".to_vec()));
+    }
 }

@@ -1,10 +1,11 @@
-//! `coronetd` refuses to start on an old kernel, without `io_uring`, or with too few file
-//! descriptors.
+//! The machines on which `coronetd` starts, and what it says on the others.
 
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
+
+use crate::support::{Node, create_dir, reserve_port, run_to_end};
 
 /// Starts `coronetd` with `sh -c SCRIPT`, which must end with `exec "$@"`.
 fn wrap_in_shell(script: &str, args: &[&str]) -> Command {
@@ -105,4 +106,74 @@ fn dev_cluster_that_cannot_start_reports_the_cause() {
     let nodes = [&build_dev_args(dir.path())[..], &["--nodes", "9"]].concat();
     let output = wrap_in_shell("ulimit -n 8; exec \"$@\"", &nodes).output().unwrap();
     assert_refusal(&output, 69, &["cannot start node 1", "open files"]);
+}
+
+/// Runs `setup`, then `coronetd`, under `unshare` with these flags. `None` if this machine forbids
+/// the setup.
+fn wrap_in_namespace(flags: &str, setup: &str) -> Option<Command> {
+    let script = format!("exec unshare {flags} sh -c '{setup} && exec \"$@\"' sh \"$@\"");
+    let trial = wrap_in_shell(&script, &["--version"]).output().unwrap();
+    if !trial.status.success() {
+        eprintln!("SKIPPED: {trial:?}");
+    }
+    trial.status.success().then(|| wrap_in_shell(&script, &[]))
+}
+
+#[test]
+fn kernel_of_rhel_9_is_judged_by_its_io_uring() {
+    let release = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&release, "5.14.0-503.11.1.el9_5.x86_64\n").unwrap();
+    let setup = format!("mount --bind {:?} /proc/sys/kernel/osrelease", release.path());
+    let Some(mut command) = wrap_in_namespace("-rm", &setup) else { return };
+    Node::start_with(&mut command, reserve_port(), &[]).stop();
+}
+
+#[test]
+fn dev_avoids_a_temporary_directory_without_direct_io() {
+    let dir = create_dir();
+    let setup = format!("mount -t ramfs none {:?}", dir.path());
+    let Some(mut command) = wrap_in_namespace("-rm", &setup) else { return };
+    let node = Node::start_with(command.env("TMPDIR", dir.path()), reserve_port(), &[]);
+    assert!(node.usage_hint[0].contains("/var/tmp/"), "{:?}", node.usage_hint);
+    node.stop();
+}
+
+#[test]
+fn locked_memory_is_raised_and_not_required_per_core() {
+    let dir = create_dir();
+    let cores = coronet_server::rt::executor::available_cpus().len().min(2).to_string();
+    // The file fails the check after that of the limit. A real start would depend on what other
+    // processes of this user have locked.
+    let file = dir.path().join("file");
+    std::fs::write(&file, "").unwrap();
+    let mut command =
+        wrap_in_shell("ulimit -l 768; ulimit -Sl 64; exec \"$@\"", &build_dev_args(&file));
+    let output = run_to_end(command.args(["--cores", &cores]));
+    assert!(matches!(output.status.code(), Some(71 | 74)), "{output:?}");
+}
+
+/// In a user namespace without a mapping, even root is bound by permissions.
+#[test]
+fn file_without_permission_is_named() {
+    let dir = create_dir();
+    let engine = dir.path().join("gen-000001/core-000");
+    let setup = format!("mkdir -p {engine:?} && cd {engine:?} && touch 1.wal && chmod 400 1.wal");
+    let Some(mut command) = wrap_in_namespace("-U", &setup) else { return };
+    let output = run_to_end(command.args(build_dev_args(dir.path())));
+    assert_refusal(&output, 74, &["core-000/1.wal", "chown -R"]);
+}
+
+/// Needs root, `mkfs.xfs` and a kernel that mounts sectors larger than its pages.
+#[test]
+fn disk_with_sectors_of_16_kib_is_refused() {
+    let dir = create_dir();
+    let setup = format!(
+        "cd {:?} && rm -f image && truncate -s 512M image && mkdir -p disk && \
+         mkfs.xfs -q -b size=16k -s size=16k image && loop=$(losetup -f --show -b 16384 image) && \
+         {{ mount $loop disk; losetup -d $loop; mountpoint -q disk; }}",
+        dir.path()
+    );
+    let Some(mut command) = wrap_in_namespace("-m", &setup) else { return };
+    let output = run_to_end(command.args(build_dev_args(&dir.path().join("disk"))));
+    assert_refusal(&output, 75, &["sectors"]);
 }

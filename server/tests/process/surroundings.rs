@@ -2,13 +2,15 @@
 //! that is killed, variables of other programs.
 
 use std::io::{PipeReader, Read, Write};
-use std::net::TcpListener;
-use std::os::unix::net::UnixDatagram;
+use std::net::{TcpListener, TcpStream};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::blocking::Client;
+use coronet_server::daemon::DevCommand;
 
 use crate::support::{
     Node, PROCESS_TIMEOUT, build_command, create_dir, list_children, reserve_cluster_ports,
@@ -121,6 +123,20 @@ fn systemd_is_notified_of_start_progress_and_stop() {
     assert!(node.wait().success());
 }
 
+#[test]
+fn systemd_is_notified_on_an_abstract_socket() {
+    let name = format!("coronet-test-{}", std::process::id());
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    socket.set_read_timeout(Some(PROCESS_TIMEOUT)).unwrap();
+    let node = Node::start_with(
+        build_command().env("NOTIFY_SOCKET", format!("@{name}")),
+        reserve_port(),
+        &[],
+    );
+    assert_eq!(receive_state(&socket), "READY=1");
+    node.stop();
+}
+
 fn receive_state(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 64];
     loop {
@@ -202,4 +218,39 @@ fn incomplete_dev_cluster_exits_with_the_code_of_the_failed_node() {
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(78), "{log}");
     assert!(log.contains("node 2 failed"), "{log}");
+}
+
+#[test]
+fn dev_cluster_whose_killed_node_serves_again_exits_with_0() {
+    let port = reserve_cluster_ports();
+    let cluster = Node::start_on(port, &["--nodes", "2"]);
+    let nodes = list_children(cluster.child.id());
+    assert!(Command::new("kill").args(["-KILL", &nodes[0]]).status().unwrap().success());
+    let started = Instant::now();
+    while !(1..=2).any(|node| DevCommand::Start { node }.send(port).is_ok()) {
+        assert!(started.elapsed() < PROCESS_TIMEOUT, "the node does not start again");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    cluster.stop();
+}
+
+#[test]
+fn client_above_the_connection_limit_is_told_in_its_protocol() {
+    let (port, resp) = (reserve_port(), reserve_port());
+    let mut command = build_command();
+    command.env("CORONET_LIMITS_CONNECTIONS", "1");
+    let node = Node::start_with(&mut command, port, &["--resp", &resp.to_string()]);
+    let _admitted = node.connect_client();
+    let error = Client::connect(node.addr.to_string()).err().unwrap();
+    assert!(error.is_retryable() && error.to_string().contains("limits.connections"), "{error}");
+    for (port, request, expected) in [
+        (port + 2, "GET /kv/a HTTP/1.1\r\n\r\n", "HTTP/1.1 503"),
+        (resp, "PING\r\n", "-ERR max number of clients reached"),
+    ] {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        let reply = std::io::read_to_string(stream).unwrap();
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+    node.stop();
 }

@@ -78,6 +78,8 @@ crate::named_enum! {
         ClockSpikeTrusted = "clock-spike-trusted",
         /// A node uses its own clock, although the majority disagrees.
         OwnClockTrusted = "own-clock-trusted",
+        /// The status of a node omits that its disk is full.
+        FullDiskUnreported = "full-disk-unreported",
         /// A key refuses writes once it has 256 actors.
         KeyWearsOut = "key-wears-out",
         /// Values do not expire.

@@ -3,7 +3,7 @@
 use coronet_net::client::Topology;
 use coronet_net::report::ClockStatus;
 
-/// A wrong clock that a majority outvotes does no harm, and must not hold up a rolling restart.
+/// A wrong clock that a majority outvotes does not affect the cluster time.
 pub(super) fn is_time_disputed(clocks: &ClockStatus) -> bool {
     let wrong = clocks.nodes.iter().filter(|clock| clock.wrong).count();
     wrong > 0 && 2 * wrong >= clocks.nodes.len()

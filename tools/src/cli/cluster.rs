@@ -10,6 +10,7 @@ use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
 
 use super::clocks::{format_clocks, is_time_disputed};
+use super::concerns::Concerns;
 use super::health::Health;
 use super::key::parse_key;
 use super::options::{RingArgs, StatusArgs};
@@ -38,6 +39,7 @@ struct StatusJson {
     regions: Option<RegionStatus>,
     cluster_version: Option<u8>,
     clocks: Option<ClockStatus>,
+    concerns: Concerns,
     nodes: Vec<MemberJson>,
 }
 
@@ -91,7 +93,17 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     let regions = RegionStatus::fetch(client).await;
     let releases = Releases::fetch(client, &topology).await;
     let clocks = client.clocks().await.ok().flatten();
-    let is_sound = replica_status.is_complete() && !clocks.as_ref().is_some_and(is_time_disputed);
+    let mut concerns = Concerns::fetch(client, &topology).await;
+    if clocks.as_ref().is_some_and(is_time_disputed) {
+        concerns.push("clock", "half of the clocks or more are wrong; check NTP on all nodes");
+    }
+    if regions.as_ref().is_some_and(RegionStatus::is_relay_missing) {
+        concerns.push("no_relay", "no relay is active; run `coronet region relay`");
+    }
+    let is_sound = match legacy::switch::is_on() {
+        true => topology.nodes.iter().all(|node| node.alive),
+        false => concerns.is_empty(),
+    };
     if args.json {
         let json = StatusJson {
             epoch: topology.epoch().0,
@@ -103,6 +115,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             regions,
             cluster_version: releases.cluster_version(),
             clocks,
+            concerns,
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
         print_json(&legacy::json::extend(legacy::json::STATUS, json))?;
@@ -114,11 +127,10 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         text.extend(clocks.map(|clocks| format_clocks(&clocks, &topology)));
         text.push_str(&releases.format_text(&topology));
         text.extend(regions.as_ref().map(RegionStatus::format_text));
-        print((text + &format_replica_shortfall(&topology, configured)).as_bytes())?;
+        text.push_str(&format_replica_shortfall(&topology, configured));
+        print((text + &concerns.format_text()).as_bytes())?;
     }
-    let all_alive = topology.nodes.iter().all(|node| node.alive);
-    let is_sound = (is_sound && topology.missing.is_empty()) || legacy::switch::is_on();
-    Ok(if all_alive && is_sound { Exit::Ok } else { Exit::Unavailable })
+    Ok(if is_sound { Exit::Ok } else { Exit::Unavailable })
 }
 
 /// `cluster.replicas` of the node; the effective number if its statistics lack it.

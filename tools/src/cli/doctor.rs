@@ -12,7 +12,7 @@ use coronet_net::{Op, ParseOutcome, ReplyFrame, RequestHeader};
 use coronet_server::config::{Config, DataCores};
 use coronet_server::daemon::{derive_requirements, fit_config, read_environment};
 use coronet_server::rt::executor::available_cpus;
-use coronet_server::rt::preflight::{Finding, StartError, check_all};
+use coronet_server::rt::preflight::{Finding, StartError, check_all, create_temporary_dir};
 
 use super::options::DoctorArgs;
 use crate::common::exit::{CliError, Exit};
@@ -24,7 +24,7 @@ const MAX_REPLY_BYTES: u32 = 4096;
 /// Returns the exit code of the first failed check, as `coronetd` would (70 to 79).
 pub fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     // The default is on the file system that `coronetd dev` would use.
-    let temporary = tempfile::tempdir()
+    let temporary = create_temporary_dir()
         .map_err(|e| CliError::local("cannot create a temporary directory", &e))?;
     let mut config = build_config(args)?;
     let advice = fit_config(&mut config).map_err(CliError::usage)?;

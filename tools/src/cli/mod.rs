@@ -12,6 +12,7 @@ pub mod client;
 mod clocks;
 pub mod cluster;
 mod cluster_change;
+mod concerns;
 mod config;
 mod confirm;
 mod debug;

@@ -88,7 +88,7 @@ pub enum Command {
     Watch(WatchArgs),
     /// Run commands at a prompt, with history and completion, or from standard input.
     Shell,
-    /// Show the nodes of the cluster. Exits with code 5 if one is down.
+    /// Show the nodes of the cluster. Exits with code 5 if anything needs a person.
     Status(StatusArgs),
     /// Show how partitions are placed on nodes. Exits with code 8 if replicas share a rack although
     /// there are enough racks.

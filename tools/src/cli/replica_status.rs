@@ -22,6 +22,8 @@ pub(super) struct ReplicaStatus {
     incomplete_partitions: BTreeMap<String, u64>,
     /// The nodes whose control cores limit their throughput, by address.
     control_limited: BTreeMap<String, CoreLoad>,
+    #[serde(skip)]
+    is_node_down: bool,
 }
 
 #[derive(Serialize)]
@@ -37,6 +39,7 @@ impl ReplicaStatus {
         let mut equal_at = u64::MAX;
         for node in &topology.nodes {
             if !node.alive {
+                status.is_node_down = true;
                 equal_at = 0;
                 continue;
             }
@@ -67,18 +70,15 @@ impl ReplicaStatus {
         }
     }
 
-    pub(super) fn is_complete(&self) -> bool {
-        self.incomplete_partitions.is_empty()
-    }
-
     pub(super) fn format_text(&self) -> String {
         let mut text = match self.seconds_since_equal {
             Some(seconds) => format!("replicas: all equal as of {seconds} s ago\n"),
-            None => {
-                "replicas: not known to be equal, because a node is down or has not compared all \
-                     partitions since its start; coronet repair compares them now\n"
-                    .to_owned()
+            None if self.is_node_down => {
+                "replicas: not known to be equal, because a node is down\n".to_owned()
             }
+            None => "replicas: not all compared yet since the nodes started; coronet repair \
+                     compares them now\n"
+                .to_owned(),
         };
         if let Some(seconds) = self.stable_point_age_seconds {
             text.push_str(&format!(
@@ -118,6 +118,6 @@ mod tests {
         }
         let text = status.format_text();
         assert!(text.contains("LIMITED b:1: a control core is 97 % busy, the data cores 41 %"));
-        assert!(!text.contains("a:1") && status.is_complete(), "{text}");
+        assert!(!text.contains("a:1") && status.incomplete_partitions.is_empty(), "{text}");
     }
 }

@@ -138,6 +138,7 @@ fn event_stream_resumes_until_its_changes_exceed_the_size_of_the_feed() {
         id = open_stream(&http, "").find(|line| line.starts_with("id: "));
         id.is_some()
     });
+    assert!(open_stream(&http, "").any(|line| line == "X-Accel-Buffering: no"));
     let resume = format!("Last-Event-{}\r\n", id.unwrap());
     let time = client.put(b"a", b"1\n").unwrap().hlc.micros();
     let mut changes = open_stream(&http, &resume).filter(|line| line.contains("\"key\""));

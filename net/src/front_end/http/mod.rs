@@ -32,6 +32,7 @@ use login::{Admission, HttpLogin};
 use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
+pub(super) use response::encode_unavailable;
 use response::{KeysJson, ResponseOptions, write_refusal, write_response};
 use watch::EventStream;
 

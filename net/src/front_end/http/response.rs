@@ -108,6 +108,16 @@ pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: Respo
     response.finish(|body| write_error_body(body, &refusal.text));
 }
 
+/// A 503 that ends the connection.
+pub(in crate::front_end) fn encode_unavailable(text: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    let options = ResponseOptions { connection: Some("close"), ..ResponseOptions::default() };
+    let mut response = ResponseWriter::start(&mut out, 503, JSON_CONTENT_TYPE, options);
+    response.start_header("Retry-After").push(b'1');
+    response.finish(|body| write_error_body(body, text));
+    out
+}
+
 /// Writes the response to a GET, PUT, PATCH or DELETE, or to any request that has failed.
 pub(super) fn write_response(
     out: &mut Vec<u8>,

@@ -20,8 +20,9 @@ use crate::codec::{ChangeFormat, ChangedKey, ErrorReply, Request, WatchBody, Wat
 use crate::front_end::text::{decode_opaque, write_opaque};
 use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
 
+/// Without `X-Accel-Buffering`, nginx holds events back until its buffer is full.
 const STREAM_HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
-    Cache-Control: no-store\r\nConnection: close\r\n\r\n";
+    Cache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n\r\n";
 /// Longest gap between two events while a node is unresponsive.
 const PAGE_TIMEOUT_MICROS: u32 = 2_000_000;
 

@@ -61,7 +61,8 @@ struct DevCluster<'a> {
     /// Nodes that the announcement of the cluster waits for.
     starting: BTreeSet<u16>,
     is_stopping: bool,
-    first_failure: Option<DaemonError>,
+    /// Oldest first; the failure of a node is removed when it serves again.
+    failures: Vec<DaemonError>,
 }
 
 /// Runs the nodes until all have ended. Each has a data directory under `dir`.
@@ -91,10 +92,10 @@ pub(super) fn run_cluster(args: &DevArgs, dir: &Path) -> Result<(), DaemonError>
         running: BTreeMap::new(),
         starting: (0..node_count).collect(),
         is_stopping: false,
-        first_failure: None,
+        failures: Vec::new(),
     };
     if let Err(error) = (0..node_count).try_for_each(|index| cluster.start_node(index)) {
-        cluster.first_failure = Some(error);
+        cluster.failures.push(error);
         cluster.stop_nodes();
     }
     while !cluster.running.is_empty()
@@ -102,7 +103,7 @@ pub(super) fn run_cluster(args: &DevArgs, dir: &Path) -> Result<(), DaemonError>
     {
         cluster.handle_event(event);
     }
-    cluster.first_failure.map_or(Ok(()), Err)
+    cluster.failures.into_iter().next().map_or(Ok(()), Err)
 }
 
 impl DevCluster<'_> {
@@ -193,6 +194,10 @@ impl DevCluster<'_> {
         if line.contains(" ready: ")
             && let Some(caller) = node.caller.take()
         {
+            let number = usize::from(index) + 1;
+            self.failures.retain(
+                |error| !matches!(error, DaemonError::NodeFailed { node, .. } if *node == number),
+            );
             send_reply(caller, Ok(format_loopback(compute_client_port(self.args, index))));
         }
         let has_left = line.contains(&DaemonError::Removed.to_string());
@@ -219,7 +224,7 @@ impl DevCluster<'_> {
                 "node {node} exited: {status}; it stays down; its last lines above \
                  give the cause"
             ));
-            self.first_failure.get_or_insert(DaemonError::NodeFailed { node, code });
+            self.failures.push(DaemonError::NodeFailed { node, code });
         }
         if let Some(caller) = ended.caller {
             let result = match ended.is_end_expected && code.is_none() {

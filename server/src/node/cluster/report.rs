@@ -1,14 +1,16 @@
 //! The view of the cluster, for health checks, status and metrics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use coronet_net::codec::{TopologyNode, TopologyReply};
-use coronet_net::report::{MemberStatus, RingStatus};
+use coronet_net::report::{Concern, MemberStatus, RingStatus};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
 use super::Cluster;
+use super::membership::Members;
 use crate::node::counters::CoordinationCounters;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
 use crate::node::{NodeEnv, ReplyAddress, legacy};
@@ -82,9 +84,11 @@ impl<E: NodeEnv> Cluster<E> {
         let mut behind = members.iter().filter(|member| member.topology < topology.version());
         let reachable =
             members.placement_view().members.iter().filter(|member| member.is_reachable);
+        let find_fetched = |_| state.repair.counters().find(|(name, _)| *name == "transfer_bytes");
         ClusterHealth {
             topology_version: topology.version(),
             has_converged: !behind.any(|member| members.is_reachable(member.id)),
+            transfer_bytes: topology.change().and_then(find_fetched).map(|(_, bytes)| bytes),
             is_rebuilding: state.repair.is_rebuilding(),
             exclusion: members.find_exclusion(),
             is_removed: topology.is_removed(state.config.node_id()),
@@ -96,7 +100,8 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    pub(in crate::node) fn build_report(&self) -> ClusterReport {
+    /// `stall`: see [`Health::find_stall`](crate::node::monitor::Health::find_stall).
+    pub(in crate::node) fn build_report(&self, stall: Option<Duration>) -> ClusterReport {
         let state = self.state();
         let view = state.membership.members();
         let gossip = view.gossip();
@@ -121,6 +126,7 @@ impl<E: NodeEnv> Cluster<E> {
         let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
         keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));
         let initial_partitions = u64::from(state.partition_map.partitions());
+        let concerns = [stall.and_then(|stall| check_change(view, stall))];
         ClusterReport {
             me: state.config.node_id(),
             ring: RingStatus {
@@ -137,11 +143,28 @@ impl<E: NodeEnv> Cluster<E> {
             counters: self.counters(),
             control_cores: self.list_coordination_counters(),
             region_lags: state.regions.list_lags(view),
+            concerns: concerns.into_iter().flatten().collect(),
+            free_bytes: state.env.free_bytes(&state.config.data_dir),
             has_anti_entropy: state.config.repair_rate > 0,
             now: state.env.now(),
             wall_seconds: state.membership.clock().now_micros() / 1_000_000,
         }
     }
+}
+
+/// Only a node that fetches data knows whether it is slow or stuck, so the others leave the verdict
+/// to it while they reach it.
+fn check_change(members: &Members, stall: Duration) -> Option<Concern> {
+    let topology = members.topology()?;
+    let is_fetching = |node| !topology.list_unfilled(node).is_empty();
+    let is_stuck = is_fetching(members.me())
+        || !members.iter().any(|member| members.is_reachable(member.id) && is_fetching(member.id));
+    let text = format!(
+        "the change of the placement has not advanced for {} s; `coronet cluster status` shows \
+         what it waits for",
+        stall.as_secs()
+    );
+    is_stuck.then(|| Concern::new("change_stuck", text))
 }
 
 /// Returns the number of subpartitions of each node, and the number of moving ones.

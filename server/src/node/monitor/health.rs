@@ -14,6 +14,8 @@ use super::report::ClusterHealth;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A load balancer checks readiness at least once per minute.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// A start or a change that has not advanced for 2 minutes needs a person.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state of a core, the worst last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +55,8 @@ pub(crate) struct Health {
     /// How long the last change took to reach all reachable members, or has taken so far.
     pub(super) convergence: Duration,
     pub(super) topology_changes: u64,
+    /// When the topology last changed, or this node last fetched data for a change.
+    advanced_at: Nanos,
 }
 
 impl Health {
@@ -69,6 +73,7 @@ impl Health {
             diverged: None,
             convergence: Duration::ZERO,
             topology_changes: 0,
+            advanced_at: now,
         }
     }
 
@@ -101,6 +106,10 @@ impl Health {
         if cluster.topology_version != self.cluster.topology_version {
             self.topology_changes += u64::from(self.cluster.topology_version > 0);
             self.diverged = Some(now);
+            self.advanced_at = now;
+        }
+        if cluster.transfer_bytes != self.cluster.transfer_bytes {
+            self.advanced_at = now;
         }
         if let Some(since) = self.diverged {
             self.convergence = now.since(since);
@@ -118,6 +127,26 @@ impl Health {
             _ => Phase::Started,
         };
         self.cluster = cluster;
+    }
+
+    /// How long this node has seen no progress of the running change, if that is too long.
+    pub fn find_stall(&self, now: Nanos) -> Option<Duration> {
+        let stall = now.since(self.advanced_at);
+        (self.cluster.transfer_bytes.is_some() && stall >= STALL_TIMEOUT).then_some(stall)
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        self.cores.contains(&CoreCondition::DiskFull)
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.phase == Phase::Starting || self.cluster.topology_version == 0
+    }
+
+    /// Why the node serves no keys, although its cores work.
+    pub(super) fn find_exclusion(&self) -> Option<&'static str> {
+        let removal = "removed from the cluster: use another node";
+        self.cluster.is_removed.then_some(removal).or(self.cluster.exclusion)
     }
 
     pub fn announce_stop(&mut self) {
@@ -149,13 +178,11 @@ impl Health {
             "shutting down: use another node"
         } else if self.describe_liveness() != HEALTHY {
             self.describe_liveness()
-        } else if self.cores.contains(&CoreCondition::DiskFull) {
+        } else if self.is_disk_full() {
             "the disk is full: free space or delete keys"
-        } else if self.cluster.is_removed {
-            "removed from the cluster: use another node"
-        } else if let Some(reason) = self.cluster.exclusion {
+        } else if let Some(reason) = self.find_exclusion() {
             reason
-        } else if self.phase == Phase::Starting || self.cluster.topology_version == 0 {
+        } else if self.is_starting() {
             "starting: waiting for the data cores and the other nodes"
         } else if self.cluster.reachable_nodes <= self.cluster.replicas / 2 {
             "too few nodes are reachable for a quorum: see coronet status"
@@ -227,6 +254,28 @@ mod tests {
         for (nodes, is_limited) in [(1, false), (3, true)] {
             health.tick(ClusterHealth { nodes, ..build_cluster_health(nodes) }, Nanos(0));
             assert_eq!(health.is_limited_by_control(), is_limited);
+        }
+    }
+
+    #[test]
+    fn change_stalls_only_without_new_versions_and_fetched_bytes() {
+        let mut health = Health::new(1, 1, Nanos(0));
+        let mut now = Nanos(0);
+        for (topology_version, transfer_bytes, is_stalled) in [
+            (1, None, false),
+            (1, None, false),
+            (2, Some(0), false),
+            (2, Some(0), true),
+            (2, Some(9), false),
+            (3, Some(9), false),
+            (3, Some(9), true),
+            (4, None, false),
+        ] {
+            now = now.after(STALL_TIMEOUT);
+            let cluster =
+                ClusterHealth { topology_version, transfer_bytes, ..build_cluster_health(3) };
+            health.tick(cluster, now);
+            assert_eq!(health.find_stall(now).is_some(), is_stalled, "{cluster:?}");
         }
     }
 

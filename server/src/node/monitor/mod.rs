@@ -15,6 +15,7 @@
 //! no randomness from the environment and sends no message unless a client requests a report, so it
 //! does not change a simulated history.
 
+pub(super) mod concerns;
 mod core_load;
 mod exposition;
 mod health;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::report::{ClockStatus, MemberStatus, RingStatus, VersionStatus};
+use coronet_net::report::{ClockStatus, Concern, MemberStatus, RingStatus, VersionStatus};
 use coronet_ring::{CoreId, KeyspaceId, NodeId};
 
 use super::hot_keys::{CountedKey, LargestValues};
@@ -49,6 +49,8 @@ pub(crate) struct ClusterHealth {
     pub topology_version: u64,
     /// All reachable members have announced that they use `topology_version`.
     pub has_converged: bool,
+    /// During a change of the placement, the bytes that this node has fetched for it.
+    pub transfer_bytes: Option<u64>,
     pub is_removed: bool,
     /// Why the node refuses requests for keys.
     pub exclusion: Option<&'static str>,
@@ -74,6 +76,10 @@ pub(crate) struct ClusterReport {
     pub control_cores: Vec<CoordinationCounters>,
     /// The name of each other region, and the lag behind it if that is known.
     pub region_lags: Vec<(String, Option<Duration>)>,
+    /// What the components of the cluster need a person for.
+    pub concerns: Vec<Concern>,
+    /// Free space on the disk of the data directory.
+    pub free_bytes: Option<u64>,
     pub has_anti_entropy: bool,
     pub now: Nanos,
     /// Seconds since the Unix epoch.

@@ -2,12 +2,20 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::StartError;
+use coronet_lsm::env::{AlignedBuf, PAGE_BYTES};
+use rustix::fs::{Access, AtFlags, CWD};
+use rustix::io::Errno;
+use tempfile::TempDir;
+
+use super::{MIN_FREE_BYTES, StartError, is_disk_full};
 
 pub(super) const LOCK_FILE: &str = "LOCK";
+/// The files that a start opens, besides those of the engines.
+const NODE_FILES: [&str; 7] =
+    [LOCK_FILE, "node", "clean_shutdown", "converted", "cluster", "topology", "horizon"];
 
 /// Locks the data directory until it is dropped or the process ends.
 #[derive(Debug)]
@@ -19,6 +27,7 @@ pub struct DirLock {
 pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
     let broken = |cause| StartError::DataDir { path: path.to_owned(), cause };
     fs::create_dir_all(path).map_err(broken)?;
+    check_node_files(path).map_err(broken)?;
     let file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -34,6 +43,34 @@ pub(super) fn check_data_dir(path: &Path) -> Result<DirLock, StartError> {
         Err(TryLockError::WouldBlock) => Err(StartError::InUse { path: path.to_owned() }),
         Err(TryLockError::Error(cause)) => Err(broken(cause)),
     }
+}
+
+/// Finds what a run as another user has left. Skips foreign entries, such as `lost+found`.
+fn check_node_files(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if name.to_str().is_some_and(|name| NODE_FILES.contains(&name) || name.starts_with("gen-"))
+        {
+            check_access(&dir.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails only for a lack of permission: a running node may delete files meanwhile.
+fn check_access(path: &Path) -> io::Result<()> {
+    let is_wal = path.extension().is_some_and(|extension| extension == "wal");
+    let mut access = Access::READ_OK;
+    access.set(Access::WRITE_OK, path.is_dir() || is_wal || path.ends_with(LOCK_FILE));
+    if rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS) {
+        let text = format!("this user lacks permission for {}", path.display());
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .try_for_each(|entry| check_access(&entry.path()))
 }
 
 fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
@@ -80,8 +117,8 @@ pub(super) fn check_direct_io(path: &Path) -> Result<String, StartError> {
         .open(&probe);
     // Fails if the probe could not be created.
     let _ = fs::remove_file(&probe);
-    match opened {
-        Ok(_) => Ok("supported".to_owned()),
+    match opened.and_then(|file| write_page(&file)) {
+        Ok(()) => Ok("supported".to_owned()),
         // A full disk says nothing about direct I/O, and `check_space` reports it.
         Err(cause) if is_disk_full(&cause) => Ok("not checked, the disk is full".to_owned()),
         Err(cause) if cause.raw_os_error() == Some(libc::EINVAL) => {
@@ -91,8 +128,23 @@ pub(super) fn check_direct_io(path: &Path) -> Result<String, StartError> {
     }
 }
 
-fn is_disk_full(cause: &io::Error) -> bool {
-    matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+/// A disk with larger sectors opens the file, and then refuses the pages of the engine.
+fn write_page(file: &File) -> io::Result<()> {
+    file.write_all_at(&AlignedBuf::zeroed(PAGE_BYTES), 0)
+}
+
+/// Creates a data directory in `TMPDIR`, or in `/var/tmp` if only that can hold a node: `/tmp` is
+/// often a tmpfs, which is small and on Linux 6.1 has no direct I/O.
+pub fn create_temporary_dir() -> io::Result<TempDir> {
+    let create_in = |parent: &Path| TempDir::with_prefix_in("coronet-dev-", parent);
+    let is_usable = |dir: &TempDir| {
+        check_direct_io(dir.path()).is_ok() && check_space(dir.path(), MIN_FREE_BYTES).is_ok()
+    };
+    let usual = create_in(&std::env::temp_dir())?;
+    if is_usable(&usual) {
+        return Ok(usual);
+    }
+    Ok(create_in(Path::new("/var/tmp")).ok().filter(is_usable).unwrap_or(usual))
 }
 
 pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartError> {
@@ -105,15 +157,7 @@ pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartErr
     }
 }
 
-#[allow(unsafe_code)]
-fn read_free_bytes(path: &Path) -> io::Result<u64> {
-    use std::os::unix::ffi::OsStrExt;
-    let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: plain data, for which all zeros is valid.
-    let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: a terminated path and one writable statvfs.
-    if unsafe { libc::statvfs(path.as_ptr(), &raw mut stat) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+pub(in crate::rt) fn read_free_bytes(path: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Reason why a node cannot start on this machine.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum StartError {
     #[error("io_uring is not available ({cause}); fix: {fix}")]
     IoUring { cause: String, fix: &'static str },
     #[error(
-        "only {have} bytes of memory may be locked, {cores} cores need {need}; fix: set \
+        "only {have} bytes of memory may be locked, {need} are needed; fix: set \
          LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"
     )]
     LockedMemory { have: u64, need: u64, cores: usize },
@@ -29,13 +29,13 @@ pub enum StartError {
         need: u64,
     },
     #[error(
-        "data directory {}: {cause}; fix: create it and make this user its owner",
-        path.display()
+        "data directory {}: {cause}; fix: {}",
+        path.display(), suggest_dir_fix(path, cause)
     )]
     DataDir { path: PathBuf, cause: io::Error },
     #[error(
         "data directory {}: the file system does not support direct I/O ({cause}); fix: move it to \
-         ext4 or xfs",
+         ext4 or xfs with sectors of at most 4 KiB, and name it with --data-dir or data_dir",
         path.display()
     )]
     DirectIo { path: PathBuf, cause: io::Error },
@@ -74,6 +74,7 @@ impl StartError {
             StartError::IoUring { .. } => 71,
             StartError::LockedMemory { .. } => 72,
             StartError::OpenFiles { .. } => 73,
+            StartError::DataDir { cause, .. } if is_disk_full(cause) => 76,
             StartError::DataDir { .. } => 74,
             StartError::DirectIo { .. } => 75,
             StartError::Space { .. } => 76,
@@ -81,5 +82,24 @@ impl StartError {
             StartError::Port { .. } => 78,
             StartError::Cores { .. } => 79,
         }
+    }
+}
+
+pub(crate) fn is_disk_full(cause: &io::Error) -> bool {
+    matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn suggest_dir_fix(dir: &Path, cause: &io::Error) -> String {
+    match cause.kind() {
+        io::ErrorKind::PermissionDenied if dir.is_dir() => format!(
+            "let this user own, read and write it and all in it: `chown -R {} {}`",
+            rustix::process::geteuid().as_raw(),
+            dir.display()
+        ),
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "mount it for writing, or add it to ReadWritePaths in the systemd unit".to_owned()
+        }
+        _ if is_disk_full(cause) => "free space there".to_owned(),
+        _ => "create it and make this user its owner".to_owned(),
     }
 }

@@ -4,12 +4,12 @@
 //!
 //! | code | cause |
 //! |---|---|
-//! | 70 | the kernel is older than 6.1 |
+//! | 70 | the kernel is older than 6.1, and not that of RHEL 9 |
 //! | 71 | `io_uring` is forbidden (sysctl, seccomp) or lacks what is needed |
 //! | 72 | too little memory may be locked |
 //! | 73 | too few files may be open |
 //! | 74 | the data directory cannot be created or written |
-//! | 75 | the file system of the data directory has no direct I/O |
+//! | 75 | the file system of the data directory has no direct I/O in units of 4 KiB |
 //! | 76 | too little free space for a new data directory |
 //! | 77 | another process uses the data directory |
 //! | 78 | the port is taken or not permitted |
@@ -25,22 +25,28 @@ use std::time::{Duration, Instant};
 
 use coronet_net::front_end::FrontEndProtocol;
 use io_uring::{IoUring, opcode};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::executor::available_cpus;
 use super::log::log_line;
 
 use data_dir::{CreatedPaths, check_data_dir, check_direct_io, check_space};
 
-pub use data_dir::DirLock;
+pub(super) use data_dir::read_free_bytes;
+pub use data_dir::{DirLock, create_temporary_dir};
 pub use error::StartError;
+pub(crate) use error::is_disk_full;
 
 mod data_dir;
 mod error;
 
 /// The first kernel with `IORING_SETUP_DEFER_TASKRUN`.
 const MIN_KERNEL: (u32, u32) = (6, 1);
-/// Memory that glommio locks for the rings of an executor, bytes; it refuses less.
-const LOCKED_BYTES_PER_CORE: u64 = 512 * 1024;
+/// glommio refuses a lower limit of locked memory, whatever the number of executors.
+const MIN_LOCKED_BYTES: u64 = 512 * 1024;
+/// Rings and registered buffers of one core. Which of them count as locked depends on the kernel
+/// and on `CAP_IPC_LOCK`.
+const LOCKED_BYTES_PER_CORE: u64 = 384 * 1024;
 /// Open files of one core's engine, besides connections.
 const FILES_PER_CORE: u64 = 1024;
 /// Free space that a new node requires, bytes: room for the first WAL segments.
@@ -80,7 +86,7 @@ pub fn count_required_files(connections: u64, data_cores: usize) -> u64 {
 
 /// The hard limit of descriptors, to which a starting node raises its soft limit.
 pub fn read_open_files_limit() -> u64 {
-    read_resource_limit(libc::RLIMIT_NOFILE).1
+    getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX)
 }
 
 /// One line of the report of `coronet doctor`.
@@ -116,6 +122,9 @@ pub fn prepare_start(requirements: &Requirements) -> Result<StartResources, Star
     check_kernel()?;
     check_cores(requirements.cores)?;
     check_locked_memory(requirements.cores)?;
+    if let Some(warning) = find_locked_memory_shortfall(requirements.cores) {
+        log_line(format!("coronetd: {warning}"));
+    }
     check_io_uring()?;
     check_open_files(requirements.open_files)?;
     let lock = check_data_dir(&requirements.data_dir)?;
@@ -182,7 +191,9 @@ pub fn check_all(requirements: &Requirements) -> Vec<Finding> {
 fn check_kernel() -> Result<String, StartError> {
     let found = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let found = found.trim().to_owned();
-    if parse_version(&found).is_some_and(|version| version >= MIN_KERNEL) {
+    // RHEL 9 backports `io_uring` to its 5.14; `check_io_uring` finds out whether far enough.
+    let has_backports = found.contains(".el9");
+    if has_backports || parse_version(&found).is_some_and(|version| version >= MIN_KERNEL) {
         Ok(format!("Linux {found}"))
     } else {
         Err(StartError::Kernel { found })
@@ -205,15 +216,25 @@ fn check_cores(configured: usize) -> Result<String, StartError> {
 }
 
 fn check_locked_memory(cores: usize) -> Result<String, StartError> {
-    let have = read_resource_limit(libc::RLIMIT_MEMLOCK).0;
-    let need = LOCKED_BYTES_PER_CORE * cores as u64;
-    if have == libc::RLIM_INFINITY {
-        Ok("unlimited".to_owned())
-    } else if have >= need {
-        Ok(format!("{have} bytes, {need} needed"))
-    } else {
-        Err(StartError::LockedMemory { have, need, cores })
+    let need = MIN_LOCKED_BYTES;
+    match raise_limit(Resource::Memlock) {
+        u64::MAX => Ok("unlimited".to_owned()),
+        have if have < need => Err(StartError::LockedMemory { have, need, cores }),
+        have => Ok(find_locked_memory_shortfall(cores)
+            .unwrap_or_else(|| format!("{have} bytes, {need} needed"))),
     }
+}
+
+fn find_locked_memory_shortfall(cores: usize) -> Option<String> {
+    let have = getrlimit(Resource::Memlock).current?;
+    let most = LOCKED_BYTES_PER_CORE.saturating_mul(cores as u64);
+    (have < most).then(|| {
+        format!(
+            "warning: {have} bytes of memory may be locked, and some kernels count up to {most} \
+             for {cores} cores; if a core cannot start, set LimitMEMLOCK=infinity in the systemd \
+             unit, or run `ulimit -l unlimited`"
+        )
+    })
 }
 
 fn check_io_uring() -> Result<String, StartError> {
@@ -227,6 +248,7 @@ fn check_io_uring() -> Result<String, StartError> {
     let ring = built.map_err(|error| StartError::IoUring {
         fix: match error.raw_os_error() {
             Some(libc::ENOMEM) => "set LimitMEMLOCK=infinity in the systemd unit",
+            Some(libc::EINVAL) => "boot a kernel with the io_uring of Linux 6.1 or later",
             Some(libc::ENOSYS) => {
                 "allow io_uring in the seccomp profile, or enable it in the kernel"
             }
@@ -263,10 +285,8 @@ fn check_io_uring() -> Result<String, StartError> {
     }
 }
 
-/// Raises the soft limit to the hard one.
 fn check_open_files(need: u64) -> Result<String, StartError> {
-    let (soft, hard) = read_resource_limit(libc::RLIMIT_NOFILE);
-    let have = if soft == hard || try_raise_open_files(hard) { hard } else { soft };
+    let have = raise_limit(Resource::Nofile);
     if have < need {
         return Err(StartError::OpenFiles { have, need });
     }
@@ -312,20 +332,11 @@ fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     })
 }
 
-/// Soft and hard limit.
-#[allow(unsafe_code)]
-fn read_resource_limit(resource: libc::__rlimit_resource_t) -> (u64, u64) {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: one writable rlimit. It cannot fail for a known resource.
-    unsafe { libc::getrlimit(resource, &raw mut limit) };
-    (limit.rlim_cur, limit.rlim_max)
-}
-
-#[allow(unsafe_code)]
-fn try_raise_open_files(to: u64) -> bool {
-    let limit = libc::rlimit { rlim_cur: to, rlim_max: to };
-    // SAFETY: one readable rlimit.
-    unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0 }
+/// Raises the soft limit to the hard one, and returns the limit in effect.
+fn raise_limit(resource: Resource) -> u64 {
+    let limit = getrlimit(resource);
+    let raised = setrlimit(resource, Rlimit { current: limit.maximum, ..limit });
+    raised.map_or(limit.current, |()| limit.maximum).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

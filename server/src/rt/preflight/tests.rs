@@ -73,8 +73,8 @@ fn open_files_cover_connections_and_engines() {
 #[test]
 fn soft_limit_of_open_files_is_raised_to_the_hard_limit() {
     check_open_files(1).unwrap();
-    let (soft, hard) = read_resource_limit(libc::RLIMIT_NOFILE);
-    assert_eq!(soft, hard);
+    let limit = getrlimit(Resource::Nofile);
+    assert_eq!(limit.current, limit.maximum);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use coronet_net::client::tls::parse_server_name;
 use rustls::Connection;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -20,6 +21,7 @@ use crate::node::{ConnKind, CoreId, DIAL_TIMEOUT};
 use crate::rt::core::{Envelope, ProcessState};
 use crate::rt::listener::{configure_accepted, raise_backlog};
 use crate::rt::log_line;
+use crate::rt::refusals::{MAX_REFUSALS, REFUSAL_TIMEOUT, describe_limit, encode_refusal};
 use crate::security::certificate::CertificateInfo;
 use crate::security::{FairQueue, NodeTls, ReloadCell, unix_seconds};
 
@@ -93,6 +95,7 @@ impl Handshaker {
             }
         };
         let mut handshakes = JoinSet::new();
+        let mut refusals = JoinSet::new();
         let mut peers = FairQueue::new(MAX_PEER_HANDSHAKES);
         for &core in port.cores.iter().cycle() {
             let Ok((stream, address)) = TcpListener::accept(&listener).await else {
@@ -102,9 +105,13 @@ impl Handshaker {
             while handshakes.try_join_next().is_some() {}
             if !port.has_room() {
                 let limit = port.connection_limit;
-                let text =
-                    format!("too many connections, the limit is {limit}; raise limits.connections");
-                self.log_failure(address, &io::Error::other(text));
+                self.log_failure(address, &io::Error::other(describe_limit(limit)));
+                while refusals.try_join_next().is_some() {}
+                if refusals.len() < MAX_REFUSALS {
+                    let acceptor = Arc::clone(&self.settings.current().for_clients).into();
+                    let refusal = refuse_client(acceptor, stream, encode_refusal(port.kind, limit));
+                    refusals.spawn(timeout(REFUSAL_TIMEOUT, refusal));
+                }
                 continue;
             }
             let counted = CountedHandshake::new(&port.process);
@@ -199,6 +206,15 @@ impl Handshaker {
             }
         }
     }
+}
+
+/// Does over TLS what [`crate::rt::refusals`] describes.
+async fn refuse_client(acceptor: TlsAcceptor, stream: TcpStream, reply: Vec<u8>) -> io::Result<()> {
+    let mut stream = acceptor.accept(stream).await?;
+    stream.read_u8().await?;
+    stream.write_all(&reply).await?;
+    stream.shutdown().await?;
+    tokio::io::copy(&mut stream.into_inner().0, &mut tokio::io::sink()).await.map(drop)
 }
 
 /// Checks whom the verified certificate names, and prepares the connection for a core.

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::report::NodeStatus;
+use coronet_probe::{Bug, Watch};
 use coronet_server::node::ConnKind;
+use coronet_sim::Faults;
 use serde_json::Value;
 
 use super::{HTTP, format_get, format_put, parse_responses, send_request};
@@ -112,6 +114,45 @@ fn node_with_a_full_disk_is_live_and_ready_again_without_a_write() {
     disk.set_faults(healthy);
     node.settle_and_tick();
     assert_eq!(fetch_path(&conn, "/readyz"), (200, "ok\n".to_owned()));
+}
+
+fn list_concerns(node: &TestNode) -> Vec<Value> {
+    node.settle_and_tick();
+    let status = fetch_path(&node.connect_as(0, HTTP), "/status").1;
+    let status: Value = serde_json::from_str(&status).unwrap();
+    status["concerns"].as_array().unwrap().iter().map(|found| found["kind"].clone()).collect()
+}
+
+fn is_full_disk_reported(bug: Option<Bug>) -> bool {
+    let _watch = Watch::start(bug);
+    let node = TestNode::new(1);
+    assert!(list_concerns(&node).is_empty());
+    let disk = node.env().disk();
+    disk.set_faults(Faults { capacity: Some(disk.used()), ..Faults::none() });
+    let mut puts = (0..200).map(|n| format_put(&n.to_string(), &"x".repeat(8000), ""));
+    assert!(
+        puts.any(|put| node.connect_as(0, HTTP).exchange_text(put).starts_with("HTTP/1.1 507"))
+    );
+    let is_reported = list_concerns(&node) == ["disk_full"];
+    disk.set_faults(Faults::none());
+    assert!(list_concerns(&node).is_empty());
+    is_reported
+}
+
+#[test]
+fn full_disk_is_a_concern_until_space_is_freed() {
+    assert!(is_full_disk_reported(None));
+    assert!(!coronet_probe::AVAILABLE || !is_full_disk_reported(Some(Bug::FullDiskUnreported)));
+}
+
+#[test]
+fn wrong_clock_is_a_concern_until_it_is_corrected() {
+    let node = TestNode::new(1);
+    assert!(list_concerns(&node).is_empty());
+    node.env().set_wall_offset(3_600_000_000);
+    assert_eq!(list_concerns(&node), ["clock"]);
+    node.env().set_wall_offset(0);
+    assert!(list_concerns(&node).is_empty());
 }
 
 #[test]

@@ -228,7 +228,9 @@ fn connection_above_the_limit_is_closed() {
     let mut is_served = false;
     while !is_served {
         let mut stream = connect(address);
-        is_served = stream.write_all(b"y").is_ok() && matches!(stream.read(&mut [0]), Ok(1));
+        let mut echo = [0];
+        is_served =
+            stream.write_all(b"y").is_ok() && stream.read(&mut echo).is_ok() && echo == *b"y";
     }
     assert!(stop_server(cores).refused >= 1);
 }

@@ -54,3 +54,14 @@ fn requests_without_a_login_are_audited_in_all_protocols() {
     wait_until("each refused client has a line", || count_lines() >= 3);
     assert_eq!(count_lines(), 3);
 }
+
+#[test]
+fn client_above_the_connection_limit_is_told_over_tls() {
+    let site = Site::create();
+    let _node = site.start_node(&site.addr, &[("CORONET_LIMITS_CONNECTIONS", "2")]);
+    wait_until("a client is refused with the reason", || {
+        let _idle = [(); 2].map(|()| TcpStream::connect(&site.addr).unwrap());
+        let output = site.run_command(&format!("ping {ADMIN}"));
+        String::from_utf8_lossy(&output.stderr).contains("limits.connections")
+    });
+}

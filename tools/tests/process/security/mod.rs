@@ -7,6 +7,7 @@ mod front_ends;
 mod peers;
 mod regions;
 mod rights;
+mod status;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -15,6 +15,7 @@ use super::{Options, Report, choose_promotion, run, run_with_promotion};
 pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
     let others = [
         Bug::FlushLosesSums,
+        Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,
         Bug::PledgesNotAwaited,

@@ -64,6 +64,7 @@ struct State {
     inodes: BTreeMap<u64, Inode>,
     /// Length of `inodes` after unreachable files were last freed.
     reachable_inodes: usize,
+    is_copy_on_write: bool,
     inflight: BTreeMap<u64, InflightWrite>,
     /// Writes that outlive the process that started them.
     late: BTreeMap<u64, InflightWrite>,
@@ -107,6 +108,7 @@ impl State {
     fn check_space(&mut self, ino: u64, len: u64) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity else { return Ok(()) };
         let growth = len.saturating_sub(self.inode(ino).len() as u64);
+        let growth = growth.max(self.is_copy_on_write.into());
         if growth > 0 && self.count_used_bytes() + growth > capacity {
             self.stats.faults += 1;
             self.trace_events.push((Tag::Fault, 9, ino));
@@ -157,6 +159,7 @@ impl Disk {
                 directories: Directories::new(),
                 inodes: BTreeMap::new(),
                 reachable_inodes: 0,
+                is_copy_on_write: false,
                 inflight: BTreeMap::new(),
                 late: BTreeMap::new(),
                 next: directories::ROOT,
@@ -211,6 +214,11 @@ impl Disk {
         if file.open == 0 {
             state.limit_unreachable_files();
         }
+    }
+
+    /// From now on, overwriting also fails on a full disk, as on btrfs.
+    pub fn enable_copy_on_write(&self) {
+        self.state.borrow_mut().is_copy_on_write = true;
     }
 
     pub(crate) fn len(&self, ino: u64) -> u64 {

@@ -1,0 +1,36 @@
+//! `coronet status` names what needs a person on a node other than the one that it asks.
+
+use serde_json::Value;
+
+use super::{ADMIN, SHOP, Site};
+use crate::cluster::wait_until;
+use crate::support::find_free_addresses;
+
+#[test]
+fn status_fails_for_the_expiring_certificate_of_every_node() {
+    let site = Site::create();
+    let [other, peers @ ..] = find_free_addresses::<3>();
+    let initial = peers.join(",");
+    let start_node = |addr, peer| {
+        let settings =
+            [("CORONET_LISTEN_PEERS", peer), ("CORONET_CLUSTER_INITIAL_NODES", &*initial)];
+        site.start_node(addr, &settings)
+    };
+    let _nodes = [start_node(&site.addr, &peers[0]), start_node(&other, &peers[1])];
+    let status = format!("status {ADMIN}");
+    let has_output = |line: &str, code, text: &str| {
+        let output = site.run_command(line);
+        output.status.code() == Some(code) && String::from_utf8_lossy(&output.stdout).contains(text)
+    };
+    wait_until("the cluster is healthy", || has_output(&status, 0, "2 of 2"));
+    assert!(!has_output(&status, 0, "down"));
+    assert!(has_output(&format!("status {SHOP}"), 5, "cannot read the status"));
+
+    site.expect_success("certs create . --node 127.0.0.1 --days 3");
+    let line = format!("ATTENTION {other}: the certificate");
+    wait_until("the other node is named", || has_output(&status, 5, &line));
+    let json = site.run_command(&format!("{status} --json")).stdout;
+    let json: Value = serde_json::from_slice(&json).unwrap();
+    let is_expected = |found: &Value| found["kind"] == "certificate" && found["address"] == other;
+    assert!(json["concerns"].as_array().unwrap().iter().any(is_expected), "{json}");
+}
