@@ -97,9 +97,6 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     if clocks.as_ref().is_some_and(is_time_disputed) {
         concerns.push("clock", "half of the clocks or more are wrong; check NTP on all nodes");
     }
-    if regions.as_ref().is_some_and(RegionStatus::is_relay_missing) {
-        concerns.push("no_relay", "no relay is active; run `coronet region relay`");
-    }
     let is_sound = match legacy::switch::is_on() {
         true => topology.nodes.iter().all(|node| node.alive),
         false => concerns.is_empty(),

@@ -10,6 +10,8 @@ use super::{ClusterReport, CoreReport, Health};
 
 /// One WAL segment. With less, writes succeed only until the prepared segments are full.
 const MIN_FREE_BYTES: u64 = 32 << 20;
+/// After a boot, NTP may still be about to set the clock.
+const CLOCK_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SECONDS_PER_DAY: u64 = 86_400;
 /// As in the alert `CoronetCertificateExpires`.
 const MIN_CERTIFICATE_DAYS: u64 = 14;
@@ -22,22 +24,23 @@ pub(crate) fn list_concerns(
     health: &Health,
     certificate_expiry: Option<u64>,
 ) -> Vec<Concern> {
+    let uptime = cluster.now.since(health.started);
     let checks = [
-        ("not_serving", check_service(cluster, health)),
+        ("not_serving", check_service(health, uptime)),
         ("disk_full", check_disk(cluster, health).filter(|_| !seeded(Bug::FullDiskUnreported))),
         ("damage", check_damage(cores)),
         ("rebuilding", check_rebuild(cores)),
         ("unreachable", check_members(cluster).filter(|_| !health.is_starting())),
-        ("clock", check_clock(cluster)),
+        ("clock", check_clock(cluster).filter(|_| uptime >= CLOCK_GRACE_PERIOD)),
         ("certificate", certificate_expiry.and_then(|at| check_certificate(cluster, at))),
-        ("region_lag", check_regions(cluster)),
+        ("region_lag", check_regions(cluster, uptime)),
     ];
     let found = checks.into_iter().filter_map(|(kind, text)| Some(Concern::new(kind, text?)));
     found.chain(cluster.concerns.iter().cloned()).collect()
 }
 
-fn check_service(cluster: &ClusterReport, health: &Health) -> Option<String> {
-    let is_late = health.is_starting() && cluster.now.since(health.started) >= STALL_TIMEOUT;
+fn check_service(health: &Health, uptime: Duration) -> Option<String> {
+    let is_late = health.is_starting() && uptime >= STALL_TIMEOUT;
     let failure = Some(health.describe_liveness()).filter(|liveness| *liveness != HEALTHY);
     let late_start = is_late.then_some("the node does not finish its start; read its log");
     failure.or(health.find_exclusion()).or(late_start).map(str::to_owned)
@@ -91,8 +94,11 @@ fn check_certificate(cluster: &ClusterReport, expires_at: u64) -> Option<String>
     ))
 }
 
-fn check_regions(cluster: &ClusterReport) -> Option<String> {
-    let (name, lag) = cluster.region_lags.iter().max_by_key(|(_, lag)| *lag)?;
-    let seconds = lag.filter(|lag| *lag > MAX_REGION_LAG)?.as_secs();
-    Some(format!("the writes of region {name} are {seconds} s late; read the log of the relay"))
+fn check_regions(cluster: &ClusterReport, uptime: Duration) -> Option<String> {
+    let mut lags = cluster.region_lags.iter();
+    let (name, _) = lags.find(|(_, lag)| lag.unwrap_or(uptime) > MAX_REGION_LAG)?;
+    Some(format!(
+        "the recent writes of region {name} have not arrived; check that `coronet region relay` \
+         runs, and read its log"
+    ))
 }

@@ -148,6 +148,7 @@ fn full_disk_is_a_concern_until_space_is_freed() {
 #[test]
 fn wrong_clock_is_a_concern_until_it_is_corrected() {
     let node = TestNode::new(1);
+    (0..30).for_each(|_| node.tick_after(Duration::from_secs(1)));
     assert!(list_concerns(&node).is_empty());
     node.env().set_wall_offset(3_600_000_000);
     assert_eq!(list_concerns(&node), ["clock"]);

@@ -39,7 +39,7 @@ impl RegionStatus {
         (!status.regions.is_empty()).then_some(status)
     }
 
-    pub(in crate::cli) fn is_relay_missing(&self) -> bool {
+    pub(super) fn is_relay_missing(&self) -> bool {
         !self.relay_active && !self.regions.is_empty()
     }
 
