@@ -20,6 +20,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::OlderMembersIgnored,
         Bug::FlushLosesSums,
         Bug::OutageEndsBackup,
+        Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,
         Bug::IngestedKeysNotLocked,
         Bug::PledgesNotAwaited,
