@@ -93,6 +93,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} waits for other nodes to adopt the topology; check their logs"
+      - alert: CoronetCannotChange
+        expr: coronet_voters > 0 and coronet_can_change == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no majority of the voters; run coronet status"
       - alert: CoronetClockWrong
         expr: abs(coronet_clock_offset_seconds) > 2
         for: 2m

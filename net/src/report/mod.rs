@@ -37,8 +37,8 @@ pub enum ReportKind {
     Liveness = 1,
     /// Whether a load balancer should send requests to the node.
     Readiness = 2,
-    /// A [`NodeStatus`], with a [`VersionStatus`] as `versions`, a [`ClockStatus`] as `clocks` and
-    /// an array of [`Concern`] as `concerns`.
+    /// A [`NodeStatus`], with a [`VersionStatus`] as `versions`, a [`ClockStatus`] as `clocks`, a
+    /// [`VoterStatus`] as `voters` and an array of [`Concern`] as `concerns`.
     Status = 3,
     /// The text format of Prometheus.
     Metrics = 4,

@@ -3,7 +3,7 @@
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
-use super::{ClockStatus, Concern, NodeStatus};
+use super::{ClockStatus, Concern, NodeStatus, VoterStatus};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,6 +35,7 @@ struct StatusDocument<'a> {
     versions: &'a VersionStatus,
     clocks: &'a ClockStatus,
     concerns: &'a [Concern],
+    voters: &'a VoterStatus,
 }
 
 impl VersionStatus {
@@ -44,18 +45,19 @@ impl VersionStatus {
 
     /// The status as JSON, with the members `versions` and `clocks`.
     pub fn encode_in(&self, status: &NodeStatus, clocks: &ClockStatus) -> String {
-        self.encode_with_concerns(status, clocks, &[])
+        self.encode_with_concerns(status, clocks, &[], &VoterStatus::default())
     }
 
-    /// Like [`Self::encode_in`], for a node that may need a person.
+    /// Like [`Self::encode_in`], with the members `concerns` and `voters`, too.
     pub fn encode_with_concerns(
         &self,
         status: &NodeStatus,
         clocks: &ClockStatus,
         concerns: &[Concern],
+        voters: &VoterStatus,
     ) -> String {
         // Strings and numbers can always be encoded.
-        serde_json::to_string(&StatusDocument { status, versions: self, clocks, concerns })
+        serde_json::to_string(&StatusDocument { status, versions: self, clocks, concerns, voters })
             .unwrap_or_default()
     }
 }

@@ -81,6 +81,7 @@ pub struct Gossip {
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceDefinition>,
     pub(super) topology: Option<Topology>,
     pub(super) topology_hash: u64,
+    is_bypassed: bool,
     /// Initial nodes that are not known members yet. Cached, because every round needs them and
     /// computing them is slow with a thousand members.
     pub(super) missing_nodes: Vec<String>,
@@ -105,6 +106,7 @@ impl Gossip {
             keyspaces: BTreeMap::new(),
             topology: None,
             topology_hash: 0,
+            is_bypassed: false,
             missing_nodes: Vec::new(),
         }
     }
@@ -230,6 +232,10 @@ impl Gossip {
     /// Adopts a topology if its version is higher than that of the known one. Of the two cluster
     /// versions the higher one stays. Returns whether anything has changed.
     pub fn adopt_topology(&mut self, mut topology: Topology) -> bool {
+        if self.topology.as_ref().is_some_and(|known| topology.has_bypassed(known)) {
+            self.is_bypassed = true;
+            return false;
+        }
         let is_raised = self.adopt_cluster_version(topology.cluster_version());
         if let Some(known) = &self.topology {
             topology.adopt_cluster_version(known.cluster_version());
@@ -240,6 +246,11 @@ impl Gossip {
             self.set_topology(topology);
         }
         is_newer || is_raised
+    }
+
+    /// Whether another node has sent a topology that [has bypassed](Topology::has_bypassed) this one's.
+    pub fn is_bypassed(&self) -> bool {
+        self.is_bypassed
     }
 
     /// Adopts a cluster version that another node knows. Returns whether it is news.

@@ -102,8 +102,12 @@ impl Collector {
                 };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
-                let json =
-                    cluster.versions.encode_with_concerns(&status, &cluster.clocks, &concerns);
+                let json = cluster.versions.encode_with_concerns(
+                    &status,
+                    &cluster.clocks,
+                    &concerns,
+                    &cluster.voters,
+                );
                 send_text(env, &reply_to, &json);
             }
         }

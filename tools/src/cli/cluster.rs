@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
-use coronet_net::report::ClockStatus;
+use coronet_net::report::{ClockStatus, VoterStatus};
 use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
@@ -39,6 +39,7 @@ struct StatusJson {
     regions: Option<RegionStatus>,
     cluster_version: Option<u8>,
     clocks: Option<ClockStatus>,
+    voters: Option<VoterStatus>,
     concerns: Concerns,
     nodes: Vec<MemberJson>,
 }
@@ -93,6 +94,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     let regions = RegionStatus::fetch(client).await;
     let releases = Releases::fetch(client, &topology).await;
     let clocks = client.clocks().await.ok().flatten();
+    let voters = client.voters().await.ok().flatten();
     let mut concerns = Concerns::fetch(client, &topology).await;
     if clocks.as_ref().is_some_and(is_time_disputed) {
         concerns.push("clock", "half of the clocks or more are wrong; check NTP on all nodes");
@@ -112,6 +114,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             regions,
             cluster_version: releases.cluster_version(),
             clocks,
+            voters,
             concerns,
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
@@ -121,6 +124,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         if topology.replicas > 1 && topology.table.is_some() {
             text.push_str(&replica_status.format_text());
         }
+        text.extend(voters.as_ref().map(VoterStatus::format_voters));
         text.extend(clocks.map(|clocks| format_clocks(&clocks, &topology)));
         text.push_str(&releases.format_text(&topology));
         text.extend(regions.as_ref().map(RegionStatus::format_text));

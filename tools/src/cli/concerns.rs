@@ -53,6 +53,11 @@ impl Concerns {
         if concerns.0.iter().any(|found| found.concern.kind == "down") {
             concerns.0.retain(|found| found.concern.kind != "unreachable");
         }
+        // Every node reports these.
+        for kind in ["voters", "pending"] {
+            let found = concerns.0.extract_if(.., |found| found.concern.kind == kind).last();
+            found.into_iter().for_each(|found| concerns.push(kind, &found.concern.text));
+        }
         concerns.0.sort_by(|a, b| a.address.cmp(&b.address));
         concerns
     }

@@ -18,11 +18,23 @@ pub(super) fn require_flag(loss: &str, flag: &str, is_given: bool) -> Result<(),
 /// Always warns. Fails if an operator has typed the command without --yes and does not answer yes.
 pub(super) fn confirm_loss(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
     eprintln!("warning: {loss}");
-    if has_yes || !(stdin().is_terminal() && stderr().is_terminal() && is_job_of_shell()) {
+    if has_yes || !is_typed() {
         return Ok(());
     }
     eprintln!("{question} [y/N]");
     read_consent(stdin().lock())
+}
+
+/// Like [`confirm_loss`], but a script or `ssh HOST COMMAND` needs --yes.
+pub(super) fn require_consent(loss: &str, question: &str, has_yes: bool) -> Result<(), CliError> {
+    match is_typed() {
+        true => confirm_loss(loss, question, has_yes),
+        false => require_flag(loss, "--yes", has_yes),
+    }
+}
+
+fn is_typed() -> bool {
+    stdin().is_terminal() && stderr().is_terminal() && is_job_of_shell()
 }
 
 /// An interactive shell gives each command a process group; a script on a terminal does not.

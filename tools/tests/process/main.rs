@@ -37,6 +37,7 @@ mod security;
 mod training;
 mod upgrade;
 mod verbs;
+mod voters;
 
 use std::process::Child;
 

@@ -127,7 +127,12 @@ impl<E: NodeEnv> Cluster<E> {
         let defined = gossip.keyspaces().filter(|keyspace| !keyspace.dropped);
         keyspaces.extend(defined.map(|keyspace| (keyspace.id(), keyspace.name.clone())));
         let initial_partitions = u64::from(state.partition_map.partitions());
-        let concerns = [stall.and_then(|stall| check_change(view, stall))];
+        let voters = state.membership.build_voter_status();
+        let concerns = [
+            stall.and_then(|stall| check_change(view, stall)),
+            state.membership.check_voters(),
+            voters.describe_pending().map(|text| Concern::new("pending", text)),
+        ];
         ClusterReport {
             me: state.config.node_id(),
             ring: RingStatus {
@@ -144,6 +149,7 @@ impl<E: NodeEnv> Cluster<E> {
             counters: self.counters(),
             control_cores: self.list_coordination_counters(),
             region_lags: state.regions.list_lags(view),
+            voters,
             concerns: concerns.into_iter().flatten().collect(),
             free_bytes: state.env.free_bytes(&state.config.data_dir),
             has_anti_entropy: state.config.repair_rate > 0,

@@ -213,6 +213,14 @@ fn write_replication(out: &mut Exposition, cluster: &ClusterReport, status: &Nod
         .set_value(cluster.counter("version"));
     out.start_gauge("supported_cluster_version", "Newest cluster version of this release.")
         .set_value(cluster.counter("supported_version"));
+    for (name, help) in [
+        ("voters", "Nodes that vote on changes of the cluster; 0 on a standalone node."),
+        ("voters_up", "Voters that are reachable and have their log."),
+        ("can_change", "Whether the voters have a leader that commits changes."),
+        ("pending_commands", "Whether a command waits for the voters."),
+    ] {
+        out.start_gauge(name, help).set_value(cluster.counter(name));
+    }
     out.start_gauge("coordinators", "Requests that the control cores coordinate.")
         .set_value(cluster.counter("requests_running"));
     out.start_counter("control_requests", "Requests of clients and other nodes, by control core.");

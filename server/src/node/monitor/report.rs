@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::report::{ClockStatus, Concern, MemberStatus, RingStatus, VersionStatus};
+use coronet_net::report::{
+    ClockStatus, Concern, MemberStatus, RingStatus, VersionStatus, VoterStatus,
+};
 use coronet_ring::{CoreId, KeyspaceId, NodeId};
 
 use super::hot_keys::{CountedKey, LargestValues};
@@ -76,6 +78,7 @@ pub(crate) struct ClusterReport {
     pub control_cores: Vec<CoordinationCounters>,
     /// The name of each other region, and the lag behind it if that is known.
     pub region_lags: Vec<(String, Option<Duration>)>,
+    pub voters: VoterStatus,
     /// What the components of the cluster need a person for.
     pub concerns: Vec<Concern>,
     /// Free space on the disk of the data directory.

@@ -25,6 +25,7 @@ fn no_mistake_loses_data_or_leaves_no_way_out() {
 fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
+        (Bug::OlderMembersIgnored, 2, "lost: "),
         (Bug::VotersIgnoreRacks, 3, "no way out: "),
         (Bug::RefusedChangeProposed, 6, "failed command: "),
     ] {

@@ -6,7 +6,7 @@ use coronet_net::codec::ClusterRequest;
 use coronet_ring::topology::log::RefoundRequest;
 
 use super::view::ClusterView;
-use crate::cli::confirm::confirm_loss;
+use crate::cli::confirm::require_consent;
 use crate::cli::print;
 use crate::common::exit::CliError;
 
@@ -39,7 +39,7 @@ pub(super) async fn refound_log(
         nodes.len(),
         gone.join(", ")
     );
-    confirm_loss(&loss, "are those nodes gone for good?", args.yes)?;
+    require_consent(&loss, "are those nodes gone for good?", args.yes)?;
     client
         .call_cluster(ClusterRequest::Change(&RefoundRequest::new(&view.topology).encode()))
         .await?;

@@ -2,7 +2,7 @@
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::report::VoterStatus;
+use coronet_net::report::{Concern, VoterStatus};
 use coronet_ring::topology::log::Output;
 use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
 use coronet_ring::upgrade::ClusterVersion;
@@ -28,6 +28,10 @@ impl<E: NodeEnv> Membership<E> {
 
     pub fn list_voter_counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.topology.survey().into_iter().flat_map(voters::list_voter_counters)
+    }
+
+    pub fn check_voters(&self) -> Option<Concern> {
+        voters::check_voters(self.topology.survey()?, &self.members, self.env.now())
     }
 
     pub fn build_voter_status(&self) -> VoterStatus {

@@ -1,10 +1,15 @@
 //! Tells operators who votes on changes of the cluster, and what keeps the voters from deciding.
 
-use coronet_net::report::{Voter, VoterStatus};
+use coronet_lsm::env::Nanos;
+use coronet_net::report::{Concern, Voter, VoterStatus};
 use coronet_ring::NodeId;
 use coronet_ring::topology::log::{Survey, VoterState};
 
 use super::members::Members;
+use crate::node::to_micros;
+
+/// A silent leader is replaced within 12 s.
+const MAX_ELECTION_MICROS: u64 = 15_000_000;
 
 fn count_voters(survey: &Survey, states: &[VoterState]) -> u64 {
     survey.voters.values().filter(|state| states.contains(state)).count() as u64
@@ -25,10 +30,19 @@ pub(super) fn explain_standstill(survey: &Survey, members: &Members) -> String {
         }
     };
     let able = count_voters(survey, &[VoterState::Leader, VoterState::Up]);
-    format!(
-        "changes need a majority of the voters, and {able} of {} can vote: {advice}",
-        survey.voters.len()
-    )
+    match survey.voters.len() {
+        0 => format!("changes need the topology log, which no reachable node has: {advice}"),
+        all => {
+            format!("changes need a majority of the voters, and {able} of {all} can vote: {advice}")
+        }
+    }
+}
+
+pub fn check_voters(survey: &Survey, members: &Members, now: Nanos) -> Option<Concern> {
+    let is_electing = (survey.has_majority || survey.voters.is_empty())
+        && to_micros(now).saturating_sub(survey.since) < MAX_ELECTION_MICROS;
+    (!survey.can_decide && !is_electing)
+        .then(|| Concern::new("voters", explain_standstill(survey, members)))
 }
 
 pub fn list_voter_counters(survey: &Survey) -> [(&'static str, u64); 4] {

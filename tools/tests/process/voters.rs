@@ -1,0 +1,29 @@
+//! A cluster whose voters have lost their majority.
+
+use crate::cluster::{Cluster, wait_until, with_all_replicas};
+use crate::support::run_coronet;
+use crate::{expect_failure, expect_warning, run_line};
+
+#[test]
+fn last_node_refuses_changes_until_it_founds_a_new_log() {
+    let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
+    let nodes = cluster.addresses();
+    let addr = &nodes[0];
+    let client = cluster.connect_client(0);
+    client.put_with(b"k", b"v", &with_all_replicas()).unwrap();
+    let status = || String::from_utf8(run_coronet(addr, &["status"]).stdout).unwrap();
+    wait_until("a voter leads", || status().contains("leader)"));
+    assert!(client.metrics().unwrap().contains("\ncoronet_voters 3\n"));
+    assert!(run_line(addr, "cluster refound --yes").contains("nothing to do"));
+
+    cluster.kill_node(1);
+    cluster.kill_node(2);
+    wait_until("status names the way out", || status().contains("`coronet cluster refound`"));
+    let removal = format!("cluster commit --remove {} --remove {}", nodes[1], nodes[2]);
+    expect_failure(addr, &removal, 5, "nothing was changed");
+    expect_failure(addr, "cluster refound", 2, "add --yes");
+    expect_warning(addr, "cluster refound --yes", "1 of 3 nodes will found");
+    run_line(addr, &format!("{removal} --wait"));
+    wait_until("nothing needs a person", || run_coronet(addr, &["status"]).status.success());
+    assert_eq!(run_line(addr, "get k"), "v");
+}
