@@ -200,6 +200,7 @@ class SecurityTest(TestCase):
         tls = TlsFiles(own / "ca.crt", own / "user-admin.crt")
         self.assertRaisesRegex(ConnectError, "not trusted", self.connect, tls=tls)
         shutil.copy(self.directory / "ca.crt", own)
+        self.assertRaisesRegex(AccessError, "does not trust", self.connect, tls=tls)
         # Without its key, the new certificate is not used yet.
         shutil.copy(self.directory / "user-admin.crt", own)
         self.assertRaisesRegex(AccessError, "does not trust", self.connect, tls=tls)
