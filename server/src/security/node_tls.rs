@@ -36,7 +36,7 @@ pub struct NodeTls {
     /// Requires a certificate.
     pub for_peers: Arc<ServerConfig>,
     pub for_dialing: Arc<ClientConfig>,
-    /// Unix time at which the first certificate of the node's chain expires, its authority included.
+    /// Unix time at which the first certificate of the node's chain expires, or its authority.
     pub expires_at: u64,
     /// A new certificate of the same authority would last no longer.
     pub(crate) ends_with_authority: bool,

@@ -156,7 +156,7 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
         }
         KeyspaceCommand::Drop { name, yes } => {
             let loss = format!(
-                "this deletes all data of {name} on all nodes, and only a restore uses the name again"
+                "this deletes all data of {name} on all nodes, and only a restore reuses the name"
             );
             require_flag(&loss, "--yes", *yes)?;
             client.drop_keyspace(name).await?;

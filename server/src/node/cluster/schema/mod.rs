@@ -5,7 +5,7 @@
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
 //! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). The name of a
-//! dropped keyspace is used again only on request, once all nodes have deleted its data ([`reuse`]).
+//! dropped keyspace is used again only on request, once all nodes have deleted it ([`reuse`]).
 
 mod agreement;
 mod reuse;
