@@ -14,7 +14,7 @@ use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::Identity;
 use coronet_server::inspect::{Content, FileKind, replace_cluster_view};
 
-use super::confirm::confirm_loss;
+use super::confirm::require_consent;
 use super::print;
 use super::replace_file::{PUBLIC_MODE, replace_file};
 use crate::common::exit::{CliError, Exit};
@@ -36,7 +36,7 @@ pub struct DetachArgs {
     /// The cluster.name of the new cluster.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// Accept the losses without a question. Scripts are warned, but not asked.
+    /// Accept the losses without a question.
     #[arg(long)]
     yes: bool,
 }
@@ -45,7 +45,7 @@ pub struct DetachArgs {
 pub struct StandaloneArgs {
     /// The data directory.
     dir: PathBuf,
-    /// Accept the losses without a question. Scripts are warned, but not asked.
+    /// Accept the losses without a question.
     #[arg(long)]
     yes: bool,
 }
@@ -75,7 +75,7 @@ fn detach_copies(args: &DetachArgs) -> Result<String, CliError> {
              lacks those that no detached directory has",
             paths.join(", ")
         );
-        confirm_loss(&loss, "detach?", args.yes)?;
+        require_consent(&loss, "detach?", args.yes)?;
     }
     for (dir, view) in changes {
         dir.replace_view(view)?;
@@ -83,8 +83,8 @@ fn detach_copies(args: &DetachArgs) -> Result<String, CliError> {
     Ok(format!(
         "detached as cluster {name}\n\
          Detach the copies of all other members under the same name. Start each with cluster.name = \
-         {name:?} and all new peer addresses in cluster.initial_nodes, without --join. Then run \
-         `coronet cluster refound`, so that the new cluster can change its nodes.\n"
+         {name:?} and all new peer addresses in cluster.initial_nodes, without --join. If \
+         some members have no copy, then run `coronet cluster refound`.\n"
     ))
 }
 
@@ -98,7 +98,7 @@ fn make_standalone(args: &StandaloneArgs) -> Result<String, CliError> {
              cluster loses the writes that only this node has",
             dir.view.delta.members.len()
         );
-        confirm_loss(&loss, "make the node standalone?", args.yes)?;
+        require_consent(&loss, "make the node standalone?", args.yes)?;
         dir.replace_view(dir.view.clone().into_standalone())?;
     }
     Ok(format!(

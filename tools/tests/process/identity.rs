@@ -23,7 +23,7 @@ fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
         run_line(&addresses[index], "checkpoint create copy");
         cluster.data_dir(index).join("checkpoints/copy")
     });
-    let first = format!("cluster detach {}", dirs[0].display());
+    let first = format!("cluster detach --yes {}", dirs[0].display());
     expect_failure(addr, &format!("{first} --name coronet"), 2, "choose another");
     expect_warning(addr, &format!("{first} --name test"), "without a way back");
     let repeated = run_line(addr, &format!("{first} {} --name test", dirs[1].display()));
@@ -51,6 +51,9 @@ fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
     });
     run_line(&copies[0].addr, "--keyspace carts delete k");
     assert_eq!(run_line(addr, get).trim(), "v");
+    wait_until("the copy can change", || {
+        run_line(&copies[0].addr, "cluster status").contains("leader)")
+    });
 }
 
 #[test]
@@ -58,9 +61,10 @@ fn member_made_standalone_serves_its_keyspaces() {
     let mut cluster = start_pair();
     let addr = &cluster.addresses()[1];
     let dir = cluster.data_dir(0);
-    let command = format!("cluster standalone {}", dir.display());
+    let command = format!("cluster standalone {} --yes", dir.display());
     expect_failure(addr, &command, 1, "in use by a node");
     cluster.stop_node(0);
+    expect_failure(addr, command.trim_end_matches(" --yes"), 2, "add --yes");
     let [view, log] = ["cluster", "topology"].map(|name| fs::read(dir.join(name)).unwrap());
     expect_warning(addr, &command, "the cluster loses the writes");
     // As after an interruption before the last step.

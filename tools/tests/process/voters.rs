@@ -13,7 +13,7 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
     client.put_with(b"k", b"v", &with_all_replicas()).unwrap();
     let status = || String::from_utf8(run_coronet(addr, &["status"]).stdout).unwrap();
     wait_until("a voter leads", || status().contains("leader)"));
-    assert!(client.metrics().unwrap().contains("\ncoronet_voters 3\n"));
+    assert_eq!(client.stats().unwrap().get("cluster.voters"), Some(3));
     assert!(run_line(addr, "cluster refound --yes").contains("nothing to do"));
 
     cluster.kill_node(1);

@@ -11,6 +11,7 @@ use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
 use super::Cluster;
 use super::membership::Members;
+use super::peers::PeerLinks;
 use crate::node::counters::CoordinationCounters;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
 use crate::node::{NodeEnv, ReplyAddress, legacy};
@@ -131,6 +132,7 @@ impl<E: NodeEnv> Cluster<E> {
         let concerns = [
             stall.and_then(|stall| check_change(view, stall)),
             state.membership.check_voters(),
+            check_secrets(view, state.coordination.links()),
             voters.describe_pending().map(|text| Concern::new("pending", text)),
         ];
         ClusterReport {
@@ -157,6 +159,15 @@ impl<E: NodeEnv> Cluster<E> {
             wall_seconds: state.membership.clock().now_micros() / 1_000_000,
         }
     }
+}
+
+fn check_secrets(members: &Members, links: &PeerLinks) -> Option<Concern> {
+    let other = &members.iter().find(|member| links.has_other_secret(member.id))?.client_address;
+    let text = format!(
+        "{other} has another cluster.context_secret or cluster.name, and refuses the contexts of \
+         this node; give all nodes the same"
+    );
+    Some(Concern::new("settings", text))
 }
 
 /// Only a node that fetches data knows whether it is slow or stuck, so the others leave the verdict

@@ -1,8 +1,14 @@
 //! An operator who makes mistakes. `CORONET_SIM_SEED=7` or `0..2000` selects the seeds.
 
+use coronet_net::codec::{ClusterRequest, Request};
+use coronet_net::{Quorum, Status};
+use coronet_ring::Epoch;
+use coronet_ring::topology::Command;
+use coronet_ring::topology::log::RefoundRequest;
 use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
 
 use crate::parallel::map_seeds;
+use crate::script::Script;
 
 #[test]
 fn no_mistake_loses_data_or_leaves_no_way_out() {
@@ -37,4 +43,22 @@ fn seeded_bugs_are_found() {
         println!("{bug}: seed {seed}");
         assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
     }
+}
+
+#[test]
+fn node_serves_nothing_if_a_new_log_has_missed_its_change() {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(0, b"key", None);
+    let first = script.fetch_topology(0);
+    script.cut_off(0);
+    script.settle();
+    let mut change = Vec::new();
+    let target = first.table().with_epoch(Epoch(2));
+    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut change);
+    for (host, request) in [(1, change), (0, RefoundRequest::new(&first).encode())] {
+        script.operate(host, &Request::Cluster(ClusterRequest::Change(&request)));
+    }
+    script.heal();
+    assert!(matches!(script.read(1, b"key", Quorum(1)), Status::Error(_)));
+    assert_eq!(script.read(0, b"key", Quorum(1)), Status::Ok);
 }

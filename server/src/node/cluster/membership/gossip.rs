@@ -53,6 +53,9 @@ impl<E: NodeEnv> Membership<E> {
         for (node, message) in self.members.on_gossip(gossip, now, random, &mut events) {
             send_gossip(node, &message, links);
         }
+        if self.members.gossip().is_bypassed() {
+            links.on_bypassed();
+        }
         events
     }
 

@@ -26,6 +26,9 @@ const COPY: &str = "this node runs on a copy of the data directory of a running 
     nothing: stop it; `coronet cluster detach` makes copies a cluster of their own";
 const OTHER_SECRET: &str = "the cluster has another cluster.context_secret or cluster.name, so \
     this node does not join it: restart it with the settings of the other nodes";
+const BYPASSED: &str = "the other nodes have founded a new topology log without a change that this \
+    node has taken part in, so it serves nothing: set its data directory aside, where `coronet \
+    cluster standalone` can read it, and start it on an empty one with --join";
 
 /// What a node knows of its cluster when it starts.
 #[derive(Debug, Default)]
@@ -215,6 +218,14 @@ impl IdentityGuard {
         {
             self.bar(COPY, "this node's id stays connected from its previous address");
         }
+    }
+
+    pub(super) fn on_bypassed(&mut self) {
+        self.bar(BYPASSED, "gossip has brought a topology that does not fit the data");
+    }
+
+    pub(super) fn has_other_secret(&self, node: NodeId) -> bool {
+        self.other_secrets.contains(&node)
     }
 
     fn yield_to_older(&mut self, node: NodeId) {

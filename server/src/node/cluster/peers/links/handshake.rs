@@ -57,6 +57,15 @@ impl PeerLinks {
         self.guard.as_ref()?.find_bar()
     }
 
+    /// See [`Topology::has_bypassed`].
+    pub fn on_bypassed(&mut self) {
+        self.guard.iter_mut().for_each(|guard| guard.on_bypassed());
+    }
+
+    pub fn has_other_secret(&self, node: NodeId) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.has_other_secret(node))
+    }
+
     /// Returns whether this node may dial.
     pub(super) fn tick_guard(&mut self) -> bool {
         if self.find_bar().is_some() {
