@@ -115,3 +115,25 @@ cut_power() {
     until coronet status | grep DOWN; do sleep 2; done
     check_data
 }
+
+drop_saved_keyspace() {
+    coronet keyspace create "$1"
+    coronet --keyspace "$1" put anna milk --w all
+    coronet backup create backups before-drop
+    coronet keyspace drop "$1" --yes
+}
+
+restart_without_join() {
+    ssh "$1" 'sed -i /^cluster.join/d /etc/coronet/coronet.toml && ! systemctl restart coronet'
+    until ssh "$1" 'journalctl --unit=coronet' | grep 'neither --join'; do sleep 1; done
+}
+
+restart_without_volume() {
+    ssh "$1" 'systemctl stop coronet && mount --bind /var/lib/coronet /mnt && umount /var/lib/coronet &&
+        systemctl start --no-block coronet'
+    until ssh "$1" 'journalctl --unit=coronet' | grep -E 'older cluster|lost its data'; do sleep 1; done
+    local code=0
+    coronet --addr "$1:4720" get shop/greeting || code=$?
+    ((code == 5))
+    ssh "$1" 'echo "/mnt /var/lib/coronet none bind" >>/etc/fstab'
+}

@@ -56,6 +56,12 @@ impl Client {
         })
     }
 
+    /// Reads [`HEALTHY`](crate::report::HEALTHY), or why the node this client connected to first is
+    /// not ready. Needs no right.
+    pub async fn readiness(&self) -> Result<String, ClientError> {
+        self.fetch_report(ReportKind::Readiness).await
+    }
+
     /// Reads the settings in effect on the node this client connected to first.
     pub async fn settings(&self) -> Result<Vec<SettingStatus>, ClientError> {
         serde_json::from_str(&self.fetch_report(ReportKind::Settings).await?).map_err(|error| {

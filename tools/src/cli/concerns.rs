@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use anstream::eprintln;
+use coronet_net::ErrorCode;
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
 use coronet_net::report::{Concern, HEALTHY};
@@ -103,16 +105,26 @@ async fn fetch_concerns(contact: &Client, node: &TopologyNode) -> Result<Vec<Con
         let text = "another node answers at its address; check cluster.advertise_client_address";
         return Err(CliError::new(Exit::Unavailable, text));
     }
-    if let Some(concerns) = client.concerns().await? {
-        return Ok(concerns);
-    }
-    // An earlier release reports only these two.
-    let status = client.node_status().await?;
-    Ok(if status.repair.incomplete_partitions > 0 {
-        vec![Concern::new("rebuilding", "partitions are not rebuilt yet; stop no other node")]
-    } else if status.readiness != HEALTHY && !status.readiness.starts_with("starting") {
-        vec![Concern::new("not_serving", status.readiness)]
-    } else {
-        Vec::new()
-    })
+    let readiness = match client.concerns().await {
+        Ok(Some(concerns)) => return Ok(concerns),
+        // Release 0.1.0 reports only its rebuilds and its readiness.
+        Ok(None) => {
+            let status = client.node_status().await?;
+            if status.repair.incomplete_partitions > 0 {
+                let text = "partitions are not rebuilt yet; stop no other node";
+                return Ok(vec![Concern::new("rebuilding", text)]);
+            }
+            status.readiness
+        }
+        // Scripts of earlier releases run the command as any user.
+        Err(error) if error.code() == Some(ErrorCode::Denied) => {
+            if is_connected(contact) {
+                eprintln!("warning: without the right monitor, only readiness is checked");
+            }
+            client.readiness().await?
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let is_fine = readiness == HEALTHY || readiness.starts_with("starting");
+    Ok(Vec::from_iter((!is_fine).then(|| Concern::new("not_serving", readiness))))
 }

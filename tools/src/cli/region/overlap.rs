@@ -2,6 +2,8 @@
 //!
 //! Restored values have new actors, so regions would merge them with their originals.
 
+use anstream::eprintln;
+use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
 use coronet_relay::RegionView;
 use coronet_ring::causality::context::count_entries;
@@ -30,6 +32,14 @@ pub(super) async fn refuse_common_keys(
              is a copy or was restored, start it on empty data directories, add it, and use \
              `coronet restore --from-region`; for independent data, add --merge"
         ))),
+        // Scripts of earlier releases have only the right admin.
+        Err(error) if error.code() == Some(ErrorCode::Denied) => {
+            eprintln!(
+                "warning: cannot look for keys that both clusters have, whose counters would add \
+                 up: {error}"
+            );
+            Ok(())
+        }
         Err(error) => {
             let text = format!(
                 "cannot look for keys that both clusters have (--merge skips that): {error}"

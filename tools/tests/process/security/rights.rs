@@ -48,6 +48,7 @@ fn user_reaches_only_what_is_granted() {
     site.expect_success(&format!("keyspace create carts {ADMIN}"));
     site.expect_success(&format!("put shop/a 1 {SHOP}"));
     assert_eq!(site.expect_success(&format!("ls shop/ {SHOP}")), "shop/a\n");
+    site.expect_failure(&format!("status {SHOP}"), 0, "only readiness is checked");
     let on_keys = ["get a", "put a secret", "delete a", "ls shop", "get shop/a --keyspace carts"];
     for line in on_keys.into_iter().chain(["stats", "checkpoint ls", "keyspace create other"]) {
         site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
