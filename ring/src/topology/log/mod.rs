@@ -54,6 +54,8 @@ use report::{Memory, Reports};
 pub use survey::{Survey, VoterState};
 
 const HEARTBEAT_INTERVAL: Micros = 1_000_000;
+/// While a node lacks its log, the voters survive one failure less.
+const READMISSION_INTERVAL: Micros = 100_000;
 /// A leader that is silent for this long is replaced even if it is reachable.
 const LEADER_TIMEOUT: Micros = 8_000_000;
 
@@ -450,6 +452,11 @@ impl TopologyLog {
                 self.raft.heartbeat();
                 self.readmit_lost_nodes();
                 self.choose_voters(&is_reachable);
+            }
+            let members = self.topology().into_iter().flat_map(Topology::lasting_nodes);
+            if members.into_iter().any(|node| self.needs_log(node) && is_reachable(node)) {
+                self.next_heartbeat =
+                    self.next_heartbeat.min(now.saturating_add(READMISSION_INTERVAL));
             }
         } else if self.is_voter() {
             self.hold_election(now, random, &is_reachable);

@@ -89,6 +89,8 @@ impl TopologyLog {
 
     /// Call this when a link to `node` opens.
     pub fn on_connected(&mut self, node: NodeId) {
+        // The reply shows whether the node runs on an old copy.
+        self.next_heartbeat = 0;
         self.outbox.retain(|(to, _)| *to != node);
         self.outbox.extend(self.reports.own().map(|own| (node, WireMessage::Report(own.clone()))));
     }

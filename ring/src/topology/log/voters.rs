@@ -143,7 +143,7 @@ impl TopologyLog {
         spread_voters(candidates, members).iter().map(|node| node.id).collect()
     }
 
-    fn needs_log(&self, node: NodeId) -> bool {
+    pub(super) fn needs_log(&self, node: NodeId) -> bool {
         let report = self.reports.get(node);
         report.is_some_and(|it| it.memory != Memory::Intact || it.founding != self.founding())
     }
