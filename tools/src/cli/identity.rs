@@ -103,8 +103,8 @@ fn make_standalone(args: &StandaloneArgs) -> Result<String, CliError> {
     }
     Ok(format!(
         "{path} is standalone\n\
-         Start it without --join and cluster.initial_nodes. If its cluster still lists the node as \
-         down, run `coronet cluster commit --remove ADDRESS` there.\n"
+         If its cluster still lists the node, first run `coronet cluster commit --remove ADDRESS` \
+         there. Then start it without --join and cluster.initial_nodes.\n"
     ))
 }
 

@@ -26,4 +26,11 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
     run_line(addr, &format!("{removal} --wait"));
     wait_until("nothing needs a person", || run_coronet(addr, &["status"]).status.success());
     assert_eq!(run_line(addr, "get k"), "v");
+
+    cluster.restart_node(1);
+    cluster.restart_node(2);
+    wait_until("the removed nodes link", || {
+        let text = String::from_utf8(run_coronet(&nodes[1], &["status"]).stdout).unwrap();
+        text.contains("2 of 3") && text.contains("refuses this node")
+    });
 }

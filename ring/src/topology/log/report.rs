@@ -7,8 +7,8 @@ use noraft::{ClusterConfig, LogPosition};
 use crate::coordinate::Micros;
 use crate::ids::{Epoch, NodeId};
 
-/// An unchanged report goes to one node per second, in case that node has dropped it.
-const REPEAT_INTERVAL: Micros = 1_000_000;
+/// An unchanged report goes to one node every 2 s, in case that node has dropped it.
+const REPEAT_INTERVAL: Micros = 2_000_000;
 
 /// Whether a node remembers its votes and acknowledgments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

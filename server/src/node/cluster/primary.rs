@@ -177,6 +177,11 @@ impl<E: NodeEnv> ClusterState<E> {
         let members = self.membership.members();
         match command {
             ClusterCommand::View => self.membership.send_view(reply_to),
+            ClusterCommand::Change(_) if self.coordination.links().is_rejected() => {
+                let text =
+                    "the cluster refuses this node as a copy or as removed: use another node";
+                reply_to.send_error(&self.env, ErrorCode::NotEnoughReplicas, text);
+            }
             ClusterCommand::Change(encoded) => self.membership.on_change_request(reply_to, encoded),
             ClusterCommand::RegionState { known_version } => {
                 let cycles = self.repair.collection().cycles();

@@ -24,7 +24,7 @@ fn status_fails_for_the_expiring_certificate_of_every_node() {
     };
     wait_until("the cluster is healthy", || has_output(&status, 0, "2 of 2"));
     assert!(!has_output(&status, 0, "down"));
-    assert!(has_output(&format!("status {SHOP}"), 5, "cannot read the status"));
+    site.expect_failure(&format!("status {SHOP}"), 0, "only readiness is checked");
 
     site.expect_success("certs create . --node 127.0.0.1 --days 3");
     let line = format!("ATTENTION {other}: the certificate");

@@ -48,6 +48,8 @@ struct PendingChange {
     request: ChangeRequest,
     deadline: Nanos,
     is_proposed: bool,
+    /// That of the log for which the request was made.
+    founding: Option<u64>,
 }
 
 type Failure = (ErrorCode, String);
@@ -82,6 +84,11 @@ impl PendingChange {
                     .or_else(|why| if is_late { Err(refuse(&why.to_string())) } else { Ok(()) });
             }
         };
+        if *self.founding.get_or_insert(known.founding()) != known.founding() {
+            return Err(refuse(
+                "a new topology log has dropped the command: repeat it if you still want it",
+            ));
+        }
         if let Command::Cancel { epoch } = command
             && log.withdraw_change(*epoch, to_micros(now))
         {
@@ -134,7 +141,7 @@ impl<E: NodeEnv> PendingChanges<E> {
         }
         let deadline = self.env.now().after(CHANGE_TIMEOUT);
         self.advance_change(
-            PendingChange { reply_to, request, deadline, is_proposed: false },
+            PendingChange { reply_to, request, deadline, is_proposed: false, founding: None },
             log,
             members,
         );

@@ -133,7 +133,7 @@ impl PeerLinks {
             link.control_cores = peer.control_cores;
         }
         self.dialer.on_handshake(address, peer.node);
-        self.is_rejected = false;
+        self.is_rejected = self.is_removed;
         if let Some(guard) = &mut self.guard {
             guard.on_accepted();
         }
@@ -212,7 +212,8 @@ impl PeerLinks {
     /// The node at this address has refused the handshake.
     pub(super) fn on_refused(&mut self, address: &str, error: HandshakeError) {
         let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
-        self.is_rejected |= is_about_me && self.outbound.is_empty();
+        self.is_removed |= matches!(error, HandshakeError::Removed);
+        self.is_rejected |= self.is_removed || (is_about_me && self.outbound.is_empty());
         if let (HandshakeError::Duplicate, Some(guard)) = (error, &mut self.guard) {
             guard.on_refused_as_duplicate(self.last_tick.unwrap_or_default());
         }

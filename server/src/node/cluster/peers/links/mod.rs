@@ -89,6 +89,8 @@ pub struct PeerLinks {
     removed: BTreeSet<NodeId>,
     /// Since the last successful handshake, a node has refused this one as a copy or as removed.
     is_rejected: bool,
+    /// A node has refused this one as removed. Links to other removed nodes do not undo that.
+    is_removed: bool,
     /// Only the primary lane has one; the other lanes follow its links.
     guard: Option<Box<IdentityGuard>>,
 }
@@ -106,6 +108,7 @@ impl PeerLinks {
             last_tick: None,
             removed: BTreeSet::new(),
             is_rejected: false,
+            is_removed: false,
             guard: None,
         }
     }
