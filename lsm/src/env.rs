@@ -7,7 +7,7 @@
 
 mod buffer;
 
-pub use buffer::{AlignedBuf, PAGE_BYTES};
+pub use buffer::{AlignedBuf, PAGE_BYTES, clear_buffer_pool};
 
 use std::future::Future;
 use std::io;

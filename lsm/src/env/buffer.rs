@@ -88,6 +88,17 @@ impl BufferPool {
     }
 }
 
+/// Frees the pool of this thread, so that sizes and contents of new buffers do not depend on
+/// earlier ones.
+pub fn clear_buffer_pool() {
+    POOL.with_borrow_mut(|pool| {
+        pool.small.iter_mut().for_each(Vec::clear);
+        pool.large.clear();
+        pool.small_pages = 0;
+        pool.large_pages = 0;
+    });
+}
+
 fn take_pooled(pages: usize) -> Option<Vec<Page>> {
     POOL.with_borrow_mut(|pool| pool.take(pages))
 }

@@ -22,6 +22,8 @@ pub struct Sim {
 impl Sim {
     /// Starts at virtual time zero. The same seed and the same calls give the same history.
     pub fn new(seed: u64) -> Self {
+        // A seed must replay whatever this thread has run before.
+        coronet_lsm::env::clear_buffer_pool();
         Sim { executor: Rc::new(Executor::new(seed)), nodes: RefCell::new(BTreeMap::new()) }
     }
 
