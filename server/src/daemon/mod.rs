@@ -12,6 +12,7 @@ mod cli;
 mod dev_cluster;
 mod drain;
 mod error;
+mod former_cluster;
 mod handler;
 mod join;
 pub mod legacy;

@@ -133,6 +133,7 @@ pub(super) fn run_node(
         ready_tx,
     });
     check_identity(&setup.cluster)?;
+    super::former_cluster::refuse_return(&setup.cluster)?;
     let result = run_cores(&setup, &ready_rx, || {
         let ready = ReadyNode { client_address, front_ends, data_dir: dir.clone() };
         log_ready(&setup, &ready);

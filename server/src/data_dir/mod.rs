@@ -50,6 +50,9 @@ pub struct DataDirOptions {
     pub engine: Options,
 }
 
+/// With a cluster id in hex, names an empty file: the directory has left that cluster.
+pub const FORMER_CLUSTER_PREFIX: &str = "left-";
+
 /// A data directory ready for one engine per data core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDir {

@@ -72,6 +72,9 @@ pub(super) struct StoredCatalog {
     /// Above the order of all earlier backups, whatever the clocks say. Older releases omit it.
     #[serde(default)]
     pub order: Option<u64>,
+    /// Identifies a detached copy, whose nodes have the ids of the original's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detached_as: Option<u64>,
 }
 
 impl StoredCatalog {

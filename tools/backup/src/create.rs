@@ -4,9 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_net::client::ClientError;
-use coronet_net::codec::{CheckpointAction, CheckpointFile, CheckpointRequest, Request};
+use coronet_net::codec::{
+    CheckpointAction, CheckpointFile, CheckpointRequest, ClusterRequest, Request,
+};
 use coronet_net::report::MemberStatus;
 use coronet_ring::CoreId;
+use coronet_ring::gossip::snapshot;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::PutMode;
 
@@ -51,6 +54,8 @@ pub async fn create_backup(
 ) -> Result<Catalog> {
     let earlier = repository.read_stored_catalogs().await?;
     let min_order = earlier.last().map_or(0, |last| last.order().saturating_add(1));
+    let last = earlier.last().filter(|_| !options.is_new_cluster);
+    let detached_as = check_lineage(transport, last).await?;
     let earlier: Vec<_> = earlier.into_iter().map(|stored| stored.catalog).collect();
     check_earlier_backups(transport, &earlier, options).await?;
     let started_micros = transport.wall_micros();
@@ -85,9 +90,30 @@ pub async fn create_backup(
         read_bytes: progress.read_bytes.get(),
         added_bytes: progress.added_bytes.get(),
     };
-    let stored = StoredCatalog { catalog, order: Some(min_order.max(started_micros)) };
+    let stored = StoredCatalog { catalog, order: Some(min_order.max(started_micros)), detached_as };
     repository.write_catalog(&stored).await?;
     Ok(stored.catalog)
+}
+
+/// Detached copies and former members keep their node ids, but must not displace the backups of
+/// their cluster. Returns [`StoredCatalog::detached_as`].
+async fn check_lineage(
+    transport: &impl Transport,
+    last: Option<&StoredCatalog>,
+) -> Result<Option<u64>> {
+    let request = Request::Cluster(ClusterRequest::View);
+    let fetch = async || transport.send_request(Destination::Contact, &request).await;
+    let view = snapshot::decode(&retry_request(transport, fetch).await?.body)
+        .map_err(|error| ClientError::Protocol(format!("the cluster view {error}")))?;
+    let detached_as = view.is_detached().then_some(view.cluster.bootstrap_hash);
+    let is_foreign = |last: &&StoredCatalog| {
+        let members = last.catalog.nodes.len() + last.catalog.missing_nodes.len();
+        last.detached_as != detached_as || (view.cluster.is_standalone() && members > 1)
+    };
+    match last.filter(is_foreign) {
+        Some(last) => Err(BackupError::OtherCluster(last.catalog.name.clone())),
+        None => Ok(detached_as),
+    }
 }
 
 /// Scheduled backups of an empty replacement must not displace those of a lost cluster.

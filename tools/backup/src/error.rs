@@ -54,7 +54,7 @@ pub enum BackupError {
     FeedLost(String),
     #[error("there is no {0}: see `coronet backup ls --json`")]
     Unknown(String),
-    #[error("backup {0} has none of these nodes: check --addr, or pass --new-cluster")]
+    #[error("backup {0} is of another cluster: check --addr, or pass --new-cluster")]
     OtherCluster(String),
     #[error("backup {name} has lost {path}, so nothing is deleted: remove that backup, too")]
     Unreadable { name: String, path: String },

@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_server::config::ClusterSettings;
-use coronet_server::data_dir::Identity;
+use coronet_server::data_dir::{FORMER_CLUSTER_PREFIX, Identity};
 use coronet_server::inspect::{Content, FileKind, replace_cluster_view};
 
 use super::confirm::require_consent;
@@ -99,6 +99,8 @@ fn make_standalone(args: &StandaloneArgs) -> Result<String, CliError> {
             dir.view.delta.members.len()
         );
         require_consent(&loss, "make the node standalone?", args.yes)?;
+        let marker = format!("{FORMER_CLUSTER_PREFIX}{:032x}", dir.view.cluster.cluster_id);
+        replace_file(&args.dir.join(marker), "", PUBLIC_MODE)?;
         dir.replace_view(dir.view.clone().into_standalone())?;
     }
     Ok(format!(

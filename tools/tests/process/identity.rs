@@ -1,9 +1,10 @@
 //! `coronet cluster detach` and `standalone`.
 
 use std::fs;
+use std::process::Command;
 
 use crate::cluster::{Cluster, wait_until, with_all_replicas};
-use crate::support::{Server, find_free_addresses, run_coronet};
+use crate::support::{Background, Server, find_free_addresses, locate_coronetd, run_coronet};
 use crate::{expect_failure, expect_warning, run_line, split_words};
 
 fn start_pair() -> Cluster {
@@ -14,9 +15,18 @@ fn start_pair() -> Cluster {
     cluster
 }
 
+/// Returns the command for a further backup into the same repository.
+fn create_backup(cluster: &Cluster) -> String {
+    let line = format!("backup create {}", cluster.data_dir(0).with_file_name("backups").display());
+    let addr = &cluster.addresses()[0];
+    wait_until("a backup succeeds", || run_coronet(addr, &split_words(&line)).status.success());
+    format!("{line} second")
+}
+
 #[test]
 fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
     let cluster = start_pair();
+    let backup = create_backup(&cluster);
     let addresses = cluster.addresses();
     let addr = &addresses[0];
     let dirs = [0, 1].map(|index| {
@@ -49,6 +59,7 @@ fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
     wait_until("the copy serves", || {
         run_coronet(&copies[0].addr, &split_words(get)).status.success()
     });
+    expect_failure(&copies[0].addr, &backup, 2, "--new-cluster");
     run_line(&copies[0].addr, "--keyspace carts delete k");
     assert_eq!(run_line(addr, get).trim(), "v");
     wait_until("the copy can change", || {
@@ -59,6 +70,7 @@ fn detached_checkpoints_form_a_cluster_that_the_original_refuses() {
 #[test]
 fn member_made_standalone_serves_its_keyspaces() {
     let mut cluster = start_pair();
+    let backup = create_backup(&cluster);
     let addr = &cluster.addresses()[1];
     let dir = cluster.data_dir(0);
     let command = format!("cluster standalone {} --yes", dir.display());
@@ -77,6 +89,28 @@ fn member_made_standalone_serves_its_keyspaces() {
         let node = Server::start(&dir);
         assert_eq!(run_line(&node.addr, "--keyspace carts get k").trim(), "v");
         run_line(&node.addr, "--keyspace carts put other v");
+        expect_failure(&node.addr, &backup, 2, "--new-cluster");
         assert!(node.stop().success());
     }
+    run_line(addr, &format!("datadir verify {}", dir.display()));
+    let [clients, http, peers] = find_free_addresses();
+    let returning = Background::start(
+        Command::new(locate_coronetd())
+            .env_clear()
+            .args([
+                "dev",
+                "--cores",
+                "1",
+                "--port",
+                clients.rsplit(':').next().unwrap(),
+                "--data-dir",
+            ])
+            .arg(&dir)
+            .envs([
+                ("CORONET_LISTEN_HTTP", &http),
+                ("CORONET_LISTEN_PEERS", &peers),
+                ("CORONET_CLUSTER_INITIAL_NODES", &peers),
+            ]),
+    );
+    wait_until("the start is refused", || returning.read_log().contains("cannot return"));
 }

@@ -33,4 +33,5 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
         let text = String::from_utf8(run_coronet(&nodes[1], &["status"]).stdout).unwrap();
         text.contains("2 of 3") && text.contains("refuses this node")
     });
+    expect_failure(&nodes[1], &format!("cluster commit --remove {addr}"), 5, "refuses this node");
 }

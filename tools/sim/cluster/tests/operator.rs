@@ -1,14 +1,15 @@
 //! An operator who makes mistakes. `CORONET_SIM_SEED=7` or `0..2000` selects the seeds.
 
 use coronet_net::codec::{ClusterRequest, Request};
-use coronet_net::{Quorum, Status};
+use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_ring::Epoch;
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
+use coronet_sim_cluster::cluster::requests::connect;
 
 use crate::parallel::map_seeds;
-use crate::script::Script;
+use crate::script::{START_TIME, Script};
 
 #[test]
 fn no_mistake_loses_data_or_leaves_no_way_out() {
@@ -61,4 +62,27 @@ fn node_serves_nothing_if_a_new_log_has_missed_its_change() {
     script.heal();
     assert!(matches!(script.read(1, b"key", Quorum(1)), Status::Error(_)));
     assert_eq!(script.read(0, b"key", Quorum(1)), Status::Ok);
+}
+
+#[test]
+fn new_log_drops_a_command_that_waits_for_the_old_one() {
+    let mut script = Script::start_without_stale_nodes();
+    let first = script.fetch_topology(0);
+    script.cut_off(0);
+    script.settle();
+    let mut change = Vec::new();
+    let target = first.table().with_epoch(Epoch(2));
+    Command::Begin { target, lost: [].into(), counts: [].into() }.encode(&mut change);
+    let (sim, node) = (&script.world.sim, script.world.directory.borrow()[0].clone().unwrap());
+    let client = sim.block_on(connect(&sim.node_env("clients"), &node)).unwrap();
+    let request = Request::Cluster(ClusterRequest::Change(&change));
+    let mut replies = client.send(&request, &RequestHeader::new(Op::Cluster, 0), None);
+    sim.run_for(START_TIME);
+    script.operate(
+        0,
+        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
+    );
+    assert!(matches!(sim.block_on(replies.recv()).unwrap().header.status, Status::Error(_)));
+    script.settle();
+    assert_eq!(script.fetch_topology(0).table(), first.table());
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{EngineFile, Finding};
 use coronet_server::data_dir::legacy::Converted;
-use coronet_server::data_dir::{Identity, core_dir, generation_dir};
+use coronet_server::data_dir::{FORMER_CLUSTER_PREFIX, Identity, core_dir, generation_dir};
 use coronet_server::inspect::{Content, FileKind};
 
 use super::VerifyArgs;
@@ -74,6 +74,9 @@ fn verify_datadir(dir: &Path, paths: &[PathBuf], out: &mut Report) {
             (true, "lost+found") => {}
             (true, _) if name.starts_with("gen-") => generations.push(path),
             (false, LOCK_FILE) => out.add_file(path, 0, "lock of a running node", &[]),
+            (false, _) if name.starts_with(FORMER_CLUSTER_PREFIX) => {
+                out.add_file(path, 0, "mark of a former member", &[]);
+            }
             (false, ".direct-io-probe") => {
                 out.add_unused(path, "left over from a start-up check");
             }

@@ -24,6 +24,11 @@ pub enum IdentityError {
          DIR --name NAME`, or replace the member with --replace and an empty directory"
     )]
     CheckpointElsewhere,
+    #[error(
+        "the data directory was made standalone and cannot return to its cluster; remove \
+         cluster.initial_nodes, or begin a new cluster with another cluster.name"
+    )]
+    FormerMember,
 }
 
 /// The peer address of a member, compared with the stored one.
