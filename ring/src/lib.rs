@@ -8,6 +8,7 @@
 //! * [`causality`]: dotted version vectors, stored objects, client contexts, the hybrid clock.
 //! * [`data_types`]: counters, sets, registers and maps, which merge by themselves.
 //! * [`coordinate`]: state machines that run one client request against the replicas of its key.
+//! * [`consensus`]: conditional writes and linearizable reads.
 //! * [`anti_entropy`]: compares and repairs replicas in the background.
 //! * [`gossip`]: membership, keyspace definitions, the placement table; the failure detector.
 //! * [`topology`]: the cluster's nodes and placement while they change; the log that agrees on
@@ -25,6 +26,7 @@ pub mod anti_entropy;
 pub mod bytes;
 pub mod causality;
 pub mod collection;
+pub mod consensus;
 pub mod coordinate;
 pub mod data_types;
 pub mod extensions;

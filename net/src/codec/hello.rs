@@ -114,6 +114,8 @@ impl HelloReply {
     pub const ASSUMES_OLD_CLIENTS: u64 = 1;
     /// The node understands [`RequestFlags::LIFETIME`](crate::RequestFlags::LIFETIME).
     pub const LIFETIMES: u64 = 2;
+    /// The node understands the request flag `LINEARIZABLE`.
+    pub const CONDITIONS: u64 = 4;
 
     pub fn write(&self, body: &mut Vec<u8>) {
         body.extend_from_slice(&[self.version, 0]);

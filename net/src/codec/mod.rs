@@ -12,6 +12,7 @@
 mod admin;
 mod checkpoint;
 mod cluster;
+mod conditional;
 mod credentials;
 mod cursor;
 mod error;
@@ -29,6 +30,7 @@ mod watch;
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use checkpoint::{CheckpointAction, CheckpointFile, CheckpointRequest};
 pub use cluster::ClusterRequest;
+pub use conditional::ConditionalReply;
 pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
 pub use cursor::{Cursor, CursorError};
 pub use error::{DecodeError, ErrorReply};

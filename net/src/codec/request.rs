@@ -3,6 +3,7 @@
 use coronet_ring::ObjectRef;
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::context::MAX_CONTEXT_BYTES;
+use coronet_ring::consensus::ConditionalWrite;
 
 use super::admin::AdminRequest;
 use super::checkpoint::CheckpointRequest;
@@ -14,7 +15,7 @@ use super::multi::KeyList;
 use super::trace::TraceRequest;
 use super::watch::WatchBody;
 use super::{DecodeError, check_key_len, expect_end, read_key};
-use crate::frame::{FrameWriter, RequestFrame, RequestHeader, TOKEN_BYTES};
+use crate::frame::{FrameWriter, RequestFlags, RequestFrame, RequestHeader, TOKEN_BYTES};
 use crate::limits::Limits;
 use crate::op::Op;
 use crate::report::ReportKind;
@@ -79,6 +80,9 @@ impl<'a> Request<'a> {
         let body = frame.body;
         match frame.header.op {
             Op::Get => Ok(Request::Get { key: decode_key(body, limits)? }),
+            Op::Put if frame.header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                Ok(Request::Put(decode_conditional(body, limits)?))
+            }
             Op::Put => Ok(Request::Put(decode_put(body, limits)?)),
             Op::Mutate => Ok(Request::Mutate(decode_put(body, limits)?)),
             Op::Delete => {
@@ -203,6 +207,17 @@ fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, Decode
     let put = decode_write(body, limits)?;
     if put.value.len() > limits.max_value as usize {
         return Err(DecodeError::ValueTooLarge { len: put.value.len(), limit: limits.max_value });
+    }
+    Ok(put)
+}
+
+#[cold]
+fn decode_conditional<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
+    let put = decode_write(body, limits)?;
+    let write = ConditionalWrite::decode(put.value).ok_or(DecodeError::OutOfBounds("condition"))?;
+    let len = write.value().len();
+    if len > limits.max_value as usize {
+        return Err(DecodeError::ValueTooLarge { len, limit: limits.max_value });
     }
     Ok(put)
 }

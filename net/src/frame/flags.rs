@@ -96,6 +96,11 @@ flag_set! {
         /// A PUT only changes the expiry of the values that its context covers. Only for nodes that
         /// understand `LIFETIME`.
         TOUCH = 9,
+        /// A GET is linearizable. A PUT has an encoded
+        /// [`ConditionalWrite`](coronet_ring::consensus::ConditionalWrite) as its value, and gets a
+        /// [`ConditionalReply`](crate::codec::ConditionalReply). Only for nodes that announce
+        /// [`HelloReply::CONDITIONS`](crate::codec::HelloReply::CONDITIONS).
+        LINEARIZABLE = 10,
     }
 }
 
