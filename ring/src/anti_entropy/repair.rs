@@ -17,6 +17,7 @@ use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope
 use super::throttle::Throttle;
 use super::witnesses::Witnesses;
 use crate::causality::merge::merge_all;
+use crate::consensus::Handover;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
     Durability, KeyObject, KnownKeys, ReplicaError, ReplicaRequest, ReplicaResponse,
@@ -85,6 +86,7 @@ pub(super) struct Repair {
     pub(super) trust: SourceTrust,
     pub(super) witnesses: Witnesses,
     pub(super) filter: GhostFilter,
+    pub(super) handover: Option<Handover>,
     /// This node is no replica, so only the keys of its fallback copies are compared.
     pub(super) is_fallback: bool,
     /// Used only by [`Pull::Return`].
@@ -111,6 +113,7 @@ impl Repair {
             trust: SourceTrust::Full,
             witnesses: Witnesses::default(),
             filter: GhostFilter::by_timestamps(),
+            handover: None,
             is_fallback: false,
             forgotten: ForgottenListing::new(),
             report,
@@ -157,6 +160,11 @@ impl Repair {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
+        if let Some(handover) = self.handover.as_mut().filter(|it| !it.is_done()) {
+            let to_effect = |(to, request)| SessionEffect::Send { to, key: Vec::new(), request };
+            effects.extend(handover.next_request().map(to_effect));
+            return false;
+        }
         if !self.filter.is_ready() {
             effects.extend(self.filter.request_bound());
             return false;
@@ -294,6 +302,9 @@ impl Repair {
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
         let SessionResponse { from, key, body } = response;
+        if let Some(handover) = self.handover.as_mut().filter(|it| !it.is_done()) {
+            return handover.on_response(&body).is_some();
+        }
         let at = usize::from(from != self.me());
         match body {
             body if !self.filter.is_ready() => return self.filter.on_response(&body),

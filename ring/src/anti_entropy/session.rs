@@ -9,6 +9,7 @@ use super::repair::Repair;
 use super::throttle::Throttle;
 pub use super::witnesses::Witnesses;
 use crate::causality::hlc::Hlc;
+use crate::consensus::Handover;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse};
 use crate::ids::NodeId;
@@ -201,6 +202,15 @@ impl Session {
         if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
             let others = repair.witnesses.all_nodes().into_iter().chain([self.scope.peer]);
             repair.filter = GhostFilter::by_dots(self.scope.me, others);
+        }
+    }
+
+    /// Begins a pull by taking over the registers of conditional operations, which needs cluster
+    /// version 2. Call before the first tick.
+    pub fn fetch_registers(&mut self) {
+        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+            let SessionScope { me, peer, leaves } = self.scope;
+            repair.handover = Some(Handover::new(me, peer, leaves));
         }
     }
 

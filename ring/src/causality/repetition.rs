@@ -2,8 +2,10 @@
 
 use coronet_probe::{Bug, seeded};
 
+use super::expiry::Expiry;
 use super::hlc::Hlc;
-use super::object::{self, ObjectRef, SiblingList};
+use super::object::{self, ObjectRef, SiblingList, SiblingRef, Token};
+use super::pinned::PINNED_AGE_MICROS;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use super::update::{AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind};
 
@@ -53,7 +55,12 @@ impl Repetition {
         Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
     }
 
-    fn can_be_forgotten(self, known: &SupersededWrites, change: &Change<'_>, now: u64) -> bool {
+    pub(crate) fn can_be_forgotten(
+        self,
+        known: &SupersededWrites,
+        change: &Change<'_>,
+        now: u64,
+    ) -> bool {
         let (forgotten, first) = match (self, change.attempt) {
             (Repetition::GivenToken, _) => {
                 (known.forgotten_pinned(), now.saturating_sub(RETRY_HORIZON_MICROS))
@@ -63,4 +70,34 @@ impl Repetition {
         };
         forgotten != Hlc(0) && forgotten.micros() >= first.saturating_sub(LATE_WRITE_AGE_MICROS)
     }
+}
+
+/// Lets the other attempts of a conditional write find its token in `object`, whatever the write
+/// has done and however soon its value expires. `now`: the wall clock in microseconds.
+pub(crate) fn remember_token(
+    object: &mut Vec<u8>,
+    (token, hlc): (&Token, Hlc),
+    repetition: Option<Repetition>,
+    now: u64,
+) -> Result<(), ChangeError> {
+    let decoded = ObjectRef::skim(object)?;
+    let until = Expiry(now.saturating_add(PINNED_AGE_MICROS) / 1000);
+    let is_carried = decoded.siblings().any(|sibling| sibling.token == Some(token));
+    if is_carried && repetition.is_none() && decoded.expiry() >= until {
+        return Ok(());
+    }
+    let siblings: Vec<_> = decoded.siblings().collect();
+    let mut superseded = decoded.superseded();
+    superseded.outlast(until);
+    if repetition.is_some() {
+        superseded.pin(token, hlc, now);
+    } else if let Some(any) = siblings.first().filter(|_| !is_carried) {
+        let write = SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
+        superseded.add(&write, false);
+    }
+    superseded.prune_tokens(&siblings);
+    let mut bytes = Vec::new();
+    object::encode(&decoded.context(), &siblings, &superseded, &mut bytes)?;
+    *object = bytes;
+    Ok(())
 }

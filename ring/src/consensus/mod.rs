@@ -1,5 +1,45 @@
-//! Conditional writes and linearizable reads of one key.
+//! Conditional writes and linearizable reads of one key: Paxos on the key's own replicas.
+//!
+//! Each leaf of a keyspace has one [`Register`] on each replica. It names the key of the last
+//! round, and holds that round's object until the replica has merged it. A [`Proposer`] runs rounds:
+//!
+//! | step | a replica | then the proposer |
+//! |---|---|---|
+//! | prepare | promises to refuse lower ballots; returns its register and its copy of the key | finds the current object (`survey`), tests the condition (`decision`), builds the new object (`action`) |
+//! | accept | stores the object in its register | knows that the object is chosen |
+//! | commit | merges the object into its copy, and empties the register | replies |
+//!
+//! Each step needs a majority, and during a move one of both replica sets. A round that changes
+//! nothing ends after its first step if all replicas have responded. Otherwise it commits, so that
+//! its ballot buries a proposal that it has not seen.
+//!
+//! Invariants: only a chosen object reaches a copy, where plain requests, repair and the feed find
+//! it. A register passes to another key only once a majority has merged its object. Registers are
+//! overwritten and never pruned; [`Promises`] only rise; a replica that gains or rebuilds a
+//! partition first takes over both (`handover`). Ballots are counters, not times.
+//!
+//! Decision 0076 has the reasons; `ring/tests/consensus/model.rs` checks the protocol.
 
+mod action;
+mod codec;
+mod decision;
+mod handover;
+mod message;
+mod operation;
+mod promises;
+mod proposer;
+mod register;
 mod request;
+mod round;
+mod survey;
+mod votes;
 
+pub(crate) use handover::Handover;
+pub use handover::{HandoverRequest, RegisterPage};
+pub use message::{Forward, Promise, Step};
+pub use operation::{Operation, Verdict, Write, Written};
+pub use promises::Promises;
+pub use proposer::Proposer;
+pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
+pub use round::{Ballots, World};

@@ -114,11 +114,11 @@ pub struct MovingReplica {
 }
 
 impl ReplicaSet {
-    fn is_serving(&self, node: NodeId) -> bool {
+    pub(crate) fn is_serving(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node)
     }
 
-    pub(super) fn is_moving(&self, node: NodeId) -> bool {
+    pub(crate) fn is_moving(&self, node: NodeId) -> bool {
         self.moving.iter().any(|moving| moving.peer.node == node)
     }
 
@@ -128,7 +128,7 @@ impl ReplicaSet {
     }
 
     /// The replicas of the second set that are not in the first.
-    pub(super) fn list_moving_only(&self) -> impl Iterator<Item = &MovingReplica> {
+    pub(crate) fn list_moving_only(&self) -> impl Iterator<Item = &MovingReplica> {
         self.moving.iter().filter(move |moving| !self.is_serving(moving.peer.node))
     }
 }
@@ -150,7 +150,7 @@ pub struct AckSummary {
 
 impl AckSummary {
     /// Counts distinct nodes and racks. The flag of a node says whether it is a fallback replica.
-    pub(super) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
+    pub(crate) fn count(nodes: impl Iterator<Item = (Peer, bool)>) -> AckSummary {
         let mut acks = AckSummary::default();
         let mut earlier = SmallVec::<[Peer; 8]>::new();
         // Quadratic in at most 48 nodes.
@@ -164,7 +164,7 @@ impl AckSummary {
     }
 }
 
-pub(super) fn saturate_to_u8(count: usize) -> u8 {
+pub(crate) fn saturate_to_u8(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
 }
 

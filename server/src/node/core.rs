@@ -108,6 +108,11 @@ impl<E: NodeEnv> NodeCore<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
+            (CoreMessage::Secondary(SecondaryMessage::Consensus(request)), _) => {
+                if let Some(coordination) = &self.coordination {
+                    coordination.start_proposer(*request);
+                }
+            }
             (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
                 self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
             }

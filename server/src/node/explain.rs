@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
+use coronet_ring::consensus;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::preface::is_report;
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
@@ -32,6 +33,12 @@ pub(super) fn describe_object(object: Option<&[u8]>) -> String {
 }
 
 pub(super) fn describe_request(request: &ReplicaRequest) -> String {
+    if let Some(step) = consensus::Step::from_request(request) {
+        return format!("{} with ballot {}", step.name(), step.ballot());
+    }
+    if consensus::Forward::decode_request(request).is_some() {
+        return "run the rounds as the leader".to_owned();
+    }
     let (action, hint_for) = match request {
         ReplicaRequest::Apply { hint_for, .. } => ("apply the write", *hint_for),
         ReplicaRequest::Merge { hint_for, .. } => ("merge the object", *hint_for),

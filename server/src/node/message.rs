@@ -9,7 +9,9 @@ pub use batch::{
     InboundRecord, MAX_RECORD_BYTES, Ticket,
 };
 pub use ingestion::{CopiedPage, IngestionResult};
-pub use secondary::{ClusterTime, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus};
+pub use secondary::{
+    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus,
+};
 
 use std::fmt;
 
@@ -309,7 +311,7 @@ impl From<ClientReply> for ReplyTo {
 }
 
 /// A pending reply and what its encoding needs beyond the outcome.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ClientReply {
     /// Applies to WATCH only.
     pub change_format: ChangeFormat,

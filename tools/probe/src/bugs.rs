@@ -221,5 +221,23 @@ crate::named_enum! {
         HeadAlwaysMatches = "head-always-matches",
         /// A replica that has lost data answers the reads of the fast path.
         IncompleteReplicaCompares = "incomplete-replica-compares",
+        /// A linearizable read or a failed condition leaves a proposal that it has not seen.
+        ReadIgnoresProposal = "read-ignores-proposal",
+        /// A replica forgets a promise once it has accepted the proposal.
+        PromisePruned = "promise-pruned",
+        /// Transfers and rebuilds leave promises and proposals behind.
+        RegistersNotMoved = "registers-not-moved",
+        /// A conditional write replaces only values with an older timestamp.
+        ClockOrdersConditions = "clock-orders-conditions",
+        /// A key that was deleted and collected counts as unchanged.
+        CollectedKeyUnchanged = "collected-key-unchanged",
+        /// A proposal is completed although its value may have been deleted and collected.
+        OldProposalCompleted = "old-proposal-completed",
+        /// A condition is only checked before an ordinary write.
+        ConditionCheckedBeforeWrite = "condition-checked-before-write",
+        /// A conditional write meets its own first attempt, and reports that the condition failed.
+        RetryFailsOwnCondition = "retry-fails-own-condition",
+        /// The first attempt of a conditional write is applied after its retry has failed.
+        RefusalForgotten = "refusal-forgotten",
     }
 }

@@ -12,7 +12,7 @@ use super::coordination::Coordination;
 use super::peers::{LaneId, PeerLinks};
 use super::secondary::SecondaryControl;
 use crate::node::access::ClientOrigin;
-use crate::node::message::DataBatch;
+use crate::node::message::{ConsensusRequest, DataBatch};
 use crate::node::{ConnId, ConnKind, CoordinatedRequest, NodeEnv, OutputState, to_nanos};
 
 /// Timer resolution: a request times out at most 5 ms late, because the timer task does not notice
@@ -30,6 +30,11 @@ pub enum CoordinationHandle<E: NodeEnv> {
 impl<E: NodeEnv> CoordinationHandle<E> {
     pub fn coordinate_request(&self, request: CoordinatedRequest) {
         self.borrow().coordinate_request(request);
+        self.finish_update();
+    }
+
+    pub(in crate::node) fn start_proposer(&self, request: ConsensusRequest) {
+        self.borrow().start_proposer(request, None);
         self.finish_update();
     }
 

@@ -96,6 +96,7 @@ impl<E: NodeEnv> State<E> {
             // `NodeCore` routes these elsewhere.
             SecondaryMessage::Time(_)
             | SecondaryMessage::FromControl(_)
+            | SecondaryMessage::Consensus(_)
             | SecondaryMessage::FromData(_) => {}
             SecondaryMessage::Cycle(cycle) => coordination.set_cycle(cycle),
             SecondaryMessage::CollectStats { collection } => {

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coronet_net::peer::PeerHandshake;
+use coronet_ring::consensus::Operation;
+use coronet_ring::coordinate::Micros;
 use coronet_ring::time::TimeBase;
-use coronet_ring::{Cycle, NodeId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, Subpartition};
 
+use super::ClientReply;
 use super::batch::{ControlBatch, DataBatch};
 use crate::node::counters::CoordinationCounters;
 use crate::node::replica_sets::PlacementView;
@@ -17,7 +20,7 @@ pub struct ClusterTime {
     pub(crate) is_confirmed: bool,
 }
 
-/// The first three go to other cores; the released `CoreMessage` can get no further variant.
+/// The first four go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
     /// For a data core.
@@ -26,6 +29,8 @@ pub enum SecondaryMessage {
     FromControl(Arc<ControlBatch>),
     /// For any control core.
     FromData(Arc<DataBatch>),
+    /// For any control core.
+    Consensus(Box<ConsensusRequest>),
     /// Comes through every data core, ahead of the requests that the core has begun under this
     /// view. With an older view the coordinator of an applied write could leave out new replicas.
     Placement(PlacementView),
@@ -36,6 +41,18 @@ pub enum SecondaryMessage {
         collection: u64,
     },
     Ping,
+}
+
+/// A conditional write or a linearizable read.
+#[derive(Debug, Clone)]
+pub struct ConsensusRequest {
+    /// `None` for a sweep, and for the operation of another node.
+    pub client: Option<ClientReply>,
+    pub keyspace: KeyspaceId,
+    pub leaf: Subpartition,
+    pub key: Vec<u8>,
+    pub deadline: Micros,
+    pub operation: Operation,
 }
 
 /// The nodes to which the primary lane is linked, and how this node introduces itself.

@@ -17,6 +17,8 @@ pub struct RequestTag {
     /// R or W, as the client has sent it.
     pub(crate) quorum: Quorum,
     pub(crate) is_explained: bool,
+    /// A conditional write or a linearizable read.
+    pub(crate) is_linearizable: bool,
     /// A front end reads the reply.
     pub(crate) is_translated: bool,
     /// A client of release 57a38a05 reads the reply.

@@ -74,7 +74,7 @@ use crate::node::{CoreMessage, CoreStats, NodeEnv};
 use connections::Connections;
 use context::Context;
 use intake::{Intake, Startup};
-use maintenance::{AdminTasks, Cleanup, Collector, DamageRepair, Handoff};
+use maintenance::{AdminTasks, Cleanup, Collector, DamageRepair, Handoff, Sweeper};
 use replica::Replica;
 use requests::Requests;
 use store::{CommitWaiter, Store};
@@ -94,6 +94,7 @@ struct ShardInner<E: NodeEnv> {
     cleanup: Rc<Cleanup<E>>,
     collector: Rc<Collector<E>>,
     damage_repair: Rc<DamageRepair<E>>,
+    sweeper: Rc<Sweeper<E>>,
     admin_tasks: Rc<AdminTasks<E>>,
     startup: Rc<Startup<E>>,
     intake: Intake<E>,
@@ -151,6 +152,7 @@ impl<E: NodeEnv> Shard<E> {
         inner.store.tick(now, |waiter| inner.expire_write(waiter));
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
+        inner.sweeper.tick();
         inner.context.tick();
     }
 
@@ -204,6 +206,7 @@ impl<E: NodeEnv> ShardInner<E> {
             replica: Rc::new(Replica::new(&context, &store)),
             collector: Rc::new(Collector::new(&context, &store, &cleanup)),
             damage_repair: Rc::new(DamageRepair::new(&context, &store)),
+            sweeper: Rc::new(Sweeper::new(&context, &store)),
             admin_tasks: Rc::new(AdminTasks::new(&context, &store)),
             intake: Intake::new(&context, store.engine(), &connections, &requests, &startup),
             early_messages: RefCell::default(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
 use coronet_ring::Replication;
+use coronet_ring::consensus::Proposer;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
@@ -18,7 +19,8 @@ use super::explain::ExplainedTurn;
 use super::fast::Slot;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo, count_object_bytes};
-use crate::node::message::{CoordinatedRequest, DataBatch, Operation};
+use super::turns::Forwarder;
+use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation};
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
 
@@ -43,6 +45,35 @@ impl<E: NodeEnv> Coordination<E> {
             self.requests.record_starts(1);
             self.run_effects(id, effects);
         }
+    }
+
+    pub fn start_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
+        let ConsensusRequest { client, keyspace, leaf, key, deadline, operation } = request;
+        let bytes = key.len() + operation.estimate_bytes();
+        let has_room = self.requests.has_room_for(bytes);
+        let id = self.requests.next_request_id();
+        self.requests.record_starts(client.is_some().into());
+        let info = RequestInfo {
+            reply_to: client.map(Into::into),
+            keyspace,
+            n: operation.n,
+            partition: leaf.partition,
+            key: key.clone(),
+            deadline,
+            cycle: self.admission.cycle(),
+            topology: None,
+            leaf: Some(leaf),
+        };
+        let proposer = Proposer::new(key, operation, forwarder.is_some(), deadline);
+        self.requests.insert(id, info, Coordinator::Consensus(proposer), bytes);
+        if let Some(forwarder) = forwarder {
+            self.turns.add_forwarder(id, forwarder);
+        }
+        if has_room {
+            return self.handle_input(id, Input::Tick);
+        }
+        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        self.run_effects(id, vec![Effect::Reply(busy), Effect::Done]);
     }
 
     pub(super) fn start_fast_requests(&mut self, batch: &Arc<DataBatch>) {
@@ -130,6 +161,7 @@ impl<E: NodeEnv> Coordination<E> {
             deadline,
             cycle,
             topology,
+            leaf: None,
         };
         let now = to_micros(self.env.now());
         let mut effects = self.requests.take_effect_buffer();

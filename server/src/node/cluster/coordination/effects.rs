@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
+use coronet_net::peer::PeerMessage;
 use coronet_ring::Replication;
+use coronet_ring::consensus::{Forward, Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
@@ -11,8 +13,10 @@ use coronet_ring::coordinate::quorum::CoordinationError;
 use super::Coordination;
 use super::explain::ExplainedTurn;
 use super::pending_rpc::RpcPurpose;
-use super::requests::Input;
+use super::requests::{Input, RequestInfo, Requests};
 use super::rpc::OutgoingRequest;
+use super::turns::Forwarder;
+use crate::node::cluster::peers::limit_response;
 use crate::node::message::ReplyTo;
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos, transit};
@@ -21,11 +25,46 @@ impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
         let effects = self.step_coordinator(id, input);
         self.run_effects(id, effects);
+        while let Some(id) = self.turns.pop_granted() {
+            let effects = self.step_proposer(id, None);
+            self.run_effects(id, effects);
+        }
+    }
+
+    /// Passes an input to a proposer, or else the turn.
+    fn step_proposer(&mut self, id: u64, input: Option<Input>) -> Vec<Effect> {
+        let Some(info) = self.requests.get(id) else { return Vec::new() };
+        let RequestInfo { keyspace, n, leaf: Some(leaf), .. } = *info else { return Vec::new() };
+        let explained = ExplainedTurn::new(&self.env, info);
+        let mut world = World {
+            me: self.me,
+            replicas: &self.replica_sets.get(leaf, Replication::new(keyspace, n)),
+            topology: self.replica_sets.version(),
+            cycle: self.admission.cycle(),
+            now: to_micros(self.env.now()),
+            random: self.env.random(),
+            ballots: self.turns.ballots(&self.env),
+        };
+        let is_queued = |all: &Requests| all.find_proposer(id).is_some_and(Proposer::is_queued);
+        let was_queued = is_queued(&self.requests);
+        let effects = self.requests.step_proposer(id, input, &mut world);
+        if effects.iter().any(|effect| matches!(effect, Effect::Reply(_))) {
+            self.turns.leave((keyspace, leaf), id, self.env.random());
+        } else if !was_queued && is_queued(&self.requests) {
+            self.turns.join((keyspace, leaf), id);
+        }
+        if let Some(explained) = explained {
+            explained.send_steps(&self.env, &effects);
+        }
+        effects
     }
 
     fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
         let Some(info) = self.requests.get(id) else { return Vec::new() };
+        if info.leaf.is_some() {
+            return self.step_proposer(id, Some(input));
+        }
         let replication = Replication::new(info.keyspace, info.n);
         let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
         let turn = ExplainedTurn::new(&self.env, info).map(|turn| turn.with_input(&input));
@@ -99,6 +138,16 @@ impl<E: NodeEnv> Coordination<E> {
     fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
         if let Some(reply_to) = self.requests.take_reply_address(id) {
             self.send_outcome(reply_to, outcome);
+        } else if let Some(Forwarder { lane, node, rpc_id }) = self.turns.take_forwarder(id) {
+            let links = self.lanes[lane].links_mut();
+            let response = match Forward::encode_outcome(outcome) {
+                refusal @ ReplicaResponse::Refused(_) => refusal,
+                verdict => match limit_response(verdict, || links.undelivered_bytes(node)) {
+                    ReplicaResponse::Refused(_) => ReplicaResponse::Copy(None), // in doubt
+                    verdict => verdict,
+                },
+            };
+            links.send(node, &PeerMessage::Response { rpc_id, response });
         }
     }
 

@@ -10,7 +10,8 @@
 //! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
-//! need no coordinator: they take the [`fast`] path.
+//! need no coordinator: they take the [`fast`] path. Conditional operations wait for their
+//! [`turns`].
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -27,6 +28,7 @@ mod refused_hints;
 mod requests;
 mod rpc;
 mod secondaries;
+mod turns;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -52,6 +54,7 @@ use refused_hints::RefusedHints;
 use requests::{Input, Requests};
 pub(super) use rpc::{OutgoingRequest, build_merge_request};
 pub(super) use secondaries::Secondaries;
+use turns::Turns;
 
 /// How often RPCs expire, latencies decay and refused hints are stored again.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,6 +94,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     replica_sets: ReplicaSets,
     lanes: Lanes,
     requests: Requests,
+    turns: Turns,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
@@ -120,6 +124,7 @@ impl<E: NodeEnv> Coordination<E> {
             replica_sets: ReplicaSets::new(config.node_id()),
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
             requests: Requests::new(control),
+            turns: Turns::default(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),
             events: VecDeque::new(),
@@ -292,6 +297,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn on_link_lost(&mut self, node: NodeId) {
         self.events.push_back(CoordinationEvent::LinksChanged);
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
+        self.turns.drop_forwarders(node);
         self.promote_all(self.fast_requests.list_awaiting(node));
         for id in self.requests.fail_rpcs(node) {
             self.handle_input(id, Input::NodeFailed(node));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
+use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
@@ -13,7 +14,7 @@ use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::feed::log::{LogEntry, LogId};
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 use smallvec::SmallVec;
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};
@@ -47,6 +48,7 @@ pub(super) enum Coordinator {
     Get(GetCoordinator),
     List(ListCoordinator),
     Feed(FeedCoordinator),
+    Consensus(Proposer),
 }
 
 /// What a request is about, and where its outcome goes.
@@ -66,6 +68,8 @@ pub(super) struct RequestInfo {
     /// Empty for listings.
     pub key: Vec<u8>,
     pub deadline: Micros,
+    /// The leaf of a conditional operation.
+    pub leaf: Option<Subpartition>,
 }
 
 struct RunningRequest {
@@ -409,9 +413,49 @@ impl Requests {
             }
             (Coordinator::Feed(feed), Input::NodeFailed(id)) => feed.on_failed(id, now, effects),
             (Coordinator::Feed(feed), Input::Tick) => feed.tick(now, effects),
+            (Coordinator::Consensus(_), _) => {} // see `step_proposer`
         }
         self.update_timer(id);
         output
+    }
+
+    pub(super) fn find_proposer(&self, id: u64) -> Option<&Proposer> {
+        let Coordinator::Consensus(it) = &self.running.get(&id)?.coordinator else { return None };
+        Some(it)
+    }
+
+    /// Passes an input to a proposer, or else the turn.
+    pub(super) fn step_proposer(
+        &mut self,
+        id: u64,
+        input: Option<Input>,
+        world: &mut World<'_>,
+    ) -> Vec<Effect> {
+        let mut effects = self.take_effect_buffer();
+        let Some(request) = self.running.get_mut(&id) else { return effects };
+        let Coordinator::Consensus(proposer) = &mut request.coordinator else { return effects };
+        match input {
+            None => proposer.take_turn(world, &mut effects),
+            Some(Input::Tick) => proposer.tick(world, &mut effects),
+            Some(Input::NodeFailed(node)) => proposer.on_response(node, None, world, &mut effects),
+            Some(Input::Response { from, response, .. }) => {
+                let bytes = count_object_bytes(&response);
+                let has_room = bytes == 0 || self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES;
+                if has_room {
+                    request.bytes += bytes;
+                    self.bytes += bytes;
+                }
+                proposer.on_response(from, has_room.then_some(response), world, &mut effects);
+            }
+        }
+        if effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
+            request.pending_rpcs.drain(..).for_each(|rpc_id| drop(self.rpcs.remove(&rpc_id)));
+            let (topology, cycle) = proposer.basis();
+            request.info.topology = Some(topology);
+            request.info.cycle = cycle;
+        }
+        self.update_timer(id);
+        effects
     }
 
     fn update_timer(&mut self, id: u64) {
@@ -421,6 +465,7 @@ impl Requests {
             Coordinator::Get(get) => get.next_tick(),
             Coordinator::List(list) => list.next_tick(),
             Coordinator::Feed(feed) => feed.next_tick(),
+            Coordinator::Consensus(proposer) => proposer.next_tick(),
         };
         if next_tick == request.next_tick {
             return;

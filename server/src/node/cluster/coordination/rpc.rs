@@ -6,6 +6,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
 use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
 use coronet_probe::Promotion;
+use coronet_ring::consensus::Forward;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -16,10 +17,11 @@ use super::admission::to_shard_request;
 use super::fast::{Arrival, Origin};
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Input, RequestInfo, count_object_bytes};
+use super::turns::Forwarder;
 use super::{Coordination, CoordinationEvent};
 use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
-use crate::node::message::{DataBatch, MAX_RECORD_BYTES};
-use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest};
+use crate::node::message::{ConsensusRequest, DataBatch, MAX_RECORD_BYTES};
+use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest, to_micros};
 
 #[derive(Clone)]
 pub struct OutgoingRequest {
@@ -226,6 +228,19 @@ impl<E: NodeEnv> Coordination<E> {
             self.lanes[lane].links_mut().send(from, &PeerMessage::Response { rpc_id, response });
             return self.lanes[lane].finish_request(from, bytes);
         }
+        if let Some(operation) = Forward::decode_request(&request.request) {
+            // Two nodes whose room is taken by each other's operations could finish none.
+            self.lanes[lane].finish_request(from, bytes);
+            let request = ConsensusRequest {
+                client: None,
+                keyspace: request.keyspace,
+                leaf: request.subpartition(),
+                key: request.key,
+                deadline: to_micros(deadline.unwrap_or(now)),
+                operation,
+            };
+            return self.start_proposer(request, Some(Forwarder { lane, node: from, rpc_id }));
+        }
         let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
         request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
         self.send_to_shard(request);
@@ -281,8 +296,12 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
             RpcPurpose::Request { id, partition } => {
-                // A feed read syncs and scans, so its latency does not predict that of a GET.
-                if from != self.me && !matches!(response, ReplicaResponse::FeedChunk(_)) {
+                // A feed read scans and a leader queues, so their latency does not predict that of
+                // a GET.
+                if from != self.me
+                    && !matches!(response, ReplicaResponse::FeedChunk(_))
+                    && self.requests.find_proposer(id).is_none()
+                {
                     self.latencies.record_response(from, rpc.sent_at, self.env.now());
                 }
                 self.handle_input(id, Input::Response { from, partition, response });

@@ -1,5 +1,6 @@
 //! Passes plans and inputs to the runner, and the result of each session to its planner.
 
+use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
 use coronet_ring::coordinate::Micros;
@@ -32,6 +33,10 @@ impl<E: NodeEnv> Repair<E> {
             }
             if has_bounds && !batch.is_local() && !matches!(batch.pull, Pull::Garbage(_)) {
                 planned.session.fetch_collected_dots();
+            }
+            let gains_votes = matches!(batch.pull, Pull::Transfer | Pull::Rebuild | Pull::TakeOver);
+            if has_bounds && gains_votes && !batch.is_fallback && !seeded(Bug::RegistersNotMoved) {
+                planned.session.fetch_registers();
             }
             if batch.is_fallback {
                 planned.session.limit_to_fallback_copies();

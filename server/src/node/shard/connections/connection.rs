@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::FrontEnd;
-use coronet_net::{ErrorCode, Op, ReplyHeader};
+use coronet_net::{ErrorCode, Op, ReplyHeader, RequestFlags, RequestHeader};
 
 use super::access::{ClientSession, PendingLogin};
 use super::batches::MAX_BATCH_BYTES;
 use super::explain::PendingExplanation;
 use super::read_ahead::ReadAhead;
-use crate::node::CoreId;
 use crate::node::expected_size::ExpectedSize;
 use crate::node::monitor::ReplyGroup;
 use crate::node::shard::config::Limits;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::request::MAX_CHECKPOINT_READ_BYTES;
+use crate::node::{CoreId, ReplyAddress};
 
 /// Buffers above 64 KiB are freed once they are empty, so that an idle connection does not hold the
 /// memory of its largest value.
@@ -199,8 +199,11 @@ impl Connection {
 
     /// What a request is expected to hold until it has its reply, and the reply until it is sent.
     /// A WATCH may wait for a second without any data, so its page counts only once it is there.
-    pub fn estimate_cost(&self, op: Op, frame_bytes: usize) -> usize {
-        let reply_bytes = match op {
+    pub fn estimate_cost(&self, header: &RequestHeader, frame_bytes: usize) -> usize {
+        let reply_bytes = match header.op {
+            Op::Put if header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                self.expected_reply.bytes()
+            }
             Op::Get | Op::List => self.expected_reply.bytes(),
             Op::MultiGet => MAX_BATCH_BYTES,
             Op::Report => EXPECTED_REPORT_BYTES,
@@ -312,8 +315,8 @@ impl Connection {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(cost);
     }
 
-    pub(super) fn record_reply_size(&mut self, op: u8, bytes: usize) {
-        if op == Op::Get.to_u8() || op == Op::List.to_u8() {
+    pub(super) fn record_reply_size(&mut self, to: &ReplyAddress, bytes: usize) {
+        if to.op == Op::Get.to_u8() || to.op == Op::List.to_u8() || to.tag.is_linearizable {
             self.expected_reply.record(bytes);
         }
     }

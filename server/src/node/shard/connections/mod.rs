@@ -25,9 +25,8 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::ReplyHeader;
 use coronet_net::codec::{Credentials, Request};
-use coronet_ring::KeyspaceId;
+use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
@@ -114,11 +113,20 @@ impl<E: NodeEnv> Connections<E> {
     pub fn authorize_request(
         &self,
         conn: &Connection,
-        keyspace: KeyspaceId,
+        header: &RequestHeader,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
         let Some(access) = self.access.get() else { return Ok(()) };
-        access.authorize_request(conn, &self.keyspaces, keyspace, request)
+        let authorize =
+            |it: &Request<'_>| access.authorize_request(conn, &self.keyspaces, header.keyspace, it);
+        match request {
+            // A failed condition returns the value.
+            Request::Put(put) if header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                authorize(request)?;
+                authorize(&Request::Get { key: put.key })
+            }
+            _ => authorize(request),
+        }
     }
 
     /// Refuses a request if this core is overloaded. A forwarded one was admitted by its own core.

@@ -122,6 +122,7 @@ impl<E: NodeEnv> Connections<E> {
             keyspace,
             quorum,
             is_explained,
+            is_linearizable: header.flags.contains(RequestFlags::LINEARIZABLE),
             is_translated,
             is_old_client: conn.is_old_client,
             sample,

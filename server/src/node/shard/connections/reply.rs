@@ -38,10 +38,12 @@ impl<E: NodeEnv> Connections<E> {
         write(&mut conn.output);
         let bytes = conn.output.len() - start;
         let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
-        if is_read && !self.table.has_room_for_reply(&conn, start) {
+        if (is_read || to.tag.is_linearizable) && !self.table.has_room_for_reply(&conn, start) {
             conn.output.truncate(start);
-            let header = ReplyHeader::new(to.op, to.request_id, ErrorCode::Busy.into());
-            let error = RequestError::too_many_unread_bytes(conn.output_len());
+            let code = if is_read { ErrorCode::Busy } else { ErrorCode::InDoubt };
+            let header = ReplyHeader::new(to.op, to.request_id, code.into());
+            let error =
+                RequestError { code, ..RequestError::too_many_unread_bytes(conn.output_len()) };
             write_error(&mut conn.output, &header, &error);
         }
         self.observe_reply(&mut conn, to, start, ReplyState::Pending);

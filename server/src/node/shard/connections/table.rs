@@ -172,7 +172,7 @@ impl ConnectionTable {
         bytes: usize,
     ) {
         conn.finish_request(reply_to.cost);
-        conn.record_reply_size(reply_to.op, bytes);
+        conn.record_reply_size(reply_to, bytes);
         self.in_flight.set(self.in_flight.get() - 1);
         self.in_flight_bytes.update(|total| total - reply_to.cost);
         self.mark_dirty(conn, reply_to.conn);

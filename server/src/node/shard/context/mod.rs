@@ -29,7 +29,7 @@ use coronet_ring::{
 
 use crate::node::control_layout::ControlId;
 use crate::node::counters::Counters;
-use crate::node::message::{DataBatch, ReplyAddress};
+use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, SecondaryMessage};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
@@ -182,6 +182,13 @@ impl<E: NodeEnv> Context<E> {
             self.outbox.borrow_mut().flush_to(&self.env, to);
         }
         self.env.send(to, CoreMessage::Control(message));
+    }
+
+    pub fn send_consensus_request(&self, request: ConsensusRequest) {
+        let control = self.choose_control_core(request.leaf.partition);
+        let to = self.config.control_layout().address_of(control);
+        self.outbox.borrow_mut().flush_to(&self.env, to);
+        self.env.send(to, CoreMessage::Secondary(SecondaryMessage::Consensus(Box::new(request))));
     }
 
     pub fn has_peers(&self) -> bool {

@@ -210,7 +210,7 @@ impl<E: NodeEnv> Intake<E> {
             request_id: frame.header.request_id,
             op: frame.header.op.to_u8(),
             arrived: conn.arrived(),
-            cost: conn.estimate_cost(frame.header.op, received.bytes.len()),
+            cost: conn.estimate_cost(&frame.header, received.bytes.len()),
             tag: RequestTag::default(),
         };
         let mut reply = self.context.new_reply(reply_to, frame.header.deadline_us);
@@ -231,8 +231,7 @@ impl<E: NodeEnv> Intake<E> {
             Ok(Request::Hello(hello)) => self.reply_to_hello(conn, &reply, &hello),
             Ok(body) => {
                 let header = &frame.header;
-                if let Err(error) = self.connections.authorize_request(conn, header.keyspace, &body)
-                {
+                if let Err(error) = self.connections.authorize_request(conn, header, &body) {
                     conn.is_closing |= conn.is_anonymous();
                     return reply.write_error(&error, &mut conn.output);
                 }
@@ -276,7 +275,7 @@ impl<E: NodeEnv> Intake<E> {
             epoch: reply.epoch,
             node_id: self.context.config().node_id,
             incarnation: self.context.config().incarnation,
-            features: policy.features() | HelloReply::LIFETIMES,
+            features: policy.features() | HelloReply::LIFETIMES | HelloReply::CONDITIONS,
             limits: Limits { max_reply: self.max_reply_bytes(), ..*self.context.wire_limits() },
             in_flight: u32::try_from(self.context.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.context.config().port; usize::from(self.context.config().cores)],

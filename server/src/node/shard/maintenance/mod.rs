@@ -18,9 +18,11 @@ mod cleanup;
 mod collector;
 mod damage_repair;
 mod handoff;
+mod sweeper;
 
 pub(super) use admin::AdminTasks;
 pub(super) use cleanup::Cleanup;
 pub(super) use collector::Collector;
 pub(super) use damage_repair::DamageRepair;
 pub(super) use handoff::Handoff;
+pub(super) use sweeper::Sweeper;

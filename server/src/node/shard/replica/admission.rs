@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_ring::NodeId;
+use coronet_ring::consensus::Step;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
 
 use super::Replica;
+use super::acceptor::Acceptor;
 use super::fence::fence_request;
 use crate::node::counters::count;
 use crate::node::shard::engine_key::write_engine_key;
@@ -26,6 +28,9 @@ impl<E: NodeEnv> Replica<E> {
     /// Executes a request whose sender relies on the response, unless the sender is fenced or this
     /// node is a fallback replica without room for the hint.
     pub fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
+        if let Some(step) = Step::from_request(&request.request) {
+            return self.admit_step(&request, step);
+        }
         // A relay requests a hint only from a replica that has stored the object.
         let is_hint_only = matches!(request.request, ReplicaRequest::Relay(_))
             && find_hint_target(&request).is_some();
@@ -49,6 +54,16 @@ impl<E: NodeEnv> Replica<E> {
             return self.context.refuse_rpc(request.rpc_id, ReplicaError::DiskFull);
         }
         self.execute_replica_request(request);
+    }
+
+    fn admit_step(&self, request: &ShardRequest, step: Step) {
+        self.store.registers().observe_ballot(step.ballot());
+        let error = match self.store.keyspaces().get(request.keyspace) {
+            _ if self.context.is_draining() => ReplicaError::ShuttingDown,
+            None => ReplicaError::UnknownKeyspace,
+            Some(keyspace) => return Acceptor::new(&self.store, keyspace, request).take_step(step),
+        };
+        self.context.refuse_rpc(request.rpc_id, error);
     }
 
     /// Stores the hint of a relay or of a coordinator of this node, or a partition hint in its place.

@@ -6,11 +6,12 @@
 //! A request passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
 //! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
 //! queue of recounts (`recount`); all data is in the store. The `records` of the fast path skip
-//! these steps where they would change nothing.
+//! these steps where they would change nothing. The `acceptor` has its own checks.
 //!
 //! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
 //! key.
 
+mod acceptor;
 mod admission;
 mod feed;
 mod fence;
@@ -27,6 +28,7 @@ use std::rc::Rc;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::peer::record::Answer;
 use coronet_ring::collection::collected::CollectedDots;
+use coronet_ring::consensus::HandoverRequest;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -37,6 +39,7 @@ use crate::node::shard::store::{
     FORGOTTEN_CYCLE, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
 };
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
+use acceptor::Acceptor;
 use feed::FeedReader;
 use leaf_listing::LeafListing;
 use read::{CopyRead, PrefixListing};
@@ -85,6 +88,7 @@ impl<E: NodeEnv> Replica<E> {
             keyspace,
             durability,
             hint_for,
+            register: None,
         };
         let build_read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None };
         match request.request {
@@ -127,6 +131,9 @@ impl<E: NodeEnv> Replica<E> {
                 self.send_candidates(&request, cycle, after.clone())
             }
             ReplicaRequest::ListForgotten { ref after } => {
+                if let Some(handover) = HandoverRequest::from_request(&request.request) {
+                    return Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
+                }
                 match CollectedDots::from_request(&request.request) {
                     Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),
                     None => self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone()),

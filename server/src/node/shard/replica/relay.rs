@@ -42,6 +42,7 @@ impl<E: NodeEnv> RelayRequests<E> {
             RelayRequest::Import { object, regions_version, hint_for } => {
                 let durability = Durability::Durable;
                 let options = WriteOptions {
+                    register: None,
                     rpc_id,
                     cycle,
                     keyspace,

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::collection::garbage::drop_ghosts;
+use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::coordinate::preface::build_report;
@@ -19,9 +20,10 @@ use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{
-    BatchOptions, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, Store, WornKey, is_worn,
+    BatchOptions, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, RegisterId, Store, WornKey,
+    is_worn,
 };
-use crate::node::{ControlId, NodeEnv, transit};
+use crate::node::{ControlId, ControlMessage, NodeEnv, transit};
 
 /// How the object of a replica request is stored.
 pub(super) struct WriteOptions<E: NodeEnv> {
@@ -33,6 +35,8 @@ pub(super) struct WriteOptions<E: NodeEnv> {
     pub hint_for: Option<NodeId>,
     /// The coordinator wants to know if this replica has more than the merged object.
     pub is_reported: bool,
+    /// The commit of a conditional write, which follows the object in the WAL.
+    pub register: Option<Box<(RegisterId, Register)>>,
 }
 
 /// Changes the copy of one key for a replica request, under the lock of that key.
@@ -158,7 +162,16 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             write,
             BatchOptions { logging, hint_for, durability },
         );
-        self.store.queue_response(written.map_err(|error| to_replica_error(&error))?, rpc_id);
+        let written = written.map_err(|error| to_replica_error(&error))?;
+        let last = match self.options.register.as_deref() {
+            None => Ok(written),
+            Some((id, register)) => self.store.registers().write(*id, register),
+        };
+        match last {
+            Ok(last) => self.store.queue_response(last, rpc_id),
+            // A refusal would deny the object.
+            Err(_) => self.context.send_to_control(ControlMessage::ResponseLost { rpc_id }),
+        }
         Ok(())
     }
 

@@ -47,6 +47,9 @@ impl<E: NodeEnv> Requests<E> {
             self.store.keyspaces().require_keyspace(request.header.effective_keyspace())?;
         self.tracer.observe_request(request, reply);
         match &request.body {
+            _ if reply.to.tag.is_linearizable => {
+                self.conditionals.execute(request, &keyspace, reply)
+            }
             Request::Get { key } => match self.router.route_key(&keyspace, key, reply) {
                 Some(key) => {
                     let routed = RoutedRequest { request, keyspace: &keyspace, key };

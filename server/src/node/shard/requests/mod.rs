@@ -1,7 +1,8 @@
 //! Executes the requests of clients.
 //!
 //! [`Requests`] admits a request and selects its handler (`dispatch`). Each handler is a struct
-//! with its own buffers: `read`, `write`, `multi`, `list`, `watch`, `checkpoint_files` and `trace`.
+//! with its own buffers: `read`, `write`, `conditional`, `multi`, `list`, `watch`,
+//! `checkpoint_files` and `trace`.
 //! The `router` passes on what this core cannot finish, to the core that owns the key or to a
 //! coordinator. The result of a coordinator or of a commit becomes a reply in `outcome`.
 //!
@@ -9,6 +10,7 @@
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
 
 mod checkpoint_files;
+mod conditional;
 mod dispatch;
 mod list;
 mod local_write;
@@ -29,6 +31,7 @@ use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::store::Store;
 use checkpoint_files::CheckpointFiles;
+use conditional::Conditionals;
 use list::Lists;
 use multi::MultiGets;
 use read::Reads;
@@ -44,6 +47,7 @@ pub(super) struct Requests<E: NodeEnv> {
     router: Rc<Router<E>>,
     reads: Rc<Reads<E>>,
     writes: Rc<Writes<E>>,
+    conditionals: Conditionals<E>,
     multi_gets: Rc<MultiGets<E>>,
     lists: Rc<Lists<E>>,
     watches: Watches<E>,
@@ -64,6 +68,7 @@ impl<E: NodeEnv> Requests<E> {
             store: Rc::clone(store),
             connections: Rc::clone(connections),
             writes: Rc::new(Writes::new(context, store, connections, &router)),
+            conditionals: Conditionals::new(context, store, &router),
             multi_gets: Rc::new(MultiGets::new(context, store, connections, &router, &reads)),
             lists: Rc::new(Lists::new(context, store.engine(), connections, &router)),
             watches: Watches::new(context, store, &router, &reads),

@@ -8,7 +8,8 @@ use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
 
 use crate::node::counters::count;
 use crate::node::message::{
-    ClientReply, CoordinatedRequest, DataBatch, FastOperation, FastRequest, Operation, ReplyTo,
+    ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, FastOperation, FastRequest,
+    Operation, ReplyTo,
 };
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
@@ -157,6 +158,14 @@ impl<E: NodeEnv> Router<E> {
             key: key.key.to_vec(),
             operation,
         })));
+    }
+
+    /// Like [`Self::start_coordinator`], for a conditional operation.
+    pub(super) fn start_proposer(&self, request: ConsensusRequest) {
+        if request.client.as_ref().is_some_and(|client| client.reply.is_forwarded) {
+            self.connections.finish_forwarded();
+        }
+        self.context.send_consensus_request(request);
     }
 
     /// Like [`Self::start_coordinator`], on the fast path. Returns the RPC id of the own copy.

@@ -79,6 +79,7 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
+    removals: Cell<u64>,
 }
 
 impl<E: NodeEnv> Keyspaces<E> {
@@ -115,6 +116,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             dropped: RefCell::default(),
             queue: RefCell::default(),
             is_applying: Cell::new(false),
+            removals: Cell::new(0),
         })
     }
 
@@ -181,6 +183,10 @@ impl<E: NodeEnv> Keyspaces<E> {
         })
     }
 
+    pub fn count_removals(&self) -> u64 {
+        self.removals.get()
+    }
+
     pub fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.dropped.borrow().contains_key(&id)
     }
@@ -193,6 +199,7 @@ impl<E: NodeEnv> Keyspaces<E> {
     /// Stops serving the keyspace, then deletes its data.
     async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
         self.others.borrow_mut().remove(&id.0);
+        self.removals.update(|count| count + 1);
         self.dropped.borrow_mut().insert(id, Deletion::Pending);
         for tree in [id.feed_id(), id].map(to_engine_id) {
             if self.engine.keyspaces().await.iter().any(|(known, _)| *known == tree) {

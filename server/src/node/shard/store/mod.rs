@@ -25,6 +25,7 @@ mod leftovers;
 pub(crate) mod legacy;
 mod quarantine;
 mod reader;
+mod registers;
 mod successors;
 mod sums;
 mod write;
@@ -41,6 +42,7 @@ pub(super) use leftovers::PartitionSet;
 pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
 };
+pub(super) use registers::RegisterId;
 pub(super) use sums::{ObjectWrite, compute_stored_sum};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 
@@ -75,6 +77,7 @@ use journal::Journal;
 use key_locks::KeyLocks;
 use leftovers::Leftovers;
 use quarantine::Quarantine;
+use registers::Registers;
 
 /// Pause between two checks whether the writes in flight have become visible.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -100,6 +103,7 @@ pub(super) struct Store<E: NodeEnv> {
     leftovers: Leftovers,
     incomplete: Rc<IncompletePartitions<E>>,
     quarantine: Quarantine<E>,
+    registers: Registers<E>,
     hints: HintStore<E>,
     hint_counts: Rc<HintCounts<E>>,
     garbage: Rc<GarbageIndex<E>>,
@@ -144,6 +148,7 @@ impl<E: NodeEnv> Store<E> {
             key_locks: KeyLocks::new(),
             ingestions: Ingestions::new(),
             journal: Journal::default(),
+            registers: Registers::new(context, &engine),
             leftovers: Leftovers::default(),
             quarantine: Quarantine::new(context, &engine, &keyspaces, &incomplete, &garbage, &dots),
             collected: CollectedBounds::new(context, &garbage, engine.keyspace(CANDIDATES)?),
@@ -215,6 +220,10 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn quarantine(&self) -> &Quarantine<E> {
         &self.quarantine
+    }
+
+    pub fn registers(&self) -> &Registers<E> {
+        &self.registers
     }
 
     pub fn hints(&self) -> &HintStore<E> {

@@ -21,6 +21,7 @@ use super::hints::HINTS;
 use super::incomplete::{IncompletePartitions, Marker, SuspectScope, record_suspects};
 use super::keyspaces::{Keyspaces, OpenKeyspace};
 use super::reader::TreeReader;
+use super::registers::REGISTERS;
 use crate::node::NodeEnv;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_partition;
@@ -59,8 +60,9 @@ impl<E: NodeEnv> Quarantine<E> {
     }
 
     fn find_damaged_indexes(&self) -> Vec<TreeReader<E>> {
-        let trees =
-            [HINTS, CANDIDATES, ACTORS].into_iter().filter_map(|id| self.engine.keyspace(id).ok());
+        let trees = [HINTS, CANDIDATES, ACTORS, REGISTERS]
+            .into_iter()
+            .filter_map(|id| self.engine.keyspace(id).ok());
         let feeds = self.keyspaces.all().into_iter().filter_map(|keyspace| keyspace.feed.clone());
         let feeds = feeds.map(|feed| feed.tree.clone());
         trees.map(TreeReader::new).chain(feeds).filter(TreeReader::has_damage).collect()
@@ -91,10 +93,28 @@ impl<E: NodeEnv> Quarantine<E> {
                 {
                     self.reindex_partition(partition).await?;
                 }
-                tree.writable().accept_loss(range).await?;
+                if tree.id() == REGISTERS {
+                    self.drop_registers(&tree, range).await?;
+                } else {
+                    tree.writable().accept_loss(range).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// No key is lost, but the replica must not vote until it has the registers of the others.
+    async fn drop_registers(&self, tree: &TreeReader<E>, range: ScanRange) -> Result<()> {
+        let partitions: Vec<_> = self.list_own_partitions(&range).collect();
+        let marker = Marker::for_ranges(Vec::new());
+        let version = self.context.cluster_version();
+        let dropped = async {
+            self.incomplete.insert(partitions.into_iter(), &marker, version).await?;
+            tree.writable().accept_loss(range).await
+        };
+        let dropped = dropped.await;
+        self.incomplete.request_rebuild(&self.context);
+        dropped
     }
 
     async fn drop_ranges(&self, keyspace: &OpenKeyspace<E>, ranges: Vec<ScanRange>) -> Result<()> {

@@ -43,6 +43,12 @@ pub(in crate::node::shard) struct UncommittedWrite {
     hint: Option<HintLocation>,
 }
 
+impl UncommittedWrite {
+    pub(super) fn durable(commit: Commit) -> Self {
+        UncommittedWrite { commit, sync_mode: SyncMode::Durable, hint: None }
+    }
+}
+
 impl<E: NodeEnv> Store<E> {
     /// Stores an object and its records in one batch. The caller has read the replaced object
     /// without an await since, or runs as an update of [`Store::update_key`].

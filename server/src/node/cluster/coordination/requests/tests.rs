@@ -39,6 +39,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
     let info = RequestInfo {
         cycle: Cycle(0),
         topology: None,
+        leaf: None,
         reply_to: Some(reply_to),
         keyspace: KeyspaceId::DEFAULT,
         n: 3,

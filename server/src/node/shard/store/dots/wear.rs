@@ -93,11 +93,7 @@ fn check_actors(bytes: &[u8], limit: usize) -> Result<(), ObjectError> {
 }
 
 impl<E: NodeEnv> Dots<E> {
-    pub(super) fn describe_surroundings(
-        &self,
-        keyspace: KeyspaceId,
-        wall_micros: u64,
-    ) -> Surroundings {
+    pub fn describe_surroundings(&self, keyspace: KeyspaceId, wall_micros: u64) -> Surroundings {
         Surroundings {
             wall_micros,
             can_write_notes: !self.context.can_have_old_peers(),

@@ -1,0 +1,153 @@
+//! Decides a write on the current object, so that all its attempts have one result.
+
+use coronet_probe::{Bug, seeded};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::action::{Stamp, Subject};
+use super::operation::{Verdict, Write, Written};
+use super::register::Refusal;
+use super::request::{Action, ConditionalWrite};
+use crate::ObjectRef;
+use crate::causality::repetition::{Repetition, remember_token};
+use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
+use crate::causality::update::{
+    AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, find_earlier_attempt,
+};
+use crate::coordinate::message::ReplicaError;
+
+/// 16 KiB in a register. Further repetitions whose condition fails are in doubt.
+const MAX_REFUSALS: usize = 1024;
+/// So many stay at any age, because the clock may be ahead.
+const MIN_REFUSALS: usize = 4;
+
+pub(super) struct Decision {
+    pub result: Result<Verdict, ReplicaError>,
+    /// The new object, if the key changes.
+    pub object: Option<Vec<u8>>,
+}
+
+impl Decision {
+    pub(super) fn without_change(result: Result<Verdict, ReplicaError>) -> Self {
+        Decision { result, object: None }
+    }
+}
+
+/// Adds to `refusals` if the write is not applied while another attempt of it may be under way.
+pub(super) fn decide_write(
+    write: &Write,
+    current: ObjectRef<'_>,
+    stamp: Stamp,
+    refusals: &mut Vec<Refusal>,
+) -> Decision {
+    let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.wall_micros };
+    let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
+    let Some(request) = ConditionalWrite::decode(&write.body) else {
+        return Decision::without_change(Err(ReplicaError::Invalid));
+    };
+    let decision = Trial { write, request, current, stamp }.run(is_refused);
+    let decision = decision.unwrap_or_else(|error| Decision::without_change(Err(error.into())));
+    let is_negative = match &decision.result {
+        Ok(verdict) => verdict.written.is_none(),
+        Err(error) => *error != ReplicaError::TooOld,
+    };
+    while refusals.len() > MIN_REFUSALS && refusals[0].at.abs_diff(refusal.at) > TOKEN_AGE_MICROS {
+        refusals.remove(0);
+    }
+    if is_negative && write.repetition.is_some() && !is_refused && !seeded(Bug::RefusalForgotten) {
+        if refusals.len() >= MAX_REFUSALS {
+            return Decision::without_change(Err(ReplicaError::TooOld));
+        }
+        refusals.push(refusal);
+    }
+    decision
+}
+
+struct Trial<'a> {
+    write: &'a Write,
+    request: ConditionalWrite<'a>,
+    current: ObjectRef<'a>,
+    stamp: Stamp,
+}
+
+impl Trial<'_> {
+    fn run(&self, is_refused: bool) -> Result<Decision, ChangeError> {
+        let Trial { write, request, current, stamp } = self;
+        let subject = Subject::new(write, *current, *stamp)?;
+        let attempt = Attempt {
+            first: write.first_attempt,
+            now: stamp.wall_micros,
+            stable_point: stamp.stable_point.micros(),
+        };
+        let change =
+            Change { token: Some(&write.token), attempt: Some(attempt), ..Change::default() };
+        if let Some(earlier) = find_earlier_attempt(current, &current.superseded(), &change)
+            && !seeded(Bug::RetryFailsOwnCondition)
+        {
+            return self.repeat_verdict(&subject, earlier);
+        }
+        if !is_refused && self.can_be_forgotten(&change, attempt) {
+            return Err(ChangeError::TooOld);
+        }
+        if !subject.is_met(request) {
+            return Ok(Decision::without_change(Ok(self.build_verdict(None))));
+        }
+        if is_refused {
+            return Err(ChangeError::Changed);
+        }
+        if request.action == Action::Delete && subject.is_absent() && write.repetition.is_none() {
+            let nothing = AppliedChange {
+                context: current.context(),
+                hlc: stamp.to_hlc(),
+                is_retry: false,
+                dot: None,
+                siblings: 0,
+                result: None,
+            };
+            return Ok(Decision::without_change(Ok(self.build_verdict(Some(nothing)))));
+        }
+        let mut object = Vec::new();
+        let applied = subject.apply(request, &mut object)?;
+        remember_token(&mut object, (&write.token, applied.hlc), write.repetition, attempt.now)?;
+        Ok(Decision { result: Ok(self.build_verdict(Some(applied))), object: Some(object) })
+    }
+
+    /// The object does not remember what an earlier attempt has replaced.
+    fn repeat_verdict(
+        &self,
+        subject: &Subject<'_>,
+        earlier: AppliedChange,
+    ) -> Result<Decision, ChangeError> {
+        let applied = match self.request.action {
+            _ if self.request.returns_previous => None,
+            Action::Put(_) | Action::Delete | Action::Touch => Some(earlier),
+            // Only its receipt has the result of a mutation.
+            _ => subject.apply(&self.request, &mut Vec::new()).ok().filter(|it| it.is_retry),
+        };
+        let verdict = self.build_verdict(Some(applied.ok_or(ChangeError::TooOld)?));
+        Ok(Decision::without_change(Ok(verdict)))
+    }
+
+    /// Whether another attempt may have been decided without leaving a trace.
+    fn can_be_forgotten(&self, change: &Change<'_>, attempt: Attempt) -> bool {
+        let Attempt { first, now, stable_point } = attempt;
+        now > first.saturating_add(RETRY_HORIZON_MICROS)
+            || self.write.repetition.is_some_and(|repetition| {
+                let has_clock_fallen = first > now.saturating_add(LATE_WRITE_AGE_MICROS);
+                let is_collected = (first..now).contains(&stable_point);
+                (repetition == Repetition::Retry && (has_clock_fallen || is_collected))
+                    || repetition.can_be_forgotten(&self.current.superseded(), change, now)
+            })
+    }
+
+    fn build_verdict(&self, applied: Option<AppliedChange>) -> Verdict {
+        let found = self.current.as_bytes();
+        let is_wanted = applied.is_none() || self.request.returns_previous;
+        let written = applied.map(|applied| Written {
+            hlc: applied.hlc,
+            context: applied.context.limit_dots(applied.dot.unwrap_or(self.stamp.last_dot)),
+            result: applied.result,
+            tested_at: self.stamp.wall_micros / 1000,
+        });
+        Verdict { written, found: (is_wanted && !found.is_empty()).then(|| found.to_vec()) }
+    }
+}

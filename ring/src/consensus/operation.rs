@@ -1,0 +1,171 @@
+//! What a proposer is asked to do, and its answer.
+
+use std::time::Duration;
+
+use super::codec::{
+    read_object, read_optional, read_string, write_object, write_optional, write_string, write_u64,
+};
+use crate::bytes::Reader;
+use crate::causality::repetition::Repetition;
+use crate::coordinate::outcome::RequestOutcome;
+use crate::coordinate::quorum::AckSummary;
+use crate::data_types::Surroundings;
+use crate::{CausalContext, Conflicts, Expiry, Hlc, Token};
+
+/// Without a write, a linearizable read.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Operation {
+    /// N of the keyspace.
+    pub n: u8,
+    /// The sender has an open proposal, which the round must finish or bury.
+    pub is_sweep: bool,
+    pub write: Option<Write>,
+}
+
+/// A client's write, with the settings of its keyspace.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Write {
+    /// An encoded [`ConditionalWrite`](super::ConditionalWrite).
+    pub body: Vec<u8>,
+    pub context: CausalContext,
+    pub token: Token,
+    pub repetition: Option<Repetition>,
+    /// Microseconds since the Unix epoch.
+    pub first_attempt: u64,
+    pub expiry: Option<Expiry>,
+    pub ttl: Option<Duration>,
+    pub conflicts: Conflicts,
+    pub max_value_bytes: usize,
+    pub can_have_imports: bool,
+    /// The time in it is ignored.
+    pub surroundings: Surroundings,
+}
+
+/// Between nodes, a context is bound to no key and no secret.
+fn write_context(context: &CausalContext, into: &mut Vec<u8>) {
+    let mut bytes = Vec::new();
+    // Cannot fail: contexts of clients and of applied writes are within the limits.
+    let _ = context.encode(0, 0, &mut bytes);
+    write_string(&bytes, into);
+}
+
+fn read_context(reader: &mut Reader<'_>) -> Option<CausalContext> {
+    CausalContext::decode(read_string(reader)?, 0, 0).ok()
+}
+
+impl Operation {
+    pub fn estimate_bytes(&self) -> usize {
+        self.write.as_ref().map_or(0, |write| write.body.len() + 192)
+    }
+
+    pub(super) fn encode(&self, into: &mut Vec<u8>) {
+        into.extend([self.n, self.is_sweep.into()]);
+        let Some(write) = &self.write else { return };
+        let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = write.surroundings;
+        let is_lww = write.conflicts == Conflicts::LastWriteWins;
+        let flags = [is_lww, write.can_have_imports, has_peers, has_partners, has_stale_nodes];
+        into.extend(flags.map(u8::from));
+        write_string(&write.body, into);
+        write_context(&write.context, into);
+        into.extend(write.token);
+        into.push(write.repetition.map_or(0, |repetition| repetition as u8));
+        write_u64(write.first_attempt, into);
+        write_optional(write.expiry.map(|expiry| expiry.0), into);
+        write_optional(write.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
+        write_u64(write.max_value_bytes as u64, into);
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [n, is_sweep] = reader.array()?;
+        let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
+        Some(Operation { n, is_sweep: is_sweep != 0, write })
+    }
+}
+
+impl Write {
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [is_lww, can_have_imports, has_peers, has_partners, has_stale_nodes] =
+            reader.array()?.map(|flag| flag != 0);
+        let surroundings =
+            Surroundings { has_peers, has_partners, has_stale_nodes, ..Surroundings::default() };
+        Some(Write {
+            body: read_string(reader)?.to_vec(),
+            context: read_context(reader)?,
+            token: reader.array()?,
+            repetition: match reader.u8()? {
+                0 => None,
+                2 => Some(Repetition::Retry),
+                3 => Some(Repetition::GivenToken),
+                _ => return None,
+            },
+            first_attempt: reader.u64()?,
+            expiry: read_optional(reader)?.map(Expiry),
+            ttl: read_optional(reader)?.map(Duration::from_millis),
+            max_value_bytes: reader.u64()?.try_into().ok()?,
+            conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
+            can_have_imports,
+            surroundings,
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written {
+    pub hlc: Hlc,
+    pub context: CausalContext,
+    /// The number that a mutation returns.
+    pub result: Option<i64>,
+    /// When the condition was tested, in milliseconds since the Unix epoch.
+    pub tested_at: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// `None` for a read, and if the condition has failed.
+    pub written: Option<Written>,
+    /// The object before the operation, unless a write has replaced it and not asked for it.
+    pub found: Option<Vec<u8>>,
+}
+
+impl Verdict {
+    /// The outcome of an applied write has the encoded verdict in place of a context.
+    pub(super) fn into_outcome(self, acks: AckSummary) -> RequestOutcome {
+        match &self.written {
+            None => RequestOutcome::Read { object: self.found, acks },
+            Some(Written { hlc, .. }) => {
+                RequestOutcome::Written { context: self.encode(), hlc: *hlc, siblings: 1, acks }
+            }
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.found.as_ref().map_or(0, Vec::len) + 128);
+        write_object(self.found.as_deref(), &mut bytes);
+        if let Some(written) = &self.written {
+            write_u64(written.hlc.0, &mut bytes);
+            write_context(&written.context, &mut bytes);
+            write_optional(written.result.map(i64::cast_unsigned), &mut bytes);
+            write_u64(written.tested_at, &mut bytes);
+        }
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let reader = &mut Reader::new(bytes);
+        let found = read_object(reader)?;
+        if reader.is_empty() {
+            return Some(Verdict { written: None, found });
+        }
+        let written = Written {
+            hlc: Hlc(reader.u64()?),
+            context: read_context(reader)?,
+            result: read_optional(reader)?.map(u64::cast_signed),
+            tested_at: reader.u64()?,
+        };
+        Some(Verdict { written: Some(written), found })
+    }
+}

@@ -1,0 +1,308 @@
+//! The coordinator of an operation: forwards it to the *leader* of its leaf, or runs its rounds.
+//!
+//! The leader is the first reachable replica in an order that all nodes share. It only saves
+//! competition: any number of replicas may propose at once.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::message::Forward;
+use super::operation::Operation;
+use super::round::{Progress, Round, Task, World};
+use super::votes::Vote;
+use crate::anti_entropy::leaves::leaf_of;
+use crate::causality::repetition::Repetition;
+use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::outcome::RequestOutcome;
+use crate::coordinate::quorum::{CoordinationError, saturate_to_u8};
+use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
+use crate::{Cycle, NodeId, key_hash};
+
+/// Longest wait for a leader before the next one gets the operation.
+const FORWARD_TIMEOUT: Micros = 1_000_000;
+/// A leader returns an operation as "busy" after this wait, so that it does not look stuck.
+const QUEUE_TIMEOUT: Micros = 400_000;
+/// Of the first round; doubles with each timeout.
+const ROUND_TIMEOUT: Micros = 500_000;
+/// The pause after a failure is random, up to 1 ms at first and up to 128 ms in the end.
+const MAX_PAUSE_DOUBLINGS: u32 = 7;
+/// Rounds of one operation, which bounds the verdicts that it remembers.
+const MAX_FAILURES: u32 = 64;
+
+enum Phase {
+    /// Chooses a leader at the next tick.
+    Routing,
+    Forwarded(NodeId),
+    Queued,
+    Running(Box<Round>),
+    /// Has the turn, and starts a round at the next tick.
+    Paused,
+    /// Has replied, and waits to see which replicas need a hint.
+    Finishing(Box<Round>),
+    Done,
+}
+
+/// A response names no step. So when the effects of an input include a request, the caller must
+/// drop the responses to all earlier ones.
+pub struct Proposer {
+    task: Task,
+    phase: Phase,
+    /// Another node has chosen this one as the leader.
+    is_inbound: bool,
+    passed_leaders: Vec<NodeId>,
+    /// A leader has got the operation, and has not said what became of it.
+    has_lost_attempt: bool,
+    failures: u32,
+    round_timeout: Micros,
+    /// The reply if the operation ends now, and is not in doubt.
+    error: Option<CoordinationError>,
+    wakes_at: Micros,
+    deadline: Micros,
+    basis: (u64, Cycle),
+}
+
+impl Proposer {
+    /// The operation starts with the first tick.
+    pub fn new(key: Vec<u8>, operation: Operation, is_inbound: bool, deadline: Micros) -> Self {
+        Proposer {
+            task: Task { key, operation, proposed: Vec::new() },
+            phase: Phase::Routing,
+            is_inbound,
+            passed_leaders: Vec::new(),
+            has_lost_attempt: false,
+            failures: 0,
+            round_timeout: ROUND_TIMEOUT,
+            error: None,
+            wakes_at: 0,
+            deadline,
+            basis: (0, Cycle(0)),
+        }
+    }
+
+    /// The topology and the cycle that the requests must name.
+    pub fn basis(&self) -> (u64, Cycle) {
+        self.basis
+    }
+
+    /// Whether the operation waits for [its turn](Self::take_turn).
+    pub fn is_queued(&self) -> bool {
+        matches!(self.phase, Phase::Queued)
+    }
+
+    pub fn next_tick(&self) -> Option<Micros> {
+        let of_round = match &self.phase {
+            Phase::Done => return None,
+            Phase::Running(round) => round.next_tick(),
+            _ => None,
+        };
+        Some(self.wakes_at.min(self.deadline).min(of_round.unwrap_or(Micros::MAX)))
+    }
+
+    /// No other proposer with the same ballots may take a turn on the leaf until this one replies.
+    pub fn take_turn(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+        self.start_round(None, world, effects);
+    }
+
+    pub fn tick(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+        let is_over = world.now >= self.deadline;
+        if !is_over && world.now < self.wakes_at {
+            return self.advance_round(world, effects);
+        }
+        match &self.phase {
+            Phase::Done => {}
+            Phase::Finishing(_) => self.finish(effects),
+            Phase::Forwarded(leader) => self.on_response(*leader, None, world, effects),
+            Phase::Queued => {
+                self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
+                self.give_up(world, effects);
+            }
+            Phase::Running(round) => {
+                self.error = Some(round.votes().to_error());
+                self.round_timeout = self.round_timeout.saturating_mul(2);
+                self.start_round(None, world, effects);
+            }
+            Phase::Paused => self.start_round(None, world, effects),
+            Phase::Routing => self.choose_leader(world, effects),
+        }
+    }
+
+    /// Without a response, the node will send none.
+    pub fn on_response(
+        &mut self,
+        from: NodeId,
+        response: Option<ReplicaResponse>,
+        world: &mut World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        match &mut self.phase {
+            Phase::Forwarded(leader) if *leader == from => {
+                self.on_leader_response(from, response, world, effects);
+            }
+            Phase::Running(round) => {
+                round.record(from, response, world.ballots);
+                self.advance_round(world, effects);
+            }
+            Phase::Finishing(round) => {
+                round.record(from, response, world.ballots);
+                if !round.votes().has_pending() {
+                    self.finish(effects);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn choose_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        let seed = leaf_of(key_hash(&self.task.key)).into();
+        let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
+        let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
+        let leader = leaders.clone().max_by_key(|it| xxh3_64_with_seed(&it.0.to_le_bytes(), seed));
+        let is_last = leaders.count() == 1;
+        (self.phase, self.wakes_at) = match leader {
+            _ if world.now >= self.deadline => return self.give_up(world, effects),
+            _ if self.is_inbound => (Phase::Queued, world.now + QUEUE_TIMEOUT),
+            None => return self.give_up(world, effects),
+            Some(leader) if leader == world.me => (Phase::Queued, self.deadline),
+            Some(to) => {
+                self.basis = (world.topology, world.cycle);
+                let request = Forward::encode_request(&self.task.operation);
+                effects.push(Effect::Send { to, request });
+                let until = if is_last { self.deadline } else { world.now + FORWARD_TIMEOUT };
+                (Phase::Forwarded(to), until)
+            }
+        };
+    }
+
+    fn on_leader_response(
+        &mut self,
+        leader: NodeId,
+        response: Option<ReplicaResponse>,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        if let Some(ReplicaResponse::Copy(Some(bytes))) = &response
+            && let Some(outcome) = Forward::decode_outcome(bytes)
+        {
+            return self.reply(outcome, effects);
+        }
+        match response {
+            Some(ReplicaResponse::Refused(error)) if error.is_final() => {
+                return self.reply(to_failure(error), effects);
+            }
+            Some(ReplicaResponse::Refused(ReplicaError::NotReplica)) => {}
+            Some(ReplicaResponse::Refused(error)) => {
+                self.error = Some(CoordinationError::Refused(error));
+                if error == ReplicaError::Busy {
+                    return self.pause(Phase::Routing, world, effects);
+                }
+            }
+            _ => {
+                if let Some(write) = &mut self.task.operation.write {
+                    self.has_lost_attempt = true;
+                    write.repetition.get_or_insert(Repetition::Retry);
+                }
+            }
+        }
+        self.passed_leaders.push(leader);
+        self.choose_leader(world, effects);
+    }
+
+    /// Only a replica proposes. Its own promise tells a rebuild of the round, in place of one that
+    /// was lost with a disk.
+    fn start_round(
+        &mut self,
+        key: Option<Vec<u8>>,
+        world: &mut World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let replicas = world.replicas;
+        let is_replica = replicas.is_serving(world.me) || replicas.is_moving(world.me);
+        if !is_replica || world.now >= self.deadline {
+            return self.give_up(world, effects);
+        }
+        self.basis = (world.topology, world.cycle);
+        self.wakes_at = world.now.saturating_add(self.round_timeout);
+        let key = key.unwrap_or_else(|| self.task.key.clone());
+        self.phase = Phase::Running(Box::new(Round::start(key, world, effects)));
+        self.advance_round(world, effects);
+    }
+
+    fn advance_round(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+        let Phase::Running(round) = &mut self.phase else { return };
+        match round.advance(&mut self.task, world, effects) {
+            Progress::Waiting => {}
+            Progress::Next(key) => self.start_round(key, world, effects),
+            Progress::Failed => {
+                let votes = round.votes();
+                self.error = Some(votes.to_error());
+                if votes.iter().any(is_transient)
+                    && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))
+                {
+                    self.pause(Phase::Paused, world, effects);
+                } else {
+                    self.give_up(world, effects);
+                }
+            }
+            Progress::Decided(result) => {
+                let acks = round.votes().summarize();
+                effects.push(Effect::Reply(
+                    result.map_or_else(to_failure, |it| it.into_outcome(acks)),
+                ));
+                if !round.votes().has_pending() {
+                    self.finish(effects);
+                } else if let Phase::Running(round) =
+                    std::mem::replace(&mut self.phase, Phase::Done)
+                {
+                    self.phase = Phase::Finishing(round);
+                    self.wakes_at = world.now + LATE_RESPONSE_TIMEOUT;
+                }
+            }
+        }
+    }
+
+    fn pause(&mut self, phase: Phase, world: &World<'_>, effects: &mut Vec<Effect>) {
+        if self.failures == MAX_FAILURES {
+            return self.give_up(world, effects);
+        }
+        self.phase = phase;
+        self.wakes_at = world.now + world.random % (1000 << self.failures.min(MAX_PAUSE_DOUBLINGS));
+        self.failures += 1;
+    }
+
+    fn give_up(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        let replicas = &world.replicas.replicas;
+        let required = saturate_to_u8(replicas.len() / 2 + 1);
+        let alive = saturate_to_u8(replicas.iter().filter(|it| it.alive).count()).min(required - 1);
+        let error = if self.has_lost_attempt || !self.task.proposed.is_empty() {
+            CoordinationError::InDoubt { acknowledgments: 0, required }
+        } else {
+            self.error.unwrap_or(CoordinationError::Unavailable { alive, required })
+        };
+        self.reply(RequestOutcome::Failed(error), effects);
+    }
+
+    fn reply(&mut self, outcome: RequestOutcome, effects: &mut Vec<Effect>) {
+        self.phase = Phase::Done;
+        effects.extend([Effect::Reply(outcome), Effect::Done]);
+    }
+
+    fn finish(&mut self, effects: &mut Vec<Effect>) {
+        if let Phase::Running(round) | Phase::Finishing(round) = &self.phase
+            && let Some(object) = round.find_committed()
+        {
+            let to_hint = |target| Effect::Hint { target, object: object.clone() };
+            effects.extend(round.votes().list_missing().map(to_hint));
+        }
+        self.phase = Phase::Done;
+        effects.push(Effect::Done);
+    }
+}
+
+fn to_failure(error: ReplicaError) -> RequestOutcome {
+    RequestOutcome::Failed(CoordinationError::Refused(error))
+}
+
+/// Whether the replica may take part in the next round.
+fn is_transient(vote: &Vote) -> bool {
+    use ReplicaError::{Busy, NotReplica, Outdated};
+    matches!(vote, Vote::Outbid | Vote::Lost | Vote::Refused(Busy | NotReplica | Outdated))
+}

@@ -1,0 +1,246 @@
+//! One round with one ballot: prepare, accept, commit.
+
+use coronet_probe::{Bug, seeded};
+
+use super::action::Stamp;
+use super::decision::{Decision, decide_write};
+use super::message::{Promise, Step};
+use super::operation::{Operation, Verdict};
+use super::register::{Ballot, Content, Register};
+use super::survey::Survey;
+use super::votes::{Vote, Votes};
+use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::quorum::ReplicaSet;
+use crate::coordinate::{Effect, Micros};
+use crate::{Actor, Cycle, Dot, NodeId, ObjectError, ObjectRef};
+
+/// How long a majority waits for the other promises, if these can save a step.
+const STRAGGLER_DELAY: Micros = 10_000;
+
+/// Shared by the proposers of a core. A write's dot has this actor, and its ballot as the counter.
+/// The actor of a replica would not do: its next plain write would cover a pending proposal.
+#[derive(Debug)]
+pub struct Ballots {
+    actor: Actor,
+    last: Ballot,
+}
+
+impl Ballots {
+    /// The actor must be new.
+    pub fn new(actor: Actor) -> Self {
+        Ballots { actor, last: 0 }
+    }
+}
+
+/// What the caller of a proposer knows at each input.
+#[derive(Debug)]
+pub struct World<'a> {
+    pub me: NodeId,
+    pub replicas: &'a ReplicaSet,
+    /// The version of the topology that names these replicas.
+    pub topology: u64,
+    pub cycle: Cycle,
+    pub now: Micros,
+    pub random: u64,
+    pub ballots: &'a mut Ballots,
+}
+
+/// An operation, and what its earlier rounds have proposed.
+pub(super) struct Task {
+    pub key: Vec<u8>,
+    pub operation: Operation,
+    pub proposed: Vec<(Ballot, Verdict)>,
+}
+
+pub(super) enum Progress {
+    Waiting,
+    /// Start a round for this key of the leaf, or else for that of the task.
+    Next(Option<Vec<u8>>),
+    Failed,
+    Decided(Result<Verdict, ReplicaError>),
+}
+
+enum Stage {
+    Prepare { stragglers_until: Option<Micros> },
+    Accept,
+    Commit { object: Option<Vec<u8>> },
+}
+
+pub(super) struct Round {
+    stage: Stage,
+    votes: Votes,
+    cycle: Cycle,
+    /// What the replicas are to store.
+    register: Register,
+    /// Holds once a majority has committed.
+    result: Progress,
+}
+
+impl Round {
+    pub(super) fn start(key: Vec<u8>, world: &mut World<'_>, effects: &mut Vec<Effect>) -> Self {
+        world.ballots.last = world.ballots.last.saturating_add(1);
+        let register = Register { ballot: world.ballots.last, key, ..Register::default() };
+        let mut votes = Votes::new(world.replicas);
+        votes.ask_all(&Step::encode_prepare(register.ballot, &register.key), effects);
+        let stage = Stage::Prepare { stragglers_until: None };
+        Round { stage, votes, cycle: world.cycle, register, result: Progress::Waiting }
+    }
+
+    pub(super) fn votes(&self) -> &Votes {
+        &self.votes
+    }
+
+    pub(super) fn next_tick(&self) -> Option<Micros> {
+        if let Stage::Prepare { stragglers_until } = self.stage { stragglers_until } else { None }
+    }
+
+    /// The object that the round has asked the replicas to merge.
+    pub(super) fn find_committed(&self) -> Option<&Vec<u8>> {
+        if let Stage::Commit { object } = &self.stage { object.as_ref() } else { None }
+    }
+
+    /// Without a response, the node will send none.
+    pub(super) fn record(
+        &mut self,
+        from: NodeId,
+        response: Option<ReplicaResponse>,
+        ballots: &mut Ballots,
+    ) {
+        let is_preparing = matches!(self.stage, Stage::Prepare { .. });
+        let (vote, highest) = match response {
+            Some(ReplicaResponse::Copy(Some(bytes))) if is_preparing => {
+                match Promise::decode(&bytes) {
+                    // A later round has passed while the replica was reading.
+                    Some(it) if it.register.ballot >= self.register.ballot => {
+                        (Vote::Outbid, it.register.ballot.max(it.highest))
+                    }
+                    Some(it @ Promise { highest, .. }) => (Vote::Promised(it), highest),
+                    None => (Vote::Lost, 0),
+                }
+            }
+            Some(ReplicaResponse::Stored) if !is_preparing => (Vote::Stored, 0),
+            Some(ReplicaResponse::Digest(highest)) => (Vote::Outbid, highest),
+            Some(ReplicaResponse::Refused(error)) => (Vote::Refused(error), 0),
+            _ => (Vote::Lost, 0),
+        };
+        ballots.last = ballots.last.max(highest);
+        self.votes.record(from, vote);
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        task: &mut Task,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> Progress {
+        if !self.votes.has_majority(Vote::is_hopeful) {
+            let is_first_store = matches!(self.stage, Stage::Accept) || self.is_alone();
+            let can_have_stored = |vote: &Vote| vote.is_hopeful() || *vote == Vote::Lost;
+            if is_first_store && !self.votes.iter().any(can_have_stored) {
+                task.proposed.retain(|(ballot, _)| *ballot != self.register.ballot);
+            }
+            return Progress::Failed;
+        }
+        match self.stage {
+            _ if !self.votes.has_majority(Vote::is_granted) => Progress::Waiting,
+            Stage::Prepare { .. } => self.propose(task, world, effects).unwrap_or(Progress::Failed),
+            Stage::Accept => match std::mem::take(&mut self.register.content) {
+                Content::Proposed { object, .. } => self.commit(Some(object), effects),
+                Content::Committed | Content::Inherited => Progress::Failed,
+            },
+            Stage::Commit { .. } => std::mem::replace(&mut self.result, Progress::Waiting),
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.votes.iter().len() == 1
+    }
+
+    fn propose(
+        &mut self,
+        task: &mut Task,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Progress, ObjectError> {
+        let Some(survey) = Survey::new(&self.votes) else { return Ok(Progress::Waiting) };
+        let is_settled = survey.is_settled();
+        if !is_settled && survey.latest().key != self.register.key {
+            return Ok(Progress::Next(Some(survey.latest().key.clone())));
+        }
+        let can_become_complete = !survey.is_complete() && self.votes.iter().all(Vote::is_hopeful);
+        if survey.has_outdated_proposal(self.cycle) && !survey.is_complete() {
+            return Ok(if can_become_complete { Progress::Waiting } else { Progress::Failed });
+        }
+        let (current, cycle) = survey.find_current(self.cycle)?;
+        self.register.refusals.clone_from(&survey.latest().refusals);
+        let stamp = Stamp {
+            last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
+            wall_micros: survey.wall_micros(),
+            stable_point: survey.stable_point(),
+        };
+        let mut changed = None;
+        self.result = Progress::Next(None);
+        if self.register.key == task.key {
+            let decision = task.decide(current.as_deref(), stamp, &mut self.register)?;
+            changed = decision.object;
+            self.result = Progress::Decided(decision.result);
+        }
+        if is_settled && changed.is_none() {
+            let is_spread = survey.is_on_majority(current.as_deref());
+            let is_read_only =
+                !task.operation.is_sweep && self.register.refusals == survey.latest().refusals;
+            if is_read_only && is_spread && survey.is_complete() {
+                return Ok(std::mem::replace(&mut self.result, Progress::Waiting));
+            }
+            let until = self.next_tick().unwrap_or(world.now + STRAGGLER_DELAY);
+            if is_read_only && can_become_complete && world.now < until {
+                self.stage = Stage::Prepare { stragglers_until: Some(until) };
+                return Ok(Progress::Waiting);
+            }
+            return Ok(self.commit(current.filter(|_| !is_spread), effects));
+        }
+        let skips_accept = self.is_alone() || seeded(Bug::ConditionCheckedBeforeWrite);
+        match changed.or(current) {
+            Some(object) if !skips_accept => {
+                self.register.content = Content::Proposed { object, cycle };
+                self.votes.ask_all(&Step::encode_store(&self.register, None), effects);
+                self.stage = Stage::Accept;
+                Ok(Progress::Waiting)
+            }
+            object => Ok(self.commit(object, effects)),
+        }
+    }
+
+    fn commit(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) -> Progress {
+        self.votes.ask_all(&Step::encode_store(&self.register, object.as_deref()), effects);
+        self.stage = Stage::Commit { object };
+        Progress::Waiting
+    }
+}
+
+impl Task {
+    fn decide(
+        &mut self,
+        current: Option<&[u8]>,
+        stamp: Stamp,
+        register: &mut Register,
+    ) -> Result<Decision, ObjectError> {
+        let Some(write) = &self.operation.write else {
+            let found = current.filter(|_| !self.operation.is_sweep).map(<[u8]>::to_vec);
+            return Ok(Decision::without_change(Ok(Verdict { written: None, found })));
+        };
+        let current = current.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
+        // Exact, unlike a token: this actor proposes nothing else for the key meanwhile.
+        let applied = current.highest(stamp.last_dot.actor);
+        if let Some((_, verdict)) = self.proposed.iter().find(|(ballot, _)| *ballot == applied)
+            && !seeded(Bug::RetryFailsOwnCondition)
+        {
+            return Ok(Decision::without_change(Ok(verdict.clone())));
+        }
+        let decision = decide_write(write, current, stamp, &mut register.refusals);
+        if let (Some(_), Ok(verdict)) = (&decision.object, &decision.result) {
+            self.proposed.push((register.ballot, verdict.clone()));
+        }
+        Ok(decision)
+    }
+}

@@ -1,0 +1,79 @@
+//! What the promises of a majority say about a register.
+
+use coronet_probe::{Bug, seeded};
+
+use super::message::Promise;
+use super::register::{Content, Register};
+use super::votes::{Vote, Votes};
+use crate::{Cycle, Hlc, ObjectError, merge_all};
+
+pub(super) struct Survey<'a> {
+    votes: &'a Votes,
+    /// The promise with the highest ballot in its register.
+    latest: &'a Promise,
+}
+
+impl<'a> Survey<'a> {
+    /// `None` without a majority.
+    pub(super) fn new(votes: &'a Votes) -> Option<Self> {
+        let rank = |promise: &&Promise| match promise.register.content {
+            Content::Inherited => (promise.register.ballot, 0),
+            Content::Proposed { .. } => (promise.register.ballot, 1),
+            Content::Committed => (promise.register.ballot, 2),
+        };
+        let latest = votes.iter().filter_map(Vote::promise).max_by_key(rank)?;
+        votes.has_majority(Vote::is_granted).then_some(Survey { votes, latest })
+    }
+
+    fn promises(&self) -> impl Iterator<Item = &'a Promise> + use<'a> {
+        self.votes.iter().filter_map(Vote::promise)
+    }
+
+    pub(super) fn latest(&self) -> &'a Register {
+        &self.latest.register
+    }
+
+    /// Whether a majority has committed the latest round.
+    pub(super) fn is_settled(&self) -> bool {
+        self.votes.has_majority(|vote| {
+            vote.promise().is_some_and(|Promise { register, .. }| {
+                register.ballot == self.latest().ballot && register.content == Content::Committed
+            })
+        })
+    }
+
+    /// Whether all replicas have responded.
+    pub(super) fn is_complete(&self) -> bool {
+        self.votes.iter().all(Vote::is_granted) || seeded(Bug::ReadIgnoresProposal)
+    }
+
+    pub(super) fn is_on_majority(&self, object: Option<&[u8]>) -> bool {
+        self.votes
+            .has_majority(|vote| vote.promise().is_some_and(|it| it.copy.as_deref() == object))
+    }
+
+    /// Whether the latest proposal may have become a ghost. It is then dropped, which takes the
+    /// copies of all replicas: one of them may have committed it.
+    pub(super) fn has_outdated_proposal(&self, now: Cycle) -> bool {
+        self.latest().find_proposal().is_some_and(|(_, cycle)| cycle.is_outdated_in(now))
+            && !seeded(Bug::OldProposalCompleted)
+    }
+
+    /// Merges the copies with the proposal that may have been chosen. Also returns the cycle in
+    /// which the oldest part was read.
+    pub(super) fn find_current(&self, now: Cycle) -> Result<(Option<Vec<u8>>, Cycle), ObjectError> {
+        let proposal = self.latest().find_proposal().filter(|_| !self.has_outdated_proposal(now));
+        let copies = self.promises().filter_map(|promise| promise.copy.as_deref());
+        let merged = merge_all(copies.chain(proposal.map(|(object, _)| object)))?;
+        Ok((merged, proposal.map_or(now, |(_, cycle)| cycle.min(now))))
+    }
+
+    /// The earliest clock, so that no single replica ends a lease early.
+    pub(super) fn wall_micros(&self) -> u64 {
+        self.promises().map(|promise| promise.wall_micros).fold(self.latest.wall_micros, u64::min)
+    }
+
+    pub(super) fn stable_point(&self) -> Hlc {
+        self.promises().map(|promise| promise.stable_point).max().unwrap_or_default()
+    }
+}

@@ -1,0 +1,110 @@
+//! Counts the responses to one step, in both replica sets of a partition that moves.
+
+use super::message::Promise;
+use crate::NodeId;
+use crate::coordinate::Effect;
+use crate::coordinate::message::{ReplicaError, ReplicaRequest};
+use crate::coordinate::quorum::{AckSummary, CoordinationError, Peer, ReplicaSet, saturate_to_u8};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Vote {
+    Unasked,
+    Pending,
+    Promised(Promise),
+    Stored,
+    /// The replica has promised a higher ballot.
+    Outbid,
+    Refused(ReplicaError),
+    /// The replica may or may not have taken the step.
+    Lost,
+}
+
+impl Vote {
+    pub(super) fn is_granted(&self) -> bool {
+        matches!(self, Vote::Promised(_) | Vote::Stored)
+    }
+
+    pub(super) fn is_hopeful(&self) -> bool {
+        self.is_granted() || matches!(self, Vote::Pending)
+    }
+
+    pub(super) fn promise(&self) -> Option<&Promise> {
+        if let Vote::Promised(promise) = self { Some(promise) } else { None }
+    }
+}
+
+struct Voter {
+    peer: Peer,
+    /// Whether the node is in the serving set, and in the second one.
+    sets: [bool; 2],
+    vote: Vote,
+}
+
+pub(super) struct Votes(Vec<Voter>);
+
+impl Votes {
+    pub(super) fn new(set: &ReplicaSet) -> Self {
+        let serving = set.replicas.iter().map(|peer| (*peer, [true, set.is_moving(peer.node)]));
+        let all = serving.chain(set.list_moving_only().map(|moving| (moving.peer, [false, true])));
+        Votes(all.map(|(peer, sets)| Voter { peer, sets, vote: Vote::Unasked }).collect())
+    }
+
+    /// Begins a step.
+    pub(super) fn ask_all(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+        for voter in self.0.iter_mut().filter(|voter| voter.peer.alive) {
+            voter.vote = Vote::Pending;
+            effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
+        }
+    }
+
+    pub(super) fn record(&mut self, from: NodeId, vote: Vote) {
+        let is_awaited = |it: &&mut Voter| it.peer.node == from && it.vote == Vote::Pending;
+        if let Some(voter) = self.0.iter_mut().find(is_awaited) {
+            voter.vote = vote;
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Vote> + Clone {
+        self.0.iter().map(|voter| &voter.vote)
+    }
+
+    pub(super) fn has_pending(&self) -> bool {
+        self.iter().any(|vote| *vote == Vote::Pending)
+    }
+
+    pub(super) fn has_majority(&self, counts: impl Fn(&Vote) -> bool) -> bool {
+        self.find_shortage(counts).is_none()
+    }
+
+    /// The counted and the required votes of a set without a majority.
+    fn find_shortage(&self, counts: impl Fn(&Vote) -> bool) -> Option<(u8, u8)> {
+        (0..2).find_map(|set| {
+            let voters = self.0.iter().filter(|voter| voter.sets[set]);
+            let size = voters.clone().count();
+            let counted = voters.filter(|voter| counts(&voter.vote)).count();
+            let is_short = (set == 0 || size > 0) && counted <= size / 2;
+            is_short.then(|| (saturate_to_u8(counted), saturate_to_u8(size / 2 + 1)))
+        })
+    }
+
+    /// Why the step has failed. With a majority, it has needed all replicas.
+    pub(super) fn to_error(&self) -> CoordinationError {
+        if self.iter().any(|vote| *vote == Vote::Refused(ReplicaError::DiskFull)) {
+            return CoordinationError::Refused(ReplicaError::DiskFull);
+        }
+        let shortage =
+            self.find_shortage(Vote::is_hopeful).or_else(|| self.find_shortage(Vote::is_granted));
+        let of_all = || (self.summarize().acknowledgments, saturate_to_u8(self.0.len()));
+        let (alive, required) = shortage.unwrap_or_else(of_all);
+        CoordinationError::Unavailable { alive, required }
+    }
+
+    pub(super) fn summarize(&self) -> AckSummary {
+        let granted = self.0.iter().filter(|voter| voter.vote.is_granted());
+        AckSummary::count(granted.map(|voter| (voter.peer, false)))
+    }
+
+    pub(super) fn list_missing(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().filter(|voter| !voter.vote.is_granted()).map(|voter| voter.peer.node)
+    }
+}

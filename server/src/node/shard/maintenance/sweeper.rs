@@ -1,0 +1,97 @@
+//! Has the proposals of failed rounds finished or buried, before that needs all replicas.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::TaskClass;
+use coronet_ring::Subpartition;
+use coronet_ring::consensus::Operation;
+use coronet_ring::coordinate::message::ReplicaError;
+
+use crate::node::message::ConsensusRequest;
+use crate::node::shard::context::{Context, DEFAULT_REQUEST_TIMEOUT};
+use crate::node::shard::store::{RegisterId, Store};
+use crate::node::{NodeEnv, to_micros};
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Far above the time of a healthy round.
+const MAX_PROPOSAL_AGE: Duration = Duration::from_secs(3);
+
+pub(in crate::node::shard) struct Sweeper<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    is_running: Cell<bool>,
+    /// The number of deleted keyspaces at the last scan of all registers.
+    scanned_at: Cell<Option<u64>>,
+}
+
+impl<E: NodeEnv> Sweeper<E> {
+    pub fn new(context: &Rc<Context<E>>, store: &Rc<Store<E>>) -> Self {
+        Sweeper {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            is_running: Cell::new(false),
+            scanned_at: Cell::new(None),
+        }
+    }
+
+    pub fn tick(self: &Rc<Self>) {
+        let is_ready = self.store.registers().has_tree()
+            && self.context.topology().is_some()
+            && !self.context.is_draining()
+            && !self.store.keyspaces().is_applying();
+        if !is_ready || self.is_running.replace(true) {
+            return;
+        }
+        let sweeper = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Background, async move {
+            sweeper.sweep_all().await;
+            sweeper.context.env().sleep(SWEEP_INTERVAL).await;
+            sweeper.is_running.set(false);
+        });
+    }
+
+    /// The next sweep repeats what fails.
+    async fn sweep_all(&self) {
+        let registers = self.store.registers();
+        let keyspaces = self.store.keyspaces();
+        let removals = Some(keyspaces.count_removals());
+        if self.scanned_at.get() != removals && registers.scan_all(keyspaces).await.is_ok() {
+            self.scanned_at.set(removals);
+        }
+        for id in registers.take_overdue(MAX_PROPOSAL_AGE) {
+            let _ = self.sweep(id).await;
+        }
+    }
+
+    async fn sweep(&self, id: RegisterId) -> Result<(), ReplicaError> {
+        let registers = self.store.registers();
+        let register = registers.read_for_update(id).await?;
+        let Some((_, cycle)) = register.find_proposal() else {
+            registers.mark_closed(id);
+            return Ok(());
+        };
+        let keyspace = self.store.keyspaces().get(id.keyspace);
+        let keyspace = keyspace.ok_or(ReplicaError::UnknownKeyspace)?;
+        let leaf = Subpartition::of_key(id.partition, &register.key);
+        // No round reaches a former replica, and none would use this proposal any more.
+        if !self.context.is_write_target(leaf, keyspace.replication())
+            && self.store.check_cycle(cycle).is_err()
+        {
+            return registers.delete(id);
+        }
+        let mut operation = Operation::default();
+        operation.n = keyspace.n;
+        operation.is_sweep = true;
+        self.context.send_consensus_request(ConsensusRequest {
+            client: None,
+            keyspace: keyspace.id,
+            leaf,
+            key: register.key,
+            deadline: to_micros(self.context.env().now().after(DEFAULT_REQUEST_TIMEOUT)),
+            operation,
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! Conditional writes and linearizable reads: passes them to a proposer, and encodes its verdict.
+
+use std::rc::Rc;
+
+use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutBody, PutReply, Request};
+use coronet_net::{ErrorCode, FrameWriter, ReplyHeader};
+use coronet_ring::CausalContext;
+use coronet_ring::consensus::{Condition, ConditionalWrite, Operation, Write, Written};
+use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::upgrade::ClusterVersion;
+
+use super::parsed_write::find_repetition;
+use super::router::{RoutedRequest, Router};
+use crate::node::counters::count;
+use crate::node::message::ConsensusRequest;
+use crate::node::object_view::{ObjectView, resolve_conflict_policy};
+use crate::node::shard::context::{Context, compute_deadline};
+use crate::node::shard::error::RequestError;
+use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::{OpenKeyspace, Store};
+use crate::node::{NodeEnv, PendingReply};
+
+pub(super) struct Conditionals<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    store: Rc<Store<E>>,
+    router: Rc<Router<E>>,
+}
+
+impl<E: NodeEnv> Conditionals<E> {
+    pub(super) fn new(
+        context: &Rc<Context<E>>,
+        store: &Rc<Store<E>>,
+        router: &Rc<Router<E>>,
+    ) -> Self {
+        Conditionals {
+            context: Rc::clone(context),
+            store: Rc::clone(store),
+            router: Rc::clone(router),
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn execute(
+        &self,
+        request: &DecodedRequest<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        reply: &mut PendingReply,
+    ) -> Result<ReplyState, RequestError> {
+        let (Request::Get { key } | Request::Put(PutBody { key, .. })) = request.body else {
+            let text = "only GET and PUT can have the flag LINEARIZABLE";
+            return Err(RequestError::new(ErrorCode::InvalidArgument, text));
+        };
+        let Some(key) = self.router.route_key(keyspace, key, reply) else {
+            return self.router.forward_request(request, reply);
+        };
+        self.context.require_replicas(key.leaf, keyspace.replication())?;
+        if self.context.cluster_version() == ClusterVersion::FIRST {
+            let text = "conditional writes and linearizable reads need cluster version 2: raise \
+                        the version, see docs/UPGRADING.md";
+            return Err(RequestError::new(ErrorCode::Unsupported, text));
+        }
+        if request.header.consistency.racks > 1 {
+            let text = "a conditional request waits for a majority on any racks: omit the racks";
+            return Err(RequestError::new(ErrorCode::InvalidArgument, text));
+        }
+        let mut operation = Operation::default();
+        operation.n = keyspace.n;
+        if let Request::Put(put) = &request.body {
+            operation.write =
+                Some(self.parse_write(&RoutedRequest { request, keyspace, key }, put)?);
+            count(&self.context.counters().puts);
+        } else {
+            count(&self.context.counters().gets);
+        }
+        self.router.start_proposer(ConsensusRequest {
+            client: Some(request.build_client_reply(keyspace, key.hash, reply)),
+            keyspace: keyspace.id,
+            leaf: key.leaf,
+            key: key.key.to_vec(),
+            deadline: compute_deadline(request.header, reply.to.arrived),
+            operation,
+        });
+        Ok(ReplyState::Pending)
+    }
+
+    fn parse_write(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        put: &PutBody<'_>,
+    ) -> Result<Write, RequestError> {
+        let RoutedRequest { request, keyspace, key } = *routed;
+        let now = self.store.engine().wall_micros();
+        let mut write = Write::default();
+        let needs_context = |it: ConditionalWrite<'_>| it.condition == Condition::Unchanged;
+        if !put.context.is_empty() || ConditionalWrite::decode(put.value).is_some_and(needs_context)
+        {
+            let secret = self.context.config().context_secret;
+            write.context = CausalContext::decode(put.context, key.hash, secret)
+                .map_err(|error| RequestError::new(ErrorCode::BadContext, error.to_string()))?;
+        }
+        let random = || u128::from(self.context.env().random());
+        write.body = put.value.to_vec();
+        // The proposer needs a token to try another leader.
+        write.token =
+            request.token.map_or_else(|| (random() << 64 | random()).to_le_bytes(), |it| *it);
+        write.repetition = request.token.and(find_repetition(request.header));
+        write.first_attempt = request.header.first_attempt.unwrap_or(now);
+        write.expiry = request.header.resolve_expiry(|| now);
+        write.ttl = keyspace.settings.ttl;
+        write.conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
+        write.max_value_bytes = self.context.limits().max_value_bytes;
+        write.can_have_imports = self.context.can_have_imports();
+        write.surroundings = self.store.dots().describe_surroundings(keyspace.id, now);
+        Ok(write)
+    }
+}
+
+/// Writes nothing and returns `None` if object or context cannot be encoded.
+pub(super) fn write_verdict(
+    header: &ReplyHeader,
+    mut view: ObjectView,
+    written: Option<&Written>,
+    found: Option<&[u8]>,
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    let mut context = Vec::new();
+    if let Some(written) = written {
+        view.now = written.tested_at;
+        match written.result {
+            Some(result) => context.extend(result.to_le_bytes()),
+            None => {
+                written.context.encode(view.hash, view.context_secret, &mut context).ok()?;
+            }
+        }
+    }
+    let mut frame = FrameWriter::reply(out, header);
+    let written = written.map(|written| PutReply { hlc: written.hlc, context: &context });
+    ConditionalReply::write_start(frame.body(), written);
+    view.write_get_reply(found, GetReplyWriter::new(frame.body())).ok()?;
+    frame.finish();
+    Some(())
+}
+
+/// The advice for plain requests does not apply.
+pub(super) fn describe_failure(error: &CoordinationError) -> RequestError {
+    let text = match error {
+        CoordinationError::Unavailable { alive, required } => format!(
+            "{alive} replicas can take part, a conditional request needs {required}: retry when \
+             more are back"
+        ),
+        CoordinationError::InDoubt { .. } => "no majority has confirmed the conditional write: \
+            repeat it with the same token, or read the key linearizably"
+            .to_owned(),
+        _ => return error.into(),
+    };
+    RequestError { text: text.into(), ..error.into() }
+}

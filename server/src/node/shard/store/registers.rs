@@ -1,0 +1,281 @@
+//! The registers and promises of conditional operations (`coronet_ring::consensus`).
+//!
+//! Their tree is created by the first round. A key is partition u16, keyspace u32, its generation
+//! u64 and leaf u8, big endian. The first sum of a partition is its *ceiling*.
+//!
+//! Invariant: no promise leaves this core before a ceiling above it is durable. A restart promises
+//! the ceilings.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_lsm::{Engine, Keyspace, KeyspaceOptions, ScanRange, SyncMode, WriteBatch};
+use coronet_ring::anti_entropy::leaves::{LEAVES, leaf_of};
+use coronet_ring::consensus::{Ballot, Promises, Register, RegisterPage};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition, key_hash};
+use futures_util::lock::Mutex;
+
+use super::keyspaces::{Keyspaces, OpenKeyspace};
+use super::write::UncommittedWrite;
+use crate::node::NodeEnv;
+use crate::node::shard::context::Context;
+use crate::node::shard::error::to_replica_error;
+
+pub(super) const REGISTERS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(5);
+/// A partition's ceiling is written once in 16 million rounds.
+const CEILING_STEP: Ballot = 1 << 24;
+/// The last register of a page may exceed it.
+const MAX_PAGE_BYTES: usize = 1 << 20;
+
+type Result<T> = std::result::Result<T, ReplicaError>;
+
+fn convert<T>(result: coronet_lsm::Result<T>) -> Result<T> {
+    result.map_err(|error| to_replica_error(&error))
+}
+
+fn decode(stored: Option<&[u8]>) -> Result<Register> {
+    stored.map_or_else(|| Some(Register::default()), Register::decode).ok_or(ReplicaError::Corrupt)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node::shard) struct RegisterId {
+    pub partition: PartitionId,
+    pub keyspace: KeyspaceId,
+    generation: u64,
+    leaf: u8,
+}
+
+impl RegisterId {
+    pub fn new<E: NodeEnv>(keyspace: &OpenKeyspace<E>, partition: PartitionId, key: &[u8]) -> Self {
+        let leaf = leaf_of(key_hash(key));
+        RegisterId { partition, keyspace: keyspace.id, generation: keyspace.generation, leaf }
+    }
+
+    pub fn is_dropped<E: NodeEnv>(self, keyspaces: &Keyspaces<E>) -> bool {
+        keyspaces.is_dropped(self.keyspace)
+            || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
+    }
+
+    fn encode(self) -> [u8; 15] {
+        let mut key = [self.leaf; 15];
+        key[..2].copy_from_slice(&self.partition.0.to_be_bytes());
+        key[2..6].copy_from_slice(&self.keyspace.0.to_be_bytes());
+        key[6..14].copy_from_slice(&self.generation.to_be_bytes());
+        key
+    }
+
+    fn decode(key: &[u8]) -> Option<Self> {
+        let mut reader = coronet_ring::bytes::Reader::new(key);
+        Some(RegisterId {
+            partition: PartitionId(u16::from_be_bytes(reader.array()?)),
+            keyspace: KeyspaceId(u32::from_be_bytes(reader.array()?)),
+            generation: u64::from_be_bytes(reader.array()?),
+            leaf: reader.u8()?,
+        })
+    }
+}
+
+pub(in crate::node::shard) struct Registers<E: NodeEnv> {
+    context: Rc<Context<E>>,
+    engine: Engine<E>,
+    tree: OnceCell<Keyspace<E>>,
+    creation: Mutex<()>,
+    promises: RefCell<Promises>,
+    /// Counts the writes by leaf, over all partitions and keyspaces.
+    writes: Vec<Cell<u64>>,
+    /// The registers that may have a proposal, and when each was last written or swept.
+    open: RefCell<BTreeMap<RegisterId, Nanos>>,
+}
+
+impl<E: NodeEnv> Registers<E> {
+    pub(super) fn new(context: &Rc<Context<E>>, engine: &Engine<E>) -> Self {
+        let tree = engine.keyspace(REGISTERS).map_or_else(|_| OnceCell::new(), OnceCell::from);
+        let mut promises = Promises::default();
+        if let Some(tree) = tree.get() {
+            for partition in context.own_partitions() {
+                promises.raise_floor(PartitionId(partition), tree.sum(partition, 0));
+            }
+        }
+        Registers {
+            context: Rc::clone(context),
+            engine: engine.clone(),
+            tree,
+            creation: Mutex::new(()),
+            promises: RefCell::new(promises),
+            writes: vec![Cell::new(0); LEAVES],
+            open: RefCell::default(),
+        }
+    }
+
+    pub fn has_tree(&self) -> bool {
+        self.tree.get().is_some()
+    }
+
+    pub async fn create_tree(&self) -> Result<()> {
+        let _turn = self.creation.lock().await;
+        if self.engine.keyspace(REGISTERS).is_err() {
+            convert(self.engine.create_keyspace(REGISTERS, KeyspaceOptions::default()).await)?;
+        }
+        let tree = convert(self.engine.keyspace(REGISTERS))?;
+        self.tree.get_or_init(|| tree);
+        Ok(())
+    }
+
+    fn tree(&self) -> Result<&Keyspace<E>> {
+        self.tree.get().ok_or(ReplicaError::Busy)
+    }
+
+    pub fn highest_ballot(&self) -> Ballot {
+        self.promises.borrow().highest()
+    }
+
+    pub fn observe_ballot(&self, ballot: Ballot) {
+        self.promises.borrow_mut().observe(ballot);
+    }
+
+    /// Returns the previous promise. The new one is durable with the next sync of the WAL.
+    pub fn promise(&self, id: KeyspaceId, leaf: Subpartition, ballot: Ballot) -> Result<Ballot> {
+        self.raise_ceiling(leaf.partition, ballot)?;
+        Ok(self.promises.borrow_mut().promise(id, leaf, ballot))
+    }
+
+    fn raise_ceiling(&self, partition: PartitionId, ballot: Ballot) -> Result<()> {
+        let ceiling = self.tree()?.sum(partition.0, 0);
+        if ballot <= ceiling {
+            return Ok(());
+        }
+        let mut batch = new_batch();
+        batch.add(partition.0, 0, ballot.saturating_add(CEILING_STEP) - ceiling);
+        batch.accept_when_full();
+        convert(self.tree()?.write(&batch, SyncMode::Durable)).map(drop)
+    }
+
+    /// Includes a write that is not durable yet.
+    pub async fn read(&self, id: RegisterId) -> Result<Register> {
+        decode(convert(self.tree()?.get_latest(&id.encode()).await)?.as_deref())
+    }
+
+    /// Like [`Self::read`], and nothing has written the register since.
+    pub async fn read_for_update(&self, id: RegisterId) -> Result<Register> {
+        let writes = &self.writes[usize::from(id.leaf)];
+        loop {
+            let before = writes.get();
+            let register = self.read(id).await?;
+            if writes.get() == before {
+                return Ok(register);
+            }
+        }
+    }
+
+    pub fn write(&self, id: RegisterId, register: &Register) -> Result<UncommittedWrite> {
+        let proposal = register.find_proposal().map(|(object, _)| object);
+        let mut batch = new_batch();
+        batch.put(&id.encode(), &register.encode());
+        if proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted())) {
+            batch.accept_when_full();
+        }
+        let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
+        self.writes[usize::from(id.leaf)].update(|count| count + 1);
+        match proposal {
+            Some(_) => self.open.borrow_mut().insert(id, self.context.env().now()),
+            None => self.open.borrow_mut().remove(&id),
+        };
+        Ok(UncommittedWrite::durable(commit))
+    }
+
+    pub fn delete(&self, id: RegisterId) -> Result<()> {
+        let mut batch = new_batch();
+        batch.delete(&id.encode());
+        drop(convert(self.tree()?.write(&batch, SyncMode::Buffered))?);
+        self.mark_closed(id);
+        Ok(())
+    }
+
+    pub fn mark_closed(&self, id: RegisterId) {
+        self.open.borrow_mut().remove(&id);
+    }
+
+    /// The registers that have been open for `age`, which then counts again.
+    pub fn take_overdue(&self, age: Duration) -> Vec<RegisterId> {
+        let now = self.context.env().now();
+        let mut overdue = Vec::new();
+        for (id, since) in self.open.borrow_mut().iter_mut() {
+            if now.since(*since) >= age {
+                *since = now;
+                overdue.push(*id);
+            }
+        }
+        overdue
+    }
+
+    /// Finds the proposals of earlier processes, and deletes the registers of dropped keyspaces.
+    pub async fn scan_all(&self, keyspaces: &Keyspaces<E>) -> Result<()> {
+        let mut scan = convert(self.tree()?.scan(ScanRange::default()).await)?;
+        while let Some((key, value)) = convert(scan.next().await)? {
+            let id = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?;
+            if id.is_dropped(keyspaces) {
+                self.delete(id)?;
+            } else if decode(Some(&value))?.find_proposal().is_some() {
+                self.open.borrow_mut().entry(id).or_insert(self.context.env().now());
+            }
+            self.context.env().coop().await;
+        }
+        Ok(())
+    }
+
+    /// Has all promises and registers from before the call.
+    pub async fn list(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
+        leaf: u8,
+    ) -> Result<RegisterPage> {
+        let mut page = RegisterPage::default();
+        if let Some(tree) = self.tree.get() {
+            convert(self.engine.sync_wal().await)?;
+            let start = RegisterId { leaf, ..RegisterId::new(keyspace, partition, &[]) }.encode();
+            let range = ScanRange { start: start.to_vec(), ..ScanRange::prefix(&start[..14]) };
+            let mut scan = convert(tree.scan(range).await)?;
+            let mut bytes = 0;
+            while let Some((key, value)) = convert(scan.next().await)? {
+                if bytes >= MAX_PAGE_BYTES {
+                    page.next = RegisterId::decode(&key).ok_or(ReplicaError::Corrupt)?.leaf;
+                    break;
+                }
+                bytes += value.len();
+                page.registers.push(decode(Some(&value))?);
+            }
+        }
+        page.highest = self.highest_ballot();
+        Ok(page)
+    }
+
+    /// Durably takes over a page of another replica.
+    pub async fn adopt(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        partition: PartitionId,
+        page: RegisterPage,
+    ) -> Result<()> {
+        self.create_tree().await?;
+        self.raise_ceiling(partition, page.highest)?;
+        self.promises.borrow_mut().raise_floor(partition, page.highest);
+        for register in page.registers {
+            let id = RegisterId::new(keyspace, partition, &register.key);
+            if self.read_for_update(id).await?.ballot < register.ballot {
+                drop(self.write(id, &register)?);
+            }
+        }
+        convert(self.engine.sync_wal().await)
+    }
+}
+
+fn new_batch() -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.in_keyspace(REGISTERS);
+    batch
+}
