@@ -73,6 +73,25 @@ print_journals() {
     done
 }
 
+read_journal() {
+    ssh "$1" 'journalctl --unit=coronet'
+}
+
+await_text() { # TEXT COMMAND...
+    local deadline=$((SECONDS + 180))
+    until "${@:2}" 2>&1 | grep --max-count=1 --fixed-strings "$1"; do
+        ((SECONDS < deadline))
+        sleep 1
+    done
+}
+
+expect_exit() { # CODE TEXT COMMAND...
+    local code=0 output
+    output=$("${@:3}" 2>&1) || code=$?
+    echo "$output"
+    [[ $code == "$1" && $output == *"$2"* ]]
+}
+
 load_data() {
     echo "three nodes serve after $SECONDS s"
     mkdir "$WORK/data"
@@ -106,6 +125,17 @@ fill_disk() {
 
 replace_disk() {
     ssh "$1" 'systemctl stop coronet && rm -r /var/lib/coronet/* && chown root: /var/lib/coronet'
+}
+
+set_disk_aside() {
+    ssh "$1" 'systemctl stop coronet && rm -f /var/lib/coronet/filler && cp -a /var/lib/coronet /root/old'
+}
+
+restart_on_old_disk() {
+    replace_disk "$1"
+    ssh "$1" 'mv /root/old/* /var/lib/coronet && systemctl start --no-block coronet'
+    await_text 'this node was replaced' read_journal "$1"
+    expect_exit 5 'refuses this node' coronet --addr "$1:4720" get shop/greeting
 }
 
 cut_power() {

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs the commands of docs/operating/OPERATIONS.md as written, and prints the transcript. Comments of the
-# form <!-- rehearsal: COMMAND --> on that page call the faults and checks in rehearsal.sh.
+# form <!-- rehearsal: COMMAND --> on that page call the faults and checks in rehearsal*.sh.
 #
 #   mmdebstrap --variant=minbase --include=systemd-sysv bookworm ROOT
 #   tools/deploy/rehearse.sh ROOT target/packages/coronet_*.deb
@@ -31,7 +31,7 @@ mkdir "$WORK/operator"
 cp "$2" "$WORK/operator/"
 dpkg --extract "$2" "$WORK/package"
 {
-    printf 'source %q; boot_hosts; set -v\n' "$deploy/rehearsal.sh"
+    printf 'source %q; source %q; boot_hosts; set -v\n' "$deploy"/rehearsal{,-messages}.sh
     awk '/^```$/ { is_code = 0 }
         is_code || /^## / { print }
         /^```sh$/ { is_code = 1 }

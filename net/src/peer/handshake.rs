@@ -73,7 +73,8 @@ pub enum HandshakeError {
     Duplicate = 6,
     #[error(
         "the nodes belong to two clusters that were bootstrapped with the same settings; a node \
-         that has lost its data directory must start with --join instead of cluster.initial_nodes"
+         that has lost its data directory must start with --join instead of cluster.initial_nodes, \
+         and takes its old place with --replace and an empty directory"
     )]
     OtherOrigin = 7,
     #[error(

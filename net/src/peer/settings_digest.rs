@@ -5,7 +5,7 @@ use coronet_ring::bytes::Reader;
 /// The bytes of an encoded [`PeerHandshake`](super::PeerHandshake).
 const HANDSHAKE_BYTES: usize = 61;
 
-/// Hashes of settings that all nodes of a cluster share.
+/// Hashes of settings that all nodes of a cluster share, and which data directory the sender has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SettingsDigest {
@@ -13,21 +13,28 @@ pub struct SettingsDigest {
     pub cluster_id: u128,
     /// One-way hash of the key that authenticates causal contexts.
     pub secret_hash: u32,
+    /// See [`MemberVersion::replacements`](coronet_ring::gossip::member::MemberVersion::replacements).
+    pub replacements: u8,
 }
 
 impl SettingsDigest {
     pub fn new(cluster_id: u128, secret_hash: u32) -> Self {
-        SettingsDigest { cluster_id, secret_hash }
+        SettingsDigest { cluster_id, secret_hash, replacements: 0 }
     }
 
     pub fn write(&self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.cluster_id.to_le_bytes());
         into.extend_from_slice(&self.secret_hash.to_le_bytes());
+        into.push(self.replacements);
     }
 
     /// `body` is the whole body of a handshake frame.
     pub fn decode(body: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(body.get(HANDSHAKE_BYTES..)?);
-        Some(SettingsDigest { cluster_id: reader.u128()?, secret_hash: reader.u32()? })
+        Some(SettingsDigest {
+            cluster_id: reader.u128()?,
+            secret_hash: reader.u32()?,
+            replacements: reader.u8()?,
+        })
     }
 }

@@ -130,6 +130,14 @@ impl Gossip {
         Some(self.new_message(Body::Delta(Delta { keyspaces, ..Delta::default() })))
     }
 
+    /// A message with the definitions of all named keyspaces; `None` without any.
+    pub fn announce_named_keyspaces(&self) -> Option<Message> {
+        let named = self.keyspaces.range(KeyspaceId::FIRST_NAMED..);
+        let keyspaces: Vec<_> = named.map(|(_, keyspace)| keyspace.clone()).collect();
+        (!keyspaces.is_empty())
+            .then(|| self.new_message(Body::Delta(Delta { keyspaces, ..Delta::default() })))
+    }
+
     /// The message that starts an exchange.
     pub fn build_summary(&self) -> Message {
         self.new_message(Body::Summary(hash_digest(&self.build_digest())))
@@ -240,10 +248,15 @@ impl Gossip {
 
     /// Handles an entry about this node that another node sent. It can be newer than this node's
     /// own entry: written before a restart, when the clock was ahead, or by another process with
-    /// this id. This node then raises its generation above it, so that its own entry wins.
+    /// this id. This node then raises its generation above it, so that its own entry wins, but
+    /// never above that of a replacement.
     fn refute_own_entry(&mut self, member: Member, events: &mut Vec<GossipEvent>) {
         let Some(me) = self.members.get_mut(&self.me) else { return };
         if member.version.generation < me.version.generation {
+            return;
+        }
+        if member.version.replacements() > me.version.replacements() {
+            self.is_replaced = true;
             return;
         }
         let is_other_process = member.version.generation == me.version.generation
@@ -276,6 +289,10 @@ impl Gossip {
             return events.push(GossipEvent::InvalidUpdate(from));
         };
         if is_foreign_origin(topology.origin(), self.topology().map_or(0, Topology::origin)) {
+            return events.push(GossipEvent::ForeignCluster(from));
+        }
+        // A node that has missed its own removal and founded a log is a cluster of its own.
+        if self.topology().is_some_and(|own| own.has_given_up(from) && topology.has_bypassed(own)) {
             return events.push(GossipEvent::ForeignCluster(from));
         }
         let version = topology.version();

@@ -4,17 +4,26 @@ use super::member::MemberVersion;
 use super::message::{ClusterFingerprint, Delta};
 use super::snapshot::Snapshot;
 use crate::hash::key_hash;
+use crate::ids::NodeId;
 use crate::topology::Topology;
 
 /// The address of a member that has not told its own yet. Clients require a valid address; the
 /// kernel fails a TCP connection to this one without sending a packet.
 pub const UNKNOWN_ADDRESS: &str = "255.255.255.255:1";
+const OLDEST_VERSION: MemberVersion = MemberVersion { generation: 0, revision: 1 };
 
 impl Snapshot {
+    /// The [replacements](MemberVersion::replacements) of the node that starts with this view. A
+    /// member that starts with the view of another node is a new replacement.
+    pub fn count_replacements(&self, me: NodeId) -> u8 {
+        let known = self.delta.members.iter().find(|member| member.id == me);
+        known.map_or(0, |it| it.version.replacements().saturating_add((self.from != me).into()))
+    }
+
     /// Every entry that a member has published replaces the one that remains.
     pub fn forget_addresses(&mut self) {
         for member in &mut self.delta.members {
-            member.version = MemberVersion { generation: 0, revision: 1 };
+            member.version = OLDEST_VERSION.with_replacements(member.version.replacements());
             UNKNOWN_ADDRESS.clone_into(&mut member.peer_address);
             UNKNOWN_ADDRESS.clone_into(&mut member.client_address);
         }
@@ -40,6 +49,8 @@ impl Snapshot {
         let bootstrap_hash = hash_pair(cluster_id, origin);
         self.cluster = ClusterFingerprint { cluster_id, bootstrap_hash };
         self.forget_addresses();
+        // One copy may be from before a replacement that another one knows.
+        self.delta.members.iter_mut().for_each(|member| member.version = OLDEST_VERSION);
         Some(self)
     }
 

@@ -8,9 +8,11 @@ pub use crate::legacy::paths::gossip_member::*;
 
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
-/// An entry with a higher generation is corrupt: no clock is 30,000 years ahead. Below this bound a
-/// node can always publish a higher generation than a wrong entry about it has.
+/// An entry with a higher generation is corrupt: it counts over 255 replacements. Below this bound
+/// a node can always publish a higher generation than a wrong entry about it has.
 pub const MAX_GENERATION_SECS: u64 = 1 << 40;
+/// A generation has the number of replacements above this many bits.
+const START_TIME_BITS: u32 = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
@@ -37,10 +39,25 @@ impl MemberStatus {
 /// Version of a member's entry, compared field by field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct MemberVersion {
-    /// Start time of the node in seconds since the Unix epoch; rises with every start.
+    /// Start time of the node in seconds since the Unix epoch, plus 2^32 for each of its
+    /// [replacements](Self::replacements); rises with every start.
     pub generation: u64,
     /// Rises when the node changes its entry.
     pub revision: u64,
+}
+
+impl MemberVersion {
+    /// How often another data directory has taken over the node's id. Every entry of a replacement
+    /// is newer than all entries of its predecessors, whenever those start.
+    pub fn replacements(self) -> u8 {
+        u8::try_from(self.generation >> START_TIME_BITS).unwrap_or(u8::MAX)
+    }
+
+    #[must_use]
+    pub fn with_replacements(self, count: u8) -> Self {
+        let start_time = self.generation % (1 << START_TIME_BITS);
+        MemberVersion { generation: u64::from(count) << START_TIME_BITS | start_time, ..self }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -82,6 +82,7 @@ pub struct Gossip {
     pub(super) topology: Option<Topology>,
     pub(super) topology_hash: u64,
     is_bypassed: bool,
+    pub(super) is_replaced: bool,
     /// Initial nodes that are not known members yet. Cached, because every round needs them and
     /// computing them is slow with a thousand members.
     pub(super) missing_nodes: Vec<String>,
@@ -107,6 +108,7 @@ impl Gossip {
             topology: None,
             topology_hash: 0,
             is_bypassed: false,
+            is_replaced: false,
             missing_nodes: Vec::new(),
         }
     }
@@ -251,6 +253,11 @@ impl Gossip {
     /// Whether another node has sent a topology that [has bypassed](Topology::has_bypassed) this one's.
     pub fn is_bypassed(&self) -> bool {
         self.is_bypassed
+    }
+
+    /// Whether another node has sent the entry of a replacement of this one.
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced
     }
 
     /// Adopts a cluster version that another node knows. Returns whether it is news.

@@ -21,6 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cluster view fetched from the node at `cluster.join`.
 #[derive(Clone)]
 pub(super) struct JoinedView {
+    pub contact: String,
     pub encoded: Vec<u8>,
     /// Fixed for the whole cluster.
     pub partitions: u32,
@@ -75,7 +76,7 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         Some(topology) => {
             let partitions = topology.table().partitions();
             let has_old_clients = client.layout().features() & HelloReply::ASSUMES_OLD_CLIENTS != 0;
-            Ok(Some(JoinedView { encoded, partitions, has_old_clients }))
+            Ok(Some(JoinedView { contact: address.clone(), encoded, partitions, has_old_clients }))
         }
         None => {
             Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))

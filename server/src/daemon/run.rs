@@ -197,6 +197,14 @@ fn open_data_dir(
             None => DataDir::open(&context.env, &path, &options).await?,
         };
         if let Some(view) = joined_view {
+            let (found, needed) = (data.identity().partitions, view.partitions);
+            if found != needed {
+                let cause = format!(
+                    "it began with {needed} partitions, the data directory with {found}; use an \
+                     empty one"
+                );
+                return Err(DaemonError::Join { address: view.contact, cause }.into());
+            }
             // Before the view: a node that has its view does not ask again.
             if view.has_old_clients && converted.is_none() {
                 converted.insert(Converted { context_secret }).write(&context.env, &path).await?;

@@ -175,6 +175,8 @@ crate::named_enum! {
         MembershipFollowsSettings = "membership-follows-settings",
         /// A new cluster serves although older members of its name dial it.
         OlderMembersIgnored = "older-members-ignored",
+        /// A replaced node on its old disk is accepted while its replacement is down.
+        ReplacementsNotCounted = "replacements-not-counted",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

@@ -129,6 +129,14 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         text.push_str(&releases.format_text(&topology));
         text.extend(regions.as_ref().map(RegionStatus::format_text));
         text.push_str(&format_replica_shortfall(&topology, configured));
+        // Without the right to list them, the warning is left out.
+        let keyspaces = client.keyspaces().await.unwrap_or_default();
+        for keyspace in keyspaces {
+            let setting = keyspace.settings.iter().find(|(name, _)| name == "n");
+            let n = setting.and_then(|(_, n)| n.parse().ok()).filter(|n| *n > configured);
+            text.extend(n.and_then(|n| format_keyspace_shortfall(&topology, &keyspace.name, n)));
+        }
+        text.extend(topology.nodes.iter().filter_map(|node| format_rack_mismatch(&topology, node)));
         print((text + &concerns.format_text()).as_bytes())?;
     }
     Ok(if is_sound { Exit::Ok } else { Exit::Unavailable })
@@ -151,6 +159,27 @@ fn format_replica_shortfall(topology: &Topology, configured: u8) -> String {
         "replicas: {configured} are configured, but the cluster has only {replicas} nodes: keys have \
          {replicas} replicas and requests for more are refused; add nodes\n"
     )
+}
+
+fn format_keyspace_shortfall(topology: &Topology, name: &str, n: u8) -> Option<String> {
+    let nodes = topology.table.as_ref()?.nodes().len();
+    (nodes < n.into()).then(|| {
+        format!(
+            "replicas: keyspace {name} has N = {n}, but only {nodes} nodes have data; add nodes\n"
+        )
+    })
+}
+
+/// A warning and no concern, because `commit --rack` overrules the setting on purpose.
+fn format_rack_mismatch(topology: &Topology, node: &TopologyNode) -> Option<String> {
+    let placed = &topology.table.as_ref()?.node(node.id)?.rack;
+    let TopologyNode { address, rack, .. } = node;
+    (placed != rack).then(|| {
+        format!(
+            "racks: {address} runs in {rack}, but its data is placed for {placed}; correct \
+             cluster.rack, or run `coronet cluster commit --rack {address}={rack}`\n"
+        )
+    })
 }
 
 /// A standalone node as a cluster of one.
@@ -454,6 +483,16 @@ pub(super) mod tests {
             format_replica_shortfall(&build_topology(), 3)
                 .starts_with("replicas: 3 are configured")
         );
+    }
+
+    #[test]
+    fn other_rack_than_placed_and_n_above_the_nodes_are_reported() {
+        let topology = build_topology();
+        assert_eq!(format_rack_mismatch(&topology, &topology.nodes[0]), None);
+        let moved = TopologyNode { rack: "b".to_owned(), ..topology.nodes[0].clone() };
+        assert!(format_rack_mismatch(&topology, &moved).unwrap().contains("10.0.0.1:4720=b"));
+        assert_eq!(format_keyspace_shortfall(&topology, "carts", 3), None);
+        assert!(format_keyspace_shortfall(&topology, "carts", 4).is_some());
     }
 
     #[test]

@@ -35,3 +35,18 @@ fn last_node_refuses_changes_until_it_founds_a_new_log() {
     });
     expect_failure(&nodes[1], &format!("cluster commit --remove {addr}"), 5, "refuses this node");
 }
+
+#[test]
+fn change_that_the_voters_cannot_store_is_reported_as_pending() {
+    let cluster = Cluster::start_with::<1>(1, &[("CORONET_PARTITIONS", "16")]);
+    let addr = &cluster.addresses()[0];
+    wait_until("the log is idle", || {
+        String::from_utf8_lossy(&run_coronet(addr, &["status"]).stdout).contains("version: 2")
+    });
+    let obstacle = cluster.data_dir(0).join("topology.new");
+    wait_until("the log cannot be stored", || std::fs::create_dir(&obstacle).is_ok());
+    let output = run_coronet(addr, &["cluster", "commit", "--partitions", "32"]);
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(6), "{text}");
+    assert!(text.contains("coronet: the change is pending"), "{text}");
+}

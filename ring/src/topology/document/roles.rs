@@ -31,6 +31,11 @@ impl Topology {
         self.change.as_ref().is_some_and(|change| change.lost.contains(&node))
     }
 
+    /// Whether the node is removed, or lost in a change that can no longer be canceled.
+    pub fn has_given_up(&self, node: NodeId) -> bool {
+        self.is_removed(node) || (self.is_settling() && self.is_lost(node))
+    }
+
     /// Whether the change under way removes a node once it has handed over its data.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         let Some((old, new)) = self.old_and_new_tables() else { return false };

@@ -51,6 +51,8 @@ pub struct Survey {
     pub pending: Option<PendingCommand>,
     /// An operator has canceled the pending command.
     pub is_withdrawn: bool,
+    /// A voter has lost its log, and neither it nor another node votes in its place yet.
+    pub is_readmitting: bool,
 }
 
 impl TopologyLog {
@@ -171,8 +173,13 @@ impl TopologyLog {
         let can_decide = has_silent_leader || reports.values().any(|report| report.is_deciding);
         let is_same =
             (has_majority, can_decide) == (self.survey.has_majority, self.survey.can_decide);
+        let is_readmitting = voters.values().any(|state| *state == VoterState::WithoutLog)
+            || (self.survey.is_readmitting
+                && (config.voters.len() < self.count_due_voters()
+                    || !config.new_voters.is_empty()));
         Survey {
             voters,
+            is_readmitting,
             has_majority,
             can_decide,
             since: if is_same && self.survey.since > 0 { self.survey.since } else { now },

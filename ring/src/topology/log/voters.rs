@@ -47,7 +47,7 @@ impl TopologyLog {
         known.lasting_nodes().filter_map(|node| known.table().node(node)).collect()
     }
 
-    fn count_due_voters(&self) -> usize {
+    pub(super) fn count_due_voters(&self) -> usize {
         let members = self.list_lasting_nodes();
         spread_voters(members.clone(), members.len()).len()
     }

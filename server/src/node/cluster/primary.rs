@@ -61,6 +61,9 @@ impl<E: NodeEnv> ClusterState<E> {
         };
         if let Some(identity) = identity {
             state.coordination.links_mut().guard_identity(identity);
+            for member in state.membership.members().iter() {
+                state.coordination.links_mut().follow_member(member);
+            }
         }
         if has_snapshot {
             let version = state.membership.members().topology_version();

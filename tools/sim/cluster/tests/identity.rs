@@ -8,6 +8,7 @@ use std::time::Duration;
 use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{PutBody, Request};
+use coronet_net::report::ReportKind;
 use coronet_net::{Op, Quorum, RequestHeader, Status};
 use coronet_ring::CoreId;
 use coronet_ring::gossip::snapshot;
@@ -20,6 +21,7 @@ use coronet_sim_cluster::record::Recorder;
 use coronet_sim_cluster::{Client, Membership, SimNode};
 
 use crate::clocks::NETWORK;
+use crate::concerns::is_listed_in;
 
 const HOSTS: usize = 4;
 const VOLUME: &str = "/volume";
@@ -116,6 +118,15 @@ impl World {
         self.sim.block_on(store_cluster_view(env, dir, &view)).unwrap();
     }
 
+    /// Starts `host` with `--replace` of the node on `old`.
+    fn replace(&mut self, old: usize, host: usize, initial: &[usize]) {
+        self.kill(old);
+        let id = snapshot::decode(&self.read_view(old)).unwrap().from;
+        let (env, dir) = (&self.hosts[host], Path::new(VOLUME));
+        self.sim.block_on(DataDir::adopt_node_id(env, dir, &build_options(), id)).unwrap();
+        self.join(host, with_initial(initial));
+    }
+
     fn can_write(&self, host: usize, w: u8) -> bool {
         let client = Client::connect(self.nodes[host].as_ref().unwrap().network());
         let hello = self.sim.block_on(client.send_hello(CoreId::ANY)).unwrap();
@@ -123,6 +134,14 @@ impl World {
         header.first_attempt = Some(hello.wall_micros);
         let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
         self.sim.block_on(client.call(&put, &header, None)).unwrap().header.status == Status::Ok
+    }
+
+    fn has_concern(&self, host: usize, kind: &str) -> bool {
+        let client = Client::connect(self.nodes[host].as_ref().unwrap().network());
+        self.sim.block_on(client.send_hello(CoreId::ANY)).unwrap();
+        let request = Request::Report(ReportKind::Status);
+        let header = RequestHeader::new(request.op(), 0);
+        is_listed_in(&self.sim.block_on(client.call(&request, &header, None)).unwrap().body, kind)
     }
 
     fn has_logged(&self, host: usize, text: &str) -> bool {
@@ -248,6 +267,46 @@ fn refused_copy_does_not_take_over_when_its_original_stops() {
 }
 
 #[test]
+fn replaced_nodes_stay_out_after_all_have_restarted() {
+    let mut world = World::bootstrap(&[0, 1]);
+    world.replace(1, 2, &[0, 2]);
+    world.replace(2, 3, &[0, 3]);
+    world.kill(3);
+    world.start_all(&[0, 1, 2], VOLUME);
+    for old in [1, 2] {
+        assert!(!world.can_write(old, 1) && world.has_logged(old, "was replaced"));
+    }
+    world.start_all(&[0, 3], VOLUME);
+    assert!(world.can_write(3, 2));
+}
+
+#[test]
+fn member_that_has_missed_a_replacement_ends_up_with_it() {
+    let mut world = World::bootstrap(&[0, 1, 2]);
+    world.kill(1);
+    world.replace(2, 3, &[0, 3]);
+    for host in [0, 3] {
+        world.kill(host);
+    }
+    world.start_all(&[1, 2], VOLUME);
+    world.network.cut(2, 0);
+    world.start_all(&[0, 3], VOLUME);
+    world.wait(4);
+    assert!(!world.can_write(2, 1) && world.can_write(1, 3));
+}
+
+#[test]
+fn wiped_initial_node_joins_on_the_same_directory() {
+    let mut world = World::bootstrap(&[0, 1]);
+    for view in [None, Some(world.read_view(0))] {
+        world.joined_view = view;
+        assert!(world.start(1, EMPTY, with_initial(&[0, 1])));
+        world.wait(4);
+    }
+    assert!(world.can_write(1, 1));
+}
+
+#[test]
 fn other_secret_bars_a_joining_node_and_is_logged_among_members() {
     let other = ClusterSettings { context_secret: Some("x".into()), ..with_initial(&[0, 1]) };
     let mut world = World::bootstrap(&[0, 1]);
@@ -257,6 +316,10 @@ fn other_secret_bars_a_joining_node_and_is_logged_among_members() {
     assert!(world.start(1, VOLUME, other));
     world.wait(2);
     assert!(world.can_write(1, 2) && world.has_logged(0, "context_secret"));
+    assert!(world.has_concern(0, "settings") && world.has_concern(1, "settings"));
+    assert!(world.start(1, VOLUME, with_initial(&[0, 1])));
+    world.wait(2);
+    assert!(!world.has_concern(0, "settings") && !world.has_concern(1, "settings"));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 mod clocks;
 mod cluster;
+mod concerns;
 mod fast_path;
 mod gossip_only;
 mod identity;

@@ -1,7 +1,9 @@
 //! An operator who makes mistakes. `CORONET_SIM_SEED=7` or `0..2000` selects the seeds.
 
-use coronet_net::codec::{ClusterRequest, Request};
-use coronet_net::{Op, Quorum, RequestHeader, Status};
+use std::time::Duration;
+
+use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest, Request, Settings};
+use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_ring::Epoch;
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
@@ -33,8 +35,9 @@ fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
         (Bug::OlderMembersIgnored, 2, "lost: "),
-        (Bug::VotersIgnoreRacks, 171, "no way out: "),
+        (Bug::VotersIgnoreRacks, 3, "no way out: "),
         (Bug::RefusedChangeProposed, 6, "failed command: "),
+        (Bug::ReplacementsNotCounted, 12, "lost: "),
     ] {
         // These seeds begin with the same mistake.
         let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
@@ -85,4 +88,59 @@ fn new_log_drops_a_command_that_waits_for_the_old_one() {
     assert!(matches!(sim.block_on(replies.recv()).unwrap().header.status, Status::Error(_)));
     script.settle();
     assert_eq!(script.fetch_topology(0).table(), first.table());
+}
+
+#[test]
+fn node_that_has_missed_a_keyspace_never_creates_it_again() {
+    let create = |script: &Script, host, n| {
+        let mut buffer = Vec::new();
+        let settings = Settings::encode([("n", n)], &mut buffer);
+        let request = KeyspaceRequest { action: KeyspaceAction::Create, name: "z", settings };
+        script
+            .call(host, &Request::Keyspace(request), &RequestHeader::new(Op::Keyspace, 0))
+            .header
+            .status
+    };
+    let mut script = Script::start_without_stale_nodes();
+    script.cut_off(0);
+    script.world.run_for(START_TIME * 3);
+    assert_eq!(create(&script, 1, "1"), Status::Ok);
+    let unavailable = Status::Error(ErrorCode::NotEnoughReplicas);
+    assert_eq!(create(&script, 0, "3"), unavailable);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    let mut attempts = (0..2000).map(|_| {
+        script.world.sim.run_for(Duration::from_millis(10));
+        create(&script, 0, "3")
+    });
+    assert_eq!(
+        attempts.find(|it| *it != unavailable),
+        Some(Status::Error(ErrorCode::InvalidArgument))
+    );
+}
+
+#[test]
+fn node_that_is_given_up_bars_no_member_with_a_new_log() {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(1, b"key", None);
+    let (first, lost) = (script.fetch_topology(0), script.find_node(0));
+    script.cut_off(0);
+    script.settle();
+    script.operate(
+        0,
+        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
+    );
+    let staying = first.table().nodes().iter().filter(|node| node.id != lost).cloned().collect();
+    let target = first.table().rebalance(Epoch(2), staying).unwrap();
+    let mut change = Vec::new();
+    Command::Begin { target, lost: [lost].into(), counts: [].into() }.encode(&mut change);
+    script.operate(1, &Request::Cluster(ClusterRequest::Change(&change)));
+    assert!((0..2000).any(|_| {
+        script.world.sim.run_for(Duration::from_millis(10));
+        script.fetch_topology(1).is_settling()
+    }));
+    script.world.stop_process(2, false);
+    script.heal();
+    assert_eq!(script.read(1, b"key", Quorum(1)), Status::Ok);
+    assert!(script.fetch_topology(1).is_settling());
+    assert!(matches!(script.read(0, b"key", Quorum(1)), Status::Error(_)));
 }

@@ -9,12 +9,14 @@ mod plan;
 mod preview;
 mod progress;
 mod refound;
+mod request;
 mod resize;
 #[cfg(test)]
 mod tests;
 mod view;
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use anstream::eprintln;
 use clap::{Args, Subcommand};
@@ -30,9 +32,12 @@ use plan::ChangePlan;
 use preview::Preview;
 use progress::Progress;
 use refound::{RefoundArgs, refound_log};
+pub(super) use request::send_change;
 use view::ClusterView;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// The check asks every node for its status.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -125,14 +130,15 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                     let loss = "this gives up the writes that only the removed nodes have";
                     confirm_loss(loss, "remove the nodes?", args.yes)?;
                 }
-                client.change_topology(&plan.to_command()).await?;
+                send_change(client, &plan.to_command()).await?;
                 if args.wait {
                     wait_for_change(client, &plan.target).await?;
                 }
             }
         }
         ClusterCommand::Status(args) => {
-            let progress = Progress::fetch(&view.await?).await;
+            let view = view.await?;
+            let progress = Progress::fetch(&view, &view.find_full_disks().await).await;
             if args.json { print_json(&progress)? } else { print(progress.to_string().as_bytes())? }
         }
         ClusterCommand::Cancel => {
@@ -142,7 +148,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
             let pending = view.voters.and_then(|voters| voters.pending_epoch).map(Epoch);
             let epoch = view.topology.target().map(PlacementTable::epoch).or(pending);
             let epoch = epoch.ok_or_else(|| CliError::new(Exit::Usage, text))?;
-            client.change_topology(&Command::Cancel { epoch }).await?;
+            send_change(client, &Command::Cancel { epoch }).await?;
             print(
                 b"canceled: the old replicas retain the data, the new ones delete what they \
                   have fetched\n",
@@ -154,9 +160,7 @@ pub async fn run(client: &Client, command: &ClusterCommand) -> Result<Exit, CliE
                 let text = "no change is ready to finish: see `coronet cluster status`";
                 return Err(CliError::new(Exit::Usage, text));
             }
-            client
-                .change_topology(&Command::Finish { epoch: view.topology.table().epoch() })
-                .await?;
+            send_change(client, &Command::Finish { epoch: view.topology.table().epoch() }).await?;
             print(b"finished: only the new replicas get writes\n")?;
         }
     }
@@ -185,6 +189,8 @@ async fn print_plan(
 /// Polls the cluster until `target` is its only placement table.
 async fn wait_for_change(client: &Client, target: &PlacementTable) -> Result<(), CliError> {
     let mut last_summary = String::new();
+    let mut full_disks = BTreeSet::new();
+    let mut checked_at = Instant::now();
     loop {
         let view = ClusterView::fetch(client).await?;
         let table = view.topology.table();
@@ -197,7 +203,11 @@ async fn wait_for_change(client: &Client, target: &PlacementTable) -> Result<(),
             eprintln!("done");
             return Ok(());
         }
-        let summary = Progress::fetch(&view).await.format_summary();
+        if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
+            full_disks = view.find_full_disks().await;
+            checked_at = Instant::now();
+        }
+        let summary = Progress::fetch(&view, &full_disks).await.format_summary();
         if summary != last_summary {
             eprintln!("{summary}");
             last_summary = summary;

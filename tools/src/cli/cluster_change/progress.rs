@@ -1,5 +1,6 @@
 //! The state of each node, and how far a change has come.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use coronet_net::codec::StatsReply;
@@ -29,6 +30,7 @@ struct NodeProgress {
     address: String,
     state: &'static str,
     reachable: bool,
+    disk_full: bool,
     /// The cleanup that the node has not finished yet.
     cleanup: Option<&'static str>,
     partitions_fetched: usize,
@@ -38,13 +40,13 @@ struct NodeProgress {
 }
 
 impl Progress {
-    pub async fn fetch(view: &ClusterView) -> Progress {
-        Progress::new(view, &view.fetch_stats(|node| view.is_receiver(node)).await)
+    pub async fn fetch(view: &ClusterView, full_disks: &BTreeSet<NodeId>) -> Progress {
+        Progress::new(view, &view.fetch_stats(|node| view.is_receiver(node)).await, full_disks)
     }
 
-    pub fn new(view: &ClusterView, stats: &StatsByNode) -> Progress {
+    pub fn new(view: &ClusterView, stats: &StatsByNode, full_disks: &BTreeSet<NodeId>) -> Progress {
         let topology = &view.topology;
-        let describe = |id| NodeProgress::new(view, id, stats.get(&id));
+        let describe = |id| NodeProgress::new(view, id, stats.get(&id), full_disks.contains(&id));
         let mut nodes: Vec<_> = view.nodes().into_iter().map(describe).collect();
         nodes.sort_by(|a, b| a.address.cmp(&b.address));
         let estimates =
@@ -82,12 +84,20 @@ impl Progress {
             (None, Some(seconds)) => text += &format!(", about {} left", format_seconds(seconds)),
             (None, None) => {}
         }
+        for node in self.nodes.iter().filter(|node| node.disk_full) {
+            text += &format!("; the disk of {} is full: free space", node.address);
+        }
         text
     }
 }
 
 impl NodeProgress {
-    fn new(view: &ClusterView, id: NodeId, stats: Option<&StatsReply>) -> NodeProgress {
+    fn new(
+        view: &ClusterView,
+        id: NodeId,
+        stats: Option<&StatsReply>,
+        disk_full: bool,
+    ) -> NodeProgress {
         let topology = &view.topology;
         let (old, new) =
             topology.old_and_new_tables().unwrap_or((topology.table(), topology.table()));
@@ -112,6 +122,7 @@ impl NodeProgress {
             address: view.name(id),
             state,
             reachable: view.reachable.contains(&id),
+            disk_full,
             cleanup: is_in_cleanup.then_some(cleanup),
             partitions_fetched: topology.filled_count(id),
             partitions_left: topology.list_unfilled(id).len(),
@@ -135,6 +146,8 @@ impl fmt::Display for Progress {
             let total = node.partitions_fetched + node.partitions_left;
             if !node.reachable {
                 write!(f, ": down")?;
+            } else if node.disk_full {
+                write!(f, ": the disk is full")?;
             } else if node.state == "waiting" {
                 write!(f, ": no data yet, run `coronet cluster commit`")?;
             } else if let Some(cleanup) = node.cleanup {

@@ -112,7 +112,7 @@ fn preview_has_bytes_time_and_warnings() {
 #[test]
 fn status_shows_what_each_node_has_fetched() {
     let mut view = build_view();
-    let text = Progress::new(&view, &StatsByNode::new()).to_string();
+    let text = Progress::new(&view, &StatsByNode::new(), &[].into()).to_string();
     assert!(text.starts_with("no change is under way; placement of epoch 1\n"), "{text}");
     assert!(text.contains("10.0.0.3:4720  waiting: no data yet"), "{text}");
     view.topology =
@@ -120,7 +120,9 @@ fn status_shows_what_each_node_has_fetched() {
     view.members[2].cleaned = 2;
     let stats =
         build_stats(3, [("cluster.transfer_bytes", 1 << 20), ("cluster.transfer_seconds_left", 9)]);
-    let text = Progress::new(&view, &stats).to_string();
+    let full = Progress::new(&view, &stats, &[NodeId(1)].into()).format_summary();
+    assert!(full.contains(&format!("the disk of {} is full", view.name(NodeId(1)))), "{full}");
+    let text = Progress::new(&view, &stats, &[].into()).to_string();
     assert!(text.contains("about 9 s left"), "{text}");
     assert!(text.contains("joining: 0 of 64 partitions are ready, 1.0 MiB fetched"), "{text}");
 }

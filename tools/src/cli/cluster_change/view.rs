@@ -15,8 +15,8 @@ use futures_util::stream::{self, StreamExt};
 use crate::cli::client::connect_pinned;
 use crate::common::exit::{CliError, Exit};
 
-const STATS_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_CONCURRENT_STATS: usize = 32;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_REQUESTS: usize = 32;
 
 pub(super) type StatsByNode = BTreeMap<NodeId, StatsReply>;
 
@@ -64,18 +64,32 @@ impl ClusterView {
         })
     }
 
-    /// Omits nodes that are unreachable or take more than 5 s.
     pub async fn fetch_stats(&self, is_selected: impl Fn(NodeId) -> bool) -> StatsByNode {
+        self.ask_nodes(is_selected, async |client| client.stats().await.ok()).await
+    }
+
+    pub async fn find_full_disks(&self) -> BTreeSet<NodeId> {
+        let find_concern = async |client: Client| {
+            client.concerns().await.ok()??.into_iter().find(|concern| concern.kind == "disk_full")
+        };
+        self.ask_nodes(|_| true, find_concern).await.into_keys().collect()
+    }
+
+    /// Omits nodes that are unreachable or take more than 5 s.
+    async fn ask_nodes<T>(
+        &self,
+        is_selected: impl Fn(NodeId) -> bool,
+        ask: impl AsyncFn(Client) -> Option<T>,
+    ) -> BTreeMap<NodeId, T> {
         let fetch = async |member: &Member| {
-            let stats =
-                async { connect_pinned(&member.client_address).await.ok()?.stats().await.ok() };
-            Some((member.id, tokio::time::timeout(STATS_TIMEOUT, stats).await.ok()??))
+            let reply = async { ask(connect_pinned(&member.client_address).await.ok()?).await };
+            Some((member.id, tokio::time::timeout(REPLY_TIMEOUT, reply).await.ok()??))
         };
         let members = self
             .members
             .iter()
             .filter(|member| self.reachable.contains(&member.id) && is_selected(member.id));
-        let replies = stream::iter(members).map(fetch).buffer_unordered(MAX_CONCURRENT_STATS);
+        let replies = stream::iter(members).map(fetch).buffer_unordered(MAX_CONCURRENT_REQUESTS);
         replies.filter_map(std::future::ready).collect().await
     }
 

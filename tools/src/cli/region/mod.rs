@@ -21,6 +21,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use futures_util::future::join;
 
 use super::client::connect_pinned;
+use super::cluster_change::send_change;
 use super::confirm::confirm_loss;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
@@ -155,7 +156,7 @@ async fn add_region(
     }
     let command = partner.build_addition(name, addresses);
     if !home.regions().has_applied(&command) {
-        client.change_topology(&Command::Region(command)).await?;
+        send_change(&client, &Command::Region(command)).await?;
     }
     let next = match partner.regions().partners.contains_key(&home.id()) {
         true => "run `coronet region relay` in each region",
@@ -184,7 +185,7 @@ async fn remove_region(addr: &str, name: &str) -> Result<(), CliError> {
     let id = home.regions().find_partner(name).ok_or_else(|| {
         CliError::usage(format!("there is no region {name}: see `coronet region status`"))
     })?;
-    client.change_topology(&Command::Region(RegionCommand::Remove(id))).await?;
+    send_change(&client, &Command::Region(RegionCommand::Remove(id))).await?;
     print(format!("removed region {name}; remove it in all other regions, too\n").as_bytes())
 }
 

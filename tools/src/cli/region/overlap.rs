@@ -11,8 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::common::exit::CliError;
 
-/// For each keyspace and cluster.
-const MAX_SAMPLED_KEYS: usize = 1000;
+const MAX_KEYS_PER_TURN: usize = 1000;
 const MAX_READS_IN_FLIGHT: usize = 16;
 
 /// Such regions have the same keys by replication.
@@ -59,24 +58,37 @@ async fn describe_common_key(
     shared.retain(|ours| view.state.keyspaces.contains_key(&ours.id));
     shared.retain(|ours| theirs.iter().any(|keyspace| keyspace.name == ours.name));
     for name in shared.iter().map(|keyspace| &keyspace.name) {
-        for (listed, read) in [(home, other), (other, home)] {
-            if let Some(key) = find_known_key(&listed.keyspace(name), &read.keyspace(name)).await? {
-                return Ok(Some(format!("the key \"{}\" in {name}", key.escape_ascii())));
+        if let Some(key) = find_common_key(&home.keyspace(name), &other.keyspace(name)).await? {
+            return Ok(Some(format!("the key \"{}\" in {name}", key.escape_ascii())));
+        }
+    }
+    Ok(None)
+}
+
+/// Lists the clusters in turns until one has no more keys, so the smaller one bounds the work and
+/// no key with a value in both is missed.
+async fn find_common_key(home: &Client, other: &Client) -> Result<Option<Vec<u8>>, ClientError> {
+    let mut sides = [(home.list(b""), other), (other.list(b""), home)];
+    let mut is_complete = false;
+    while !is_complete {
+        for (listing, read) in &mut sides {
+            let mut keys = Vec::new();
+            while keys.len() < MAX_KEYS_PER_TURN
+                && let Some(entry) = listing.next().await?
+            {
+                keys.push(entry.key);
+            }
+            is_complete |= keys.len() < MAX_KEYS_PER_TURN;
+            if let Some(key) = find_known_key(keys, read).await? {
+                return Ok(Some(key));
             }
         }
     }
     Ok(None)
 }
 
-/// A key of `listed` for which `read` has a value or a tombstone.
-async fn find_known_key(listed: &Client, read: &Client) -> Result<Option<Vec<u8>>, ClientError> {
-    let mut listing = listed.list(b"");
-    let mut keys = Vec::new();
-    while keys.len() < MAX_SAMPLED_KEYS
-        && let Some(entry) = listing.next().await?
-    {
-        keys.push(entry.key);
-    }
+/// A key for which `read` has a value or a tombstone.
+async fn find_known_key(keys: Vec<Vec<u8>>, read: &Client) -> Result<Option<Vec<u8>>, ClientError> {
     let reads = stream::iter(keys).map(|key| async move {
         let found = read.get(&key).await;
         found.map(|found| (count_entries(found.context.as_ref()) > 0).then_some(key))

@@ -93,6 +93,22 @@ fn restored_copy_is_paired_with_its_source_only_on_request() {
 }
 
 #[test]
+fn one_common_key_behind_a_thousand_others_is_found() {
+    let clusters = [(); 2].map(|()| Cluster::start_with::<1>(1, &SETTINGS[1..]));
+    let [east, west] = &clusters.each_ref().map(|cluster| cluster.addresses().remove(0));
+    let map = coronet_ring::PartitionMap::new(16, 1).unwrap();
+    let mut keys = (0..u32::MAX).map(|n| format!("z{n}"));
+    let last = keys.find(|key| map.partition_of(key.as_bytes()).0 == 15).unwrap();
+    let files = tempfile::tempdir().unwrap();
+    (0..1200).for_each(|n| std::fs::write(files.path().join(n.to_string()), "v").unwrap());
+    for (addr, prefix) in [(east, "e"), (west, "w")] {
+        run_line(addr, &format!("load --quiet --prefix {prefix} {}", files.path().display()));
+        run_line(addr, &format!("put {last} v"));
+    }
+    expect_failure(east, &format!("region add west {west} --yes"), 2, &last);
+}
+
+#[test]
 fn restored_value_is_the_newest_change_in_the_feed() {
     let scratch = tempfile::tempdir().unwrap();
     let repository = format!("{}/repository", scratch.path().display());

@@ -30,6 +30,10 @@ impl<E: NodeEnv> Membership<E> {
         self.record_contact(node);
         let announcement = self.members.gossip().announce_self();
         send_gossip(node, &announcement, links);
+        // Before the clocks are compared, so a node has the keyspaces of all that it can reach.
+        if let Some(keyspaces) = self.members.gossip().announce_named_keyspaces() {
+            send_gossip(node, &keyspaces, links);
+        }
         self.upgrade.announce_to(node, links);
         self.clock.on_connected(node, links);
         self.topology.log_mut().into_iter().for_each(|log| log.on_connected(node));
@@ -55,6 +59,19 @@ impl<E: NodeEnv> Membership<E> {
         }
         if self.members.gossip().is_bypassed() {
             links.on_bypassed();
+        }
+        if self.members.gossip().is_replaced() {
+            links.on_replaced();
+        }
+        let is_given_up = |node| self.members.topology().is_some_and(|it| it.has_given_up(node));
+        for event in &events {
+            match *event {
+                GossipEvent::MemberChanged(node) => {
+                    self.members.member(node).into_iter().for_each(|it| links.follow_member(it));
+                }
+                GossipEvent::ForeignCluster(node) if is_given_up(node) => links.expel_node(node),
+                _ => {}
+            }
         }
         events
     }

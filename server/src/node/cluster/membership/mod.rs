@@ -155,6 +155,10 @@ impl<E: NodeEnv> Membership<E> {
 
     /// Saves the cluster view if it has changed.
     pub(super) fn save_view(&mut self, admission: &Admission) {
+        // A new directory stays free to join a cluster until its bootstrap is complete.
+        if self.members.topology().is_none() && self.config.stored.view.is_none() {
+            return;
+        }
         let Some(save) = self.saves.start_save() else { return };
         let env = self.env.clone();
         let dir = self.config.data_dir.clone();

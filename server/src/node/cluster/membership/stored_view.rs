@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::env::Env;
+use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
@@ -88,7 +89,13 @@ impl StoredView {
         let cluster_id = config.bootstrap.cluster_id;
         let mut identity = StoredIdentity { cluster_id, ..StoredIdentity::default() };
         let mut stored = config.stored.view.clone();
-        match stored.as_deref().map(snapshot::decode).transpose().map_err(SnapshotError::from)? {
+        let view =
+            stored.as_deref().map(snapshot::decode).transpose().map_err(SnapshotError::from)?;
+        if let Some(view) = view.as_ref().filter(|_| !seeded(Bug::ReplacementsNotCounted)) {
+            identity.replacements = view.count_replacements(config.node_id());
+        }
+        config.me.version = config.me.version.with_replacements(identity.replacements);
+        match view {
             // Release 4d45d51d left the log behind when it made a member standalone.
             Some(view) if view.cluster.is_standalone() => config.stored.topology_log = None,
             Some(view) if !has_links && is_whole_cluster(&view, config) => {

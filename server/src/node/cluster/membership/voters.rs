@@ -15,7 +15,16 @@ fn count_voters(survey: &Survey, states: &[VoterState]) -> u64 {
     survey.voters.values().filter(|state| states.contains(state)).count() as u64
 }
 
+/// Whether the cluster has removed or refuses this node, which then cannot judge the voters.
+fn is_outside(members: &Members) -> bool {
+    members.placement_view().is_rejected
+        || members.topology().is_some_and(|known| known.is_removed(members.me()))
+}
+
 pub(super) fn explain_standstill(survey: &Survey, members: &Members) -> String {
+    if is_outside(members) {
+        return "this node takes no part in the cluster: use another node".to_owned();
+    }
     if survey.has_majority {
         return "the voters are electing a leader, or cannot store their log: try again, or check \
                 their disks and network"
@@ -39,6 +48,13 @@ pub(super) fn explain_standstill(survey: &Survey, members: &Members) -> String {
 }
 
 pub fn check_voters(survey: &Survey, members: &Members, now: Nanos) -> Option<Concern> {
+    if is_outside(members) {
+        return None;
+    }
+    if survey.is_readmitting && survey.has_majority {
+        let text = "a voter has lost its log and does not vote again yet; stop no other node";
+        return Some(Concern::new("voters", text));
+    }
     let is_electing = (survey.has_majority || survey.voters.is_empty())
         && to_micros(now).saturating_sub(survey.since) < MAX_ELECTION_MICROS;
     (!survey.can_decide && !is_electing)

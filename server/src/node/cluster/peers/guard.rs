@@ -6,6 +6,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{HandshakeError, PeerHandshake, SettingsDigest};
 use coronet_probe::{Bug, seeded};
+use coronet_ring::gossip::member::Member;
 use coronet_ring::{Epoch, NodeId, Topology};
 
 use crate::node::access::compute_sha256;
@@ -24,6 +25,9 @@ const OLDER_CLUSTER: &str = "members of an older cluster of this name expect one
     the older members and restart this node";
 const COPY: &str = "this node runs on a copy of the data directory of a running member and serves \
     nothing: stop it; `coronet cluster detach` makes copies a cluster of their own";
+const REPLACED: &str = "this node was replaced, and its data directory lacks the later writes, so \
+    it serves nothing: stop it, or start it on an empty one with --join; if the replacement is \
+    lost, see \"Old disk\" in docs/operating/OPERATIONS.md";
 const OTHER_SECRET: &str = "the cluster has another cluster.context_secret or cluster.name, so \
     this node does not join it: restart it with the settings of the other nodes";
 const BYPASSED: &str = "the other nodes have founded a new topology log without a change that this \
@@ -39,6 +43,7 @@ pub struct StoredIdentity {
     /// The stored view has a topology and another member.
     pub has_peers: bool,
     pub has_moved: bool,
+    pub replacements: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +67,8 @@ pub struct IdentityGuard {
     standing: Standing,
     /// The nodes of the topology; empty before there is one.
     placed: BTreeSet<NodeId>,
+    /// How often each member was replaced, as far as gossip has told.
+    replacements: BTreeMap<NodeId, u8>,
     /// The origins of nodes that had a topology before this one had.
     early_origins: BTreeMap<u64, NodeId>,
     /// Placed nodes whose last handshake showed another context key.
@@ -81,8 +88,11 @@ impl IdentityGuard {
         } else {
             Standing::Member
         };
+        let mut digest = SettingsDigest::new(stored.cluster_id, 0);
+        digest.replacements = stored.replacements;
         IdentityGuard {
-            digest: SettingsDigest::new(stored.cluster_id, 0),
+            digest,
+            replacements: BTreeMap::new(),
             stored_addresses: stored.addresses,
             standing,
             placed: BTreeSet::new(),
@@ -136,6 +146,14 @@ impl IdentityGuard {
                 self.yield_to_older(node);
             }
         }
+    }
+
+    pub(super) fn follow_member(&mut self, member: &Member) {
+        self.replacements.insert(member.id, member.version.replacements());
+    }
+
+    pub(super) fn is_replaced(&self, peer: NodeId, digest: SettingsDigest) -> bool {
+        self.replacements.get(&peer).is_some_and(|known| *known > digest.replacements)
     }
 
     /// `digest` is that of the peer; release 4d45d51d sends none.
@@ -218,6 +236,10 @@ impl IdentityGuard {
         {
             self.bar(COPY, "this node's id stays connected from its previous address");
         }
+    }
+
+    pub(super) fn on_replaced(&mut self) {
+        self.bar(REPLACED, "a member knows a later data directory with this node's id");
     }
 
     pub(super) fn on_bypassed(&mut self) {

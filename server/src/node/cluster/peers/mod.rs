@@ -7,7 +7,7 @@
 //! Guarantees: messages pass only after a handshake has shown a compatible node of this cluster. A
 //! response or gossip is lost only with its link, and an event reports that. Waiting requests are
 //! bounded in both directions. The [`guard`] of the primary lane bars a node that would serve as a
-//! second cluster, or in place of its original.
+//! second cluster, or in place of its original or replacement.
 
 mod dialing;
 mod guard;
@@ -15,6 +15,7 @@ mod inbound;
 mod lanes;
 mod link;
 mod links;
+mod refusal;
 
 pub(super) use guard::StoredIdentity;
 pub(super) use inbound::{InboundRequest, limit_response};

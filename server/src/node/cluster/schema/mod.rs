@@ -4,8 +4,9 @@
 //! what a command makes of them, and owns their rollout to the data cores and the waiting clients.
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
-//! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). The name of a
-//! dropped keyspace is used again only on request, once all nodes have deleted it ([`reuse`]).
+//! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). A new name needs
+//! a majority of the nodes. The name of a dropped keyspace is used again only on request, once all
+//! nodes have deleted it ([`reuse`]).
 
 mod agreement;
 mod reuse;
@@ -57,6 +58,23 @@ fn alter_keyspace(
         ));
     }
     alter_definition(request, &resolve_definition(present, topology))
+}
+
+/// A second definition would replace the first one, and its N, without moving the data. Any two
+/// majorities share a node, and a node sends its definitions before it counts as reachable.
+fn require_majority(members: &Members) -> Result<(), (ErrorCode, String)> {
+    let nodes = members.placement_table().map_or(&[][..], |table| table.nodes());
+    let is_reached = |node: NodeId| node == members.me() || members.is_reachable(node);
+    let reached = nodes.iter().filter(|node| is_reached(node.id)).count();
+    if reached > nodes.len() / 2 {
+        return Ok(());
+    }
+    let text = format!(
+        "a new keyspace needs a majority of the nodes, and {reached} of {} are reachable; the \
+         others may have it with other settings: start or remove them, or use another node",
+        nodes.len()
+    );
+    Err((ErrorCode::NotEnoughReplicas, text))
 }
 
 pub(super) struct Schema<E: NodeEnv> {
@@ -271,7 +289,7 @@ impl<E: NodeEnv> Schema<E> {
                             format!("keyspace {} already exists: alter it instead", request.name);
                         return Err(invalid(text));
                     }
-                    None => definition,
+                    None => require_majority(membership.members()).map(|()| definition)?,
                 }
             }
         };

@@ -18,6 +18,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::RefusedChangeProposed,
         Bug::MembershipFollowsSettings,
         Bug::OlderMembersIgnored,
+        Bug::ReplacementsNotCounted,
         Bug::FlushLosesSums,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,

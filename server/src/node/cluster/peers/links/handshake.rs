@@ -1,8 +1,11 @@
 //! The handshake of a peer link: both sides introduce themselves and check compatibility.
 
+use std::fmt::Display;
+
 use coronet_net::peer::{
     FrameKind, HandshakeError, PeerHandshake, SettingsDigest, peer_version_of,
 };
+use coronet_ring::gossip::member::Member;
 use coronet_ring::{NodeId, Topology};
 
 use super::{LinkEvent, PeerLinks};
@@ -10,6 +13,7 @@ use crate::node::ConnId;
 use crate::node::access::{ClientOrigin, Impersonation, Principal};
 use crate::node::cluster::peers::guard::{IdentityGuard, StoredIdentity};
 use crate::node::cluster::peers::link::{LinkDirection, PeerLink};
+use crate::node::cluster::peers::refusal::Refusal;
 
 pub(super) fn write_handshake(
     link: &mut PeerLink,
@@ -62,6 +66,23 @@ impl PeerLinks {
         self.guard.iter_mut().for_each(|guard| guard.on_bypassed());
     }
 
+    pub fn on_replaced(&mut self) {
+        self.guard.iter_mut().for_each(|guard| guard.on_replaced());
+    }
+
+    /// From now on refuses the data directories that this member has replaced.
+    pub fn follow_member(&mut self, member: &Member) {
+        self.guard.iter_mut().for_each(|guard| guard.follow_member(member));
+    }
+
+    /// Closes the links of a node, and refuses it as removed.
+    pub fn expel_node(&mut self, node: NodeId) {
+        self.removed.insert(node);
+        for conn in self.find_links(|link| link.node == Some(node)) {
+            self.close(conn);
+        }
+    }
+
     pub fn has_other_secret(&self, node: NodeId) -> bool {
         self.guard.as_ref().is_some_and(|guard| guard.has_other_secret(node))
     }
@@ -111,7 +132,7 @@ impl PeerLinks {
                 self.events.push_back(LinkEvent::InboundUp(peer.node));
             }
             Err(error) => {
-                link.write_frame(FrameKind::Refused, |into| into.push(error as u8));
+                link.write_frame(FrameKind::Refused, |into| error.write(into));
                 self.close(conn);
             }
         }
@@ -166,24 +187,26 @@ impl PeerLinks {
         Ok(())
     }
 
-    fn check_handshake(
-        &mut self,
-        conn: ConnId,
-        body: &[u8],
-    ) -> Result<PeerHandshake, HandshakeError> {
+    fn check_handshake(&mut self, conn: ConnId, body: &[u8]) -> Result<PeerHandshake, Refusal> {
         let peer = PeerHandshake::decode(body).ok_or(HandshakeError::Malformed)?;
         self.check_certificate(conn, peer.node)?;
+        let digest = SettingsDigest::decode(body);
         if let Some(guard) = &mut self.guard {
-            guard.check_peer(&self.handshake, &peer, SettingsDigest::decode(body))?;
+            guard.check_peer(&self.handshake, &peer, digest)?;
         }
         self.handshake.check_peer(&peer)?;
         if self.removed.contains(&peer.node) {
-            return Err(HandshakeError::Removed);
+            return Err(HandshakeError::Removed.into());
+        }
+        if let (Some(guard), Some(digest)) = (&self.guard, digest)
+            && guard.is_replaced(peer.node, digest)
+        {
+            return Err(Refusal::Replaced);
         }
         // The link to a node that has moved ends as soon as the node is a suspect.
         let linked = self.outbound.get(&peer.node).and_then(|conn| self.links.get(conn));
         if linked.is_some_and(|link| link.address_hash != peer.address_hash) {
-            return Err(HandshakeError::Duplicate);
+            return Err(HandshakeError::Duplicate.into());
         }
         Ok(peer)
     }
@@ -210,7 +233,8 @@ impl PeerLinks {
     }
 
     /// The node at this address has refused the handshake.
-    pub(super) fn on_refused(&mut self, address: &str, error: HandshakeError) {
+    pub(super) fn on_refused(&mut self, address: &str, refusal: Refusal) {
+        let Refusal::Handshake(error) = refusal else { return self.on_replaced() };
         let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
         self.is_removed |= matches!(error, HandshakeError::Removed);
         self.is_rejected |= self.is_removed || (is_about_me && self.outbound.is_empty());
@@ -221,7 +245,7 @@ impl PeerLinks {
     }
 
     /// Reports the first failure since the last successful handshake.
-    pub fn report_failure(&mut self, address: &str, error: HandshakeError) {
+    pub fn report_failure(&mut self, address: &str, error: impl Display) {
         if self.dialer.record_failure(address) {
             self.events.push_back(LinkEvent::OperatorNotice(format!("peer {address}: {error}")));
         }

@@ -16,18 +16,14 @@
 //! is not used.
 
 mod handshake;
-mod routing;
+mod input;
 mod timeout;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coronet_lsm::env::Nanos;
-use coronet_net::ParseOutcome;
-use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::peer::record::Answer;
-use coronet_net::peer::{
-    Batch, Credit, Frame, FrameKind, HandshakeError, LinkEnds, PeerHandshake, PeerMessage,
-};
+use coronet_net::peer::{LinkEnds, PeerHandshake, PeerMessage};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -36,17 +32,12 @@ use super::dialing::{Dial, Dialer};
 use super::guard::IdentityGuard;
 use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
 use crate::node::access::Impersonation;
+use crate::node::message::LinkedPeer;
 use crate::node::{ConnId, ConnKind, OutputState};
 
 /// Bounds the requests that wait for credit on one link. The limit is twice that of pending client
 /// requests, so only the slowest replica's queue fills and writes still reach their quorum.
 pub const MAX_QUEUED_BYTES: usize = 128 << 20;
-/// Fits the largest object, which may have several siblings. Independent of this node's
-/// `limits.value`, because other nodes may have a higher limit.
-const MAX_FRAME_BYTES: u32 = 4 * MAX_VALUE_LIMIT_BYTES + (4 << 20);
-
-/// Returns whether it has handled an encoded message.
-type Taker<'a> = &'a mut dyn FnMut(&[u8]) -> bool;
 
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // boxing would cost an allocation per message
@@ -147,6 +138,30 @@ impl PeerLinks {
     /// The nodes that this one can send to.
     pub fn connected_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.outbound.keys().copied()
+    }
+
+    /// The nodes that this lane can send to.
+    pub fn list_peers(&self) -> BTreeMap<NodeId, LinkedPeer> {
+        let peers = self.iter_peers().map(|(node, address, control_cores)| {
+            (node, LinkedPeer { address: address.to_owned(), control_cores })
+        });
+        peers.collect()
+    }
+
+    /// Whether [`Self::list_peers`] would return `peers`. Runs with every tick, so it allocates
+    /// nothing.
+    pub fn has_peers(&self, peers: &BTreeMap<NodeId, LinkedPeer>) -> bool {
+        let peers = peers.iter().map(|(node, peer)| (*node, &*peer.address, peer.control_cores));
+        self.iter_peers().eq(peers)
+    }
+
+    /// Each linked node with its address and its number of control cores, ordered by id.
+    fn iter_peers(&self) -> impl Iterator<Item = (NodeId, &str, u8)> {
+        self.outbound.iter().filter_map(|(node, conn)| {
+            let link = self.links.get(conn)?;
+            let LinkDirection::Outbound(address) = &link.direction else { return None };
+            Some((*node, address.as_str(), link.control_cores))
+        })
     }
 
     /// Whether this node can send to no other one.
@@ -300,124 +315,12 @@ impl PeerLinks {
         }
     }
 
-    pub fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
-        self.receive_with(conn, bytes, &mut |_| false);
-    }
-
-    /// `take` sees each encoded message first; only those that it declines become events.
-    pub fn receive_with(&mut self, conn: ConnId, bytes: &[u8], take: Taker<'_>) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        if link.is_closing {
-            return;
-        }
-        link.consumed.received += bytes.len() as u64;
-        let mut input = std::mem::take(&mut link.input);
-        if input.is_empty() {
-            let used = self.handle_frames(conn, bytes, take);
-            input.extend_from_slice(&bytes[used..]);
-        } else {
-            input.extend_from_slice(bytes);
-            let used = self.handle_frames(conn, &input, take);
-            input.drain(..used);
-        }
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.input = input;
-        }
-        self.report_credit_if_urgent(conn);
-    }
-
-    /// Handles the whole frames at the front of `input` and returns their length.
-    fn handle_frames(&mut self, conn: ConnId, input: &[u8], take: Taker<'_>) -> usize {
-        let mut at = 0;
-        loop {
-            match Frame::parse(&input[at..], MAX_FRAME_BYTES) {
-                Ok(ParseOutcome::Frame { frame, consumed }) => {
-                    if let Some(ends) = self.find_other_ends(conn, &frame) {
-                        self.events.push_back(LinkEvent::OtherLane { conn, ends });
-                        break;
-                    }
-                    self.on_frame(conn, frame, take);
-                    at += consumed;
-                }
-                Ok(ParseOutcome::Incomplete { .. }) => break,
-                Err(error) => {
-                    self.close_with_notice(conn, format!("a peer sent an invalid frame: {error}"));
-                    break;
-                }
-            }
-        }
-        at
-    }
-
-    fn on_frame(&mut self, conn: ConnId, frame: Frame<'_>, take: Taker<'_>) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        if link.is_closing {
-            return;
-        }
-        match (frame.kind, &link.direction, link.node) {
-            (FrameKind::Handshake, LinkDirection::Inbound, None) => {
-                self.on_inbound_handshake(conn, frame.body);
-            }
-            (FrameKind::Handshake, LinkDirection::Outbound(address), None) => {
-                let address = address.clone();
-                self.on_outbound_handshake(conn, &address, frame.body);
-            }
-            (FrameKind::Refused, LinkDirection::Outbound(address), None) => {
-                let address = address.clone();
-                let error = frame.body.first().copied().and_then(HandshakeError::from_u8);
-                self.on_refused(&address, error.unwrap_or(HandshakeError::Malformed));
-                self.close(conn);
-            }
-            (FrameKind::Batch, LinkDirection::Inbound, Some(node)) => {
-                self.on_batch(conn, node, frame.body, take);
-            }
-            (FrameKind::Credit, LinkDirection::Outbound(_), Some(_)) => {
-                if let Some(credit) = Credit::decode(frame.body) {
-                    link.on_credit(credit, self.last_tick.unwrap_or_default());
-                    self.mark_dirty(conn);
-                }
-            }
-            _ => {
-                let text = format!("a peer sent an unexpected {:?} frame", frame.kind);
-                self.close_with_notice(conn, text);
-            }
-        }
-    }
-
-    fn on_batch(&mut self, conn: ConnId, from: NodeId, body: &[u8], take: Taker<'_>) {
-        let mut batch = Batch::new(body);
-        for encoded in batch.by_ref().filter(|encoded| !take(encoded)) {
-            match PeerMessage::decode(encoded) {
-                Ok(message) => {
-                    let bytes = encoded.len() as u64;
-                    self.events.push_back(LinkEvent::Message { from, message, bytes });
-                }
-                Err(error) => {
-                    let text = format!("node {from} sent an invalid message: {error}");
-                    return self.close_with_notice(conn, text);
-                }
-            }
-        }
-        if !batch.is_empty() {
-            let text = format!("node {from} sent a truncated batch");
-            self.close_with_notice(conn, text);
-        }
-    }
-
     /// Closes a link once its output is sent.
     pub fn close(&mut self, conn: ConnId) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.is_closing = true;
             self.mark_dirty(conn);
         }
-    }
-
-    fn close_with_notice(&mut self, conn: ConnId, cause: String) {
-        let text = format!(
-            "{cause}; reconnecting; if this repeats, check the peer's release and the network"
-        );
-        self.events.push_back(LinkEvent::OperatorNotice(text));
-        self.close(conn);
     }
 
     fn mark_dirty(&mut self, conn: ConnId) {
@@ -461,6 +364,8 @@ impl PeerLinks {
 
 #[cfg(test)]
 mod tests {
+    use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
+    use coronet_net::peer::Credit;
     use coronet_ring::coordinate::message::{Durability, ReplicaRequest};
     use coronet_ring::{Epoch, Incarnation, PartitionId};
 
@@ -510,6 +415,6 @@ mod tests {
     fn frame_holds_the_largest_object_that_can_be_configured() {
         let mut message = Vec::new();
         build_write(MAX_VALUE_LIMIT_BYTES as usize + (1 << 20)).write(&mut message);
-        assert!(message.len() < MAX_FRAME_BYTES as usize / 2);
+        assert!(message.len() < input::MAX_FRAME_BYTES as usize / 2);
     }
 }

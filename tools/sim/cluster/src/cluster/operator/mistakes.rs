@@ -12,7 +12,7 @@ use super::site::Site;
 
 type Mistake = fn(&mut Site) -> Outcome;
 
-pub(super) const MISTAKES: [(&str, Mistake); 12] = [
+pub(super) const MISTAKES: [(&str, Mistake); 13] = [
     ("omitted settings", omit_settings),
     ("changed setting", change_setting),
     ("empty directory", start_on_empty_directory),
@@ -25,6 +25,7 @@ pub(super) const MISTAKES: [(&str, Mistake); 12] = [
     ("replaced disks", replace_disks),
     ("two lost racks", lose_two_racks),
     ("needless new log", refound_needlessly),
+    ("replaced disk returns", start_on_replaced_disk),
 ];
 
 fn fetch_topology(site: &Site, at: usize) -> Outcome<Topology> {
@@ -209,6 +210,33 @@ fn replace_disks(site: &mut Site) -> Outcome {
     }
     site.pause(3_000..5_000);
     others.into_iter().try_for_each(|at| site.join(at, survivor, Some(site.find_node(at)?)))
+}
+
+/// The old disk runs while its replacement is down, on the same host or on the spare one. Another
+/// rack is down meanwhile, so every quorum would count on that disk.
+fn start_on_replaced_disk(site: &mut Site) -> Outcome {
+    let at = site.pick_host();
+    let [behind, ahead] = [1, 2].map(|step| site.list_rack_of(at + step));
+    let id = site.find_node(at)?;
+    let old = site.swap_disk(at, None);
+    site.ledger.record_loss();
+    site.join(at, ahead[0], Some(id))?;
+    manual::restore_order(site)?;
+    site.pause(1_000..2_000);
+    site.stop(&behind);
+    site.pause(5_000..8_000);
+    site.stop(&ahead);
+    let new = site.swap_disk(at, None);
+    let host = if site.toss_coin() { at } else { site.hosts().end };
+    site.swap_disk(host, Some(&old));
+    site.world.hosts[host].membership.joined_view =
+        site.world.hosts[at].membership.joined_view.clone();
+    site.start(&behind);
+    run_for_a_while(site, host);
+    site.swap_disk(at, Some(&new));
+    site.start(&[at]);
+    site.start(&ahead);
+    Ok(())
 }
 
 fn give_up_other_racks(site: &mut Site, survivor: usize) -> Vec<usize> {
