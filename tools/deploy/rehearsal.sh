@@ -135,7 +135,9 @@ restart_on_old_disk() {
     replace_disk "$1"
     ssh "$1" 'mv /root/old/* /var/lib/coronet && systemctl start --no-block coronet'
     await_text 'this node was replaced' read_journal "$1"
-    expect_exit 5 'refuses this node' coronet --addr "$1:4720" get shop/greeting
+    # coronet would turn to another node.
+    expect_exit 22 'refuses this node' curl --silent --fail-with-body --cacert certs/ca.crt \
+        --user "shop:$(cat shop.password)" "https://$1:4722/kv/shop/greeting"
 }
 
 cut_power() {

@@ -35,10 +35,10 @@ fn damage_on_an_isolated_node_is_listed_until_it_is_rebuilt() {
     script.cut_off(0);
     script.damage(&table);
     script.world.run_for(START_TIME * 2);
-    let kinds = ["damage", "rebuilding", "unreachable"];
-    assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [true; 3]);
+    let kinds = ["damage", "unreachable"];
+    assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [true; 2]);
     script.heal();
-    assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [false; 3]);
+    assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [false; 2]);
 }
 
 #[test]
@@ -86,7 +86,8 @@ fn region_without_a_relay_is_listed_until_it_is_removed() {
     let mut script = Script::start();
     send_command(&script, 0, &Command::Region(west.build_addition("west", "west:4720")));
     assert!(!has_concern(&script, 0, "region_lag"));
-    script.world.run_for(Duration::from_secs(300));
+    // One node is cheaper to simulate than three.
+    script.while_stopped(&[1, 2], |world| world.sim.run_for(Duration::from_secs(300)));
     assert!(has_concern(&script, 0, "region_lag"));
     send_command(&script, 0, &Command::Region(RegionCommand::Remove(west.id())));
     assert!(!has_concern(&script, 0, "region_lag"));

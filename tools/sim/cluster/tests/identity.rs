@@ -285,6 +285,7 @@ fn member_that_has_missed_a_replacement_ends_up_with_it() {
     let mut world = World::bootstrap(&[0, 1, 2]);
     world.kill(1);
     world.replace(2, 3, &[0, 3]);
+    assert!(world.has_concern(3, "rebuilding"));
     for host in [0, 3] {
         world.kill(host);
     }
@@ -293,6 +294,7 @@ fn member_that_has_missed_a_replacement_ends_up_with_it() {
     world.start_all(&[0, 3], VOLUME);
     world.wait(4);
     assert!(!world.can_write(2, 1) && world.can_write(1, 3));
+    assert!(!world.has_concern(3, "rebuilding"));
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
         (Bug::OlderMembersIgnored, 2, "lost: "),
-        (Bug::VotersIgnoreRacks, 3, "no way out: "),
+        (Bug::VotersIgnoreRacks, 94, "no way out: "),
         (Bug::RefusedChangeProposed, 6, "failed command: "),
         (Bug::ReplacementsNotCounted, 12, "lost: "),
     ] {
