@@ -6,11 +6,11 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{ClusterRequest, Request};
 use coronet_net::report::ReportKind;
 use coronet_relay::RegionView;
-use coronet_ring::Epoch;
 use coronet_ring::region::partners::RegionCommand;
 use coronet_ring::topology::Command;
 use serde_json::Value;
 
+use crate::operator::remove_nodes;
 use crate::script::{START_TIME, Script};
 
 fn has_concern(script: &Script, host: usize, kind: &str) -> bool {
@@ -44,14 +44,12 @@ fn damage_on_an_isolated_node_is_listed_until_it_is_rebuilt() {
 #[test]
 fn removed_node_is_not_serving_and_does_not_judge_the_voters() {
     let mut script = Script::start_without_stale_nodes();
-    let (first, lost) = (script.fetch_topology(0), script.find_node(0));
+    let lost = script.find_node(0);
     script.cut_off(0);
     script.settle();
     let kinds = ["not_serving", "voters"];
     assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [false, true]);
-    let staying = first.table().nodes().iter().filter(|node| node.id != lost).cloned().collect();
-    let target = first.table().rebalance(Epoch(2), staying).unwrap();
-    send_command(&script, 1, &Command::Begin { target, lost: [lost].into(), counts: [].into() });
+    remove_nodes(&script, 1, |node| node == lost);
     script.settle();
     script.heal();
     assert_eq!(kinds.map(|kind| has_concern(&script, 0, kind)), [true, false]);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest, Request, Settings};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
-use coronet_ring::Epoch;
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
+use coronet_ring::{Epoch, NodeId};
 use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
 use coronet_sim_cluster::cluster::requests::connect;
 
@@ -129,11 +129,7 @@ fn node_that_is_given_up_bars_no_member_with_a_new_log() {
         0,
         &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
     );
-    let staying = first.table().nodes().iter().filter(|node| node.id != lost).cloned().collect();
-    let target = first.table().rebalance(Epoch(2), staying).unwrap();
-    let mut change = Vec::new();
-    Command::Begin { target, lost: [lost].into(), counts: [].into() }.encode(&mut change);
-    script.operate(1, &Request::Cluster(ClusterRequest::Change(&change)));
+    remove_nodes(&script, 1, |node| node == lost);
     assert!((0..2000).any(|_| {
         script.world.sim.run_for(Duration::from_millis(10));
         script.fetch_topology(1).is_settling()
@@ -143,4 +139,36 @@ fn node_that_is_given_up_bars_no_member_with_a_new_log() {
     assert_eq!(script.read(1, b"key", Quorum(1)), Status::Ok);
     assert!(script.fetch_topology(1).is_settling());
     assert!(matches!(script.read(0, b"key", Quorum(1)), Status::Error(_)));
+}
+
+#[test]
+fn of_two_sides_that_have_removed_each_other_the_older_log_serves() {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(1, b"key", None);
+    let (first, lone) = (script.fetch_topology(0), script.find_node(0));
+    script.cut_off(0);
+    script.settle();
+    script.operate(
+        0,
+        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
+    );
+    remove_nodes(&script, 0, |node| node != lone);
+    remove_nodes(&script, 1, |node| node == lone);
+    script.world.run_for(START_TIME * 4);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    // A node that starts dials all initial nodes.
+    script.while_stopped(&[1, 2], |_| {});
+    assert_eq!(script.read(1, b"key", Quorum::ALL), Status::Ok);
+    assert!(matches!(script.read(0, b"key", Quorum(1)), Status::Error(_)));
+}
+
+/// `coronet cluster commit --remove` on `host`.
+pub fn remove_nodes(script: &Script, host: usize, is_lost: impl Fn(NodeId) -> bool) {
+    let known = script.fetch_topology(host);
+    let staying = known.table().nodes().iter().filter(|node| !is_lost(node.id)).cloned().collect();
+    let target = known.table().rebalance(Epoch(2), staying).unwrap();
+    let lost = known.nodes().into_iter().filter(|node| is_lost(*node)).collect();
+    let mut change = Vec::new();
+    Command::Begin { target, lost, counts: [].into() }.encode(&mut change);
+    script.operate(host, &Request::Cluster(ClusterRequest::Change(&change)));
 }

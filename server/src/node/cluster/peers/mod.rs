@@ -16,6 +16,7 @@ mod lanes;
 mod link;
 mod links;
 mod refusal;
+mod removals;
 
 pub(super) use guard::StoredIdentity;
 pub(super) use inbound::{InboundRequest, limit_response};

@@ -1,9 +1,12 @@
-//! The body of a frame that refuses a handshake.
+//! The body of a frame that refuses a handshake. Release 4d45d51d has only its first byte.
 
 use coronet_net::peer::HandshakeError;
+use coronet_ring::NodeId;
+use coronet_ring::bytes::Reader;
 use thiserror::Error;
 
-/// Release 4d45d51d reads only the first byte.
+use super::removals::Remover;
+
 const REPLACED: [u8; 2] = [HandshakeError::Duplicate as u8, 1];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -12,6 +15,8 @@ pub(super) enum Refusal {
     Handshake(#[from] HandshakeError),
     #[error("it runs on the data directory of a node that was replaced, and is refused: stop it")]
     Replaced,
+    #[error("it was removed from the cluster, and is refused: stop it")]
+    Removed(Option<Remover>),
 }
 
 impl Refusal {
@@ -19,6 +24,13 @@ impl Refusal {
         match self {
             Refusal::Handshake(error) => into.push(error as u8),
             Refusal::Replaced => into.extend_from_slice(&REPLACED),
+            Refusal::Removed(remover) => {
+                into.push(HandshakeError::Removed as u8);
+                if let Some(remover) = remover {
+                    into.extend_from_slice(&remover.node.0.to_le_bytes());
+                    into.extend_from_slice(&remover.founding.to_le_bytes());
+                }
+            }
         }
     }
 
@@ -26,7 +38,14 @@ impl Refusal {
         if body.starts_with(&REPLACED) {
             return Refusal::Replaced;
         }
-        let error = body.first().copied().and_then(HandshakeError::from_u8);
-        error.unwrap_or(HandshakeError::Malformed).into()
+        let mut reader = Reader::new(body);
+        match reader.u8().and_then(HandshakeError::from_u8) {
+            Some(HandshakeError::Removed) => Refusal::Removed(read_remover(&mut reader)),
+            error => error.unwrap_or(HandshakeError::Malformed).into(),
+        }
     }
+}
+
+fn read_remover(reader: &mut Reader<'_>) -> Option<Remover> {
+    Some(Remover { node: NodeId(reader.u128()?), founding: reader.u64()? })
 }

@@ -38,7 +38,7 @@ impl PeerLinks {
     }
 
     pub fn is_rejected(&self) -> bool {
-        self.is_rejected
+        self.is_rejected || self.removals.is_self_removed()
     }
 
     pub fn guard_identity(&mut self, stored: StoredIdentity) {
@@ -77,7 +77,7 @@ impl PeerLinks {
 
     /// Closes the links of a node, and refuses it as removed.
     pub fn expel_node(&mut self, node: NodeId) {
-        self.removed.insert(node);
+        self.removals.insert(node);
         for conn in self.find_links(|link| link.node == Some(node)) {
             self.close(conn);
         }
@@ -106,7 +106,7 @@ impl PeerLinks {
         if let Some(guard) = &mut self.guard {
             guard.follow_topology(topology);
         }
-        self.removed.clone_from(topology.removed());
+        self.removals.follow_topology(topology);
         let oldest = peer_version_of(topology.cluster_version());
         self.handshake.min_version = oldest;
         for conn in self.find_links(|link| link.node.is_some() && link.version < oldest) {
@@ -154,7 +154,7 @@ impl PeerLinks {
             link.control_cores = peer.control_cores;
         }
         self.dialer.on_handshake(address, peer.node);
-        self.is_rejected = self.is_removed;
+        self.is_rejected = false;
         if let Some(guard) = &mut self.guard {
             guard.on_accepted();
         }
@@ -195,8 +195,8 @@ impl PeerLinks {
             guard.check_peer(&self.handshake, &peer, digest)?;
         }
         self.handshake.check_peer(&peer)?;
-        if self.removed.contains(&peer.node) {
-            return Err(HandshakeError::Removed.into());
+        if let Some(me) = self.removals.find_refusal(self.handshake.node, peer.node) {
+            return Err(Refusal::Removed(Some(me)));
         }
         if let (Some(guard), Some(digest)) = (&self.guard, digest)
             && guard.is_replaced(peer.node, digest)
@@ -234,14 +234,21 @@ impl PeerLinks {
 
     /// The node at this address has refused the handshake.
     pub(super) fn on_refused(&mut self, address: &str, refusal: Refusal) {
-        let Refusal::Handshake(error) = refusal else { return self.on_replaced() };
-        let is_about_me = matches!(error, HandshakeError::Duplicate | HandshakeError::Removed);
-        self.is_removed |= matches!(error, HandshakeError::Removed);
-        self.is_rejected |= self.is_removed || (is_about_me && self.outbound.is_empty());
-        if let (HandshakeError::Duplicate, Some(guard)) = (error, &mut self.guard) {
-            guard.on_refused_as_duplicate(self.last_tick.unwrap_or_default());
+        match refusal {
+            Refusal::Replaced => self.on_replaced(),
+            Refusal::Removed(remover) => match self.removals.record_refusal(remover) {
+                true => self.report_failure(address, HandshakeError::Removed),
+                false => self.report_failure(address, refusal),
+            },
+            Refusal::Handshake(HandshakeError::Duplicate) => {
+                self.is_rejected |= self.outbound.is_empty();
+                if let Some(guard) = &mut self.guard {
+                    guard.on_refused_as_duplicate(self.last_tick.unwrap_or_default());
+                }
+                self.report_failure(address, refusal);
+            }
+            Refusal::Handshake(error) => self.report_failure(address, error),
         }
-        self.report_failure(address, error);
     }
 
     /// Reports the first failure since the last successful handshake.

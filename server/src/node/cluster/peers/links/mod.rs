@@ -19,7 +19,7 @@ mod handshake;
 mod input;
 mod timeout;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
@@ -31,6 +31,7 @@ use coronet_ring::coordinate::message::ReplicaError;
 use super::dialing::{Dial, Dialer};
 use super::guard::IdentityGuard;
 use super::link::{LinkDirection, PeerLink, WINDOW_BYTES};
+use super::removals::Removals;
 use crate::node::access::Impersonation;
 use crate::node::message::LinkedPeer;
 use crate::node::{ConnId, ConnKind, OutputState};
@@ -76,12 +77,9 @@ pub struct PeerLinks {
     dirty: VecDeque<ConnId>,
     events: VecDeque<LinkEvent>,
     last_tick: Option<Nanos>,
-    /// Nodes that have left the cluster.
-    removed: BTreeSet<NodeId>,
-    /// Since the last successful handshake, a node has refused this one as a copy or as removed.
+    removals: Removals,
+    /// Since the last successful handshake, a node has refused this one as a copy.
     is_rejected: bool,
-    /// A node has refused this one as removed. Links to other removed nodes do not undo that.
-    is_removed: bool,
     /// Only the primary lane has one; the other lanes follow its links.
     guard: Option<Box<IdentityGuard>>,
 }
@@ -97,9 +95,8 @@ impl PeerLinks {
             dirty: VecDeque::new(),
             events: VecDeque::new(),
             last_tick: None,
-            removed: BTreeSet::new(),
+            removals: Removals::default(),
             is_rejected: false,
-            is_removed: false,
             guard: None,
         }
     }
