@@ -1,10 +1,12 @@
 //! An operator who makes mistakes. `CORONET_SIM_SEED=7` or `0..2000` selects the seeds.
 
-use coronet_net::codec::{ClusterRequest, Request};
-use coronet_net::{Op, Quorum, RequestHeader, Status};
-use coronet_ring::Epoch;
+use std::time::Duration;
+
+use coronet_net::codec::{ClusterRequest, KeyspaceAction, KeyspaceRequest, Request, Settings};
+use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
+use coronet_ring::{Epoch, NodeId};
 use coronet_sim_cluster::cluster::operator::{MISTAKE_KINDS, run};
 use coronet_sim_cluster::cluster::requests::connect;
 
@@ -33,8 +35,9 @@ fn seeded_bugs_are_found() {
     use coronet_probe::Bug;
     for (bug, first_seed, checker) in [
         (Bug::OlderMembersIgnored, 2, "lost: "),
-        (Bug::VotersIgnoreRacks, 171, "no way out: "),
+        (Bug::VotersIgnoreRacks, 94, "no way out: "),
         (Bug::RefusedChangeProposed, 6, "failed command: "),
+        (Bug::ReplacementsNotCounted, 12, "lost: "),
     ] {
         // These seeds begin with the same mistake.
         let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
@@ -85,4 +88,87 @@ fn new_log_drops_a_command_that_waits_for_the_old_one() {
     assert!(matches!(sim.block_on(replies.recv()).unwrap().header.status, Status::Error(_)));
     script.settle();
     assert_eq!(script.fetch_topology(0).table(), first.table());
+}
+
+#[test]
+fn node_that_has_missed_a_keyspace_never_creates_it_again() {
+    let create = |script: &Script, host, n| {
+        let mut buffer = Vec::new();
+        let settings = Settings::encode([("n", n)], &mut buffer);
+        let request = KeyspaceRequest { action: KeyspaceAction::Create, name: "z", settings };
+        script
+            .call(host, &Request::Keyspace(request), &RequestHeader::new(Op::Keyspace, 0))
+            .header
+            .status
+    };
+    let mut script = Script::start_without_stale_nodes();
+    script.cut_off(0);
+    script.world.run_for(START_TIME * 3);
+    assert_eq!(create(&script, 1, "1"), Status::Ok);
+    let unavailable = Status::Error(ErrorCode::NotEnoughReplicas);
+    assert_eq!(create(&script, 0, "3"), unavailable);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    let mut attempts = (0..2000).map(|_| {
+        script.world.sim.run_for(Duration::from_millis(10));
+        create(&script, 0, "3")
+    });
+    assert_eq!(
+        attempts.find(|it| *it != unavailable),
+        Some(Status::Error(ErrorCode::InvalidArgument))
+    );
+}
+
+#[test]
+fn node_that_is_given_up_bars_no_member_with_a_new_log() {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(1, b"key", None);
+    let (first, lost) = (script.fetch_topology(0), script.find_node(0));
+    script.cut_off(0);
+    script.settle();
+    script.operate(
+        0,
+        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
+    );
+    remove_nodes(&script, 1, |node| node == lost);
+    assert!((0..2000).any(|_| {
+        script.world.sim.run_for(Duration::from_millis(10));
+        script.fetch_topology(1).is_settling()
+    }));
+    script.world.stop_process(2, false);
+    script.heal();
+    assert_eq!(script.read(1, b"key", Quorum(1)), Status::Ok);
+    assert!(script.fetch_topology(1).is_settling());
+    assert!(matches!(script.read(0, b"key", Quorum(1)), Status::Error(_)));
+}
+
+#[test]
+fn of_two_sides_that_have_removed_each_other_the_older_log_serves() {
+    let mut script = Script::start_without_stale_nodes();
+    script.put(1, b"key", None);
+    let (first, lone) = (script.fetch_topology(0), script.find_node(0));
+    script.cut_off(0);
+    script.settle();
+    script.operate(
+        0,
+        &Request::Cluster(ClusterRequest::Change(&RefoundRequest::new(&first).encode())),
+    );
+    remove_nodes(&script, 0, |node| node != lone);
+    remove_nodes(&script, 1, |node| node == lone);
+    script.world.run_for(START_TIME * 4);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    // A node that starts dials all initial nodes.
+    script.while_stopped(&[1, 2], |_| {});
+    assert_eq!(script.read(1, b"key", Quorum::ALL), Status::Ok);
+    assert!(matches!(script.read(0, b"key", Quorum(1)), Status::Error(_)));
+}
+
+/// `coronet cluster commit --remove` on `host`.
+pub fn remove_nodes(script: &Script, host: usize, is_lost: impl Fn(NodeId) -> bool) {
+    let known = script.fetch_topology(host);
+    let staying = known.table().nodes().iter().filter(|node| !is_lost(node.id)).cloned().collect();
+    let target = known.table().rebalance(Epoch(2), staying).unwrap();
+    let lost = known.nodes().into_iter().filter(|node| is_lost(*node)).collect();
+    let mut change = Vec::new();
+    Command::Begin { target, lost, counts: [].into() }.encode(&mut change);
+    script.operate(host, &Request::Cluster(ClusterRequest::Change(&change)));
 }
