@@ -11,6 +11,7 @@ pub mod fuzz;
 pub mod lab;
 mod legacy;
 pub mod offline;
+mod records;
 pub mod sim_load;
 
 // The paths of released programs (`docs/using/RUST_API.md`).

@@ -17,11 +17,12 @@ const LIBRARIES: [&str; 9] =
     ["probe", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
 
 /// Each module of `tools/src` except `cli`, and the other modules that it may import.
-const TOOL_IMPORTS: [(&str, &[&str]); 8] = [
+const TOOL_IMPORTS: [(&str, &[&str]); 9] = [
     ("common", &[]),
     ("legacy", &["common", "bench"]),
     ("bench", &["common", "legacy"]),
     ("files", &["common"]),
+    ("records", &["common"]),
     ("offline", &["common", "legacy"]),
     ("lab", &["common", "bench", "fixed_bytes"]),
     ("sim_load", &["bench"]),

@@ -28,6 +28,7 @@ mod manuals;
 mod mutate;
 pub mod options;
 mod quorum;
+mod records;
 mod region;
 pub mod render;
 pub mod repair;
@@ -49,7 +50,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anstream::eprintln;
-use clap::ArgMatches;
+use clap::{ArgMatches, FromArgMatches};
 use serde::Serialize;
 
 use crate::bench::args::AddedArgs;
@@ -66,7 +67,11 @@ use options::{CliArgs, Command};
 
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
-    let (options, matches) = crate::legacy::switch::parse_args::<CliArgs>(&words);
+    let matches = crate::legacy::switch::parse_args::<CliArgs>(&words);
+    if let Some(code) = records::run_if_named(&matches) {
+        return code;
+    }
+    let options = CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     for line in legacy::describe_old_names(&options.command, &words) {
         eprintln!("coronet: {line}");
     }

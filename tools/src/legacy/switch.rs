@@ -26,11 +26,11 @@ pub fn pass_to(child: &mut std::process::Command) {
 }
 
 /// Parses the command line and sets the switch. Exits if the line is invalid or asks for help.
-pub fn parse_args<A: Parser>(words: &[OsString]) -> (A, ArgMatches) {
+pub fn parse_args<A: Parser>(words: &[OsString]) -> ArgMatches {
     let matches = parse_old_checkpoint::<A>(words);
     let matches = matches.unwrap_or_else(|| build_parser::<A>().get_matches_from(words));
     IS_ON.store(is_requested(&matches), Ordering::Relaxed);
-    (A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches)
+    matches
 }
 
 fn build_parser<A: Parser>() -> Command {

@@ -30,6 +30,7 @@ mod network_cut;
 mod operations;
 mod ordering;
 mod python;
+mod records;
 mod regions;
 mod removal;
 mod repair;

@@ -136,12 +136,12 @@ fn expect_exit(command: &mut Command, code: i32, message: &str) -> String {
 }
 
 /// Returns `is_installed`. Without its tool a test fails in CI, and is skipped elsewhere.
-fn require_tool(is_installed: bool, advice: &str) -> bool {
+pub fn require_tool(is_installed: bool, advice: &str) -> bool {
     if !is_installed {
         assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{advice}");
         // The test harness would hide `eprintln!`.
         let mut stderr = std::io::stderr();
-        writeln!(stderr, "SKIPPED: a test of backups lacks its tool: {advice}").unwrap();
+        writeln!(stderr, "SKIPPED: a test lacks its tool: {advice}").unwrap();
     }
     is_installed
 }

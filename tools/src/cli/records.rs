@@ -1,0 +1,67 @@
+//! `coronet import` and `coronet export`.
+
+use std::process::ExitCode;
+
+use anstream::eprintln;
+use clap::{ArgMatches, FromArgMatches, Subcommand};
+
+use super::key::parse_key;
+use super::{client, print, print_json};
+use crate::common::args::RequestArgs;
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
+use crate::common::login::LoginArgs;
+use crate::records::{ExportArgs, ImportArgs, export_keys, import_keys};
+
+// Not in `Command`, because further variants would break the matches of released programs.
+#[derive(Subcommand)]
+enum RecordsCommand {
+    /// Store the keys of a JSON Lines or CSV file, or of a running Redis. Exits with code 8 if one
+    /// is rejected.
+    Import(ImportArgs),
+    /// Write keys with their values, types, lifetimes and siblings as JSON Lines or CSV.
+    Export(ExportArgs),
+}
+
+pub(super) fn define_commands() -> Vec<clap::Command> {
+    let parent = RecordsCommand::augment_subcommands(clap::Command::new("coronet"));
+    parent.get_subcommands().map(|command| command.clone().display_order(None)).collect()
+}
+
+/// `None` if the command line has another command.
+pub(super) fn run_if_named(matches: &ArgMatches) -> Option<ExitCode> {
+    matches.subcommand_name().filter(|name| RecordsCommand::has_subcommand(name))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|e| CliError::local("cannot start the runtime", &e));
+    // The requests in flight share one task, which tokio's budget would make poll them in vain.
+    let result = runtime.and_then(|it| it.block_on(tokio::task::unconstrained(run(matches))));
+    let result = result.inspect_err(|error| eprintln!("coronet: {error}"));
+    Some(result.map_or_else(|error| error.exit, |()| Exit::Ok).into())
+}
+
+async fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    LoginArgs::from_arg_matches(matches).map_err(CliError::usage)?.install()?;
+    let global = |id| matches.get_one::<String>(id).map_or("", String::as_str);
+    let connect = async |deadline_ms| {
+        let request = RequestArgs { deadline_ms, ..RequestArgs::default() };
+        let client = client::connect_for(global("addr"), &request).await?;
+        interrupt::defer_signals();
+        Ok::<_, CliError>(client.keyspace(global("in_keyspace")))
+    };
+    match RecordsCommand::from_arg_matches(matches).map_err(CliError::usage)? {
+        RecordsCommand::Import(args) => {
+            let client = connect(args.shared.deadline_ms).await?;
+            let (summary, result) = import_keys(&client, &args).await?;
+            if args.json {
+                print_json(&summary)?;
+            } else {
+                print(format!("{summary}\n").as_bytes())?;
+            }
+            result
+        }
+        RecordsCommand::Export(args) => {
+            let prefix = parse_key(&args.prefix, args.escaped)?;
+            export_keys(&connect(args.shared.deadline_ms).await?, &prefix, &args).await
+        }
+    }
+}

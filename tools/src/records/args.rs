@@ -1,0 +1,138 @@
+//! The arguments of `import` and `export`.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use coronet_net::client::RequestOptions;
+use coronet_net::{Quorum, QuorumMode};
+use encoding_rs::Encoding;
+
+use crate::common::args::{DurabilityArg, parse_quorum};
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    #[value(alias = "ndjson", alias = "json")]
+    Jsonl,
+    Csv,
+    Tsv,
+}
+
+#[derive(Clone, Args)]
+pub struct SharedArgs {
+    /// Use this format, whatever the name of the file is.
+    #[arg(long, value_enum, ignore_case = true)]
+    format: Option<Format>,
+    /// Separate the cells of CSV with this character, or `tab`.
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
+    pub delimiter: Option<u8>,
+    /// Limit connecting and each request to this many milliseconds.
+    #[arg(long, value_name = "MS", default_value_t = 30_000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub deadline_ms: u32,
+    /// Show no progress.
+    #[arg(long, short)]
+    pub quiet: bool,
+}
+
+impl SharedArgs {
+    pub fn find_format(&self, path: &Path) -> Option<Format> {
+        let by_name = || Format::from_str(path.extension()?.to_str()?, true).ok();
+        self.format.or(self.delimiter.map(|_| Format::Csv)).or_else(by_name)
+    }
+
+    pub fn timeout(&self) -> Duration {
+        Duration::from_millis(self.deadline_ms.into())
+    }
+
+    /// Strict, because a fallback replica knows neither what to export nor what to replace.
+    pub fn to_options(&self) -> RequestOptions {
+        RequestOptions::new().timeout(self.timeout()).quorum_mode(QuorumMode::Strict)
+    }
+}
+
+#[derive(Clone, Args)]
+pub struct ImportArgs {
+    /// A file, `-` for standard input, or redis://USER:PASSWORD@HOST:PORT/DB (rediss:// for TLS).
+    /// The password can also be in REDISCLI_AUTH.
+    #[arg(default_value = "-")]
+    pub source: PathBuf,
+    /// Read a file without a byte order mark in this encoding, such as windows-1252.
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
+    pub encoding: Option<&'static Encoding>,
+    /// Name the columns of CSV that has no header, as in key,value,ttl.
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    pub columns: Vec<String>,
+    /// Take the keys from this column or JSON member.
+    #[arg(long, value_name = "NAME", default_value = "key")]
+    pub key_column: String,
+    /// Take the values from this column or JSON member.
+    #[arg(long, value_name = "NAME", default_value = "value")]
+    pub value_column: String,
+    /// Leave out these columns or JSON members.
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    pub ignore_columns: Vec<String>,
+    /// Import only the keys of Redis that match this pattern, as in 'session:*'.
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub pattern: Option<String>,
+    /// Leave keys that have a value as they are, instead of replacing them.
+    #[arg(long)]
+    pub keep_existing: bool,
+    /// Store only the last of the siblings of a key.
+    #[arg(long)]
+    pub lww: bool,
+    /// Check the whole source and write nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Set how many replicas must store a write. Defaults to quorum, and to all for typed values
+    /// and siblings.
+    #[arg(long, value_name = "N|quorum|all", value_parser = parse_quorum)]
+    pub w: Option<Quorum>,
+    /// Choose when replicas acknowledge a write.
+    #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
+    pub durability: DurabilityArg,
+    /// Write up to this many keys at the same time.
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(1..))]
+    pub concurrency: u16,
+    /// Print the summary as JSON.
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub shared: SharedArgs,
+}
+
+#[derive(Args)]
+pub struct ExportArgs {
+    /// A file, which is replaced once the export is complete, or `-` for standard output.
+    #[arg(default_value = "-")]
+    pub file: PathBuf,
+    /// Export only keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub prefix: OsString,
+    /// Read %XX in the prefix as a byte.
+    #[arg(long, short)]
+    pub escaped: bool,
+    /// Write CSV for programs: without a byte order mark, and without protecting text from
+    /// spreadsheets.
+    #[arg(long)]
+    pub plain: bool,
+    /// Set how many replicas must respond to a read.
+    #[arg(long, value_name = "N|quorum|all", default_value = "quorum", value_parser = parse_quorum)]
+    pub r: Quorum,
+    #[command(flatten)]
+    pub shared: SharedArgs,
+}
+
+fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        &[byte] if !b"\"\r\n".contains(&byte) => Ok(byte),
+        _ => Err("use one ASCII character other than a quote, or `tab`"),
+    }
+}
+
+fn parse_encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    let find = |name: &str| Encoding::for_label_no_replacement(name.as_bytes());
+    let found = find(name).or_else(|| find(&name.replace('-', "")));
+    found.ok_or("use a name such as utf-8, utf-16le, windows-1252, macintosh or shift_jis")
+}

@@ -1,0 +1,194 @@
+//! Reads CSV as people and spreadsheets save it, and writes it.
+
+mod row;
+
+use super::args::ImportArgs;
+use super::fields::{FIELDS, Field, Fields, find_field};
+use super::lines::{Lines, fail_at};
+use super::queue::Sender;
+use super::record::{Origin, Record, quote};
+use crate::common::exit::CliError;
+use row::{Cell, Row};
+
+const DELIMITERS: &[u8] = b",;\t|";
+const MAX_TITLE_LINES: usize = 50;
+
+struct Header {
+    delimiter: u8,
+    columns: Vec<(String, Option<Field>)>,
+    /// The names have spaces around them, so those around other cells are layout, too.
+    is_padded: bool,
+}
+
+/// Begins at the current line.
+pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Result<(), CliError> {
+    let header = match args.columns.is_empty() {
+        true => find_header(lines, args, queue)?,
+        false => build_given_header(lines, args)?,
+    };
+    let mut row = Row::new(header.delimiter);
+    while !lines.current().is_empty() {
+        let line = lines.number();
+        read_row(lines, &mut row)?;
+        let cells = row.list_cells();
+        let is_cut = cells.len() < header.columns.len() && !lines.current().ends_with(['\n', '\r']);
+        if cells.iter().map(|cell| cell.text.trim()).eq(header.columns.iter().map(|it| &*it.0)) {
+            queue.send_note(format!("line {line}: skipped a repetition of the header"))?;
+        } else if !cells.iter().all(is_blank) {
+            let record = match is_cut {
+                true => Err("the last row ends early: check that the file is complete".into()),
+                false => header.parse_record(&cells),
+            };
+            queue.send_record(Origin::Line(line), record)?;
+        }
+        lines.advance_to_text()?;
+    }
+    Ok(())
+}
+
+fn is_blank(cell: &Cell<'_>) -> bool {
+    cell.text.is_empty() || (!cell.is_quoted && cell.text.trim().is_empty())
+}
+
+/// An error ends the import, because the start of the next row is unknown.
+fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
+    let line = lines.number();
+    row.clear();
+    while !row.push_line(lines.current()).map_err(|cause| fail_at(line, cause))? {
+        lines.advance()?;
+        if lines.current().is_empty() || row.raw_bytes() > lines.max_bytes() {
+            let cause = "a quote is not closed: close it, and check that the file is complete";
+            return Err(fail_at(line, cause));
+        }
+    }
+    Ok(())
+}
+
+/// The cells of a line, for each delimiter with which it is a valid row.
+fn split_line(line: &str, args: &ImportArgs) -> Vec<(u8, Vec<String>)> {
+    let delimiters = args.shared.delimiter.as_ref().map_or(DELIMITERS, std::slice::from_ref);
+    let splits = delimiters.iter().filter_map(|&delimiter| {
+        let mut row = Row::new(delimiter);
+        row.push_line(line).ok().filter(|is_complete| *is_complete)?;
+        Some((delimiter, row.list_cells().iter().map(|cell| cell.text.to_owned()).collect()))
+    });
+    splits.collect()
+}
+
+fn has_key_and_value(names: &[String], args: &ImportArgs) -> bool {
+    let has = |field| names.iter().any(|name| find_field(name, args) == Ok(Some(field)));
+    has(Field::Key) && has(Field::Value)
+}
+
+fn find_header(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Result<Header, CliError> {
+    let first_line = lines.number();
+    let mut notes = Vec::new();
+    while !lines.current().is_empty() && notes.len() <= MAX_TITLE_LINES {
+        let line = lines.number();
+        let splits = split_line(lines.current(), args);
+        if let Some((delimiter, names)) = splits.iter().find(|it| has_key_and_value(&it.1, args)) {
+            let header = Header::new(*delimiter, names, args).map_err(|e| fail_at(line, e))?;
+            if header.is_padded {
+                notes.push(format!("line {line}: the header is padded; trimming unquoted cells"));
+            }
+            notes.into_iter().try_for_each(|note| queue.send_note(note))?;
+            lines.advance_to_text()?;
+            return Ok(header);
+        }
+        let title = quote(lines.current().trim());
+        notes.push(format!("line {line}: skipped {title} above the header"));
+        lines.advance_to_text()?;
+    }
+    let cause = format!(
+        "found no header with the columns {} and {}: use --key-column and --value-column for \
+         other names, --columns key,value without a header, or --delimiter",
+        quote(&args.key_column),
+        quote(&args.value_column)
+    );
+    Err(fail_at(first_line, cause))
+}
+
+fn build_given_header(lines: &Lines, args: &ImportArgs) -> Result<Header, CliError> {
+    if !has_key_and_value(&args.columns, args) {
+        return Err(CliError::usage("--columns lacks the key or the value: write key,value"));
+    }
+    let mut splits = split_line(lines.current(), args);
+    splits.retain(|(_, cells)| cells.len() > 1);
+    match (args.shared.delimiter, &splits[..]) {
+        (Some(delimiter), _) | (None, &[(delimiter, _)]) => {
+            Header::new(delimiter, &args.columns, args).map_err(CliError::usage)
+        }
+        _ => Err(fail_at(lines.number(), "the separator is unclear: name it with --delimiter")),
+    }
+}
+
+impl Header {
+    fn new(delimiter: u8, names: &[String], args: &ImportArgs) -> Result<Header, String> {
+        let mut columns = Vec::new();
+        for name in names.iter().map(|name| name.trim()) {
+            let field = if name.is_empty() { None } else { find_field(name, args)? };
+            if field.is_some() && columns.iter().any(|(_, other)| *other == field) {
+                return Err(format!("the column {} appears twice: remove one", quote(name)));
+            }
+            columns.push((name.to_owned(), field));
+        }
+        let is_padded = args.columns.is_empty() && names.iter().any(|name| name.trim() != name);
+        Ok(Header { delimiter, columns, is_padded })
+    }
+
+    fn parse_record(&self, cells: &[Cell<'_>]) -> Result<Record, String> {
+        let mut fields = Fields::default();
+        for (index, cell) in cells.iter().enumerate() {
+            match self.columns.get(index) {
+                Some(&(_, Some(field))) => {
+                    fields[field] = Some(self.read_cell(field, cell)?.into())
+                }
+                Some((ignored, None)) if !ignored.is_empty() => {}
+                _ if is_blank(cell) => {}
+                _ => {
+                    return Err(format!(
+                        "cell {}, {}, has no name in the header: add one, or quote text that \
+                         contains {:?}",
+                        index + 1,
+                        quote(cell.text),
+                        char::from(self.delimiter)
+                    ));
+                }
+            }
+        }
+        fields.to_record()
+    }
+
+    fn read_cell<'a>(&self, field: Field, cell: &Cell<'a>) -> Result<&'a str, String> {
+        let trimmed = cell.text.trim();
+        if cell.is_quoted || trimmed.len() == cell.text.len() {
+            Ok(cell.text)
+        } else if self.is_padded && !trimmed.starts_with('"') {
+            Ok(trimmed)
+        } else if field == Field::Key || trimmed.starts_with('"') {
+            let text = quote(cell.text);
+            Err(format!("{text} has spaces around it: remove them, or put them inside quotes"))
+        } else {
+            Ok(cell.text)
+        }
+    }
+}
+
+/// Quotes every cell, because spreadsheets split at several separators.
+pub fn write_row(fields: &Fields<'_>, delimiter: u8, out: &mut Vec<u8>) {
+    for (field, _) in FIELDS {
+        if field != Field::Key {
+            out.push(delimiter);
+        }
+        out.push(b'"');
+        out.extend(fields[field].as_deref().unwrap_or_default().replace('"', "\"\"").as_bytes());
+        out.push(b'"');
+    }
+    out.push(b'\n');
+}
+
+pub fn write_header(delimiter: u8, out: &mut Vec<u8>) {
+    let mut names = Fields::default();
+    FIELDS.into_iter().for_each(|(field, name)| names[field] = Some(name.into()));
+    write_row(&names, delimiter, out);
+}

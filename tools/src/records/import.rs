@@ -1,0 +1,216 @@
+//! Keeps the records of an import in flight, and accounts for each.
+
+use std::collections::{HashSet, VecDeque};
+use std::fmt;
+use std::time::Duration;
+
+use coronet_net::client::Client;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use indicatif::HumanCount;
+use serde::Serialize;
+use tokio::sync::mpsc::Receiver;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::args::ImportArgs;
+use super::keyspace::KeyspaceRules;
+use super::progress::{Progress, format_keys};
+use super::queue::{Item, MAX_ITEMS, create_queue};
+use super::record::{Origin, quote};
+use super::source::read_source;
+use super::store::{Outcome, Store, StoreError};
+use crate::common::exit::{CliError, Exit};
+use crate::common::interrupt;
+
+const TICK: Duration = Duration::from_millis(100);
+/// Repetitions of this many keys are reported; their hashes take 36 MiB.
+const MAX_REMEMBERED_KEYS: usize = 3_000_000;
+/// Further repetitions are only counted.
+const MAX_REPETITION_NOTES: u64 = 10;
+
+#[derive(Default, Serialize)]
+pub struct Summary {
+    imported: u64,
+    kept: u64,
+    expired: u64,
+    rejected: u64,
+    /// Records whose key an earlier one has; each is also in one of the counts above.
+    repeated: u64,
+    /// Whether every record of the source is counted.
+    complete: bool,
+    dry_run: bool,
+    seconds: f64,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = if self.dry_run { "checked" } else { "imported" };
+        write!(f, "{verb} {} in {:.1} s", format_keys(self.imported), self.seconds)?;
+        for (count, what) in [
+            (self.repeated, "repeated"),
+            (self.kept, "existing kept"),
+            (self.expired, "already expired"),
+            (self.rejected, "rejected"),
+        ] {
+            if count > 0 {
+                write!(f, ", {} {what}", HumanCount(count))?;
+            }
+        }
+        f.write_str(if self.complete { "" } else { ", then stopped" })
+    }
+}
+
+/// Once the import has begun, there is a summary beside any error.
+pub async fn import_keys(
+    client: &Client,
+    args: &ImportArgs,
+) -> Result<(Summary, Result<(), CliError>), CliError> {
+    let rules = KeyspaceRules::fetch(client, &args.shared.to_options()).await?;
+    let store = Store::new(client, args, &rules).await?;
+    let verb = if args.dry_run { "checked" } else { "imported" };
+    let progress = Progress::new(verb, args.shared.quiet);
+    if let Some(ttl) = &rules.ttl {
+        progress.print_note(format!("values without a lifetime get that of the keyspace, {ttl}"));
+    }
+    let (queue, items) = create_queue();
+    let max_value = client.layout().limits().max_value as usize;
+    let source = args.clone();
+    let bar = progress.bar().clone();
+    // Never joined: it may wait for a pipe when the import stops.
+    std::thread::spawn(move || {
+        queue.send(Item::End(read_source(&source, max_value, &queue, &bar)))
+    });
+    let summary = Summary { dry_run: args.dry_run, ..Summary::default() };
+    let mut import = Import { args, progress, summary, seen: HashSet::new(), end: None };
+    import.store_items(items, &store).await;
+    Ok(import.finish(store.has_written()))
+}
+
+struct Import<'a> {
+    args: &'a ImportArgs,
+    progress: Progress,
+    summary: Summary,
+    seen: HashSet<u64>,
+    /// Once it is set, only the records in flight are finished.
+    end: Option<Result<(), CliError>>,
+}
+
+impl Import<'_> {
+    async fn store_items(&mut self, mut items: Receiver<Item>, store: &Store<'_>) {
+        let mut received = Vec::new();
+        let mut waiting = VecDeque::new();
+        let mut writes = FuturesUnordered::new();
+        let mut busy_keys = HashSet::new();
+        let mut ticks = tokio::time::interval(TICK);
+        loop {
+            if interrupt::is_requested() && self.end.is_none() {
+                self.stop(CliError::new(Exit::Interrupted, "interrupted"));
+            }
+            while self.end.is_none() && writes.len() < self.args.concurrency.into() {
+                match waiting.pop_front() {
+                    None => break,
+                    Some(Item::Record(origin, record, permit)) => {
+                        let hash = xxh3_64(&record.key);
+                        if !busy_keys.insert(hash) {
+                            waiting.push_front(Item::Record(origin, record, permit));
+                            break;
+                        }
+                        self.check_repetition(hash, &origin, &record.key);
+                        writes.push(async move {
+                            (hash, origin, store.write_record(record).await, permit)
+                        });
+                    }
+                    Some(Item::Rejected(origin, cause)) => {
+                        self.count_result(&origin, Err(StoreError::Rejected(cause)));
+                    }
+                    Some(Item::Vanished) => self.summary.expired += 1,
+                    Some(Item::Note(note)) => self.progress.print_note(note),
+                    Some(Item::End(result)) => self.end = Some(result),
+                }
+            }
+            if self.end.is_some() && writes.is_empty() {
+                return;
+            }
+            let needs_items = self.end.is_none() && waiting.is_empty();
+            tokio::select! {
+                biased;
+                Some((hash, origin, result, _permit)) = writes.next() => {
+                    busy_keys.remove(&hash);
+                    self.count_result(&origin, result);
+                }
+                _ = ticks.tick() => self.progress.show(self.summary.imported),
+                count = items.recv_many(&mut received, MAX_ITEMS), if needs_items => {
+                    if count == 0 {
+                        self.stop(CliError::new(Exit::Failed, "the reader failed: report this bug"));
+                    }
+                    waiting.extend(received.drain(..));
+                    // Lets timers and connections run, even if no record needs a request.
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+
+    fn check_repetition(&mut self, hash: u64, origin: &Origin, key: &[u8]) {
+        if self.seen.contains(&hash) {
+            self.summary.repeated += 1;
+            if self.summary.repeated <= MAX_REPETITION_NOTES {
+                let winner = if self.args.keep_existing { "first" } else { "last" };
+                let note =
+                    format!("{origin}: {} is repeated; its {winner} value stays", quote(key));
+                self.progress.print_note(note);
+            }
+        } else if self.seen.len() < MAX_REMEMBERED_KEYS {
+            self.seen.insert(hash);
+            if self.seen.len() == MAX_REMEMBERED_KEYS {
+                let note = format!("{origin}: repetitions of further keys apply without a report");
+                self.progress.print_note(note);
+            }
+        }
+    }
+
+    fn count_result(&mut self, origin: &Origin, result: Result<Outcome, StoreError>) {
+        match result {
+            Ok(Outcome::Imported) => self.summary.imported += 1,
+            Ok(Outcome::Kept) => self.summary.kept += 1,
+            Ok(Outcome::Expired) => self.summary.expired += 1,
+            Err(StoreError::Rejected(cause)) => {
+                self.summary.rejected += 1;
+                self.progress.print_note(format_args!("{origin}: {cause}"));
+            }
+            Err(StoreError::Failed(error)) => {
+                self.stop(CliError::new(error.exit, format!("{origin}: {error}")));
+            }
+        }
+    }
+
+    /// The first error stays, except that one in doubt takes its place.
+    fn stop(&mut self, error: CliError) {
+        match &self.end {
+            Some(Err(first)) if first.exit == Exit::InDoubt || error.exit != Exit::InDoubt => {}
+            Some(Err(first)) => {
+                self.progress.print_note(first);
+                self.end = Some(Err(error));
+            }
+            None | Some(Ok(())) => self.end = Some(Err(error)),
+        }
+    }
+
+    fn finish(mut self, has_written: bool) -> (Summary, Result<(), CliError>) {
+        self.summary.seconds = self.progress.seconds();
+        self.summary.complete = matches!(self.end, Some(Ok(())));
+        let result = match self.end {
+            Some(Err(error)) if has_written => {
+                // "Unavailable" would promise that nothing was applied.
+                let exit = if error.exit == Exit::Unavailable { Exit::InDoubt } else { error.exit };
+                Err(CliError::new(exit, format!("{error}; a part is stored, repeat the import")))
+            }
+            Some(Err(error)) => Err(error),
+            _ if self.summary.rejected > 0 => {
+                let keys = format_keys(self.summary.rejected);
+                Err(CliError::new(Exit::Data, format!("rejected {keys}: the causes are above")))
+            }
+            _ => Ok(()),
+        };
+        (self.summary, result)
+    }
+}

@@ -1,0 +1,151 @@
+//! Decodes a stream into lines of bounded length. Never replaces a byte that it cannot decode.
+
+use std::fmt::Display;
+use std::io::{BufRead, BufReader, Cursor, Read};
+
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use indicatif::HumanBytes;
+
+use crate::common::exit::{CliError, Exit};
+
+const CHUNK_BYTES: usize = 128 << 10;
+
+const OTHER_FORMATS: [(&[u8], &str); 7] = [
+    (b"\xff\xfe\0\0", "UTF-32: save it as UTF-8"),
+    (b"\0\0\xfe\xff", "UTF-32: save it as UTF-8"),
+    (b"\x1f\x8b", "compressed: pipe it through `gzip -dc`"),
+    (b"\x28\xb5\x2f\xfd", "compressed: pipe it through `zstd -dc`"),
+    (b"PK\x03\x04", "a workbook or ZIP archive: save it as CSV, or unpack it"),
+    (b"\xd0\xcf\x11\xe0", "a workbook: save it as CSV"),
+    (b"REDIS0", "a dump of Redis: start a Redis with it, and import redis://HOST"),
+];
+
+pub fn fail_at(line: u64, cause: impl Display) -> CliError {
+    CliError::new(Exit::Data, format!("line {line}: {cause}"))
+}
+
+#[derive(PartialEq, Eq)]
+enum InputState {
+    Open,
+    Ended,
+    Malformed,
+}
+
+pub struct Lines {
+    input: BufReader<Box<dyn Read>>,
+    state: InputState,
+    decoder: Decoder,
+    /// Decoded input, of which `start..end` is the current line.
+    text: String,
+    start: usize,
+    end: usize,
+    number: u64,
+    max_bytes: usize,
+}
+
+impl Lines {
+    pub fn new(
+        mut input: Box<dyn Read>,
+        encoding: Option<&'static Encoding>,
+        max_bytes: usize,
+    ) -> Result<Lines, CliError> {
+        let mut head = Vec::new();
+        let read = input.by_ref().take(8).read_to_end(&mut head);
+        read.map_err(|e| CliError::local("cannot read the input", &e))?;
+        if let Some((_, what)) = OTHER_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
+            return Err(fail_at(1, format_args!("the input is {what}")));
+        }
+        let encoding = encoding.unwrap_or(match head[..] {
+            [1..=255, 0, ..] => UTF_16LE,
+            [0, 1..=255, ..] => UTF_16BE,
+            _ => UTF_8,
+        });
+        Ok(Lines {
+            input: BufReader::with_capacity(CHUNK_BYTES, Box::new(Cursor::new(head).chain(input))),
+            state: InputState::Open,
+            // A byte order mark overrides the encoding.
+            decoder: encoding.new_decoder(),
+            text: String::new(),
+            start: 0,
+            end: 0,
+            number: 0,
+            max_bytes,
+        })
+    }
+
+    /// The current line with its LF, CRLF or CR; empty at the end of the input.
+    pub fn current(&self) -> &str {
+        &self.text[self.start..self.end]
+    }
+
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn max_bytes(&self) -> usize {
+        self.max_bytes
+    }
+
+    /// Moves to the next line that is not blank.
+    pub fn advance_to_text(&mut self) -> Result<(), CliError> {
+        loop {
+            self.advance()?;
+            // Files that were joined have a byte order mark each.
+            self.start = self.end - self.current().trim_start_matches('\u{feff}').len();
+            // Programs of DOS end a file with 0x1a.
+            if self.current().is_empty() || !matches!(self.current().trim(), "" | "\x1a") {
+                return Ok(());
+            }
+        }
+    }
+
+    pub fn advance(&mut self) -> Result<(), CliError> {
+        self.start = self.end;
+        self.number += 1;
+        loop {
+            let rest = &self.text.as_bytes()[self.end..];
+            let length = memchr::memchr2(b'\n', b'\r', rest).unwrap_or(rest.len());
+            self.end += length;
+            self.end += match (&rest[length..], &self.state) {
+                ([] | [b'\r'], InputState::Open) => {
+                    self.decode_chunk()?;
+                    continue;
+                }
+                ([], InputState::Malformed) => {
+                    let cause = format!(
+                        "the text is not {}: name its encoding, as in --encoding windows-1252",
+                        self.decoder.encoding().name()
+                    );
+                    return Err(fail_at(self.number, cause));
+                }
+                ([], InputState::Ended) => 0,
+                ([b'\r', b'\n', ..], _) => 2,
+                _ => 1,
+            };
+            return Ok(());
+        }
+    }
+
+    fn decode_chunk(&mut self) -> Result<(), CliError> {
+        self.text.drain(..self.start);
+        self.end -= std::mem::take(&mut self.start);
+        if self.end > self.max_bytes {
+            let limit = HumanBytes(self.max_bytes as u64);
+            let cause = format!("the line has more than {limit}: write one key per line");
+            return Err(fail_at(self.number, cause));
+        }
+        let bytes = self.input.fill_buf();
+        let bytes = bytes.map_err(|e| CliError::local("cannot read the input", &e))?;
+        let is_last = bytes.is_empty();
+        self.text.reserve(CHUNK_BYTES);
+        let (result, used) =
+            self.decoder.decode_to_string_without_replacement(bytes, &mut self.text, is_last);
+        self.input.consume(used);
+        self.state = match result {
+            DecoderResult::Malformed(..) => InputState::Malformed,
+            DecoderResult::InputEmpty if is_last => InputState::Ended,
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => InputState::Open,
+        };
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! Import and export: keys with their values, as JSON Lines or CSV, and from Redis.
+//!
+//! A *record* is one key with all its values. Both file formats have the same named *fields*, so
+//! one module converts between fields and records, and a format only finds the fields.
+//!
+//! * **Import**: a thread reads the source (`lines`, then `jsonl` or `csv`; or `redis_source`) into
+//!   a `queue` that is bounded in records and bytes. `import` keeps many records in flight, and
+//!   `store` turns each into ordinary requests.
+//! * **Export**: lists the keys, reads them in batches, and appends them to an `output`.
+//!
+//! Invariants: a record replaces its key, so an import can be repeated. Records of one key are
+//! applied in their order. Whatever is not stored is reported. An unfinished export either has no
+//! name or ends within a record.
+
+mod args;
+mod csv;
+mod export;
+mod fields;
+mod import;
+mod json;
+mod jsonl;
+mod keyspace;
+mod lines;
+mod output;
+mod progress;
+mod queue;
+mod record;
+mod redis_source;
+mod source;
+mod spreadsheet;
+mod store;
+
+pub use args::{ExportArgs, ImportArgs};
+pub use export::export_keys;
+pub use import::import_keys;

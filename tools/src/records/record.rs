@@ -1,0 +1,93 @@
+//! A key with its values, independent of any format.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use coronet_net::TypedValue;
+
+/// What a node adds to each entry of a typed value, and to each name in its path.
+const ENTRY_BYTES: usize = 21;
+const NAME_BYTES: usize = 5;
+const MAX_QUOTED_CHARS: usize = 200;
+
+pub struct Record {
+    pub key: Vec<u8>,
+    /// Several for siblings, the newest last.
+    pub values: Vec<Value>,
+}
+
+pub struct Value {
+    pub content: Content,
+    pub lifetime: Lifetime,
+}
+
+pub enum Content {
+    Plain(Vec<u8>),
+    Typed(TypedValue),
+}
+
+#[derive(Clone, Copy)]
+pub enum Lifetime {
+    OfKeyspace,
+    Unlimited,
+    /// Since the Unix epoch, by the cluster's clock.
+    Until(Duration),
+    /// What was left at an instant.
+    Remaining(Duration, Instant),
+}
+
+/// Where a record comes from, for messages.
+pub enum Origin {
+    Line(u64),
+    Key(Vec<u8>),
+}
+
+impl Record {
+    pub fn estimate_bytes(&self) -> usize {
+        self.key.len() + self.values.iter().map(|value| value.content.measure()).sum::<usize>()
+    }
+}
+
+impl Content {
+    /// The bytes that count toward the limits of a node.
+    pub fn measure(&self) -> usize {
+        match self {
+            Content::Plain(bytes) => bytes.len(),
+            Content::Typed(typed) => measure_entries(typed, ENTRY_BYTES),
+        }
+    }
+}
+
+/// Each entry repeats the `prefix` bytes of its header and path.
+fn measure_entries(value: &TypedValue, prefix: usize) -> usize {
+    let extend = |name: &Vec<u8>| prefix + NAME_BYTES + name.len();
+    match value {
+        TypedValue::Map(fields) => {
+            fields.iter().map(|(name, value)| measure_entries(value, extend(name))).sum()
+        }
+        TypedValue::Set(members) => members.iter().map(extend).sum(),
+        TypedValue::Counter(_) => prefix + 1,
+        TypedValue::Register(bytes) => prefix + 1 + bytes.len(),
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Origin::Line(line) => write!(f, "line {line}"),
+            Origin::Key(key) => write!(f, "key {}", quote(key)),
+        }
+    }
+}
+
+/// The start of a user's text, legible and without effect on a terminal.
+pub fn quote(bytes: impl AsRef<[u8]>) -> String {
+    let bytes = bytes.as_ref();
+    let Ok(text) = str::from_utf8(bytes) else {
+        return format!("\"{}\"", bytes[..bytes.len().min(MAX_QUOTED_CHARS)].escape_ascii());
+    };
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
+        Some((end, _)) => format!("{:?}...", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}

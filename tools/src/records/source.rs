@@ -1,0 +1,57 @@
+//! Opens the source of an import and chooses its reader.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+
+use indicatif::ProgressBar;
+
+use super::args::{Format, ImportArgs};
+use super::lines::Lines;
+use super::queue::Sender;
+use super::{csv, jsonl, redis_source};
+use crate::common::exit::CliError;
+
+/// JSON spends up to 6 bytes on a byte of the value; the rest is for the key and other fields.
+const MAX_LINE_FACTOR: usize = 7;
+
+/// Blocks until all of the source is in the queue. Advances `bar` if the length is known.
+pub fn read_source(
+    args: &ImportArgs,
+    max_value: usize,
+    queue: &Sender,
+    bar: &ProgressBar,
+) -> Result<(), CliError> {
+    if let Some(url) = args.source.to_str().filter(|source| source.contains("://")) {
+        return redis_source::read_records(url, args, max_value, queue, bar);
+    }
+    if args.pattern.is_some() {
+        return Err(CliError::usage("--match selects keys of Redis: filter a file beforehand"));
+    }
+    let max_bytes = MAX_LINE_FACTOR * max_value.max(1 << 20);
+    let mut lines = Lines::new(open_input(args, bar)?, args.encoding, max_bytes)?;
+    lines.advance_to_text()?;
+    if lines.current().is_empty() {
+        return queue.send_note("the input is empty".into());
+    }
+    let is_json = match args.shared.find_format(&args.source) {
+        Some(format) => format == Format::Jsonl,
+        None => args.columns.is_empty() && lines.current().trim_start().starts_with(['{', '[']),
+    };
+    match is_json {
+        true => jsonl::read_records(&mut lines, args, queue),
+        false => csv::read_records(&mut lines, args, queue),
+    }
+}
+
+fn open_input(args: &ImportArgs, bar: &ProgressBar) -> Result<Box<dyn Read>, CliError> {
+    if args.source.as_os_str() == "-" {
+        if io::stdin().is_terminal() {
+            return Err(CliError::usage("no input: name a file or redis://HOST, or use a pipe"));
+        }
+        return Ok(Box::new(io::stdin()));
+    }
+    let file = File::open(&args.source)
+        .map_err(|e| CliError::local(format!("cannot read {}", args.source.display()), &e))?;
+    bar.set_length(file.metadata().map_or(0, |metadata| metadata.len()));
+    Ok(Box::new(bar.wrap_read(file)))
+}

@@ -1,0 +1,61 @@
+//! Keeps spreadsheets from reading exported text as a formula, number, date or truth value.
+
+use super::fields::{Field, Fields};
+use super::json::format_string;
+
+/// Excel holds no longer text in a cell, in UTF-16 units.
+pub const MAX_CELL_CHARS: usize = 32_767;
+
+/// Excel saves longer numbers in scientific notation.
+const MAX_NUMBER_CHARS: usize = 11;
+
+/// Truth values and numbers without digits, in the languages of spreadsheets that are ASCII.
+const RESERVED_WORDS: &str = "true false inf infinity nan wahr falsch vrai faux verdadero falso \
+    vero verdadeiro waar onwaar sant falskt sand falsk sann usann tosi prawda pravda nepravda igaz \
+    hamis cert fals";
+
+/// Each change of text is declared as its encoding, so other files retain their apostrophes.
+pub fn protect_fields(fields: &mut Fields<'_>) {
+    protect_text(fields, Field::Key, Field::KeyEncoding);
+    let is_long = fields[Field::Value].as_ref().is_some_and(|it| it.len() > MAX_NUMBER_CHARS);
+    if !fields.has_json_value() {
+        protect_text(fields, Field::Value, Field::Encoding);
+    } else if is_long && fields[Field::Type].as_deref() == Some("counter") {
+        add_apostrophe(fields, Field::Value);
+    }
+    add_apostrophe(fields, Field::ExpiresAt);
+}
+
+pub fn has_overlong_cell(fields: &Fields<'_>) -> bool {
+    let mut cells = fields[Field::Key].iter().chain(&fields[Field::Value]);
+    cells.any(|text| text.len() > MAX_CELL_CHARS && text.encode_utf16().count() > MAX_CELL_CHARS)
+}
+
+fn protect_text(fields: &mut Fields<'_>, field: Field, encoding: Field) {
+    let Some(text) = fields[field].as_deref() else { return };
+    if text.starts_with('\'') || text.trim() != text || text.contains(char::is_control) {
+        fields[field] = Some(format_string(text).into());
+        fields[encoding] = Some("json".into());
+    } else if !is_always_text(text) {
+        add_apostrophe(fields, field);
+        fields[encoding].get_or_insert("apostrophe".into());
+    }
+}
+
+fn add_apostrophe(fields: &mut Fields<'_>, field: Field) {
+    if let Some(text) = &mut fields[field] {
+        text.to_mut().insert(0, '\'');
+    }
+}
+
+/// Lists what is safe, because letters can begin a date or an amount: `SEPT2`, `EUR 5`.
+fn is_always_text(text: &str) -> bool {
+    let rest = text.trim_start_matches(char::is_alphabetic);
+    if rest.is_empty() {
+        text.is_ascii() && !RESERVED_WORDS.split(' ').any(|word| word.eq_ignore_ascii_case(text))
+    } else if rest.len() == text.len() {
+        text.starts_with(['{', '['])
+    } else {
+        rest.starts_with([':', '_']) || !rest.contains(char::is_numeric)
+    }
+}

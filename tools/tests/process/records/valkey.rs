@@ -1,0 +1,58 @@
+//! `import redis://` from a real Valkey.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{assert_contains, export_sorted, import};
+use crate::backup::require_tool;
+use crate::cluster::wait_until;
+use crate::support::{Background, find_free_addresses};
+use crate::{run_line, split_words, start_node};
+
+const VALKEY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/valkey/bin/valkey-server");
+
+const EXPECTED: &str = r#"{"key":"a:binary","value":"gA==","encoding":"base64"}
+{"key":"a:hash","value":{"f":"1"},"type":"map"}
+{"key":"a:set","value":["x","y"],"type":"set"}
+"#;
+
+#[test]
+fn strings_sets_and_hashes_arrive_and_all_else_is_named() {
+    if !require_tool(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
+        return;
+    }
+    let (scratch, node) = start_node();
+    let addr = &node.addr;
+    let [source] = find_free_addresses();
+    let port = source.split_once(':').unwrap().1;
+    let mut command = Command::new(VALKEY);
+    command.args(["--bind", "127.0.0.1", "--port", port, "--requirepass", "secret"]);
+    let _valkey = Background::start(command.current_dir(&scratch).stdout(Stdio::null()));
+    let url = format!("redis://:secret@{source}");
+    let client = redis::Client::open(url.as_str()).unwrap();
+    wait_until("Valkey listens", || client.get_connection().is_ok());
+    let mut commands = redis::pipe();
+    for number in 0..1500 {
+        commands.cmd("SET").arg(format!("n:{number}")).arg(number);
+    }
+    let lines = "SETBIT a:binary 0 1,HSET a:hash f 1,SADD a:set x y,SET t 1 EXAT 4102444860,\
+                 RPUSH list x,ZADD zset 1 x,HSET fields f 1,HEXPIRE fields 9999 FIELDS 1 f,\
+                 SETRANGE huge 20000000 x,SELECT 2,SET other 1";
+    for words in lines.split(',').map(split_words) {
+        commands.cmd(words[0]).arg(&words[1..]);
+    }
+    commands.exec(&mut client.get_connection().unwrap()).unwrap();
+
+    let text = import(addr, &url, "", 8);
+    for key in ["list", "zset", "fields", "huge"] {
+        assert_contains(&text, &format!("key \"{key}\": "));
+    }
+    assert_contains(&text, "database 2 has keys");
+    assert_eq!(run_line(addr, "ls").lines().count(), 1504);
+    assert_contains(&import(addr, &format!("{url} --match a:*"), "", 0), "imported 3 keys");
+    assert_eq!(export_sorted(addr, "--prefix a:"), EXPECTED);
+    assert_contains(&export_sorted(addr, "--prefix t"), "2100-01-01T00:0");
+    assert_contains(&import(addr, &format!("{url}/2"), "", 0), "imported 1 key");
+    import(addr, &format!("redis://{source}"), "", 7);
+    assert!(!import(addr, &format!("redis://:hunter2@{source}"), "", 7).contains("hunter2"));
+}
