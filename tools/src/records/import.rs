@@ -22,6 +22,9 @@ use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
 
 const TICK: Duration = Duration::from_millis(100);
+/// After fewer items the reader gets a lead; otherwise each record costs a wakeup and a packet.
+const MIN_BATCH_ITEMS: usize = 16;
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Repetitions of this many keys are reported; their hashes take 36 MiB.
 const MAX_REMEMBERED_KEYS: usize = 3_000_000;
 /// Further repetitions are only counted.
@@ -145,6 +148,9 @@ impl Import<'_> {
                     waiting.extend(received.drain(..));
                     // Lets timers and connections run, even if no record needs a request.
                     tokio::task::yield_now().await;
+                    if count < MIN_BATCH_ITEMS {
+                        tokio::time::sleep(BATCH_DELAY).await;
+                    }
                 }
             }
         }

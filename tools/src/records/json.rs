@@ -86,7 +86,7 @@ pub fn parse_typed(
             TypedValue::Set(members.collect::<Result<_, _>>()?)
         }
         Some(b'"') => TypedValue::Register(decode(&parse::<String>(text)?)?),
-        _ => TypedValue::Counter(text.parse().map_err(|_| {
+        _ => TypedValue::Counter(text.strip_suffix(".0").unwrap_or(text).parse().map_err(|_| {
             format!(
                 "{} is not a typed value: write a counter as digits within 64 signed bits, a set \
                  as [\"a\"], a map as {{\"a\": \"text\"}}",

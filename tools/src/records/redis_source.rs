@@ -53,7 +53,16 @@ pub fn read_records(
     let addr = info.addr().to_string();
     let db = info.redis_settings().db();
     let connection = connect(info, args.shared.timeout()).map_err(|e| describe_error(&addr, &e))?;
-    let mut source = Source { connection, addr, max_value, queue, has_field_lifetimes: true };
+    let mut source = Source {
+        connection,
+        addr,
+        max_value,
+        queue,
+        has_field_lifetimes: false,
+        has_memory_usage: false,
+    };
+    source.has_field_lifetimes = source.has_command("HPTTL")?;
+    source.has_memory_usage = source.has_command("MEMORY")?;
     let total = source.report_other_keys(db)?;
     bar.set_length(if args.pattern.is_some() { 0 } else { total });
     let mut cursor = 0;
@@ -144,7 +153,7 @@ struct Source<'a> {
     addr: String,
     max_value: usize,
     queue: &'a Sender,
-    /// False once the server turns out not to know HPTTL.
+    has_memory_usage: bool,
     has_field_lifetimes: bool,
 }
 
@@ -155,6 +164,12 @@ impl Source<'_> {
             false => commands.ignore_errors().query(&mut self.connection),
         };
         replies.map(|it| Replies(it.into_iter())).map_err(|e| describe_error(&self.addr, &e))
+    }
+
+    /// Sends no arguments: the refusal would quote them, and binary ones make it unreadable.
+    fn has_command(&mut self, name: &str) -> Result<bool, CliError> {
+        let reply = self.query(pipe().cmd(name))?.take::<()>();
+        Ok(!reply.is_err_and(|cause| cause.contains("unknown command")))
     }
 
     fn reject(&self, key: Vec<u8>, cause: String) -> Result<(), CliError> {
@@ -212,7 +227,7 @@ impl Source<'_> {
         let mut commands = pipe();
         for (key, kind) in &keys {
             commands.cmd(kind.commands().0).arg(key);
-            if *kind != Kind::String {
+            if *kind != Kind::String && self.has_memory_usage {
                 commands.cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(100);
             }
         }
@@ -226,7 +241,8 @@ impl Source<'_> {
             let (bytes, max_bytes, limit) = match kind {
                 Kind::String => (length, self.max_value, self.max_value),
                 Kind::Set | Kind::Hash => {
-                    let bytes = replies.take().unwrap_or(length.saturating_mul(MEMBER_BYTES));
+                    let usage = self.has_memory_usage.then(|| replies.take().ok()).flatten();
+                    let bytes = usage.unwrap_or(length.saturating_mul(MEMBER_BYTES));
                     (bytes, MAX_COLLECTION_BYTES, MAX_TYPED_BYTES)
                 }
             };
@@ -292,10 +308,6 @@ impl Source<'_> {
             let checked = match replies.take::<Vec<i64>>() {
                 Ok(lifetimes) if lifetimes.iter().any(|millis| *millis >= 0) => {
                     Err("fields of the hash expire, in Coronet only keys do: use HPERSIST".into())
-                }
-                Err(cause) if cause.contains("unknown command") => {
-                    self.has_field_lifetimes = false;
-                    Ok(record)
                 }
                 reply => reply.map(|_| record),
             };

@@ -39,11 +39,21 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
                 true => Err("the last row ends early: check that the file is complete".into()),
                 false => header.parse_record(&cells),
             };
+            if record.as_ref().is_ok_and(|record| is_label_of_sum(&record.key)) {
+                queue.send_note(format!(
+                    "line {line}: the row looks like a sum, and counts as a key"
+                ))?;
+            }
             queue.send_record(Origin::Line(line), record)?;
         }
         lines.advance_to_text()?;
     }
     Ok(())
+}
+
+fn is_label_of_sum(key: &[u8]) -> bool {
+    let labels = ["total", "totals", "grand total", "subtotal", "sum"];
+    labels.iter().any(|label| key.eq_ignore_ascii_case(label.as_bytes()))
 }
 
 fn is_blank(cell: &Cell<'_>) -> bool {

@@ -26,6 +26,8 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
         import(&node.addr, flags, file, 0);
         assert_eq!(export_sorted(&node.addr, ""), jsonl, "file {number}");
     }
+    let sum = import(&node.addr, "", "key,value,type\nTotal,12.0,counter\n", 0);
+    assert_contains(&sum, "line 2: the row looks like a sum");
     let document = r#"{"b": 1.10, "a": 123456789012345678901234567890}"#;
     import(&node.addr, "", format!(r#"{{"key": 7, "value": {document}}}"#), 0);
     assert_eq!(run_line(&node.addr, "get 7"), document);

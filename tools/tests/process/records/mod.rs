@@ -103,7 +103,7 @@ fn counters_need_all_replicas_and_never_double() {
 fn lifetimes_are_retained_and_settings_of_the_keyspace_are_named() {
     let (_scratch, node) = start_node();
     let addr = &node.addr;
-    run_line(addr, "keyspace create k --ttl 1h --conflicts lww");
+    run_line(addr, "keyspace create k --ttl 1h --lww");
     let rows = "key,value,type,expires_at\na,1,,2100-01-01T02:00:01+02:00\nb,1,counter,never\n\
                 c,1,,2001-01-01T00:00:00Z\nd,1,counter,2100-01-01 00:00:01Z\n";
     let text = import(addr, "--keyspace k", rows, 0);

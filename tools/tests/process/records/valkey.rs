@@ -16,21 +16,39 @@ const EXPECTED: &str = r#"{"key":"a:binary","value":"gA==","encoding":"base64"}
 {"key":"a:set","value":["x","y"],"type":"set"}
 "#;
 
+/// Returns the process, its address and a connection. The password is `secret`.
+fn start_valkey(dir: &Path, options: &[&str]) -> Option<(Background, String, redis::Connection)> {
+    if !require_tool(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
+        return None;
+    }
+    let [addr] = find_free_addresses();
+    let port = addr.split_once(':').unwrap().1;
+    let mut command = Command::new(VALKEY);
+    command.args(["--bind", "127.0.0.1", "--port", port, "--requirepass", "secret"]).args(options);
+    let process = Background::start(command.current_dir(dir).stdout(Stdio::null()));
+    let client = redis::Client::open(format!("redis://:secret@{addr}")).unwrap();
+    wait_until("Valkey listens", || client.get_connection().is_ok());
+    Some((process, addr, client.get_connection().unwrap()))
+}
+
+#[test]
+fn binary_hash_arrives_from_a_server_without_the_newer_commands() {
+    let (scratch, node) = start_node();
+    let options = ["--rename-command", "HPTTL", "", "--rename-command", "MEMORY", ""];
+    let Some((_valkey, source, mut connection)) = start_valkey(scratch.path(), &options) else {
+        return;
+    };
+    redis::cmd("HSET").arg(b"\xff").arg(b"\xff").arg("").exec(&mut connection).unwrap();
+    import(&node.addr, &format!("redis://:secret@{source}"), "", 0);
+    assert_contains(&export_sorted(&node.addr, ""), r#"{"key":"/w==","value":{"/w==":""}"#);
+}
+
 #[test]
 fn strings_sets_and_hashes_arrive_and_all_else_is_named() {
-    if !require_tool(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
-        return;
-    }
     let (scratch, node) = start_node();
     let addr = &node.addr;
-    let [source] = find_free_addresses();
-    let port = source.split_once(':').unwrap().1;
-    let mut command = Command::new(VALKEY);
-    command.args(["--bind", "127.0.0.1", "--port", port, "--requirepass", "secret"]);
-    let _valkey = Background::start(command.current_dir(&scratch).stdout(Stdio::null()));
+    let Some((_valkey, source, mut connection)) = start_valkey(scratch.path(), &[]) else { return };
     let url = format!("redis://:secret@{source}");
-    let client = redis::Client::open(url.as_str()).unwrap();
-    wait_until("Valkey listens", || client.get_connection().is_ok());
     let mut commands = redis::pipe();
     for number in 0..1500 {
         commands.cmd("SET").arg(format!("n:{number}")).arg(number);
@@ -41,7 +59,7 @@ fn strings_sets_and_hashes_arrive_and_all_else_is_named() {
     for words in lines.split(',').map(split_words) {
         commands.cmd(words[0]).arg(&words[1..]);
     }
-    commands.exec(&mut client.get_connection().unwrap()).unwrap();
+    commands.exec(&mut connection).unwrap();
 
     let text = import(addr, &url, "", 8);
     for key in ["list", "zset", "fields", "huge"] {
