@@ -11,6 +11,7 @@
 //! * [`op`], [`error`], [`limits`]: operations, status codes and size limits.
 //! * [`front_end`]: HTTP and the Redis protocol, translated to and from the client protocol.
 //! * [`report`]: status of a node, explanations of requests.
+//! * [`text`]: files that people write, keys and figures that they read.
 //! * [`peer`]: the protocol between nodes.
 //! * [`fuzz`]: one fuzz target per decoder of untrusted bytes.
 
@@ -25,6 +26,7 @@ pub mod limits;
 pub mod op;
 pub mod peer;
 pub mod report;
+pub mod text;
 pub mod typed_json;
 
 pub use coronet_ring::coordinate::message::Durability;

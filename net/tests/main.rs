@@ -12,3 +12,4 @@ mod http;
 mod openapi;
 mod peer;
 mod resp;
+mod text;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use coronet_net::text::format_count;
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::{NodeId, key_hash};
@@ -106,9 +107,11 @@ impl ClusterSettings {
             return None;
         }
         Some(format!(
-            "cluster.replicas is {configured}, but cluster.initial_nodes has only {n} nodes: keys \
-             get {n} replicas and requests for more are refused until more nodes have joined; start \
-             them with `coronetd --join`, or set cluster.replicas to {n}"
+            "cluster.replicas is {configured}, but cluster.initial_nodes has only {}: keys \
+             get {} and requests for more are refused until more nodes have joined; start \
+             them with `coronetd --join`, or set cluster.replicas to {n}",
+            format_count(n, "node"),
+            format_count(n, "replica")
         ))
     }
 
@@ -219,7 +222,7 @@ pub(super) fn read_nodes(value: &Value) -> Result<Vec<PeerAddress>, String> {
         }
         _ => return Err(expected()),
     };
-    let nodes: Result<Vec<PeerAddress>, _> = texts.iter().map(|text| text.parse()).collect();
+    let nodes: Result<Vec<PeerAddress>, _> = texts.iter().map(|text| text.trim().parse()).collect();
     let mut nodes = nodes.map_err(|_| expected())?;
     nodes.sort_unstable();
     nodes.dedup();
@@ -249,9 +252,9 @@ pub(super) fn read_stale_after(value: &Value) -> Result<Duration, String> {
 }
 
 pub(super) fn read_quorum_mode(value: &Value) -> Result<QuorumMode, String> {
-    match value.as_str() {
-        Some("sloppy") => Ok(QuorumMode::Sloppy),
-        Some("strict") => Ok(QuorumMode::Strict),
+    match super::value::read_word(value).as_str() {
+        "sloppy" => Ok(QuorumMode::Sloppy),
+        "strict" => Ok(QuorumMode::Strict),
         _ => Err("must be \"sloppy\" or \"strict\"".to_owned()),
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read {path}: {message}; check the path and its permissions", path = path.display())]
+    #[error("cannot read {path}: {message}", path = path.display())]
     Unreadable { path: PathBuf, message: String },
     #[error("{file}:{line}: {message}; correct the TOML syntax there")]
     Syntax {

@@ -18,6 +18,7 @@ mod legacy;
 mod legacy_clients;
 pub(crate) mod memory;
 mod names;
+mod path;
 mod peer_address;
 mod resources;
 mod security;
@@ -30,15 +31,19 @@ pub use effective::Override;
 pub use error::ConfigError;
 pub use example::render_example_file;
 pub(crate) use legacy_clients::LegacyClients;
+pub use path::expand_path;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
 pub use security::SecuritySettings;
-pub use value::{ControlCores, DataCores, parse_size};
+pub use value::{ControlCores, DataCores, parse_duration, parse_listen_address, parse_size};
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
 
 use crate::node::BlindWrites;
 
@@ -172,9 +177,13 @@ impl Config {
     ) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         if let Some(path) = file {
-            let text = std::fs::read_to_string(path).map_err(|error| ConfigError::Unreadable {
+            let text = read_text(path).map_err(|error| ConfigError::Unreadable {
                 path: path.to_owned(),
-                message: error.to_string(),
+                message: match error.kind() {
+                    ErrorKind::InvalidData => error.to_string(),
+                    ErrorKind::PermissionDenied => format!("{error}; check its permissions"),
+                    _ => format!("{error}; check the path"),
+                },
             })?;
             config.apply_file(&path.display().to_string(), &text)?;
         }
@@ -189,13 +198,11 @@ impl Config {
     /// Applies a settings file; `source` names it in errors.
     pub fn apply_file(&mut self, source: &str, text: &str) -> Result<(), ConfigError> {
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-            let line = error.span().map_or(1, |span| {
-                text.get(..span.start).unwrap_or(text).bytes().filter(|b| *b == b'\n').count() + 1
-            });
+            let offset = error.span().map_or(0, |span| span.start);
             ConfigError::Syntax {
                 file: source.to_owned(),
-                line,
-                message: error.message().to_owned(),
+                line: find_line_number(text, offset),
+                message: explain_syntax_error(text, offset, error.message()),
             }
         })?;
         for (name, value) in names::flatten_table(&table) {

@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
+use coronet_net::text::format_bytes;
 use toml::Value;
 
 use super::setting::Setting;
 use super::value::{
-    read_boolean, read_control_cores, read_count, read_data_cores, read_duration, read_size,
-    read_text,
+    parse_listen_address, read_boolean, read_control_cores, read_count, read_data_cores,
+    read_duration, read_size, read_text, read_word,
 };
-use super::{cluster, legacy_clients};
+use super::{cluster, expand_path, legacy_clients};
 use crate::node::BlindWrites;
 
 /// In the order of the example file.
 #[rustfmt::skip] // one layout for all entries
 pub(super) const SETTINGS: &[Setting] = &[
-    Setting::new("data_dir",
-        |c, v| set_field(&mut c.data_dir, read_text(v).map(|path| Some(PathBuf::from(path)))))
+    Setting::new("data_dir", |c, v| set_field(&mut c.data_dir, read_path(v)))
         .example("/var/lib/coronet")
         .help("Everything that the node stores, on a file system with direct I/O. Required."),
     Setting::new("insecure", |c, v| set_field(&mut c.insecure, read_boolean(v)))
@@ -105,7 +105,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("sloppy").live()
         .help("For requests that do not choose: sloppy counts fallback replicas, strict does not."),
     Setting::new("cluster.repair_rate",
-        |c, v| set_field(&mut c.cluster.repair_rate, read_size_within(v, 0, 1 << 40)))
+        |c, v| set_field(&mut c.cluster.repair_rate, read_rate(v, 0)))
         .default("16 MiB").live()
         .help("Bytes per second that anti-entropy may read and send; 0 at the start turns it off."),
     Setting::new("cluster.repair_interval",
@@ -124,7 +124,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Size of the hints for one other node. Beyond it, this node refuses to be its \
                fallback replica, and repairs whole partitions when it is back."),
     Setting::new("cluster.transfer_rate",
-        |c, v| set_field(&mut c.cluster.transfer_rate, read_size_within(v, 1 << 10, 1 << 40)))
+        |c, v| set_field(&mut c.cluster.transfer_rate, read_rate(v, 1 << 10)))
         .default("256 MiB")
         .help("Bytes per second that this node may compare and fetch for partitions that it gains \
                or rebuilds. With N = 3, data arrives at a sixth of this rate."),
@@ -195,8 +195,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("monitor.slow_request", |c, v| set_field(&mut c.slow_request, read_duration(v)))
         .default("100 ms").live()
         .help("Requests that take this long are logged; 0 turns that off."),
-    Setting::new("log.file",
-        |c, v| set_field(&mut c.log_file, read_text(v).map(|path| Some(path.into()))))
+    Setting::new("log.file", |c, v| set_field(&mut c.log_file, read_path(v)))
         .example("/var/log/coronet/coronet.log")
         .help("Log to this file instead of standard error. SIGHUP reopens it."),
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
@@ -212,12 +211,11 @@ fn set_field<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
 }
 
 fn read_path(value: &Value) -> Result<Option<PathBuf>, String> {
-    read_text(value).map(|path| Some(path.into()))
+    read_text(value).and_then(expand_path).map(Some)
 }
 
 fn read_address(value: &Value) -> Result<SocketAddr, String> {
-    let expected = || "must be an address and port such as \"127.0.0.1:4720\"".to_owned();
-    read_text(value).ok().and_then(|text| text.parse().ok()).ok_or_else(expected)
+    parse_listen_address(&read_word(value))
 }
 
 fn read_partitions(value: &Value) -> Result<u32, String> {
@@ -236,26 +234,23 @@ fn read_size_within(value: &Value, low: u64, high: u64) -> Result<u64, String> {
     Err(format!("must be from {} to {}", format_bytes(low), format_bytes(high)))
 }
 
-fn format_bytes(bytes: u64) -> String {
-    let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1_u64 << 10, "KiB")];
-    units
-        .into_iter()
-        .find(|(unit, _)| bytes >= *unit && bytes.is_multiple_of(*unit))
-        .map_or_else(|| format!("{bytes} B"), |(unit, name)| format!("{} {name}", bytes / unit))
+/// Bytes per second: a size, with or without `/s`.
+fn read_rate(value: &Value, low: u64) -> Result<u64, String> {
+    read_size_within(&read_word(value).trim_end_matches("/s").into(), low, 1 << 40)
 }
 
 fn read_buffered(value: &Value) -> Result<bool, String> {
-    match value.as_str() {
-        Some("durable") => Ok(false),
-        Some("buffered") => Ok(true),
+    match read_word(value).as_str() {
+        "durable" => Ok(false),
+        "buffered" => Ok(true),
         _ => Err("must be \"durable\" or \"buffered\"".to_owned()),
     }
 }
 
 fn read_blind_writes(value: &Value) -> Result<BlindWrites, String> {
-    match value.as_str() {
-        Some("replace") => Ok(BlindWrites::Replace),
-        Some("siblings") => Ok(BlindWrites::Siblings),
+    match read_word(value).as_str() {
+        "replace" => Ok(BlindWrites::Replace),
+        "siblings" => Ok(BlindWrites::Siblings),
         _ => Err("must be \"replace\" or \"siblings\"".to_owned()),
     }
 }
@@ -271,7 +266,7 @@ fn read_commit_timeout(value: &Value) -> Result<Duration, String> {
 
 fn read_sync_interval(value: &Value) -> Result<Duration, String> {
     let interval = read_duration(value)?;
-    if interval.is_zero() || interval > Duration::from_secs(60) {
+    if interval < Duration::from_millis(1) || interval > Duration::from_secs(60) {
         return Err("must be a duration from 1 ms to 60 s".to_owned());
     }
     Ok(interval)

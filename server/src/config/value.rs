@@ -1,5 +1,6 @@
 //! Reads values of settings, from TOML types or from the text that environment and flags provide.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use toml::Value;
@@ -73,24 +74,40 @@ pub(super) fn read_size(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// Converts text such as `512`, `64 MiB` or `1GB` to bytes.
+/// Converts text such as `512`, `1.5 GiB` or `256mb` to bytes, rounded down. `KB` to `TB` are powers
+/// of 1000, the other units powers of 1024, in upper or lower case.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let factor = match unit.trim() {
-        "" | "B" => 1,
-        "kB" | "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "TB" => 1_000_000_000_000,
-        "KiB" | "K" => 1 << 10,
-        "MiB" | "M" => 1 << 20,
-        "GiB" | "G" => 1 << 30,
-        "TiB" | "T" => 1_u64 << 40,
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let factor = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" | "bytes" if fraction.is_empty() => 1,
+        "kb" => 1_000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "tb" => 1_000_000_000_000,
+        "kib" | "ki" | "k" => 1 << 10,
+        "mib" | "mi" | "m" => 1 << 20,
+        "gib" | "gi" | "g" => 1 << 30,
+        "tib" | "ti" | "t" => 1_u128 << 40,
         _ => return None,
     };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    let scaled = [whole, fraction].concat().parse::<u128>().ok()?.checked_mul(factor)?;
+    (scaled / 10_u128.checked_pow(fraction.len().try_into().ok()?)?).try_into().ok()
+}
+
+/// A bare port and `localhost` mean 127.0.0.1. Other names are refused, so that no resolver decides
+/// who can reach a node.
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
+    let text = text.trim().to_ascii_lowercase();
+    if let Ok(port) = text.strip_prefix("localhost:").unwrap_or(&text).parse::<u16>() {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    text.parse().map_err(|_| {
+        "must be a port, or localhost or an IP address with a port, such as \"127.0.0.1:4720\""
+            .to_owned()
+    })
 }
 
 /// Accepts text such as `50 ms`, `10 s`, `5 min`, or `0`.
@@ -103,19 +120,13 @@ pub(super) fn read_duration(value: &Value) -> Result<Duration, String> {
     }
 }
 
-fn parse_duration(text: &str) -> Option<Duration> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().ok()?;
-    match unit.trim() {
-        "" if number == 0 => Some(Duration::ZERO),
-        "ms" => Some(Duration::from_millis(number)),
-        "s" => Some(Duration::from_secs(number)),
-        "min" => Some(Duration::from_secs(number.checked_mul(60)?)),
-        "h" => Some(Duration::from_secs(number.checked_mul(3600)?)),
-        _ => None,
+/// Converts text such as `50 ms`, `1.5h`, `1h 30m` or `2 days`. Only 0 needs no unit.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    // `M` may mean minutes or months.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return None;
     }
+    humantime::parse_duration(&text.trim().to_ascii_lowercase()).ok()
 }
 
 pub(super) fn read_count(value: &Value, low: u64, high: u64) -> Result<u64, String> {
@@ -130,19 +141,23 @@ pub(super) fn read_count(value: &Value, low: u64, high: u64) -> Result<u64, Stri
 }
 
 pub(super) fn read_boolean(value: &Value) -> Result<bool, String> {
-    match value {
-        Value::Boolean(yes) => Ok(*yes),
-        Value::String(text) if text == "true" => Ok(true),
-        Value::String(text) if text == "false" => Ok(false),
+    match read_word(value).as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
         _ => Err("must be true or false".to_owned()),
     }
+}
+
+/// The value in lower case, whether it is in quotes or not.
+pub(super) fn read_word(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_ascii_lowercase())
 }
 
 pub(super) fn read_text(value: &Value) -> Result<&str, String> {
     value
         .as_str()
         .filter(|text| !text.is_empty())
-        .ok_or_else(|| "must be non-empty text".to_owned())
+        .ok_or_else(|| "must be non-empty text, in quotes in a file".to_owned())
 }
 
 /// Accepts `"all"`, a number of cores, or a list of CPUs (`[0, 1]`, `"0-3,6"`).
@@ -152,7 +167,7 @@ pub(super) fn read_data_cores(value: &Value) -> Result<DataCores, String> {
     let cpus = match value {
         Value::Integer(count) => return check_core_count(usize::try_from(*count).ok()),
         Value::Array(items) => read_cpus(items).ok_or_else(expected)?,
-        Value::String(text) if text == "all" => return Ok(DataCores::All),
+        _ if read_word(value) == "all" => return Ok(DataCores::All),
         Value::String(text) => {
             if let Ok(count) = text.trim().parse::<usize>() {
                 return check_core_count(Some(count));
@@ -211,7 +226,7 @@ pub(super) fn read_control_cores(value: &Value) -> Result<ControlCores, String> 
         return count.map(ControlCores::Shared).ok_or_else(expected);
     }
     let cpus = match value {
-        Value::String(text) if text == "shared" => return Ok(ControlCores::Shared(1)),
+        _ if read_word(value) == "shared" => return Ok(ControlCores::Shared(1)),
         Value::String(text) => parse_cpus(text),
         Value::Array(items) => read_cpus(items),
         cpu => read_cpus(std::slice::from_ref(cpu)),

@@ -14,6 +14,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coronet_net::text::{escape_controls, format_count};
+
 use super::log_file::LogFile;
 
 const MAX_QUEUED_LINES: usize = 1024;
@@ -138,8 +140,9 @@ fn write_lines(mut output: impl Write, queue: &Receiver<Entry>, dropped: &Atomic
                 let count = dropped.swap(0, Ordering::Relaxed);
                 if count > 0 {
                     let notice = format!(
-                        "coronetd: {count} lines dropped because the log was \
-                         blocked; check its reader or disk"
+                        "coronetd: {} dropped because the log was \
+                         blocked; check its reader or disk",
+                        format_count(count, "line")
                     );
                     write_line(&mut output, file.as_mut(), &notice);
                 }
@@ -153,7 +156,8 @@ fn write_lines(mut output: impl Write, queue: &Receiver<Entry>, dropped: &Atomic
 
 /// A line that the file does not take, as on a full disk, goes to `output`.
 fn write_line(output: &mut impl Write, file: Option<&mut LogFile>, line: &str) {
-    if file.is_none_or(|file| file.append_line(line).is_err()) {
+    let line = escape_controls(line.as_bytes());
+    if file.is_none_or(|file| file.append_line(&line).is_err()) {
         // Fails while the reader is gone; later lines may succeed.
         let _ = output.write_all(format!("{line}\n").as_bytes());
     }

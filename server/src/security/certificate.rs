@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use coronet_net::client::tls::{TlsFileError, read_certificates};
+use coronet_net::text::format_count;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::AttributeTypeAndValue;
@@ -76,7 +77,7 @@ pub(super) fn find_authority_expiry(
 pub fn describe_expiry(expires_at: u64) -> String {
     match expires_at.saturating_sub(unix_seconds()) {
         0 => "has expired".to_owned(),
-        seconds => format!("expires in {} days", seconds / SECONDS_PER_DAY),
+        seconds => format!("expires in {}", format_count(seconds / SECONDS_PER_DAY, "day")),
     }
 }
 

@@ -3,13 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use toml::{Table, Value};
+use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
+use toml::de::{DeTable, DeValue};
+use toml::{Spanned, Table};
 
 use super::password::is_valid_hash;
 use crate::node::access::{Grant, User, Users};
 
 /// The longest common name of a certificate.
 const MAX_NAME_BYTES: usize = 64;
+
+/// Offset in the file, and cause.
+type Mistake = (usize, String);
 
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot use {}: {cause}; `coronet user` writes this file", path.display())]
@@ -19,21 +24,27 @@ pub struct UsersFileError {
 }
 
 pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = read_text(path).map_err(|error| error.to_string());
     let users = text.and_then(|text| parse_users(&text));
     users.map_err(|cause| UsersFileError { path: path.to_owned(), cause })
 }
 
-/// The error says what is wrong, without quoting a hash.
+/// The error says what is wrong in which line, without quoting a hash.
 pub fn parse_users(text: &str) -> Result<Users, String> {
-    let table: Table = text.parse().map_err(|error: toml::de::Error| error.message().to_owned())?;
+    let locate = |offset, cause: &str| format!("line {}: {cause}", find_line_number(text, offset));
+    let table = DeTable::parse(text).map(Spanned::into_inner).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        locate(offset, &explain_syntax_error(text, offset, error.message()))
+    })?;
     if table.is_empty() {
         return Err("it has no users, at least 1 is required".to_owned());
     }
     let mut users = Users::new();
     for (name, entry) in table {
-        let user = parse_user(&name, &entry).map_err(|cause| format!("user {name:?}: {cause}"))?;
-        users.insert(name, Arc::new(user));
+        let user = parse_user(name.get_ref(), &entry).map_err(|(offset, cause)| {
+            locate(offset, &format!("user {:?}: {cause}", name.get_ref()))
+        })?;
+        users.insert(user.name.clone(), Arc::new(user));
     }
     Ok(users)
 }
@@ -51,35 +62,43 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-@".contains(&byte)
 }
 
-fn parse_user(name: &str, entry: &Value) -> Result<User, String> {
-    let mut user = User { name: parse_name(name)?, ..User::default() };
+fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<User, Mistake> {
+    let name = parse_name(name).map_err(|cause| blame(entry, cause))?;
+    let mut user = User { name, ..User::default() };
     let mut has_certificate = false;
-    for (key, value) in entry.as_table().ok_or("must be a table")? {
-        match (key.as_str(), value) {
-            ("certificate", Value::Boolean(is_set)) => has_certificate = *is_set,
-            ("password", Value::String(hash)) if is_valid_hash(hash) => {
-                user.password_hash = Some(hash.clone());
+    for (key, value) in entry.get_ref().as_table().ok_or_else(|| blame(entry, "must be a table"))? {
+        let key: &str = key.get_ref();
+        match (key, value.get_ref()) {
+            ("certificate", DeValue::Boolean(is_set)) => has_certificate = *is_set,
+            ("password", DeValue::String(hash)) if is_valid_hash(hash) => {
+                user.password_hash = Some(hash.to_string());
             }
-            ("grants", Value::Array(grants)) => {
+            ("grants", DeValue::Array(grants)) => {
                 user.grants = grants.iter().map(parse_grant).collect::<Result<_, _>>()?;
             }
             _ => {
-                return Err(format!(
+                let cause = format!(
                     "{key:?} is invalid: use password (an Argon2id hash), certificate (true) and \
                      grants (a list)"
-                ));
+                );
+                return Err(blame(value, cause));
             }
         }
     }
     if has_certificate == user.password_hash.is_some() {
-        return Err("needs either a password or certificate = true".to_owned());
+        return Err(blame(entry, "needs either a password or certificate = true"));
     }
     Ok(user)
 }
 
-fn parse_grant(value: &Value) -> Result<Grant, String> {
-    let text = value.as_str().ok_or("grants must be strings: put each in quotes")?;
-    text.parse::<Grant>().map_err(|error| error.to_string())
+fn parse_grant(value: &Spanned<DeValue<'_>>) -> Result<Grant, Mistake> {
+    let text = value.get_ref().as_str();
+    let text = text.ok_or_else(|| blame(value, "grants must be strings: put each in quotes"))?;
+    text.parse::<Grant>().map_err(|error| blame(value, error))
+}
+
+fn blame(value: &Spanned<DeValue<'_>>, cause: impl ToString) -> Mistake {
+    (value.span().start, cause.to_string())
 }
 
 pub fn format_users(users: &Users) -> String {

@@ -24,7 +24,9 @@ pub enum BackupError {
     Format(u32),
     #[error("the key file has {0} bytes, the minimum is 32: use `head -c 32 /dev/urandom`")]
     ShortKey(usize),
-    #[error("the repository is encrypted: pass the --key-file with which it was created")]
+    #[error(
+        "the repository is encrypted: pass the --key-file with which it was created, byte for byte"
+    )]
     WrongKey,
     #[error("the repository is not encrypted: omit --key-file, or use a new location")]
     NotEncrypted,

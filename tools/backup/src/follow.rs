@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, FeedStart, Watch};
+use coronet_net::text::format_count;
 use futures_util::future::try_join_all;
 
 use super::catalog::Catalog;
@@ -174,8 +175,9 @@ impl Follower<'_> {
                     if batch.is_caught_up && !is_missing_nodes {
                         writer.complete_until = writer.complete_until.max(requested_at);
                     }
-                    is_missing_nodes
-                        .then(|| format!("{} nodes do not respond", batch.missing_nodes))
+                    is_missing_nodes.then(|| {
+                        format!("no response from {}", format_count(batch.missing_nodes, "node"))
+                    })
                 }
                 Err(error) if error.is_retryable() => {
                     tokio::time::sleep(RETRY_BACKOFF).await;

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell};
 
+use coronet_net::text::escape_bytes;
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -142,7 +143,7 @@ async fn restore_object(
         KeyRestore { keyspace, key: &found.key, value, overwrite: options.overwrite, clock };
     let outcome = retry_request(transport, async || restore.run(transport).await).await;
     outcome.map(Some).map_err(|source| {
-        let action = format!("cannot restore \"{}\" in {keyspace}", found.key.escape_ascii());
+        let action = format!("cannot restore \"{}\" in {keyspace}", escape_bytes(&found.key));
         BackupError::Request { action, source }
     })
 }

@@ -1,6 +1,7 @@
 //! Why a step of the relay has failed, and how often that is logged.
 
 use coronet_net::client::ClientError;
+use coronet_net::text::escape_bytes;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ pub enum RelayError {
     TooLarge { bytes: usize, limit: usize },
     #[error(transparent)]
     Object(#[from] ObjectError),
-    #[error("key \"{}\": {cause}", key.escape_ascii())]
+    #[error("key \"{}\": {cause}", escape_bytes(key))]
     Key { key: Vec<u8>, cause: Box<RelayError> },
 }
 

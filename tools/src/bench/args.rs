@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::Quorum;
+use coronet_server::config::parse_duration;
 
 use super::cassandra;
 use super::coronet::RequestSettings;
@@ -14,7 +15,7 @@ use super::memcached;
 use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
 use super::workload::{Mix, Workload};
-use crate::common::args::{DurabilityArg, parse_quorum, parse_size};
+use crate::common::args::{DurabilityArg, parse_location, parse_quorum, parse_size};
 use crate::common::exit::CliError;
 use crate::common::login::Login;
 
@@ -139,8 +140,9 @@ pub struct RunArgs {
     /// Start this many generator processes; they share connections, rate and requests.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub processes: u32,
-    /// Run a YCSB workload, a to f, or a workload file. The next six options override it.
-    #[arg(long, value_name = "NAME|FILE")]
+    /// Run a YCSB workload, a to f, or a file in TOML or YCSB's format. The next six options
+    /// override it.
+    #[arg(long, value_name = "NAME|FILE", value_parser = parse_location)]
     pub workload: Option<String>,
     /// Use this many keys [default: 100000].
     #[arg(long)]
@@ -166,13 +168,13 @@ pub struct RunArgs {
     #[arg(long, default_value = "bench:")]
     pub prefix: String,
     /// Measure for this many seconds. Defaults to 10 without --requests, 3 with --p99.
-    #[arg(long, value_parser = parse_positive)]
+    #[arg(long, value_parser = parse_period)]
     pub seconds: Option<f64>,
     /// Stop after this many requests.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
     /// Warm up for this many seconds before each measurement.
-    #[arg(long, default_value_t = 0.0, value_parser = parse_not_negative)]
+    #[arg(long, default_value_t = 0.0, value_parser = |text: &str| parse_seconds(text, 0.0))]
     pub warmup: f64,
     /// Send this many requests per second at fixed times (open loop).
     #[arg(long, value_parser = parse_positive)]
@@ -184,10 +186,10 @@ pub struct RunArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
     /// Set the resolution of the time series, in seconds; at least 0.1.
-    #[arg(long, default_value_t = 1.0, value_parser = parse_positive)]
+    #[arg(long, default_value_t = 1.0, value_parser = parse_period)]
     pub interval: f64,
     /// Fail the requests of a connection and reconnect if a reply takes longer, in seconds.
-    #[arg(long, default_value_t = 15.0, value_parser = parse_positive)]
+    #[arg(long, default_value_t = 15.0, value_parser = parse_period)]
     pub timeout: f64,
     /// Let the server fail requests that it cannot complete within this time, as in 200ms.
     #[arg(long, value_name = "TIME", value_parser = parse_deadline)]
@@ -378,10 +380,21 @@ fn parse_not_negative(text: &str) -> Result<f64, String> {
     parse_at_least(text, 0.0)
 }
 
+/// A number of seconds, or a time with a unit.
+fn parse_seconds(text: &str, min: f64) -> Result<f64, String> {
+    let seconds = parse_duration(text).map(|time| time.as_secs_f64().to_string());
+    parse_at_least(seconds.as_deref().unwrap_or(text), min)
+}
+
+fn parse_period(text: &str) -> Result<f64, String> {
+    parse_seconds(text, 0.001)
+}
+
 fn parse_micros(text: &str) -> Result<f64, String> {
     [("us", 1.0), ("ms", 1e3), ("s", 1e6)]
         .into_iter()
         .find_map(|(unit, micros)| Some(parse_positive(text.strip_suffix(unit)?).ok()? * micros))
+        .or_else(|| Some(parse_duration(text)?.as_micros() as f64).filter(|micros| *micros > 0.0))
         .ok_or_else(|| "use a time with us, ms or s, as in 2ms".to_owned())
 }
 

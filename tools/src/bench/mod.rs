@@ -47,3 +47,4 @@ mod text;
 pub mod worker;
 mod workers;
 pub mod workload;
+mod ycsb_file;

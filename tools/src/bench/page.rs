@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use coronet_net::text::format_count;
+
 use super::compare::{Comparison, list_distinct_quorums};
 use super::driver::Op;
 use super::histogram::format_micros;
@@ -236,7 +238,11 @@ fn add_failures(page: &mut Page, runs: &[Report]) {
             table.add_row([name.clone(), event.what.clone(), detail]);
         }
         for (kind, count) in &run.errors {
-            table.add_row([name.clone(), kind.clone(), format!("{count} requests failed")]);
+            table.add_row([
+                name.clone(),
+                kind.clone(),
+                format!("{} failed", format_count(count, "request")),
+            ]);
         }
     }
     page.add_heading("Failures").add_table(&table);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use coronet_net::text::format_count;
 use serde::{Deserialize, Serialize};
 
 use super::driver::Op;
@@ -117,9 +118,11 @@ impl Report {
         let Workload { keys, value_size, distribution, mix, .. } = &self.workload;
         let distribution = format!("{distribution:?}").to_lowercase();
         format!(
-            "{pacing}, {} connections x {} deep, {keys} keys ({distribution}), {value_size} byte \
+            "{pacing}, {} x {} deep, {} ({distribution}), {value_size} byte \
              values, {mix}",
-            self.connections, self.depth
+            format_count(self.connections, "connection"),
+            self.depth,
+            format_count(keys, "key")
         )
     }
 
@@ -171,7 +174,12 @@ impl Report {
     fn write_text(&self, out: &mut String) -> std::fmt::Result {
         if let Some(fill) = &self.fill {
             let rate = fill.keys as f64 / fill.seconds.max(1e-9);
-            writeln!(out, "fill        {} keys in {:.2} s, {rate:.0}/s", fill.keys, fill.seconds)?;
+            writeln!(
+                out,
+                "fill        {} in {:.2} s, {rate:.0}/s",
+                format_count(fill.keys, "key"),
+                fill.seconds
+            )?;
         }
         writeln!(out, "load        {}", self.describe_load())?;
         if self.target == "coronet" {
@@ -182,8 +190,10 @@ impl Report {
         }
         writeln!(
             out,
-            "throughput  {:.0}/s  ({} requests in {:.2} s)",
-            self.throughput, self.requests, self.seconds
+            "throughput  {:.0}/s  ({} in {:.2} s)",
+            self.throughput,
+            format_count(self.requests, "request"),
+            self.seconds
         )?;
         writeln!(
             out,
@@ -225,7 +235,7 @@ impl Report {
 }
 
 fn write_op(out: &mut String, op: Op, figures: &OpFigures) -> std::fmt::Result {
-    write!(out, "{op:<11} {} requests", figures.count)?;
+    write!(out, "{op:<11} {}", format_count(figures.count, "request"))?;
     if figures.missing > 0 {
         write!(out, ", {} without a value", figures.missing)?;
     }
@@ -238,23 +248,25 @@ fn write_op(out: &mut String, op: Op, figures: &OpFigures) -> std::fmt::Result {
         write_percentiles(out, "response", response)?;
     }
     if let Some(median) = figures.median_second_p99_us {
-        writeln!(out, "  intervals p99 {median:.1} us in the median one")?;
+        writeln!(out, "  intervals p99 {} in the median one", format_micros(median))?;
     }
     Ok(())
 }
 
 fn write_percentiles(out: &mut String, name: &str, p: &Percentiles) -> std::fmt::Result {
+    let [mean, p50, p90, p99, p999, p9999, max] =
+        [p.mean, p.p50, p.p90, p.p99, p.p999, p.p9999, p.max].map(format_micros);
     writeln!(
         out,
-        "  {name:<9} mean {:.1}  p50 {:.1}  p90 {:.1}  p99 {:.1}  p99.9 {:.1}  p99.99 {:.1}  max {:.1} us",
-        p.mean, p.p50, p.p90, p.p99, p.p999, p.p9999, p.max
+        "  {name:<9} mean {mean}  p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  p99.99 {p9999}  max {max}"
     )
 }
 
 fn write_cpu(out: &mut String, name: &str, cpu: &Cpu) -> std::fmt::Result {
     writeln!(
         out,
-        "{name:<11} {:.1} % of a core, {:.3} us per request",
-        cpu.percent, cpu.micros_per_request
+        "{name:<11} {:.1} % of a core, {} per request",
+        cpu.percent,
+        format_micros(cpu.micros_per_request)
     )
 }

@@ -6,6 +6,8 @@ use std::fmt::Write;
 use coronet_lsm::histogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use super::histogram::format_micros;
+
 /// The counters in [`Storage`] that are current sizes, not totals.
 const SIZE_GAUGES: [&str; 3] =
     ["engine.table_bytes", "engine.last_level_bytes", "engine.compaction_debt_bytes"];
@@ -255,10 +257,9 @@ impl Storage {
         )?;
         for (op, latency) in &self.latency {
             let ServerLatency { count, p50_us, p99_us, p999_us } = latency;
-            writeln!(
-                out,
-                "  {op:<9} {count} in the server, p50 {p50_us}  p99 {p99_us}  p99.9 {p999_us} us"
-            )?;
+            let [p50, p99, p999] =
+                [p50_us, p99_us, p999_us].map(|micros| format_micros(*micros as f64));
+            writeln!(out, "  {op:<9} {count} in the server, p50 {p50}  p99 {p99}  p99.9 {p999}")?;
         }
         Ok(())
     }

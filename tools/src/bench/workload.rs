@@ -1,11 +1,15 @@
 //! What clients do: the data, the mix of operations, and a seeded stream of them.
 
-use std::io::Read;
+use std::io::{self, Read};
 
-use serde::{Deserialize, Serialize};
+use anstream::eprintln;
+use coronet_net::text::{decode_text, format_bytes};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::keys::{Distribution, KeyPicker, MAX_KEYS};
 use super::random::Random;
+use super::ycsb_file::YcsbFile;
+use crate::common::args::parse_size;
 
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
@@ -63,7 +67,9 @@ pub struct Workload {
     pub name: String,
     /// Keys that exist before the first insert.
     pub keys: u64,
+    #[serde(deserialize_with = "deserialize_size")]
     pub key_size: u32,
+    #[serde(deserialize_with = "deserialize_size")]
     pub value_size: u32,
     pub distribution: Distribution,
     /// Exponent of the zipfian and latest distributions.
@@ -90,7 +96,7 @@ impl Default for Workload {
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
-    #[error("cannot read the workload {path}: {source}; use a to f for YCSB, or a TOML file")]
+    #[error("cannot read the workload {path}: {source}")]
     Unreadable { path: String, source: std::io::Error },
     #[error("{0}see docs/operating/BENCH.md for the fields of a workload file")]
     Syntax(#[from] toml::de::Error),
@@ -106,11 +112,22 @@ impl Workload {
         if let Some(workload) = Workload::ycsb(name_or_path) {
             return Ok(workload);
         }
-        let mut text = String::new();
-        std::fs::File::open(name_or_path)
-            .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text))
-            .map_err(|source| WorkloadError::Unreadable { path: name_or_path.into(), source })?;
-        Workload::from_toml(&text)
+        let unreadable = |source| WorkloadError::Unreadable { path: name_or_path.into(), source };
+        let text = read_file(name_or_path).map_err(unreadable)?;
+        if text.trim().is_empty() {
+            eprintln!("coronet: the workload file is empty, so the defaults apply");
+        }
+        let Some(file) = YcsbFile::recognize(&text) else { return Workload::from_toml(&text) };
+        let (workload, ignored) =
+            file.into_workload().map_err(|cause| unreadable(io::Error::other(cause)))?;
+        if !ignored.is_empty() {
+            eprintln!(
+                "coronet: ignoring the YCSB properties {ignored:?}; --requests or --seconds sets \
+                 the length of a run"
+            );
+        }
+        workload.validate()?;
+        Ok(workload)
     }
 
     pub fn from_toml(text: &str) -> Result<Workload, WorkloadError> {
@@ -162,6 +179,27 @@ impl Workload {
             max_scan_length: self.max_scan_length,
         }
     }
+}
+
+fn read_file(path: &str) -> io::Result<String> {
+    let file = std::fs::File::open(path).map_err(|error| {
+        io::Error::new(error.kind(), format!("{error}; use a to f for YCSB, or a workload file"))
+    })?;
+    let mut bytes = Vec::new();
+    if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
+        let limit = format_bytes(MAX_FILE_BYTES);
+        return Err(io::Error::other(format!("it exceeds {limit}: shorten it")));
+    }
+    decode_text(&bytes)
+}
+
+/// Accepts a number of bytes, or text such as `4 KiB`.
+fn deserialize_size<'de, D: Deserializer<'de>>(input: D) -> Result<u32, D::Error> {
+    let size = match toml::Value::deserialize(input)? {
+        toml::Value::String(text) => parse_size(&text),
+        number => parse_size(&number.to_string()),
+    };
+    size.map_err(serde::de::Error::custom)
 }
 
 fn check_range(field: &'static str, value: f64, min: f64, max: f64) -> Result<(), WorkloadError> {

@@ -8,6 +8,7 @@ use anstream::{eprint, eprintln};
 use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
+use coronet_net::text::format_bytes;
 
 use super::options::parse_size;
 use super::{print, print_json};
@@ -72,7 +73,11 @@ pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, Cl
     if let Some(rate) = args.rate {
         let reply = send_admin_request(client, AdminRequest::ScrubRate(rate)).await?;
         let set = reply.get("scrub_bytes_per_second").unwrap_or(0);
-        print_reply(&reply, args.json, format!("the scrub reads {set} bytes per second\n"))?;
+        print_reply(
+            &reply,
+            args.json,
+            format!("the scrub reads {} per second\n", format_bytes(set)),
+        )?;
     }
     if !args.now {
         return Ok(Exit::Ok);
@@ -91,7 +96,10 @@ pub async fn control_scrub(client: &Client, args: &ScrubArgs) -> Result<Exit, Cl
             break stats;
         }
         if shows_progress {
-            eprint!("\r{} bytes left  ", stats.get("engine.scrub_remaining_bytes").unwrap_or(0));
+            eprint!(
+                "\r{:>11} left",
+                format_bytes(stats.get("engine.scrub_remaining_bytes").unwrap_or(0))
+            );
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     };

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use coronet_net::text::read_text;
+
 use super::{print, print_json};
 use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
@@ -95,8 +97,8 @@ fn read_runs(path: &Path) -> Result<Vec<Report>, CliError> {
         let path = path.display();
         CliError::usage(format!("cannot read {path}: {why}; create it with `coronet bench --json`"))
     };
-    let file = std::io::BufReader::new(std::fs::File::open(path).map_err(|e| invalid(&e))?);
-    let runs = serde_json::Deserializer::from_reader(file).into_iter();
+    let text = read_text(path).map_err(|e| invalid(&e))?;
+    let runs = serde_json::Deserializer::from_str(&text).into_iter();
     let runs: Result<Vec<_>, _> = runs.map(|run| legacy::bench::decode_report(run?)).collect();
     let runs = runs.map_err(|e| invalid(&e))?;
     if runs.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }

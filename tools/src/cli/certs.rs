@@ -6,6 +6,7 @@ use std::time::Duration;
 use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_net::client::tls::load_fixed_mutual_config;
+use coronet_net::client::tls::read_pem;
 use coronet_server::config::ClusterSettings;
 use coronet_server::security::certificate::{
     CertificateInfo, NODE_UNIT, USER_UNIT, describe_expiry,
@@ -117,8 +118,8 @@ fn create_certificates(args: &CreateArgs) -> Result<Exit, CliError> {
     }
     let authority = CertificateInfo::read_all(&ca_path)?.swap_remove(0);
     check_authority(&authority, &ca_path, args.days)?;
-    let ca_key = KeyPair::from_pem(&read_text(&ca_key_path)?)?;
-    let issuer = Issuer::from_ca_cert_pem(&read_text(&ca_path)?, ca_key)?;
+    let ca_key = KeyPair::from_pem(&read_pem(&ca_key_path)?)?;
+    let issuer = Issuer::from_ca_cert_pem(&read_pem(&ca_path)?, ca_key)?;
     let issue = |unit: &str, name: &str, hosts: Vec<String>| {
         let info = CertificateInfo {
             cluster: args.cluster.clone().unwrap_or_else(|| authority.cluster.clone()),
@@ -204,11 +205,6 @@ fn store_certificate(path: &Path, cert: &Certificate, key: &KeyPair) -> Result<(
     replace_file(&path.with_extension("key"), &key.serialize_pem(), SECRET_MODE)?;
     replace_file(path, &cert.pem(), PUBLIC_MODE)?;
     print_certificates(path).map(drop)
-}
-
-fn read_text(path: &Path) -> Result<String, CliError> {
-    std::fs::read_to_string(path)
-        .map_err(|error| CliError::local(format!("cannot read {}", path.display()), &error))
 }
 
 impl From<rcgen::Error> for CliError {

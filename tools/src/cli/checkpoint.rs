@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
+use coronet_net::text::{format_bytes, format_count};
 use indicatif::HumanBytes;
 
 use super::admin::{print_reply, send_admin_request};
@@ -71,10 +72,10 @@ async fn create_checkpoint(client: &Client, name: &str, json: bool) -> Result<()
     let reply = send_admin_request(client, AdminRequest::Checkpoint { name }).await?;
     let get = |name: &str| reply.get(name).unwrap_or(0);
     let text = format!(
-        "created checkpoints/{name}: {} SSTables ({} bytes, hard links) and {} bytes of WAL\n",
-        get("tables"),
-        get("linked_bytes"),
-        get("copied_bytes"),
+        "created checkpoints/{name}: {} ({}, hard links) and {} of WAL\n",
+        format_count(get("tables"), "SSTable"),
+        format_bytes(get("linked_bytes")),
+        format_bytes(get("copied_bytes"))
     );
     print_reply(&reply, json, text)
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use anstream::eprintln;
 use coronet_net::ReplyFlags;
 use coronet_net::client::{Client, ClientBuilder, ReplyInfo, RequestOptions};
+use coronet_net::text::format_count;
 
 use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
+use crate::bench::histogram::format_micros;
 use crate::common::client_error::CHECK_PORT_ADVICE;
 use crate::common::exit::{CliError, Exit};
 use crate::common::login::Login;
@@ -49,11 +51,11 @@ pub fn print_reply_info(info: &ReplyInfo) {
 
 fn format_reply_info(info: &ReplyInfo) -> String {
     let mut text = format!(
-        "node {}, {} acknowledgments from {} racks, {} us in the node, {}",
+        "node {}, {} from {}, {} in the node, {}",
         info.node,
-        info.acks,
-        info.racks,
-        info.server_time.as_micros(),
+        format_count(info.acks, "acknowledgment"),
+        format_count(info.racks, "rack"),
+        format_micros(info.server_time.as_micros() as f64),
         info.epoch
     );
     for (flag, name) in [
@@ -137,7 +139,7 @@ mod tests {
                 epoch: Epoch(4),
             };
             let text = format_reply_info(&info);
-            assert!(text.contains("3 acknowledgments from 2 racks, 7 us"), "{text}");
+            assert!(text.contains("3 acknowledgments from 2 racks, 7.00 us"), "{text}");
             for (_, other) in flags {
                 assert_eq!(text.contains(other), other == word, "{text}");
             }

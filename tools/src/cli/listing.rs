@@ -3,6 +3,7 @@
 use anstream::eprintln;
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
+use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};
@@ -60,7 +61,10 @@ pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError>
     }
     out.flush()?;
     if out.omitted > 0 {
-        let text = format!("left out {} keys with control characters: use --escaped", out.omitted);
+        let text = format!(
+            "left out {} with control characters: use --escaped",
+            format_count(out.omitted, "key")
+        );
         return Err(CliError::new(Exit::Data, text));
     }
     Ok(Exit::Ok)

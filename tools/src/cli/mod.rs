@@ -45,11 +45,13 @@ mod user;
 pub mod verbs;
 mod watch;
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use anstream::eprintln;
 use clap::ArgMatches;
+use coronet_net::text::escape_controls;
 use serde::Serialize;
 
 use crate::bench::args::AddedArgs;
@@ -73,7 +75,7 @@ pub fn main() -> ExitCode {
     match run(&options, &matches) {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("coronet: {error}");
+            eprintln!("coronet: {}", escape_controls(error.message.as_bytes()));
             error.exit.into()
         }
     }
@@ -261,8 +263,23 @@ fn print_summary(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliE
     Ok(if summary.is_clean() { Exit::Ok } else { Exit::Data })
 }
 
-/// Writes to standard output. Exits silently if the reader has closed it (`coronet ls | head`).
+fn is_output_terminal() -> bool {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stdout().is_terminal());
+    *IS_TERMINAL
+}
+
+/// Writes to standard output: exactly to a file or pipe, with escaped control characters to a
+/// terminal.
 fn print(bytes: &[u8]) -> Result<(), CliError> {
+    if is_output_terminal() {
+        print_raw(escape_controls(bytes).as_bytes())
+    } else {
+        print_raw(bytes)
+    }
+}
+
+/// Exits silently if the reader has closed standard output (`coronet ls | head`).
+fn print_raw(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),

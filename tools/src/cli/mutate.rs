@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use coronet_net::client::Client;
+use coronet_net::text::format_count;
 use coronet_net::{Mutation, MutationOp};
 
 use super::client::print_reply_info;
@@ -66,8 +67,8 @@ impl MutateArgs {
             (OperationArg::Touch, []) => MutationOp::Touch.into(),
             _ => {
                 return Err(CliError::usage(format!(
-                    "the operation does not take {} operands: see `coronet mutate --help`",
-                    operands.len()
+                    "the operation does not take {}: see `coronet mutate --help`",
+                    format_count(operands.len(), "operand")
                 )));
             }
         };

@@ -344,6 +344,7 @@ pub struct DoctorArgs {
     pub data_dir: Option<PathBuf>,
     /// Check this client address.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4720")]
+    #[arg(value_parser = coronet_server::config::parse_listen_address)]
     pub listen: SocketAddr,
     /// Check for this many data cores.
     #[arg(long, default_value_t = 1)]

@@ -7,6 +7,7 @@ use anstream::{eprint, eprintln};
 use clap::Args;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
+use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
 
 use super::client::connect_pinned;
@@ -88,24 +89,30 @@ impl Summary {
         let Summary { nodes, nodes_down, keys_repaired, keys_failed, comparisons_failed, bytes } =
             self;
         let mut text = format!(
-            "compared the replicas on {nodes} nodes: repaired {keys_repaired} keys, {bytes} bytes \
-             listed, read and sent\n"
+            "compared the replicas on {}: repaired {}, {} \
+             listed, read and sent\n",
+            format_count(nodes, "node"),
+            format_count(keys_repaired, "key"),
+            format_bytes(*bytes)
         );
         if *keys_failed > 0 {
             text.push_str(&format!(
-                "{keys_failed} keys still differ, because a replica refused them; see the logs of \
-                 the nodes\n"
+                "{} still different, because a replica refused the repair; see the logs of \
+                 the nodes\n",
+                format_count(keys_failed, "key")
             ));
         }
         if *comparisons_failed > 0 {
             text.push_str(&format!(
-                "{comparisons_failed} comparisons of a partition failed, because a replica was down \
-                 or overloaded, or is being rebuilt: repair again\n"
+                "{} of a partition failed, because a replica was down \
+                 or overloaded, or is being rebuilt: repair again\n",
+                format_count(comparisons_failed, "comparison")
             ));
         }
         if *nodes_down > 0 {
             text.push_str(&format!(
-                "{nodes_down} nodes are down: repair again once they are back\n"
+                "{} down: repair again once all are back\n",
+                format_count(nodes_down, "node")
             ));
         }
         text
@@ -151,7 +158,11 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
             let running = nodes.iter().filter(|node| !node.has_finished()).count();
             let repaired: u64 =
                 nodes.iter().map(|node| node.compute_growth("repair_keys_repaired")).sum();
-            eprint!("\r{running} nodes compare, {repaired} keys repaired  ");
+            eprint!(
+                "\r{} comparing, {} repaired  ",
+                format_count(running, "node"),
+                format_count(repaired, "key")
+            );
         }
     }
     if shows_progress {
@@ -189,9 +200,6 @@ mod tests {
         assert!(aborted.format_text().contains("3 comparisons of a partition failed"));
         assert_eq!(aborted.to_exit(), Exit::Unavailable);
         let text = Summary { nodes_down: 1, keys_failed: 2, ..clean }.format_text();
-        assert!(
-            text.contains("2 keys still differ") && text.contains("1 nodes are down"),
-            "{text}"
-        );
+        assert!(text.contains("2 keys still differ") && text.contains("1 node down"), "{text}");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coronet_net::client::Topology;
+use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::client::connect_pinned;
@@ -87,7 +88,8 @@ impl ReplicaStatus {
         }
         for (address, left) in &self.incomplete_partitions {
             text.push_str(&format!(
-                "REBUILDING {address}: {left} partitions left; leave their other replicas up\n"
+                "REBUILDING {address}: {} left; leave their other replicas up\n",
+                format_count(left, "partition")
             ));
         }
         for (address, load) in &self.control_limited {

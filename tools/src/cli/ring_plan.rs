@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use coronet_net::client::Topology;
+use coronet_net::text::format_count;
 use coronet_ring::placement::report::{Balance, Moves};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable, key_hash};
 use serde::Serialize;
@@ -105,8 +106,9 @@ impl RingPlan {
         let RingPlan { replicas, moved, first_moved, .. } = self;
         let share = *moved as f64 * 100.0 / (*replicas).max(1) as f64;
         let mut text = format!(
-            "the change {verb} {moved} of {replicas} replicas ({share:.1} %); {first_moved} partitions \
-             get another first replica\n"
+            "the change {verb} {moved} of {replicas} replicas ({share:.1} %); {} \
+             with another first replica\n",
+            format_count(first_moved, "partition")
         );
         for (verb, moves) in [("receives", &self.receive), ("gives up", &self.give)] {
             for NodeMoves { node, partitions } in moves {
@@ -116,9 +118,12 @@ impl RingPlan {
         }
         let _ = writeln!(
             text,
-            "afterwards: every node within {} partition(s) of its quota; {} partitions with several \
-             replicas on one rack, {} of them avoidable; {} partitions with too few replicas",
-            self.max_quota_gap, self.racks_shared, self.racks_violated, self.under_replicated
+            "afterwards: every node within {} of its quota; {} with several \
+             replicas on one rack, {} of them avoidable; {} with too few replicas",
+            format_count(self.max_quota_gap, "partition"),
+            format_count(self.racks_shared, "partition"),
+            self.racks_violated,
+            format_count(self.under_replicated, "partition")
         );
         text
     }

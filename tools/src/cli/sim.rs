@@ -5,6 +5,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
+use coronet_net::text::format_count;
 use coronet_probe::{AVAILABLE, Mark};
 
 use super::sim_args::{SimArgs, SimCommand, format_command};
@@ -67,14 +68,14 @@ impl Totals {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let cpu = read_cpu_micros(std::process::id()).unwrap_or(0).max(1) as f64 / 3.6e9;
         format!(
-            "{} seeds, {hours:.2} h simulated at {:.0} h per CPU hour; {} writes acknowledged, {} \
+            "{}, {hours:.2} h simulated at {:.0} h per CPU hour; {} writes acknowledged, {} \
              reads, {} faults{}",
-            self.seeds,
+            format_count(self.seeds, "seed"),
             hours / cpu,
             self.acknowledged,
             self.reads,
             self.faults,
-            self.activity.map(|activity| format!(", {activity}")).unwrap_or_default(),
+            self.activity.map(|activity| format!(", {activity}")).unwrap_or_default()
         )
     }
 }
@@ -205,7 +206,8 @@ fn run_gossip_only(args: &SimArgs, nodes: usize) -> Result<Exit, CliError> {
         / read_cpu_micros(std::process::id()).unwrap_or(0).max(1) as f64;
     let hours = simulated.as_secs_f64() / 3600.0;
     print_line(&format!(
-        "{verdict}: {runs} seeds, {hours:.2} h simulated at {rate:.1} h per CPU hour"
+        "{verdict}: {}, {hours:.2} h simulated at {rate:.1} h per CPU hour",
+        format_count(runs, "seed")
     ))?;
     Ok(if failed.is_empty() { Exit::Ok } else { Exit::Data })
 }

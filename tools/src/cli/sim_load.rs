@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::value_parser;
 use coronet_net::Quorum;
+use coronet_net::text::read_text;
 use coronet_server::config::{Config, Resources};
 
 use super::options::parse_quorum;
@@ -134,14 +135,13 @@ fn choose_default_cores(nodes: u8, cpus: u8) -> Result<(u16, u8, bool), CliError
 
 fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
     let name = path.display();
-    let text =
-        std::fs::read(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
+    let text = read_text(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
     let refuse = |reason: &dyn std::fmt::Display| {
         CliError::usage(format!(
             "{name} is no cost model: {reason}; fit one with perf/model/run.py"
         ))
     };
-    let times: ServiceTimes = serde_json::from_slice(&text).map_err(|error| refuse(&error))?;
+    let times: ServiceTimes = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
     times.is_valid().then_some(times).ok_or_else(|| refuse(&"a time is outside 0 to 1e6 µs"))
 }
 

@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
+use coronet_net::text::format_count;
+use coronet_ring::KeyspaceId;
 
 use super::options::StatsArgs;
 use super::{print, print_json};
@@ -47,8 +49,9 @@ fn format_counters(stats: &StatsReply) -> String {
     table
 }
 
-/// The internal keyspace in which nodes store hints.
-const HINTS_KEYSPACE: u32 = 1;
+/// Labels of the keyspaces in which nodes store their own records, by id.
+const INTERNAL_KEYSPACES: [(u32, &str); 4] =
+    [(1, "(hints)"), (2, "(markers)"), (3, "(garbage)"), (4, "(actors)")];
 
 /// Column title and counter.
 const LEVEL_COLUMNS: [(&str, &str); 7] = [
@@ -85,6 +88,12 @@ impl Page<'_> {
         self.stats.get(name).unwrap_or(0)
     }
 
+    fn format_node_counter(&self, name: &str) -> String {
+        let count = self.get(&format!("node.{name}"));
+        let words = name.replace('_', " ");
+        words.strip_suffix('s').map_or(format!("{count} {words}"), |noun| format_count(count, noun))
+    }
+
     fn write_page(mut self) -> std::fmt::Result {
         let node = [
             "connections",
@@ -96,15 +105,10 @@ impl Page<'_> {
             "multi_gets",
             "lists",
         ];
-        let counts: Vec<_> = node
-            .iter()
-            .map(|name| format!("{} {name}", self.get(&format!("node.{name}"))))
-            .collect();
+        let counts: Vec<_> = node.iter().map(|name| self.format_node_counter(name)).collect();
         writeln!(self.out, "node        {}", counts.join(", "))?;
-        let problems =
-            ["protocol_errors", "deadline_exceeded", "in_doubt", "stuck_cores"].map(|name| {
-                format!("{} {}", self.get(&format!("node.{name}")), name.replace('_', " "))
-            });
+        let problems = ["protocol_errors", "deadline_exceeded", "in_doubt", "stuck_cores"]
+            .map(|name| self.format_node_counter(name));
         writeln!(self.out, "problems    {}", problems.join(", "))?;
         let now = Counters::new(self.stats.counters.iter().cloned());
         if let Some(storage) = Storage::between(&Counters::default(), &now) {
@@ -147,23 +151,36 @@ impl Page<'_> {
         let left = format_mebibytes(self.get("engine.scrub_remaining_bytes"));
         writeln!(
             self.out,
-            "damage      {quarantined} key ranges quarantined; {blocks} blocks and \
-             {tables} SSTables found damaged; {rewritten} SSTables rewritten"
+            "damage      {} quarantined; {} and \
+             {} found damaged; {} rewritten",
+            format_count(quarantined, "key range"),
+            format_count(blocks, "block"),
+            format_count(tables, "SSTable"),
+            format_count(rewritten, "SSTable")
         )?;
         writeln!(
             self.out,
-            "unreadable  {unreadable} blocks found by the scrub; {skipped} SSTables skipped by \
-             compaction, {quarantined_blocks} blocks quarantined"
+            "unreadable  {} found by the scrub; {} skipped by \
+             compaction, {} quarantined",
+            format_count(unreadable, "block"),
+            format_count(skipped, "SSTable"),
+            format_count(quarantined_blocks, "block")
         )?;
-        writeln!(self.out, "scrub       {passes} passes, {read} MiB read, {left} MiB left")
+        writeln!(
+            self.out,
+            "scrub       {}, {read} MiB read, {left} MiB left",
+            format_count(passes, "pass")
+        )
     }
 
-    /// Internal keyspaces have no name.
+    /// Labels are in parentheses, which no name has.
     fn label_keyspace(&self, id: u32) -> String {
-        self.names.get(&id).cloned().unwrap_or_else(|| match id {
-            HINTS_KEYSPACE => "(hints)".to_owned(),
-            id => id.to_string(),
-        })
+        match (self.names.get(&id), INTERNAL_KEYSPACES.iter().find(|(known, _)| *known == id)) {
+            (Some(name), _) => name.clone(),
+            (None, Some((_, label))) => (*label).to_owned(),
+            (None, None) if id < KeyspaceId::FIRST_NAMED.0 => format!("(internal-{id})"),
+            (None, None) => format!("(dropped-{})", KeyspaceId(id)),
+        }
     }
 
     /// The numbers after `prefix` in counter names, ascending.
@@ -251,7 +268,7 @@ mod tests {
         assert!(!rows.iter().any(|row| row[..] == ["0", "0", "0", "0.0", "0.0", "0.0", "0", "0"]));
         let first = ["default", "7", "0.0", "0.0", "0.0", "0.00", "0.0", "0.00", "0.00"];
         assert!(rows.iter().any(|row| row[..] == first), "{out}");
-        let twelfth = ["12", "0", "0.0", "0.0", "0.0", "2.50", "0.0", "0.00", "0.00"];
+        let twelfth = ["(internal-12)", "0", "0.0", "0.0", "0.0", "2.50", "0.0", "0.00", "0.00"];
         assert!(rows.iter().any(|row| row[..] == twelfth), "{out}");
         for part in ["12 puts", "write amplification 3.00", "p99 127", "3 key ranges"] {
             assert!(out.contains(part), "{part} is not in\n{out}");

@@ -6,9 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use coronet_net::client::Client;
 use coronet_net::report::{HEALTHY, NodeStatus, shorten_id};
+use coronet_net::text::{escape_controls, format_count};
 use indicatif::HumanBytes;
+use unicode_width::UnicodeWidthStr;
 
-use super::{print, print_json};
+use super::{print, print_json, print_raw};
 use crate::common::exit::{CliError, Exit};
 
 /// Moves the cursor to the top left, erases the screen, and cuts long lines instead of wrapping
@@ -45,7 +47,8 @@ pub async fn watch_node(client: &Client, args: &TopArgs) -> Result<Exit, CliErro
             Ok(status) => format_status(&status, args.rows),
             Err(error) => format!("{error}\nretrying; ctrl-c quits\n"),
         };
-        print(format!("{START_SCREEN}{text}{END_SCREEN}").as_bytes())?;
+        let text = escape_controls(text.as_bytes());
+        print_raw(format!("{START_SCREEN}{text}{END_SCREEN}").as_bytes())?;
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
     }
 }
@@ -59,7 +62,7 @@ fn format_summary(status: &NodeStatus) -> String {
     let NodeStatus { ring, repair, .. } = status;
     let equal = match repair.lag_seconds {
         _ if repair.incomplete_partitions > 0 => {
-            format!("REBUILDING, {} partitions left", repair.incomplete_partitions)
+            format!("REBUILDING, {} left", format_count(repair.incomplete_partitions, "partition"))
         }
         Some(seconds) => format!("replicas equal as of {seconds} s ago"),
         None => "not known to be equal yet".to_owned(),
@@ -67,7 +70,7 @@ fn format_summary(status: &NodeStatus) -> String {
     format!(
         "node    {}, {}, up {} s, data cores {}, connections {}\n\
          ring    {} partitions, {} moving, N = {}, epoch {}\n\
-         repair  {equal}, round at {} %, {} keys repaired, {}\n",
+         repair  {equal}, round at {} %, {} repaired, {}\n",
         shorten_id(&status.node),
         if status.readiness == HEALTHY { "ready" } else { &status.readiness },
         status.uptime_seconds,
@@ -78,8 +81,8 @@ fn format_summary(status: &NodeStatus) -> String {
         ring.replicas,
         ring.epoch,
         repair.progress_percent,
-        repair.keys_repaired,
-        HumanBytes(repair.bytes),
+        format_count(repair.keys_repaired, "key"),
+        HumanBytes(repair.bytes)
     )
 }
 
@@ -146,18 +149,21 @@ fn format_micros(micros: u64) -> String {
     match micros {
         0 => "-".to_owned(),
         1..1000 => format!("{micros} us"),
-        _ => format!("{:.1} ms", micros as f64 / 1000.0),
+        1000..1_000_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
     }
 }
 
 /// Leaves out the middle of a long key, so that its row fits 80 columns. JSON has the full key.
 fn shorten_key(key: &str) -> String {
-    const CHARS_PER_END: usize = 19;
-    let mut chars: Vec<char> = key.chars().collect();
-    if chars.len() > 2 * CHARS_PER_END + 1 {
-        chars.splice(CHARS_PER_END..chars.len() - CHARS_PER_END, ['…']);
+    const COLUMNS_PER_END: usize = 19;
+    if key.width() <= 2 * COLUMNS_PER_END + 1 {
+        return key.to_owned();
     }
-    chars.into_iter().collect()
+    let cuts = || key.char_indices().map(|(at, _)| key.split_at(at));
+    let start = cuts().map(|(start, _)| start).rfind(|start| start.width() <= COLUMNS_PER_END);
+    let end = cuts().map(|(_, end)| end).find(|end| end.width() <= COLUMNS_PER_END);
+    format!("{}…{}", start.unwrap_or_default(), end.unwrap_or_default())
 }
 
 /// The first column is aligned left, the others right. Empty without rows.
@@ -171,13 +177,14 @@ fn format_table<const N: usize>(
     }
     let widths: [usize; N] = std::array::from_fn(|column| {
         let min_width = if column == 0 { 26 } else { 9 };
-        lines.iter().map(|cells| cells[column].chars().count()).fold(min_width, usize::max)
+        lines.iter().map(|cells| cells[column].width()).fold(min_width, usize::max)
     });
     let mut text = String::new();
     for cells in &lines {
-        text += &format!("\n{:<1$}", cells[0], widths[0]);
-        for (cell, width) in cells.iter().zip(widths).skip(1) {
-            text += &format!("  {cell:>width$}");
+        let pad = |column: usize| " ".repeat(widths[column] - cells[column].width());
+        text += &format!("\n{}{}", cells[0], pad(0));
+        for (column, cell) in cells.iter().enumerate().skip(1) {
+            text += &format!("  {}{cell}", pad(column));
         }
     }
     text + "\n"

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use coronet_net::codec::MAX_CREDENTIAL_BYTES;
+use coronet_net::text::read_lines;
 use coronet_server::node::access::{Grant, User, Users};
 use coronet_server::security::password::hash_password;
 use coronet_server::security::users_file::{format_users, parse_name, read_users};
@@ -154,7 +155,7 @@ fn format_user(user: &User) -> String {
 /// Returns a line with the password if it is a random one.
 fn set_password(user: &mut User, source: &PasswordSource) -> Result<String, CliError> {
     let password = match source.password_stdin {
-        true => io::stdin().lines().next().unwrap_or(Ok(String::new())),
+        true => read_lines(io::stdin().lock()).next().unwrap_or(Ok(String::new())),
         false => generate_password(),
     };
     let password = password.map_err(|error| CliError::local("cannot read a password", &error))?;

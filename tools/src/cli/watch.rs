@@ -8,12 +8,13 @@ use std::time::Duration;
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Change, ChangeBatch, Client, FeedStart, Watch};
+use coronet_net::text::{escape_bytes, read_text};
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};
 use super::render::{JsonBytes, Token, ValueJson, encode_token};
 use super::replace_file::{PUBLIC_MODE, replace_file};
-use super::{print, print_json};
+use super::{is_output_terminal, print, print_json};
 use crate::common::exit::{CliError, Exit};
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -107,10 +108,19 @@ fn print_change(change: &Change, args: &WatchArgs) -> Result<(), CliError> {
         return print_json(&ChangeJson { key, encoding, hlc: change.hlc.0, siblings });
     }
     let mut line = Vec::from(if change.siblings.is_empty() { "delete\t" } else { "put\t" });
-    escape_key(&change.key, &mut line);
-    for value in values {
+    // Scripts get ASCII, and keys as `--escaped` reads them.
+    if is_output_terminal() {
+        line.extend_from_slice(escape_bytes(&change.key).as_bytes());
+    } else {
+        escape_key(&change.key, &mut line);
+    }
+    for (value, sibling) in values.zip(&change.siblings) {
+        let text = match value {
+            ValueJson::Plain(_) if is_output_terminal() => escape_bytes(&sibling.value),
+            _ => value.to_escaped(),
+        };
         line.push(b'\t');
-        line.extend_from_slice(value.to_escaped().as_bytes());
+        line.extend_from_slice(text.as_bytes());
     }
     line.push(b'\n');
     print(&line)
@@ -118,7 +128,7 @@ fn print_change(change: &Change, args: &WatchArgs) -> Result<(), CliError> {
 
 fn load_position(path: &Path) -> Result<Option<Vec<u8>>, CliError> {
     let name = path.display();
-    let text = match std::fs::read_to_string(path) {
+    let text = match read_text(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| CliError::local(format!("cannot read {name}"), &error))?,
     };

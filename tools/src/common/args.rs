@@ -1,11 +1,15 @@
 //! Arguments that several tools have.
 
+use std::any::TypeId;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anstream::eprintln;
-use clap::{Args, ValueEnum};
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Args, Command, ValueEnum};
 use coronet_net::client::RequestOptions;
 use coronet_net::{Quorum, QuorumMode};
+use coronet_server::config::expand_path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum DurabilityArg {
@@ -50,9 +54,27 @@ impl RequestArgs {
     }
 }
 
+/// Lets every path argument of a command and its subcommands pass through [`expand_path`].
+pub fn expand_path_args(command: Command) -> Command {
+    command.mut_subcommands(expand_path_args).mut_args(|arg| {
+        if arg.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
+            return arg;
+        }
+        arg.value_parser(PathBufValueParser::new().try_map(expand_path))
+    })
+}
+
+/// For an argument that may be a path, a name or a URL.
+pub fn parse_location(text: &str) -> Result<String, String> {
+    if text.contains("://") {
+        return Ok(text.to_owned());
+    }
+    Ok(expand_path(text)?.display().to_string())
+}
+
 pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let bytes = coronet_server::config::parse_size(text);
-    let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1GB")?;
+    let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1.5GB")?;
     T::try_from(bytes).map_err(|_| {
         format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())
     })

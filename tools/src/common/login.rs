@@ -9,6 +9,7 @@ use clap::Args;
 use coronet_net::client::tls::{TlsFileError, load_config, load_mutual_config};
 use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::CredentialsBuf;
+use coronet_net::text::read_text;
 use rustls::ClientConfig;
 
 use super::exit::{CliError, Exit};
@@ -65,9 +66,12 @@ impl LoginArgs {
         let Some(user) = self.user.clone() else { return Ok(None) };
         let password = match (&self.password_file, std::env::var_os(PASSWORD_VARIABLE)) {
             (Some(path), _) => {
-                let text = std::fs::read_to_string(path)
+                let text = read_text(path)
                     .map_err(|e| CliError::local(format!("cannot read {}", path.display()), &e))?;
-                text.lines().next().unwrap_or_default().into()
+                let password = text.lines().next().filter(|line| !line.is_empty());
+                let empty =
+                    || format!("line 1 of {} is empty: put the password there", path.display());
+                password.ok_or_else(|| CliError::new(Exit::Denied, empty()))?.into()
             }
             (None, Some(password)) => password.into_vec(),
             (None, None) => {

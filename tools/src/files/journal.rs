@@ -5,6 +5,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use anstream::eprintln;
+use coronet_net::text::decode_text;
+
 #[derive(Debug)]
 pub struct Journal {
     file: File,
@@ -25,13 +28,21 @@ impl Journal {
 }
 
 pub fn read(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    parse(&std::fs::read(path)?).map_err(|number| {
+    let bytes = std::fs::read(path)?;
+    // What a crash has left of the last line need not be text.
+    let bytes = decode_text(&bytes).map_or(bytes, String::into_bytes);
+    if bytes.last().is_some_and(|byte| *byte != b'\n') {
+        eprintln!("ignoring the last line of the journal: add a line end if it is complete");
+    }
+    let mut keys = parse(&bytes).map_err(|number| {
         let message = format!(
             "{}:{number}: not a journal line; use a file that `load --acked` wrote",
             path.display()
         );
         io::Error::new(io::ErrorKind::InvalidData, message)
-    })
+    })?;
+    keys.retain(|key| !key.is_empty());
+    Ok(keys)
 }
 
 /// Returns the keys of a journal. Ignores an unterminated last line, which a crash cut off. The
@@ -41,7 +52,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Vec<u8>>, usize> {
     bytes[..complete]
         .split_inclusive(|&byte| byte == b'\n')
         .enumerate()
-        .map(|(number, line)| decode(&line[..line.len() - 1]).ok_or(number + 1))
+        .map(|(number, line)| decode(line.trim_ascii()).ok_or(number + 1))
         .collect()
 }
 

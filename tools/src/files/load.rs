@@ -14,7 +14,7 @@ use crate::common::exit::CliError;
 use crate::common::interrupt;
 
 /// Store every file of a tree under PREFIX and its relative path. Links and special files are
-/// not stored; files over the limit of a value are reported and skipped.
+/// not stored; a file that is unreadable or over the limit of a value is skipped, with exit code 8.
 #[derive(Debug, clap::Args)]
 pub struct LoadArgs {
     #[command(flatten)]

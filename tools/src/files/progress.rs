@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
+use coronet_net::text::{escape_controls, format_count};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 
 use super::walk::walk_tree;
@@ -56,12 +57,18 @@ impl Progress {
             bar.set_message(self.format_amount());
         } else if !self.is_quiet && self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
-            eprintln!("{} {} files  {}", self.verb, self.files, self.format_amount());
+            eprintln!(
+                "{} {}  {}",
+                self.verb,
+                format_count(self.files, "file"),
+                self.format_amount()
+            );
         }
     }
 
     /// Prints a line above the bar.
     pub fn print_note(&self, line: &str) {
+        let line = escape_controls(line.as_bytes());
         match &self.bar {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),
             None => eprintln!("{line}"),

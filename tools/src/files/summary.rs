@@ -1,5 +1,6 @@
 //! The result of a transfer, printed as text or JSON.
 
+use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
 
 use super::journal;
@@ -38,7 +39,8 @@ impl SkipCounts {
                 self.too_large += 1;
                 let path = path.display();
                 progress.print_note(&format!(
-                    "skipped {path}: its {bytes} bytes exceed the limit of a value; split the file"
+                    "skipped {path}: its {} exceed the limit of a value; split the file",
+                    format_bytes(*bytes)
                 ));
             }
         }
@@ -58,34 +60,33 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether all values equal their files.
+    /// Whether every regular file was stored, or found equal.
     pub fn is_clean(&self) -> bool {
-        self.missing == 0 && self.different == 0
+        self.missing + self.different + self.skipped.unreadable + self.skipped.too_large == 0
     }
 
     /// Formats the summary; it starts with `verb`, for example "stored".
     pub fn format_text(&self, verb: &str) -> String {
         let rate = self.bytes as f64 / self.seconds.max(1e-3) / f64::from(1 << 20);
         let mut text = format!(
-            "{verb} {} files, {} bytes in {:.1} s ({rate:.1} MiB/s)",
-            self.files, self.bytes, self.seconds
+            "{verb} {}, {} in {:.1} s ({rate:.1} MiB/s)",
+            format_count(self.files, "file"),
+            format_bytes(self.bytes),
+            self.seconds
         );
         let skipped = &self.skipped;
         let parts = [
-            (skipped.links, "links"),
-            (skipped.special, "special files"),
-            (skipped.unreadable, "unreadable"),
-            (skipped.too_large, "too large"),
+            (skipped.links, format_count(skipped.links, "link")),
+            (skipped.special, format_count(skipped.special, "special file")),
+            (skipped.unreadable, format!("{} unreadable", skipped.unreadable)),
+            (skipped.too_large, format!("{} too large", skipped.too_large)),
         ];
-        let skipped: Vec<String> = parts
-            .iter()
-            .filter(|(count, _)| *count > 0)
-            .map(|(count, what)| format!("{count} {what}"))
-            .collect();
+        let skipped: Vec<String> =
+            parts.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect();
         if !skipped.is_empty() {
             text.push_str(&format!("; skipped: {}", skipped.join(", ")));
         }
-        if !self.is_clean() {
+        if self.missing + self.different > 0 {
             text.push_str(&format!("; {} missing, {} different", self.missing, self.different));
         }
         text
@@ -108,7 +109,7 @@ mod tests {
     fn summary_omits_zero_counts() {
         let mut summary = Summary { files: 2, bytes: 1 << 20, seconds: 0.5, ..Summary::default() };
         let text = summary.format_text("stored");
-        assert_eq!(text, "stored 2 files, 1048576 bytes in 0.5 s (2.0 MiB/s)");
+        assert_eq!(text, "stored 2 files, 1 MiB in 0.5 s (2.0 MiB/s)");
         summary.skipped.links = 3;
         summary.missing = 1;
         let text = summary.format_text("compared");

@@ -14,7 +14,7 @@ use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
 
 /// Read back what `load` stored and compare every byte. Exits with code 8 when a key is missing
-/// or different.
+/// or different, or a file is unreadable or over the limit of a value.
 #[derive(Debug, clap::Args)]
 pub struct VerifyArgs {
     #[command(flatten)]

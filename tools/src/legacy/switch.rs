@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::{Arg, ArgMatches, Command, Parser};
 
+use crate::common::args::expand_path_args;
+
 const FLAG: &str = "compat";
 const VARIABLE: &str = "CORONET_COMPAT";
 const OLD_RELEASE: &str = "57a38a05";
@@ -36,7 +38,7 @@ pub fn parse_args<A: Parser>(words: &[OsString]) -> (A, ArgMatches) {
 fn build_parser<A: Parser>() -> Command {
     let flag = Arg::new(FLAG).long(FLAG).env(VARIABLE).value_name("RELEASE");
     let flag = flag.value_parser([OLD_RELEASE, DEFAULT_RELEASE]);
-    A::command().arg(flag.global(true).hide(true))
+    expand_path_args(A::command()).arg(flag.global(true).hide(true))
 }
 
 fn is_requested(matches: &ArgMatches) -> bool {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use coronet_lsm::TableUid;
 use coronet_lsm::inspect::{ManifestItem, check_manifest};
+use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::{DumpCommand, check_files};
@@ -173,8 +174,10 @@ impl Item {
             Item::Manifest { file, records, tables, quarantined_ranges, end, torn_tail } => {
                 let tail = if *torn_tail { ", with an incomplete record" } else { "" };
                 format!(
-                    "{file}: {records} records, {tables} SSTables, {quarantined_ranges} \
-                     quarantined ranges, ends at {end}{tail}"
+                    "{file}: {}, {}, {quarantined_ranges} \
+                     quarantined ranges, ends at {end}{tail}",
+                    format_count(records, "record"),
+                    format_count(tables, "SSTable")
                 )
             }
         }

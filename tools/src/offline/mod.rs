@@ -12,12 +12,13 @@ pub mod sst;
 pub mod wal;
 
 use std::ffi::OsString;
-use std::io::{BufWriter, StdoutLock, Write};
+use std::io::{BufWriter, IsTerminal, StdoutLock, Write};
 use std::path::{Path, PathBuf};
 
 use anstream::eprintln;
 use clap::{Args, Subcommand};
 use coronet_lsm::inspect::Finding;
+use coronet_net::text::escape_controls;
 use serde::Serialize;
 
 use crate::common::exit::{CliError, Exit};
@@ -52,12 +53,14 @@ pub enum DumpCommand {
 pub struct Output {
     out: BufWriter<StdoutLock<'static>>,
     is_json: bool,
+    is_terminal: bool,
     failed: Option<std::io::Error>,
 }
 
 impl Output {
     fn new(is_json: bool) -> Self {
-        Output { out: BufWriter::new(std::io::stdout().lock()), is_json, failed: None }
+        let out = std::io::stdout().lock();
+        Output { is_terminal: out.is_terminal(), out: BufWriter::new(out), is_json, failed: None }
     }
 
     /// Prints `item` as JSON with `--json`, otherwise its text.
@@ -65,11 +68,11 @@ impl Output {
         if self.failed.is_some() {
             return;
         }
-        let written = if self.is_json {
-            serde_json::to_writer(&mut self.out, item).map_err(Into::into)
-        } else {
-            self.out.write_all(format_text().as_bytes())
-        };
+        let line = if self.is_json { serde_json::to_string(item) } else { Ok(format_text()) };
+        let written = line.map_err(Into::into).and_then(|line| {
+            let line = if self.is_terminal { escape_controls(line.as_bytes()) } else { line };
+            self.out.write_all(line.as_bytes())
+        });
         self.failed = written.and_then(|()| self.out.write_all(b"\n")).err();
     }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use coronet_lsm::inspect::{BlobHandle, TableReport, build_blob_path, check_table};
 use coronet_lsm::{Codec, EntryKind};
+use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::{SstCommand, check_files};
@@ -42,7 +43,12 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
             let item = VerifyItem::of(file, &report);
             if report.findings.is_empty() {
                 out.print(&item, || {
-                    format!("{}: ok, {} entries in {} blocks", item.file, item.entries, item.blocks)
+                    format!(
+                        "{}: ok, {} in {}",
+                        item.file,
+                        format_count(item.entries, "entry"),
+                        format_count(item.blocks, "block")
+                    )
                 });
             }
             report.findings
@@ -171,8 +177,8 @@ impl Stats {
         let ratio = |bytes: u64, n: u64| bytes as f64 / n.max(1) as f64;
         format!(
             "{}: format {}, SSTable {}\n\x20 {} bytes: data {}, index {}, filter {}, leaf maps {}\n\
-             \x20 {} blocks: {} none, {} lz4, {} zstd; {} bytes uncompressed, ratio {:.2}\n\
-             \x20 {} entries, {} \
+             \x20 {}: {} none, {} lz4, {} zstd; {} bytes uncompressed, ratio {:.2}\n\
+             \x20 {}, {} \
              deletes, {:.1} bytes of file each, {:.1} filter bits each\n\x20 {} prefixes of {} \
              bytes in the filter\n\x20 sequence numbers {} to {}\n\x20 keys {} to {}",
             self.file,
@@ -183,13 +189,13 @@ impl Stats {
             self.index_bytes,
             self.filter_bytes,
             self.leaf_map_bytes,
-            self.blocks,
+            format_count(self.blocks, "block"),
             self.blocks_none,
             self.blocks_lz4,
             self.blocks_zstd,
             self.raw_bytes,
             ratio(self.raw_bytes, self.data_bytes),
-            self.entries,
+            format_count(self.entries, "entry"),
             self.deletes,
             ratio(self.file_bytes, self.entries),
             ratio(self.filter_bytes * 8, self.entries),
@@ -198,7 +204,7 @@ impl Stats {
             self.min_seq,
             self.max_seq,
             self.smallest.to_escaped(),
-            self.largest.to_escaped(),
+            self.largest.to_escaped()
         )
     }
 }

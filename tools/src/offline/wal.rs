@@ -2,6 +2,7 @@
 
 use coronet_lsm::EntryKind;
 use coronet_lsm::inspect::{WalItem, check_segment};
+use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::sst::describe_kind;
@@ -52,7 +53,8 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                 let item = Item::Batch { batch: offset, first: first.0, records: count, synced_to };
                 out.print(&item, || {
                     format!(
-                        "batch at {offset}: {count} records from {}, synced to {synced_to}",
+                        "batch at {offset}: {} from {}, synced to {synced_to}",
+                        format_count(count, "record"),
                         first.0
                     )
                 });
@@ -96,11 +98,11 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
         out.print(&item, || match report.uid {
             None => format!("{}: free", file.display()),
             Some(_) => format!(
-                "{}: generation {}, {} records in {} batches, last {}, ends at {}{}",
+                "{}: generation {}, {} in {}, last {}, ends at {}{}",
                 file.display(),
                 report.generation,
-                report.records,
-                report.batches,
+                format_count(report.records, "record"),
+                format_count(report.batches, "batch"),
                 report.last.0,
                 report.end,
                 if report.has_torn_tail { ", with a torn tail" } else { "" }

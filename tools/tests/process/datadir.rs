@@ -351,7 +351,7 @@ fn files_of_an_older_release_are_not_judged() {
         assert_eq!(output.status.code(), Some(8), "{err}");
         assert!(err.contains(words) && err.contains("an older release"), "{err}");
         assert_eq!(err.lines().count(), 1, "{err}");
-        let totals = "NOT checked in full: 0 files, 0 bytes: 0 intact, 0 unused, 0 damaged";
+        let totals = "NOT checked in full: 0 files, 0 B: 0 intact, 0 unused, 0 damaged";
         assert!(verb == "dump" || out.contains(totals), "{out}");
     }
 }
@@ -399,7 +399,7 @@ fn node_converts_an_old_directory_and_its_checkpoints_accept_old_contexts() {
     let listed = String::from_utf8(listed).unwrap();
     assert_eq!(listed.matches("\"complete\":true").count(), 2, "{listed}");
     check_converted_node(&server, "node.jsonl");
-    assert!(server.read_log().contains("2 of 2 data cores are done"), "{}", server.read_log());
+    assert!(server.read_log().contains("2 of 2 data cores done"), "{}", server.read_log());
     assert!(server.stop().success());
 
     let new_checkpoint = dir.join("checkpoints/new");

@@ -21,6 +21,7 @@ mod examples;
 mod feed;
 mod full_disk;
 mod identity;
+mod inputs;
 mod keyspaces;
 mod kill9;
 mod lab;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::address::Address;
+use crate::text::decode_text;
 pub use failure::describe_failure;
 use renewal::Renewed;
 
@@ -100,10 +101,18 @@ fn select_versions(ca: &Path) -> Result<ConfigBuilder<ClientConfig, WantsVerifie
         .map_err(|error| TlsFileError::new(ca, error))
 }
 
+/// Returns the text of a PEM file without indentation and byte order marks, of which joined files
+/// have several. The text between the sections may have any encoding.
+pub fn read_pem(path: &Path) -> Result<String, TlsFileError> {
+    let bytes = std::fs::read(path).map_err(|error| TlsFileError::new(path, error))?;
+    let text = decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    Ok(text.replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
 /// Returns at least one certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes())
+        .collect::<Result<_, _>>()
         .map_err(|error| TlsFileError::new(path, error))?;
     if certificates.is_empty() {
         return Err(TlsFileError::new(path, "it has no certificate in PEM format"));
@@ -113,7 +122,12 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 
 /// Returns the first private key of the file, which must not be encrypted.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsFileError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| TlsFileError::new(path, error))
+    PrivateKeyDer::from_pem_slice(read_pem(path)?.as_bytes()).map_err(|error| match error {
+        pem::Error::NoItemsFound => {
+            TlsFileError::new(path, "it has no unencrypted key in PEM format")
+        }
+        _ => TlsFileError::new(path, error),
+    })
 }
 
 /// Trusts every certificate of the file.

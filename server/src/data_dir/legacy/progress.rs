@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::legacy::{Converter, OldEntry};
+use coronet_net::text::format_count;
 
 use crate::node::NodeEnv;
 use crate::node::shard::legacy::convert_value;
@@ -58,14 +59,16 @@ impl<'a, E: NodeEnv> Progress<'a, E> {
     }
 
     pub(super) fn report_core(&mut self, core: u16, cores: u16) {
-        self.log(&format!("; {} of {cores} data cores are done", core + 1));
+        self.log(&format!("; {} of {} done", core + 1, format_count(cores, "data core")));
     }
 
     pub(super) fn finish(self) {
         let seconds = self.env.now().since(self.started_at).as_secs();
         let keys = self.indexed_keys;
-        self.env
-            .log(&format!("coronetd: converted the data directory: {keys} keys in {seconds} s"));
+        self.env.log(&format!(
+            "coronetd: converted the data directory: {} in {seconds} s",
+            format_count(keys, "key")
+        ));
     }
 
     fn log_if_due(&mut self) {

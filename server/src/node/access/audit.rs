@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use coronet_net::codec::{
     AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
 };
-use coronet_ring::KeyspaceId;
+use coronet_net::text::{escape_bytes, escape_start};
 use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
 use coronet_ring::upgrade::ClusterVersion;
@@ -80,10 +80,13 @@ pub fn is_audited(request: &Request<'_>) -> bool {
     }
 }
 
-pub fn describe_request(keyspace: KeyspaceId, request: &Request<'_>) -> String {
+pub fn describe_request(keyspace: &str, request: &Request<'_>) -> String {
     let op = request.op();
     let describe_key = |key: &[u8]| {
-        let start = key[..key.len().min(MAX_KEY_BYTES)].escape_ascii();
+        let start = match key.len() {
+            ..=MAX_KEY_BYTES => escape_bytes(key),
+            _ => escape_start(&key[..MAX_KEY_BYTES]),
+        };
         format!("{op} {start} in keyspace {keyspace}")
     };
     match request {

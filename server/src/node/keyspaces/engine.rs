@@ -8,25 +8,25 @@ use coronet_lsm::{Codec, CompactionPolicy};
 use crate::config::parse_size;
 
 /// Option: compaction policy in the syntax of `coronet_lsm`.
-const COMPACTION: &str = "compaction";
+pub(super) const COMPACTION: &str = "compaction";
 /// Option: one codec, or one per level from level 0, separated by `/`; the last one applies to all
 /// further levels.
 const COMPRESSION: &str = "compression";
 /// Option: size from which objects are stored in blob files, or `off`.
-const BLOB_THRESHOLD: &str = "blob_threshold";
+pub(super) const BLOB_THRESHOLD: &str = "blob_threshold";
 /// Below 128 bytes, the position and framing of a blob take about as much space as the object.
 const MIN_BLOB_THRESHOLD: usize = 128;
 /// Option: size of the filters of new SSTables, in bits per key.
 const FILTER_BITS: &str = "filter_bits";
 const MAX_FILTER_BITS: u32 = 32;
 /// Option: size at which a core flushes the memtable, if less than the node's `memory.memtable`.
-const MEMTABLE: &str = "memtable";
+pub(super) const MEMTABLE: &str = "memtable";
 const MIN_MEMTABLE_BYTES: usize = 64 << 10;
 /// Option: size of the change feed on each node, or `off`.
-const FEED: &str = "feed";
+pub(super) const FEED: &str = "feed";
 const MIN_FEED_BYTES: u64 = 1 << 20;
 /// Option: lifetime of a key after its newest write, such as `90s` or `30d`.
-const TTL: &str = "ttl";
+pub(super) const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
 const FILTER_PREFIX: &str = "filter_prefix";
 const MAX_USER_PREFIX_BYTES: u32 = 256;
@@ -34,7 +34,7 @@ const MAX_USER_PREFIX_BYTES: u32 = 256;
 const PARTITION_BYTES: u32 = 2;
 
 /// Suffix and length in milliseconds.
-const DURATION_UNITS: [(&str, u64); 5] =
+pub(super) const DURATION_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// `None` means the default of the node.
@@ -156,7 +156,7 @@ fn parse_prefix_bytes(text: &str) -> Result<u32, String> {
 const _: () =
     assert!(MAX_USER_PREFIX_BYTES + PARTITION_BYTES <= coronet_lsm::MAX_FILTER_PREFIX_BYTES);
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{TTL} is `{text}`, use a number above 0 with ms, s, m, h or d");
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

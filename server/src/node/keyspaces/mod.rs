@@ -7,6 +7,7 @@
 mod engine;
 mod rollout;
 mod settings;
+mod spelling;
 
 pub(super) use engine::EngineSettings;
 pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};

@@ -8,6 +8,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::engine::EngineSettings;
+use super::spelling::respell_option;
 use crate::node::message::KeyspaceCommand;
 
 const SIBLINGS: &str = "siblings";
@@ -92,7 +93,10 @@ fn apply_settings(
                     }
                 }
             }
-            _ => set_option(&mut keyspace.options, name, value),
+            _ => {
+                let respelled = respell_option(name, value);
+                set_option(&mut keyspace.options, name, respelled.as_deref().unwrap_or(value));
+            }
         }
     }
     EngineSettings::parse(&keyspace.options)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_lsm::histogram::Histogram;
+use coronet_net::text::{escape_bytes, escape_start};
 use coronet_ring::{KeyspaceId, key_hash};
 
 /// A key with more than 1/128 of the sample is guaranteed to be counted.
@@ -96,8 +97,8 @@ impl KeyName {
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.start.get(..self.len) {
-            Some(whole) => write!(f, "{}", whole.escape_ascii()),
-            None => write!(f, "{}…{:016x}", self.start.escape_ascii(), self.id),
+            Some(whole) => f.write_str(&escape_bytes(whole)),
+            None => write!(f, "{}{:016x}", escape_start(&self.start), self.id),
         }
     }
 }

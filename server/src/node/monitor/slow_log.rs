@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::text::format_count;
 use coronet_ring::KeyspaceId;
 
 use super::tag::ReplyGroup;
@@ -30,7 +31,13 @@ pub(crate) struct SlowLog {
 
 impl SlowLog {
     /// Returns a line for the log if one is due.
-    pub fn record(&mut self, op: TimedOp, requests: &ReplyGroup, now: Nanos) -> Option<String> {
+    pub fn record(
+        &mut self,
+        op: TimedOp,
+        requests: &ReplyGroup,
+        now: Nanos,
+        format_name: impl FnOnce(KeyspaceId) -> String,
+    ) -> Option<String> {
         self.entries.truncate(MAX_SLOW_REQUESTS - 1);
         self.entries.push_front(SlowEntry { op, requests: *requests, replied_at: now });
         self.unlogged += u64::from(requests.count);
@@ -40,16 +47,16 @@ impl SlowLog {
         self.next_line = now.after(MIN_LINE_INTERVAL);
         let keyspace = match requests.tag.keyspace {
             KeyspaceId::DEFAULT => String::new(),
-            id => format!(" in keyspace {id}"),
+            id => format!(" in keyspace {}", format_name(id)),
         };
         Some(format!(
-            "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} slow requests on this \
+            "slow request: {} \"{}\"{keyspace} took {} ms, result {}; {} on this \
              core since the last such line; see coronet top, or repeat it with --explain",
             op.name(),
             requests.tag.key,
             now.since(requests.arrived).as_millis(),
             requests.result.name(),
-            std::mem::take(&mut self.unlogged),
+            format_count(std::mem::take(&mut self.unlogged), "slow request")
         ))
     }
 }

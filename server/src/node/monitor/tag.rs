@@ -4,6 +4,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::text::{escape_bytes, escape_start};
 use coronet_net::{ErrorCode, Quorum, ReplyFlags, Status};
 use coronet_ring::KeyspaceId;
 
@@ -48,8 +49,8 @@ impl KeyStart {
 impl fmt::Display for KeyStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.bytes.get(..usize::from(self.len)) {
-            Some(whole) => write!(f, "{}", whole.escape_ascii()),
-            None => write!(f, "{}…", self.bytes.escape_ascii()),
+            Some(whole) => f.write_str(&escape_bytes(whole)),
+            None => f.write_str(&escape_start(&self.bytes)),
         }
     }
 }

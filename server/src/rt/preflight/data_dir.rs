@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::env::{AlignedBuf, PAGE_BYTES};
+use coronet_net::text::format_bytes;
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 use tempfile::TempDir;
@@ -151,7 +152,7 @@ pub(super) fn check_space(path: &Path, required: u64) -> Result<String, StartErr
     let have = read_free_bytes(path)
         .map_err(|cause| StartError::DataDir { path: path.to_owned(), cause })?;
     if have >= required {
-        Ok(format!("{have} bytes free, {required} needed"))
+        Ok(format!("{} free, {} needed", format_bytes(have), format_bytes(required)))
     } else {
         Err(StartError::Space { path: path.to_owned(), have, need: required })
     }

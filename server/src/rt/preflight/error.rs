@@ -4,6 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use coronet_net::text::format_bytes;
+
 /// Reason why a node cannot start on this machine.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -15,8 +17,10 @@ pub enum StartError {
     #[error("io_uring is not available ({cause}); fix: {fix}")]
     IoUring { cause: String, fix: &'static str },
     #[error(
-        "only {have} bytes of memory may be locked, {need} are needed; fix: set \
-         LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"
+        "only {} of memory may be locked, {} are needed; fix: set \
+         LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`",
+        format_bytes(*have),
+        format_bytes(*need)
     )]
     LockedMemory { have: u64, need: u64, cores: usize },
     #[error(
@@ -40,8 +44,11 @@ pub enum StartError {
     )]
     DirectIo { path: PathBuf, cause: io::Error },
     #[error(
-        "data directory {}: only {have} bytes are free, {need} are needed; fix: free space there, \
-         or choose another directory", path.display()
+        "data directory {}: only {} are free, {} are needed; fix: free space there, \
+         or choose another directory",
+        path.display(),
+        format_bytes(*have),
+        format_bytes(*need)
     )]
     Space {
         path: PathBuf,

@@ -24,6 +24,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coronet_net::front_end::FrontEndProtocol;
+use coronet_net::text::{format_bytes, format_count};
 use io_uring::{IoUring, opcode};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -221,7 +222,7 @@ fn check_locked_memory(cores: usize) -> Result<String, StartError> {
         u64::MAX => Ok("unlimited".to_owned()),
         have if have < need => Err(StartError::LockedMemory { have, need, cores }),
         have => Ok(find_locked_memory_shortfall(cores)
-            .unwrap_or_else(|| format!("{have} bytes, {need} needed"))),
+            .unwrap_or_else(|| format!("{}, {} needed", format_bytes(have), format_bytes(need)))),
     }
 }
 
@@ -230,9 +231,12 @@ fn find_locked_memory_shortfall(cores: usize) -> Option<String> {
     let most = LOCKED_BYTES_PER_CORE.saturating_mul(cores as u64);
     (have < most).then(|| {
         format!(
-            "warning: {have} bytes of memory may be locked, and some kernels count up to {most} \
-             for {cores} cores; if a core cannot start, set LimitMEMLOCK=infinity in the systemd \
-             unit, or run `ulimit -l unlimited`"
+            "warning: {} of memory may be locked, and some kernels count up to {} \
+             for {}; if a core cannot start, set LimitMEMLOCK=infinity in the systemd \
+             unit, or run `ulimit -l unlimited`",
+            format_bytes(have),
+            format_bytes(most),
+            format_count(cores, "core")
         )
     })
 }

@@ -3,6 +3,7 @@
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
+use coronet_net::text::format_count;
 use indicatif::HumanBytes;
 
 use super::location::{RepositoryArgs, draw_random};
@@ -74,7 +75,10 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
     }
     let nodes = catalog.nodes.len();
     let sizes = format_progress(&progress);
-    print(format!("created backup {} of {nodes} nodes: {sizes}\n", catalog.name).as_bytes())
+    print(
+        format!("created backup {} of {}: {sizes}\n", catalog.name, format_count(nodes, "node"))
+            .as_bytes(),
+    )
 }
 
 fn format_progress(progress: &BackupProgress) -> String {

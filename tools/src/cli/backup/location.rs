@@ -14,6 +14,7 @@ use object_store::local::LocalFileSystem;
 use super::bucket::open_bucket;
 use super::report_retry;
 use super::reserve::{create_reserve, release_reserve};
+use crate::common::args::parse_location;
 use crate::common::exit::CliError;
 use coronet_backup::change_log::format_log_dir;
 use coronet_backup::{BackupError, Location, Repository, RetryPolicy};
@@ -23,6 +24,7 @@ pub const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Debug, Args)]
 pub struct RepositoryArgs {
     /// Use this directory, or s3://BUCKET/PREFIX with the AWS_* variables of the environment.
+    #[arg(value_parser = parse_location)]
     repository: String,
     /// Encrypt and decrypt with this file of at least 32 random bytes.
     #[arg(long, value_name = "FILE", env = "CORONET_BACKUP_KEY_FILE")]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
 use clap::Args;
+use coronet_net::text::format_count;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -155,8 +156,11 @@ pub async fn run_verify(args: &SourceArgs) -> Result<(), CliError> {
     let reader = args.open_reader(None).await?;
     let name = reader.catalog.name.clone();
     let keys = Cell::new(0);
-    run_with_progress(verify_backup(reader, &keys), || format!("{} keys read", keys.get())).await?;
-    print(format!("backup {name} is intact: {} keys\n", keys.get()).as_bytes())
+    run_with_progress(verify_backup(reader, &keys), || {
+        format!("{} read", format_count(keys.get(), "key"))
+    })
+    .await?;
+    print(format!("backup {name} is intact: {}\n", format_count(keys.get(), "key")).as_bytes())
 }
 
 pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
@@ -173,7 +177,11 @@ pub async fn run_rm(args: &RmArgs) -> Result<(), CliError> {
         };
         let chunks = remove_backups(&repository, &names).await?;
         args.repository.remove_partial_files(&repository).await?;
-        Ok(format!("removed {} backups and {chunks} chunks\n", names.len()))
+        Ok(format!(
+            "removed {} and {}\n",
+            format_count(names.len(), "backup"),
+            format_count(chunks, "chunk")
+        ))
     };
     let lock_and_remove = async || {
         let work = run_with_progress(remove(), || "removing unused chunks".to_owned());

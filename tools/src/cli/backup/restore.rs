@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
+use coronet_net::text::{escape_bytes, format_count};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 
 use super::location::draw_random;
@@ -155,9 +156,9 @@ pub async fn run(addr: &str, keyspace: &str, args: &RestoreArgs) -> Result<Exit,
     }
     let Some(key) = progress.first_too_large.get() else { return Ok(Exit::Ok) };
     let text = format!(
-        "{} keys were skipped, first \"{}\": raise limits.key and limits.value, then repeat",
-        progress.too_large.get(),
-        key.escape_ascii(),
+        "skipped {}, first \"{}\": raise limits.key and limits.value, then repeat",
+        format_count(progress.too_large.get(), "key"),
+        escape_bytes(key)
     );
     Err(CliError::new(Exit::Data, text))
 }
@@ -265,9 +266,9 @@ async fn connect_target(addr: &str, args: &RestoreArgs) -> Result<ClientTranspor
 
 fn format_progress(progress: &RestoreProgress) -> String {
     format!(
-        "{} keys restored, {} already equal, {} kept",
-        progress.restored.get(),
+        "{} restored, {} already equal, {} kept",
+        format_count(progress.restored.get(), "key"),
         progress.equal.get(),
-        progress.kept.get(),
+        progress.kept.get()
     )
 }

@@ -1,6 +1,7 @@
 //! Completes commands, options, their values, keyspaces and keys.
 
 use clap::CommandFactory;
+use coronet_net::text::escape_controls;
 use rustyline::completion::Completer;
 
 use super::Shell;
@@ -75,6 +76,7 @@ impl Completer for Shell {
             }
         };
         candidates.retain(|candidate| candidate.starts_with(typed));
+        candidates.retain(|candidate| escape_controls(candidate.as_bytes()) == *candidate);
         candidates.sort();
         let quoted = candidates.iter().filter_map(|candidate| shlex::try_quote(candidate).ok());
         Ok((start, quoted.map(|word| format!("{word} ")).collect()))

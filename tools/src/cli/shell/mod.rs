@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anstream::eprintln;
+use coronet_net::text::read_lines;
+use coronet_server::config::expand_path;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -47,11 +49,15 @@ pub fn run(addr: &str, keyspace: &str) -> Result<ExitCode, CliError> {
 
 impl Shell {
     fn run_script(&mut self) -> Result<ExitCode, CliError> {
-        for line in std::io::stdin().lines() {
+        for (line, number) in read_lines(std::io::stdin().lock()).zip(1_u64..) {
             let line = line.map_err(|e| CliError::local("cannot read standard input", &e))?;
-            match self.execute_line(&line, Stdio::null())? {
+            let locate = |e: CliError| CliError::new(e.exit, format!("line {number}: {e}"));
+            match self.execute_line(&line, Stdio::null()).map_err(locate)? {
                 Some(0) => {}
-                Some(code) => return Ok(code.into()),
+                Some(code) => {
+                    eprintln!("coronet: the script ends at line {number} with exit code {code}");
+                    return Ok(code.into());
+                }
                 None => break,
             }
         }
@@ -145,7 +151,9 @@ impl Shell {
 
 fn find_history_path() -> Option<PathBuf> {
     match std::env::var_os("CORONET_HISTORY") {
-        Some(path) => (!path.is_empty()).then(|| path.into()),
+        Some(path) => {
+            (!path.is_empty()).then(|| expand_path(&path).unwrap_or_else(|_| path.into()))
+        }
         None => Some(std::env::home_dir()?.join(".coronet_history")),
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use coronet_lsm::env::PAGE_BYTES;
 use coronet_lsm::inspect::Finding;
+use coronet_net::text::format_count;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus};
 use coronet_ring::gossip::snapshot::Snapshot;
@@ -320,8 +321,9 @@ impl Item {
             Item::Identity { header, node, incarnation, partitions, data_cores, generation } => {
                 format!(
                     "{header}\n  node {node}\n  incarnation {incarnation}\n  {partitions} \
-                     partitions\n  {data_cores} data cores\n  generation {generation}: the engines \
-                     are in gen-{generation:06}"
+                     partitions\n  {}\n  generation {generation}: the engines \
+                     are in gen-{generation:06}",
+                    format_count(data_cores, "data core")
                 )
             }
             Item::CleanShutdown { header, incarnation, at_micros, at } => format!(
@@ -345,8 +347,9 @@ impl Item {
             Item::Keyspace(keyspace) => keyspace.format_text(),
             Item::Placement { epoch, partitions, replicas } => {
                 format!(
-                    "  placement of epoch {epoch}: {partitions} partitions, {replicas} replicas \
-                     each"
+                    "  placement of epoch {epoch}: {partitions} partitions, {} \
+                     each",
+                    format_count(replicas, "replica")
                 )
             }
             Item::Placed { placed, rack, weight } => {
@@ -363,7 +366,7 @@ impl MemberItem {
     fn format_text(&self) -> String {
         format!(
             "  member {}: {}, incarnation {}, clients at {}, peers at {}, rack {:?}, weight {}, \
-             {} data cores, generation {}, version {}",
+             {}, generation {}, version {}",
             self.member,
             self.status,
             self.incarnation,
@@ -371,9 +374,9 @@ impl MemberItem {
             self.peers,
             self.rack,
             self.weight,
-            self.cores,
+            format_count(self.cores, "data core"),
             self.generation,
-            self.version,
+            self.version
         )
     }
 }

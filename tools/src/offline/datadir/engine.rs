@@ -10,6 +10,7 @@ use coronet_lsm::inspect::{
     check_table,
 };
 use coronet_lsm::{TableId, TableUid};
+use coronet_net::text::format_count;
 
 use super::report::{Report, list_entries};
 
@@ -157,8 +158,11 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
         add_order_findings(&mut live, manifest.wal_floor);
     }
     for Segment { path, bytes, report } in live {
-        let what =
-            format!("WAL segment of generation {}, {} records", report.generation, report.records);
+        let what = format!(
+            "WAL segment of generation {}, {}",
+            report.generation,
+            format_count(report.records, "record")
+        );
         out.add_file(&path, bytes, &what, &report.findings);
     }
 }
@@ -222,7 +226,11 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
         report.findings.push(Finding::new(0, what));
     }
     let entries: u64 = report.blocks.iter().map(|block| block.entries).sum();
-    let what = format!("SSTable of {entries} entries in {} blocks", report.blocks.len());
+    let what = format!(
+        "SSTable of {} in {}",
+        format_count(entries, "entry"),
+        format_count(report.blocks.len(), "block")
+    );
     out.add_file(path, bytes.len(), &what, &report.findings);
 }
 
@@ -259,6 +267,6 @@ fn verify_blob_file(path: &Path, uid: TableUid, piece_bytes: Option<u64>, out: &
             "is truncated, or has the name of another blob file: see docs/operating/DAMAGE.md",
         ));
     }
-    let what = format!("blob file of {} pieces", report.pieces);
+    let what = format!("blob file of {}", format_count(report.pieces, "piece"));
     out.add_file(path, bytes.len(), &what, &report.findings);
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anstream::eprintln;
 use coronet_lsm::inspect::Finding;
+use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
 
 use crate::common::exit::Exit;
@@ -160,8 +161,10 @@ impl Totals {
             _ => format!("; {unchecked} files or directories of another release"),
         };
         format!(
-            "{verdict}: {files} files, {bytes} bytes: {intact} intact, {unused} unused, {damaged} \
-             damaged, {missing} missing, {unknown} unknown{other_release}"
+            "{verdict}: {}, {}: {intact} intact, {unused} unused, {damaged} \
+             damaged, {missing} missing, {unknown} unknown{other_release}",
+            format_count(files, "file"),
+            format_bytes(*bytes)
         )
     }
 }

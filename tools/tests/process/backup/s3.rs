@@ -67,7 +67,7 @@ fn create_and_follow_go_on_in_an_append_only_bucket_that_loses_replies() {
         let verify = || s3.run_line(addr, "backup verify s3://backups/lossy");
         wait_until("the key is logged", || verify().contains(count));
     };
-    write_and_wait(b"first", " 1 keys");
+    write_and_wait(b"first", " 1 key");
     let mut refusals = std::iter::repeat_n(Fault::Refuse(503), OUTAGE_REQUESTS);
     s3.proxy.set_rule(move |request| request.starts_with("PUT").then(|| refusals.next())?);
     write_and_wait(b"second", " 2 keys");

@@ -212,9 +212,10 @@ impl<E: NodeEnv> AccessControl<E> {
             Some(open) => Scope::Keyspace(&open.name),
             None => Scope::UnknownKeyspace(keyspace),
         };
+        let describe = || describe_request(&keyspaces.format_name(keyspace), request);
         if let Err(right) = user.check_request(scope, request) {
             if self.denials.borrow_mut().admit_line() {
-                self.log_event(conn, "denied", &user.name, &describe_request(keyspace, request));
+                self.log_event(conn, "denied", &user.name, &describe());
             }
             let text = format!(
                 "user {} lacks the right `{}` for this {}: add it with `coronet user grant`",
@@ -225,7 +226,7 @@ impl<E: NodeEnv> AccessControl<E> {
             return Err(RequestError::new(ErrorCode::Denied, text));
         }
         if is_audited(request) {
-            self.log_event(conn, "admin", &user.name, &describe_request(keyspace, request));
+            self.log_event(conn, "admin", &user.name, &describe());
         }
         Ok(())
     }

@@ -176,7 +176,8 @@ impl<E: NodeEnv> Connections<E> {
             }
             if latency >= slow_request && !slow_request.is_zero() {
                 add(&self.context.counters().slow_requests, replies.count.into());
-                if let Some(line) = monitor.slow_log.record(op, &replies, now) {
+                let format_name = |id| self.keyspaces.format_name(id);
+                if let Some(line) = monitor.slow_log.record(op, &replies, now, format_name) {
                     self.context.env().log(&line);
                 }
             }

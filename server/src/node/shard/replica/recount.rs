@@ -123,7 +123,7 @@ impl<E: NodeEnv> Recounts<E> {
                 "corrected the sums by which {partition} of keyspace {} is compared with other \
                  replicas; expected after damage and after a change from FIFO compaction; \
                  otherwise check the disk",
-                keyspace.id
+                keyspace.name
             ));
             self.store.adjust_sums(keyspace, partition, &stored, &counted)?.await?;
         }

@@ -169,6 +169,11 @@ impl<E: NodeEnv> Keyspaces<E> {
         all
     }
 
+    /// A request carries only the id, so an unknown keyspace has no name.
+    pub fn format_name(&self, id: KeyspaceId) -> String {
+        self.get(id).map_or_else(|| format!("(unknown, id {id})"), |open| open.name.to_string())
+    }
+
     pub fn require_keyspace(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
             let text = match self.is_dropped(id) {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
+use coronet_net::text::format_count;
 use coronet_probe::{Mark, mark};
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message::hash_object;
@@ -122,10 +123,10 @@ impl<E: NodeEnv> Quarantine<E> {
         }
         mark(Mark::DamageDropped);
         self.context.env().log(&format!(
-            "dropped the damaged keys of {} partitions of keyspace {}; other replicas restore the \
+            "dropped the damaged keys of {} of keyspace {}; other replicas restore the \
              keys that they have; check the disk",
-            partitions.len(),
-            keyspace.id
+            format_count(partitions.len(), "partition"),
+            keyspace.name
         ));
         Ok(())
     }

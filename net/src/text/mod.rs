@@ -1,0 +1,13 @@
+//! Text that people write and read, for nodes, clients and tools alike.
+//!
+//! Files are decoded as editors save them, but an encoding is never guessed. Keys and values are
+//! shown as they were written, except for what a terminal would act on or hide. Figures are rounded,
+//! so output for programs does not use them.
+
+mod decode;
+mod escape;
+mod figures;
+
+pub use decode::{decode_text, explain_syntax_error, find_line_number, read_lines, read_text};
+pub use escape::{escape_bytes, escape_controls, escape_start};
+pub use figures::{format_bytes, format_count};

@@ -1,0 +1,46 @@
+//! Text that people write and read.
+
+use coronet_net::text::*;
+
+#[test]
+fn marks_utf16_and_line_ends_yield_the_same_lines() {
+    let text = "\u{feff}Zoë\r\n\r\n上🙂\r\n";
+    for bytes in [
+        text.as_bytes().to_vec(),
+        text.replace('\n', "").into_bytes(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        assert_eq!(decode_text(&bytes).unwrap(), "Zoë\n\n上🙂\n");
+        assert_eq!(Vec::from_iter(read_lines(&bytes[..]).map(Result::unwrap)), ["Zoë", "", "上🙂"]);
+    }
+}
+
+#[test]
+fn unknown_encoding_is_refused_with_its_line() {
+    for bytes in [&b"a\nB\xfcro"[..], b"\n\0a\0", b"\xff\xfe\n\0a", b"\xff\xfe\n\0\0\xd8"] {
+        let streamed = read_lines(bytes).find_map(Result::err).unwrap();
+        for error in [decode_text(bytes).unwrap_err(), streamed] {
+            assert!(error.to_string().starts_with("line 2 "), "{error}");
+        }
+    }
+}
+
+#[test]
+fn only_printable_text_is_shown_as_it_is() {
+    assert_eq!(escape_bytes("Zoë 東京 हिन्दी".as_bytes()), "Zoë 東京 हिन्दी");
+    for bytes in [&b"\x1b[2J\n\\\"\xff"[..], "\u{9b}\u{202e}\u{a0}\u{200b}".as_bytes()] {
+        assert_eq!(escape_bytes(bytes), bytes.escape_ascii().to_string());
+    }
+    assert_eq!(escape_start(&"東京".as_bytes()[..5]), "東…");
+    assert_eq!(escape_controls(b"a\t\r\n\r\xc2\x9b\x9b"), "a\t\n\\u000d\\u009b\\x9b");
+}
+
+#[test]
+fn figures_get_fitting_units_and_plurals() {
+    let sizes = [0, 65_536, 75_269_980_160, u64::MAX].map(format_bytes);
+    assert_eq!(sizes, ["0 B", "64 KiB", "70.10 GiB", "16.00 EiB"]);
+    assert_eq!(format_count(1, "data core"), "1 data core");
+    let counts = ["key", "entry", "batch"].map(|noun| format_count(2, noun));
+    assert_eq!(counts, ["2 keys", "2 entries", "2 batches"]);
+}
