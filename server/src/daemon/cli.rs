@@ -1,9 +1,11 @@
 //! The command line of `coronetd`.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
+
+use crate::config::{expand_path, parse_listen_address};
 
 const EXIT_CODES: &str = "\
 Flags override environment variables (CORONET_GROUP_NAME), which override the settings file.
@@ -62,7 +64,7 @@ pub enum Command {
 #[derive(Debug, Args)]
 pub struct ServeArgs {
     /// Read the settings from this TOML file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = build_path_parser())]
     pub config: Option<PathBuf>,
     /// Store all data in this directory.
     #[arg(long, value_name = "DIR")]
@@ -95,12 +97,11 @@ pub struct ServeArgs {
 }
 
 fn parse_resp_address(text: &str) -> Result<String, String> {
-    if text.parse::<u16>().is_ok() {
-        return Ok(format!("127.0.0.1:{text}"));
-    }
-    text.parse::<SocketAddr>().map(|address| address.to_string()).map_err(|_| {
-        "use a port such as 6379, or an address and port such as 127.0.0.1:6379".to_owned()
-    })
+    parse_listen_address(text).map(|address| address.to_string())
+}
+
+fn build_path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(expand_path)
 }
 
 impl ServeArgs {
@@ -129,7 +130,7 @@ impl ServeArgs {
 #[derive(Debug, Args)]
 pub struct DevArgs {
     /// Use this data directory instead of a temporary one that is removed at exit.
-    #[arg(long, alias = "dir", value_name = "DIR")]
+    #[arg(long, alias = "dir", value_name = "DIR", value_parser = build_path_parser())]
     pub data_dir: Option<PathBuf>,
     /// Run N data cores, or one on each CPU of a list such as 0-3,6.
     #[arg(long, value_name = "N|LIST", default_value = "1")]

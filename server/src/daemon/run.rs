@@ -11,6 +11,7 @@ use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
+use coronet_net::text::format_count;
 use coronet_ring::PartitionMap;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use sd_notify::NotifyState;
@@ -210,7 +211,10 @@ fn open_data_dir(
     let opened = opened.join().pop().ok_or(RtError::Cores(0))???;
     let data = &opened.0;
     if let Some(before) = data.changed_from {
-        log_line(format!("coronetd: moved the data from {before} to {cores} data cores"));
+        log_line(format!(
+            "coronetd: moved the data from {before} to {}",
+            format_count(cores, "data core")
+        ));
     }
     let stored = data.identity().partitions;
     if stored != config.partitions {

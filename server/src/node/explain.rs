@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
+use coronet_net::text::format_count;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::preface::is_report;
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
@@ -57,8 +58,8 @@ pub(super) fn describe_response(response: &ReplicaResponse) -> String {
         ReplicaResponse::Stored => "stored".to_owned(),
         ReplicaResponse::Copy(object) => describe_object(object.as_deref()),
         ReplicaResponse::Digest(digest) => format!("digest {digest:016x}"),
-        ReplicaResponse::Keys { entries, .. } => format!("{} keys", entries.len()),
-        ReplicaResponse::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),
+        ReplicaResponse::Keys { entries, .. } => format_count(entries.len(), "key"),
+        ReplicaResponse::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
         ReplicaResponse::Refused(error) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),
     }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
 use coronet_net::report::{ClockStatus, VoterStatus};
+use coronet_net::text::format_count;
 use coronet_ring::placement::report::{Balance, NodeShare};
 use coronet_ring::{NodeId, PartitionMap};
 use serde::Serialize;
@@ -148,8 +149,10 @@ fn format_replica_shortfall(topology: &Topology, configured: u8) -> String {
         return String::new();
     }
     format!(
-        "replicas: {configured} are configured, but the cluster has only {replicas} nodes: keys have \
-         {replicas} replicas and requests for more are refused; add nodes\n"
+        "replicas: {configured} are configured, but the cluster has only {}: keys have \
+         {} and requests for more are refused; add nodes\n",
+        format_count(replicas, "node"),
+        format_count(replicas, "replica")
     )
 }
 
@@ -183,9 +186,9 @@ fn format_status(topology: &Topology, releases: &Releases, partitions: u32) -> S
         None => "standalone".to_owned(),
     };
     let mut text = format!(
-        "{alive} of {nodes} nodes alive, {} replicas of each key, {partitions} partitions, \
+        "{alive} of {nodes} nodes alive, {} of each key, {partitions} partitions, \
          {placement}\n",
-        topology.replicas,
+        format_count(topology.replicas, "replica")
     );
     let width = |column: fn(&TopologyNode) -> &str, min: usize| {
         topology.nodes.iter().map(|node| column(node).chars().count()).max().unwrap_or(0).max(min)
@@ -343,10 +346,10 @@ fn locate_key(topology: &Topology, key: &[u8]) -> KeyJson {
 
 fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> String {
     let mut text = format!(
-        "{partitions} partitions on {} nodes, {} replicas of each key, {}\n",
-        balance.nodes.len(),
-        topology.replicas,
-        topology.epoch(),
+        "{partitions} partitions on {}, {} of each key, {}\n",
+        format_count(balance.nodes.len(), "node"),
+        format_count(topology.replicas, "replica"),
+        topology.epoch()
     );
     let max = balance.nodes.iter().map(|share| share.partitions).max().unwrap_or(0).max(1);
     let address_len = |share: &NodeShare| find_address(topology, share.id).len();

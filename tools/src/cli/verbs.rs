@@ -15,6 +15,7 @@ use super::key::KeyArg;
 use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
+use crate::bench::histogram::format_micros;
 use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
@@ -192,7 +193,7 @@ pub async fn print_route(client: &Client, args: &RouteArgs) -> Result<Exit, CliE
 pub async fn ping_cores(client: &Client) -> Result<Exit, CliError> {
     for core in 0..client.layout().cores() {
         let time = client.ping(CoreId(core), b"coronet").await?;
-        print(format!("core {core}: {:.1} us\n", time.as_secs_f64() * 1e6).as_bytes())?;
+        print(format!("core {core}: {}\n", format_micros(time.as_secs_f64() * 1e6)).as_bytes())?;
     }
     Ok(Exit::Ok)
 }

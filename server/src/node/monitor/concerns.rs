@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_net::report::{Concern, HEALTHY};
+use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 
 use super::health::STALL_TIMEOUT;
@@ -85,7 +86,7 @@ fn check_certificate(cluster: &ClusterReport, expires_at: u64) -> Option<String>
     let seconds_left = expires_at.checked_sub(cluster.wall_seconds);
     let state = match seconds_left.map(|seconds| seconds / SECONDS_PER_DAY) {
         Some(MIN_CERTIFICATE_DAYS..) => return None,
-        Some(days) => format!("expires in {days} days"),
+        Some(days) => format!("expires in {}", format_count(days, "day")),
         None => "has expired".to_owned(),
     };
     Some(format!(

@@ -1,11 +1,13 @@
 //! The state of each node, and how far a change has come.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use coronet_net::codec::StatsReply;
 use coronet_net::report::VoterStatus;
-use coronet_ring::NodeId;
+use coronet_net::text::format_count;
 use coronet_ring::topology::Stage;
+use coronet_ring::{KeyspaceId, NodeId};
 use serde::Serialize;
 
 use super::view::{ClusterView, StatsByNode};
@@ -35,6 +37,50 @@ struct NodeProgress {
     partitions_left: usize,
     /// Counts from the start of the change or of the process, whichever was later.
     bytes_fetched: Option<u64>,
+    #[serde(skip)]
+    planned: PlannedMoves,
+}
+
+/// The replicas that the plan has shown as moving. A node also goes through the partitions that it
+/// only compares, or that only keyspaces with another N gain.
+#[derive(Clone, Copy, Debug, Default)]
+struct PlannedMoves {
+    ready: usize,
+    total: usize,
+}
+
+impl PlannedMoves {
+    fn count_by_node(view: &ClusterView) -> BTreeMap<NodeId, PlannedMoves> {
+        let topology = &view.topology;
+        let mut moves = BTreeMap::<_, PlannedMoves>::new();
+        let (Some(change), Some(target)) = (topology.change(), topology.target()) else {
+            return moves;
+        };
+        let find_n = |keyspace: &KeyspaceId| view.replicas.get(keyspace).copied();
+        let mut counts =
+            change.counts.iter().filter_map(|(keyspace, new_n)| Some((find_n(keyspace)?, *new_n)));
+        let default_n = find_n(&KeyspaceId::DEFAULT).unwrap_or(1);
+        let (n, new_n) = counts.find(|(n, new_n)| n != new_n).unwrap_or((default_n, default_n));
+        for subpartition in target.subpartitions() {
+            let old = topology.table().preference_list(subpartition, n);
+            for node in target.preference_list(subpartition, new_n) {
+                if !old.contains(&node) {
+                    let moves = moves.entry(node).or_default();
+                    moves.ready += usize::from(topology.is_filled(node, subpartition));
+                    moves.total += 1;
+                }
+            }
+        }
+        moves
+    }
+
+    /// `left` counts all partitions, planned or not.
+    fn format_text(self, left: usize) -> String {
+        if self.ready == self.total && left > 0 {
+            return format!("{} left to compare or fetch", format_count(left, "other partition"));
+        }
+        format!("{} of {} partitions are ready", self.ready, self.total)
+    }
 }
 
 impl Progress {
@@ -44,7 +90,15 @@ impl Progress {
 
     pub fn new(view: &ClusterView, stats: &StatsByNode) -> Progress {
         let topology = &view.topology;
-        let describe = |id| NodeProgress::new(view, id, stats.get(&id));
+        let planned = PlannedMoves::count_by_node(view);
+        let describe = |id| {
+            NodeProgress::new(
+                view,
+                id,
+                stats.get(&id),
+                planned.get(&id).copied().unwrap_or_default(),
+            )
+        };
         let mut nodes: Vec<_> = view.nodes().into_iter().map(describe).collect();
         nodes.sort_by(|a, b| a.address.cmp(&b.address));
         let estimates =
@@ -63,14 +117,17 @@ impl Progress {
     }
 
     pub fn format_summary(&self) -> String {
-        let fetched: usize = self.nodes.iter().map(|node| node.partitions_fetched).sum();
+        let planned = PlannedMoves {
+            ready: self.nodes.iter().map(|node| node.planned.ready).sum(),
+            total: self.nodes.iter().map(|node| node.planned.total).sum(),
+        };
         let left: usize = self.nodes.iter().map(|node| node.partitions_left).sum();
         let Some(stage) = self.stage else {
             return format!("no change is under way; placement of epoch {}", self.epoch);
         };
         let mut text = match self.nodes.iter().find(|node| node.cleanup.is_some()) {
             _ if left > 0 => {
-                format!("{stage}: {fetched} of {} partitions are ready", fetched + left)
+                format!("{stage}: {}", planned.format_text(left))
             }
             Some(node) => {
                 format!("{stage}: all data has moved; waiting for {}", node.address)
@@ -87,7 +144,12 @@ impl Progress {
 }
 
 impl NodeProgress {
-    fn new(view: &ClusterView, id: NodeId, stats: Option<&StatsReply>) -> NodeProgress {
+    fn new(
+        view: &ClusterView,
+        id: NodeId,
+        stats: Option<&StatsReply>,
+        planned: PlannedMoves,
+    ) -> NodeProgress {
         let topology = &view.topology;
         let (old, new) =
             topology.old_and_new_tables().unwrap_or((topology.table(), topology.table()));
@@ -116,6 +178,7 @@ impl NodeProgress {
             partitions_fetched: topology.filled_count(id),
             partitions_left: topology.list_unfilled(id).len(),
             bytes_fetched: stats.and_then(|stats| stats.get("cluster.transfer_bytes")),
+            planned,
         }
     }
 
@@ -132,15 +195,14 @@ impl fmt::Display for Progress {
         let width = self.nodes.iter().map(|node| node.address.len()).max().unwrap_or(0);
         for node in &self.nodes {
             write!(f, "  {:<width$}  {}", node.address, node.state)?;
-            let total = node.partitions_fetched + node.partitions_left;
             if !node.reachable {
                 write!(f, ": down")?;
             } else if node.state == "waiting" {
                 write!(f, ": no data yet, run `coronet cluster commit`")?;
             } else if let Some(cleanup) = node.cleanup {
                 write!(f, ": {cleanup}")?;
-            } else if total > 0 {
-                write!(f, ": {} of {total} partitions are ready", node.partitions_fetched)?;
+            } else if node.planned.total + node.partitions_left > 0 {
+                write!(f, ": {}", node.planned.format_text(node.partitions_left))?;
                 if let Some(bytes) = node.bytes_fetched {
                     write!(f, ", {} fetched", format_bytes(bytes))?;
                 }

@@ -126,6 +126,17 @@ fn status_shows_what_each_node_has_fetched() {
 }
 
 #[test]
+fn progress_counts_the_replicas_of_the_plan() {
+    let mut view = build_view();
+    view.replicas.insert(KeyspaceId::DEFAULT, 1);
+    let plan = plan_change(&view, &ChangeArgs::default());
+    let preview = serde_json::to_value(Preview::new(&view, &plan, &StatsByNode::new())).unwrap();
+    view.topology = view.topology.apply(&plan.to_command()).unwrap();
+    let summary = Progress::new(&view, &StatsByNode::new()).format_summary();
+    assert_eq!(summary, format!("filling: 0 of {} partitions are ready", preview["moved"]));
+}
+
+#[test]
 fn removal_of_a_dead_node_warns_of_its_writes() {
     let mut view = build_view();
     let plan = plan_change(&view, &ChangeArgs { remove: name_node(2), ..ChangeArgs::default() });

@@ -5,6 +5,7 @@
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
+use coronet_net::text::escape_bytes;
 use coronet_relay::RegionView;
 use coronet_ring::causality::context::count_entries;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -61,7 +62,7 @@ async fn describe_common_key(
     for name in shared.iter().map(|keyspace| &keyspace.name) {
         for (listed, read) in [(home, other), (other, home)] {
             if let Some(key) = find_known_key(&listed.keyspace(name), &read.keyspace(name)).await? {
-                return Ok(Some(format!("the key \"{}\" in {name}", key.escape_ascii())));
+                return Ok(Some(format!("the key \"{}\" in {name}", escape_bytes(&key))));
             }
         }
     }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Witnesses};
 use coronet_ring::upgrade::ClusterVersion;
@@ -55,9 +56,9 @@ impl<E: NodeEnv> Rebuild<E> {
 
     pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
         self.env.log(&format!(
-            "{} partitions may have lost data; rebuilding them from their other replicas, which \
+            "{} may have lost data; rebuilding them from their other replicas, which \
              must be up and serve the reads meanwhile; coronet status shows the progress",
-            losses.len()
+            format_count(losses.len(), "partition")
         ));
         for loss in losses {
             self.record_loss(loss);
