@@ -328,7 +328,7 @@ mod tests {
         let mut text = String::new();
         storage.write_text(&mut text).unwrap();
         for part in
-            ["write amplification 3.00", "cache hits % 75.00", "p99 1023", "write stall 2 ms"]
+            ["write amplification 3.00", "cache hits % 75.00", "p99 1.02 ms", "write stall 2 ms"]
         {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }

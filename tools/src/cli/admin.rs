@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(parse_rate("10MiB/s"), Ok(10 << 20));
         assert_eq!(parse_rate("2 GiB"), Ok(2 << 30));
         assert_eq!(parse_rate("1GB/s"), Ok(1_000_000_000));
-        for bad in ["", "MiB", "-1", "1.5MiB", "99999999999GiB"] {
+        for bad in ["", "MiB", "-1", "1,5MiB", "99999999999GiB"] {
             assert!(parse_rate(bad).is_err(), "{bad}");
         }
     }

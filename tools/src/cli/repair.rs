@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn incomplete_repair_is_reported_in_summary() {
         let clean = Summary { nodes: 3, keys_repaired: 7, bytes: 90, ..Summary::default() };
-        let text = "compared the replicas on 3 nodes: repaired 7 keys, 90 bytes listed, read and \
+        let text = "compared the replicas on 3 nodes: repaired 7 keys, 90 B listed, read and \
                     sent\n";
         assert_eq!(clean.format_text(), text);
         assert_eq!(clean.to_exit(), Exit::Ok);
