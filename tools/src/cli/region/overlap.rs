@@ -5,6 +5,7 @@
 use anstream::eprintln;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
+use coronet_net::text::escape_bytes;
 use coronet_relay::RegionView;
 use coronet_ring::causality::context::count_entries;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -59,7 +60,7 @@ async fn describe_common_key(
     shared.retain(|ours| theirs.iter().any(|keyspace| keyspace.name == ours.name));
     for name in shared.iter().map(|keyspace| &keyspace.name) {
         if let Some(key) = find_common_key(&home.keyspace(name), &other.keyspace(name)).await? {
-            return Ok(Some(format!("the key \"{}\" in {name}", key.escape_ascii())));
+            return Ok(Some(format!("the key \"{}\" in {name}", escape_bytes(&key))));
         }
     }
     Ok(None)
