@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
 
 mod anti_entropy;
+mod consensus_model;
 mod coordinate;
 mod gossip;
 mod placement;

@@ -7,6 +7,7 @@
 mod clocks;
 mod cluster;
 mod concerns;
+mod conditions;
 mod fast_path;
 mod gossip_only;
 mod identity;

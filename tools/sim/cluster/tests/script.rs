@@ -6,8 +6,9 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{ClusterRequest, DeleteBody, PutBody, PutReply, Request, StatsReply};
 use coronet_net::{Quorum, RequestHeader, Status};
+use coronet_probe::Bug;
 use coronet_ring::gossip::snapshot;
-use coronet_ring::{Expiry, NodeId, PartitionId, PartitionMap, Topology};
+use coronet_ring::{Expiry, NodeId, PartitionId, PartitionMap, Token, Topology};
 use coronet_sim::{DiskImage, Rng};
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::Options;
@@ -49,7 +50,12 @@ impl Script {
 
     /// `stale_after`: in seconds.
     pub fn start_world(setting: &str, stale_after: u64) -> Script {
+        Script::start_with_bug(setting, stale_after, None)
+    }
+
+    pub fn start_with_bug(setting: &str, stale_after: u64, bug: Option<Bug>) -> Script {
         let options = Options {
+            bug,
             nodes: Some(3),
             faults: Some(Vec::new()),
             repair_interval: Some(3),
@@ -74,11 +80,21 @@ impl Script {
     }
 
     pub fn call(&self, host: usize, request: &Request<'_>, header: &RequestHeader) -> Reply {
+        self.call_with_token(host, request, header, None)
+    }
+
+    pub fn call_with_token(
+        &self,
+        host: usize,
+        request: &Request<'_>,
+        header: &RequestHeader,
+        token: Option<&Token>,
+    ) -> Reply {
         let env = self.world.sim.node_env("clients");
         let node = self.world.directory.borrow()[host].clone().unwrap();
         self.world.sim.block_on(async {
             let client = connect(&env, &node).await.unwrap();
-            let reply = client.call(request, header, None).await.unwrap();
+            let reply = client.call(request, header, token).await.unwrap();
             client.disconnect();
             reply
         })

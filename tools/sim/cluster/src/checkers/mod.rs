@@ -5,6 +5,7 @@
 //! checkers to the keys whose guarantee they test.
 //!
 //! * [`linear`]: linearizability of one register (search of Wing, Gong and Lowe).
+//! * `swaps`: the same with compare-and-swap.
 //! * [`regular`]: regular register: one writer, strict quorums, R + W > N.
 //! * [`session`]: read-your-writes and monotonic reads of one client.
 //! * [`staleness`]: share of stale reads where R + W <= N promises nothing, compared with the
@@ -16,6 +17,7 @@ pub mod plot;
 pub mod regular;
 pub mod session;
 pub mod staleness;
+pub(crate) mod swaps;
 
 use std::collections::BTreeSet;
 

@@ -26,6 +26,7 @@
 //! * `rebalance`, `membership`, `leftovers`: changes of the topology, and what they must delete.
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * `data_types`: clients of counters and sets, and their checks.
+//! * [`conditions`]: conditional writes and linearizable reads.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * `bulk`: large values and many hints on links of limited bandwidth.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
@@ -46,6 +47,7 @@ pub mod cart;
 pub mod check;
 pub mod clients;
 mod clocks;
+pub mod conditions;
 mod copy_count;
 mod data_types;
 mod delivery;

@@ -32,7 +32,11 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::MessageOvertakesBatch,
         Bug::IncompleteReplicaCompares,
     ];
-    Bug::ALL.iter().copied().filter(move |bug| !others.contains(bug))
+    let of_conditions = Bug::ReadIgnoresProposal..=Bug::RefusalForgotten;
+    Bug::ALL
+        .iter()
+        .copied()
+        .filter(move |bug| !others.contains(bug) && !of_conditions.contains(bug))
 }
 
 pub(super) fn is_on_fast_path(bug: Bug) -> bool {

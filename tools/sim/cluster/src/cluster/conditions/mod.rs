@@ -1,0 +1,52 @@
+//! Runs whose clients send conditional writes and linearizable reads, under all kinds of faults.
+//!
+//! Several clients compete for three keys, two of which share a register. One more has keys of its
+//! own, on which it mixes in plain requests. Every history must be linearizable, and after the
+//! faults every key must be served. A run loses fewer disks than a majority, so nothing is excused.
+
+mod clients;
+
+use std::time::Duration;
+
+use coronet_probe::Bug;
+use coronet_sim::Rng;
+
+use super::fault::{DISK_LOSSES, Fault, MEMBERSHIP, draw_swarm};
+use super::world::World;
+use super::{Options, Report, membership};
+use clients::Contenders;
+
+const CHAOS_TIME: Duration = Duration::from_secs(15);
+/// Enough for the last retries and for a rebuild.
+const QUIESCE_TIME: Duration = Duration::from_secs(20);
+
+pub fn run(seed: u64, bug: Option<Bug>) -> Report {
+    let mut faults = draw_swarm(&mut Rng::new(!seed), usize::MAX, None);
+    faults.extend(match seed % 6 {
+        0 | 1 => &MEMBERSHIP[..],
+        2 => &[Fault::Replicas],
+        3 => &[Fault::ClockSpike],
+        _ => &[],
+    });
+    let millis = Some(CHAOS_TIME.as_secs() * 1000);
+    let options = Options { faults: Some(faults), millis, bug, ..Options::default() };
+    let mut world = World::new(seed, &options);
+    world.bootstrap();
+    membership::start_operator(&world);
+    let contenders = Contenders::start(&mut world);
+    let start = world.sim.elapsed();
+    let mut spare_disks = 0..world.history.borrow().replicas / 2;
+    while let Some(planned) = world.nemesis.take_next_fault() {
+        world.run_until(start + planned.at);
+        if !DISK_LOSSES.contains(&planned.fault) || spare_disks.next().is_some() {
+            world.inject_fault(&planned);
+        }
+    }
+    world.run_until(start + CHAOS_TIME);
+    world.heal();
+    contenders.stop();
+    world.run_for(QUIESCE_TIME);
+    membership::wait_until_settled(&mut world);
+    world.sim.block_on(contenders.check_results());
+    world.build_report()
+}

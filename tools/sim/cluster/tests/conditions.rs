@@ -1,0 +1,213 @@
+//! Conditional writes and linearizable reads: random runs, and a history for each trap.
+//! `CORONET_SIM_SEED=7` or `0..3000` selects the seeds.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{ConditionalReply, GetReply, PutBody, Request};
+use coronet_net::{ErrorCode, Op, RequestFlags, RequestHeader, Status};
+use coronet_probe::Bug;
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_sim_cluster::Reply;
+use coronet_sim_cluster::cluster::conditions::run;
+use coronet_sim_cluster::cluster::requests::connect;
+
+use crate::parallel::map_seeds;
+use crate::script::{Keys, START_TIME, Script, build_keys};
+
+#[test]
+fn histories_are_linearizable() {
+    let reports = map_seeds(0..24, |seed| {
+        let report = run(seed, None);
+        if let Some(first) = report.violations.first() {
+            println!("seed {seed} FAILED: {}: {first}", report.setting);
+        }
+        [report.acknowledged, report.reads, report.faults, report.violations.len() as u64]
+    });
+    let [writes, reads, faults, violations] =
+        [0, 1, 2, 3].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
+    println!("{} seeds, {writes} writes, {reads} reads, {faults} faults", reports.len());
+    assert_eq!(violations, 0);
+    assert!(writes > faults);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn random_runs_find_seeded_bugs() {
+    for (bug, first) in [
+        (Bug::RetryFailsOwnCondition, 0),
+        (Bug::ConditionCheckedBeforeWrite, 0),
+        (Bug::PromisePruned, 0),
+    ] {
+        let finds = |seed: &u64| {
+            run(*seed, Some(bug)).violations.iter().any(|it| it.contains("not linearizable"))
+        };
+        let seed = (first..300).chain(0..first).find(finds);
+        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
+        println!("{bug}: seed {seed}");
+        assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+/// The history must end well, but not with the bug.
+fn check_trap(bug: Bug, stale_after: u64, ends_well: impl Fn(&mut Script) -> bool) {
+    assert!(ends_well(&mut Script::start_world("N=3", stale_after)));
+    if cfg!(debug_assertions) {
+        assert!(!ends_well(&mut Script::start_with_bug("N=3", stale_after, Some(bug))), "{bug}");
+    }
+}
+
+fn new_header(op: Op) -> RequestHeader {
+    RequestHeader { flags: RequestFlags::LINEARIZABLE, ..RequestHeader::new(op, 0) }
+}
+
+fn encode_put(condition: Condition<'_>) -> Vec<u8> {
+    ConditionalWrite::new(condition, Action::Put(b"new")).encode()
+}
+
+fn is_applied(reply: &Reply) -> bool {
+    assert_eq!(reply.header.status, Status::Ok, "{}", String::from_utf8_lossy(&reply.body));
+    ConditionalReply::decode(&reply.body).unwrap().written.is_some()
+}
+
+fn put_if(script: &Script, key: &[u8], condition: Condition<'_>, context: &[u8]) -> Reply {
+    let request = Request::Put(PutBody { key, context, value: &encode_put(condition) });
+    script.call(1, &request, &new_header(Op::Put))
+}
+
+fn count_values(script: &Script, host: usize, keys: &[Vec<u8>]) -> Vec<usize> {
+    let count = |key: &Vec<u8>| {
+        let reply = script.call(host, &Request::Get { key }, &new_header(Op::Get));
+        let text = String::from_utf8_lossy(&reply.body);
+        assert!(!matches!(reply.header.status, Status::Error(_)), "{text}");
+        GetReply::decode(&reply.body).unwrap().len()
+    };
+    keys.iter().map(count).collect()
+}
+
+/// Host 0 is cut off, and then fails, while it has writes in every stage.
+fn interrupt_writes(script: &mut Script, keys: &Keys, value: &[u8]) {
+    count_values(script, 0, keys);
+    let sim = &script.world.sim;
+    let node = script.world.directory.borrow()[0].clone().unwrap();
+    let client = sim.block_on(connect(&sim.node_env("clients"), &node)).unwrap();
+    let mut replies = Vec::new();
+    for (at, key) in keys.iter().enumerate() {
+        let request = Request::Put(PutBody { key, context: &[], value });
+        replies.push(client.send(&request, &new_header(Op::Put), None));
+        sim.run_for(Duration::from_micros((keys.len() - at) as u64));
+    }
+    script.cut_off(0);
+    script.world.run_for(Duration::from_millis(100));
+    script.world.stop_process(0, true);
+    (1..3).for_each(|other| script.world.peer_network.reset_between(0, other));
+    script.world.run_for(START_TIME * 3);
+    script.world.peer_network.heal(script.world.normal_conditions);
+}
+
+#[test]
+fn read_buries_the_proposal_that_it_has_not_seen() {
+    check_trap(Bug::ReadIgnoresProposal, 3600, |script| {
+        let keys = build_keys("key", 150);
+        interrupt_writes(script, &keys, &encode_put(Condition::Absent));
+        let before = count_values(script, 1, &keys);
+        script.world.start_process(0);
+        script.world.run_for(Duration::from_millis(300));
+        script.cut_off(2);
+        script.settle();
+        count_values(script, 0, &keys) == before
+    });
+}
+
+#[test]
+fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
+    check_trap(Bug::RegistersNotMoved, 3600, |script| {
+        let keys = build_keys("key", 150);
+        interrupt_writes(script, &keys, &encode_put(Condition::Absent));
+        let before = count_values(script, 1, &keys);
+        script.world.stop_process(1, true);
+        script.world.run_for(START_TIME);
+        script.world.replace_disk(1);
+        script.world.peer_network.cut(0, 2);
+        script.world.peer_network.cut(2, 0);
+        (0..2).for_each(|host| script.world.start_process(host));
+        script.settle();
+        count_values(script, 1, &keys) == before
+    });
+}
+
+#[test]
+fn old_proposal_revives_no_collected_value() {
+    check_trap(Bug::OldProposalCompleted, 10, |script| {
+        let keys = build_keys("key", 150);
+        keys.iter().for_each(|key| drop(script.put(0, key, None)));
+        let touch = ConditionalWrite::new(Condition::Present, Action::Touch).encode();
+        interrupt_writes(script, &keys, &touch);
+        keys.iter().for_each(|key| script.delete(1, key, &[]));
+        script.settle();
+        script.settle();
+        script.world.start_process(0);
+        script.settle();
+        count_values(script, 0, &keys) == [0; 150]
+    });
+}
+
+#[test]
+fn collected_key_is_absent_and_not_unchanged() {
+    check_trap(Bug::CollectedKeyUnchanged, 3600, |script| {
+        let context = script.put(0, b"key", None);
+        script.delete(0, b"key", &context);
+        script.settle();
+        assert_eq!(script.read_counter(0, "node.keys_collected"), 1);
+        !is_applied(&put_if(script, b"key", Condition::Unchanged, &context))
+            && is_applied(&put_if(script, b"key", Condition::Absent, &[]))
+    });
+}
+
+#[test]
+fn conditional_write_replaces_a_value_from_the_future() {
+    check_trap(Bug::ClockOrdersConditions, 3600, |script| {
+        script.world.hosts.iter().for_each(|host| host.env.set_wall_offset(3_600_000_000));
+        script.settle();
+        script.put(0, b"key", None);
+        script.world.hosts.iter().for_each(|host| host.env.set_wall_offset(0));
+        script.settle();
+        assert!(is_applied(&put_if(script, b"key", Condition::Present, &[])));
+        count_values(script, 0, &[b"key".to_vec()]) == [1]
+    });
+}
+
+#[test]
+fn late_first_attempt_shares_the_failure_of_its_retry() {
+    check_trap(Bug::RefusalForgotten, 3600, |script| {
+        let context = script.put(0, b"key", None);
+        script.world.run_for(START_TIME);
+        let env = script.world.sim.node_env("clients");
+        let value = &encode_put(Condition::Absent);
+        let request = Request::Put(PutBody { key: b"key", context: &[], value });
+        let first = RequestHeader { first_attempt: Some(env.wall_micros()), ..new_header(Op::Put) };
+        let retry = RequestHeader { flags: first.flags | RequestFlags::RETRY, ..first };
+        assert!(!is_applied(&script.call_with_token(0, &request, &retry, Some(&[7; 16]))));
+        script.delete(0, b"key", &context);
+        script.world.run_for(START_TIME);
+        script.call_with_token(1, &request, &first, Some(&[7; 16]));
+        !script.has_value(b"key")
+    });
+}
+
+#[test]
+fn majority_serves_conditions_and_a_minority_only_plain_writes() {
+    let mut script = Script::start_without_stale_nodes();
+    // Before the failure detector has noticed.
+    script.cut_off(0);
+    for key in build_keys("key", 12) {
+        assert!(is_applied(&put_if(&script, &key, Condition::Absent, &[])));
+    }
+    script.cut_off(2);
+    script.settle();
+    let status = put_if(&script, b"refused", Condition::Absent, &[]).header.status;
+    assert_eq!(status, Status::Error(ErrorCode::NotEnoughReplicas));
+    script.put(1, b"plain", None);
+    script.heal();
+    assert!(!script.has_value(b"refused"));
+}
