@@ -108,3 +108,19 @@ impl Register {
         Some(Register { ballot, key, content, refusals })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn register_has_fixed_bytes() {
+        let content = Content::Proposed { object: b"o".to_vec(), cycle: Cycle(5) };
+        let refusals = vec![Refusal { token_hash: 3, at: 4 }];
+        let register = Register { ballot: 2, key: b"k".to_vec(), content, refusals };
+        let bytes = pin_bytes("register.value", &register.encode());
+        assert_eq!(Register::decode(&bytes), Some(register));
+        assert!((0..bytes.len()).all(|len| Register::decode(&bytes[..len]).is_none()));
+    }
+}

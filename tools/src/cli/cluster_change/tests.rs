@@ -134,7 +134,7 @@ fn progress_counts_the_replicas_of_the_plan() {
     let plan = plan_change(&view, &ChangeArgs::default());
     let preview = serde_json::to_value(Preview::new(&view, &plan, &StatsByNode::new())).unwrap();
     view.topology = view.topology.apply(&plan.to_command()).unwrap();
-    let summary = Progress::new(&view, &StatsByNode::new()).format_summary();
+    let summary = Progress::new(&view, &StatsByNode::new(), &[].into()).format_summary();
     assert_eq!(summary, format!("filling: 0 of {} partitions are ready", preview["moved"]));
 }
 

@@ -279,3 +279,21 @@ fn new_batch() -> WriteBatch {
     batch.in_keyspace(REGISTERS);
     batch
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn key_has_fixed_bytes() {
+        let id = RegisterId {
+            partition: PartitionId(1),
+            keyspace: KeyspaceId(2),
+            generation: 3,
+            leaf: 4,
+        };
+        assert_eq!(RegisterId::decode(&pin_bytes("register.key", &id.encode())), Some(id));
+        pin_bytes("register.keyspace", &REGISTERS.0.to_le_bytes());
+    }
+}
