@@ -9,7 +9,7 @@ use coronet_net::codec::{
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
     Durability, ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, QuorumMode,
-    ReplyHeader, RequestFrame, RequestHeader, Status, fuzz,
+    ReplyHeader, RequestFlags, RequestFrame, RequestHeader, Status, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId};
 use proptest::prelude::*;
@@ -510,8 +510,9 @@ fn build_writes(header: &str) -> [String; 3] {
 #[test]
 fn write_with_a_header_that_cannot_be_honored_is_refused() {
     for (name, value, status) in [
-        ("If-Match", "\"1\"", 400),
-        ("If-None-Match", "*", 400),
+        ("If-Match", "*\r\nIf-None-Match: *", 400),
+        ("If-Match", &format!("\"{}\"\r\nIf-Match: \"{}\"", "A".repeat(72), "B".repeat(72)), 400),
+        ("If-None-Match", "\"1\"", 400),
         ("If-Unmodified-Since", "Sat, 29 Oct 1994 19:43:31 GMT", 400),
         ("If", "([\"1\"])", 400),
         ("Content-Range", "bytes 0-12/100", 400),
@@ -558,5 +559,100 @@ fn responses_forbid_caching() {
     }
     for response in responses {
         assert_eq!(response.matches("\r\nCache-Control: no-store\r\n").count(), 1, "{response}");
+    }
+}
+
+#[test]
+fn conditions_of_a_read_choose_its_status() {
+    let mut conn = Connection::new();
+    for (header, values, status) in [
+        ("If-None-Match: \"Y3R4\"", 1, 304),
+        ("If-None-Match: \"Y3R4\"", 1, 304),
+        ("If-None-Match: \"a,b\"\r\nIf-None-Match: W/\"Y3R4\"", 1, 304),
+        ("If-None-Match: \"Y3R4.all\"", 1, 200),
+        ("If-None-Match: *", 1, 304),
+        ("If-None-Match: *", 2, 300),
+        ("If-Match: *", 0, 404),
+        ("If-Match: \"a\", \"Y3R4\"", 1, 200),
+        ("If-Match: W/\"Y3R4\"\r\nIf-None-Match: *", 1, 412),
+        ("Linearizable: true", 1, 200),
+    ] {
+        let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\n{header}\r\n\r\n"));
+        let sent = parse_frames(&bytes)[0].header;
+        assert_eq!(sent.flags.contains(RequestFlags::LINEARIZABLE), header.ends_with("true"));
+        let response = conn.deliver_reply(&sent, Status::Ok, |body| {
+            write_siblings(body, &vec![&b"v"[..]; values])
+        });
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{header}: {response}");
+        let tag = response.lines().find_map(|line| line.strip_prefix("ETag: "));
+        assert_eq!(tag, [None, Some("\"Y3R4\""), Some("\"Y3R4.all\"")][values]);
+        assert_eq!(response.ends_with("\r\n\r\n"), status == 304);
+    }
+}
+
+#[test]
+fn condition_that_cannot_be_tested_is_refused() {
+    for (request, header) in [
+        ("DELETE /kv/k", "If-Match: Y3R4"),
+        ("DELETE /kv/k", "If-None-Match:"),
+        ("DELETE /kv/k", "If-Match: *\r\nContext: Y3R4"),
+        ("GET /kv/k", "Linearizable: yes"),
+        ("GET /kv", "Linearizable: true"),
+        ("GET /watch", "If-Match: \"1\""),
+    ] {
+        let mut conn = Connection::new();
+        assert!(conn.send_bytes(format!("{request} HTTP/1.1\r\n{header}\r\n\r\n")).is_empty());
+        assert_eq!(parse_response(&conn.take_output()).0, 400, "{header}");
+    }
+}
+
+#[test]
+fn pipelined_conditional_writes_wait_for_each_other_even_on_one_node() {
+    let mut front_end = Connection::new().front_end;
+    let writes = build_writes("If-Match: *\r\nIf-Unmodified-Since: 0").concat();
+    front_end.read_requests(writes.as_bytes(), ReadContext { writes_are_ordered: true, ..NOW });
+    assert_eq!(parse_frames(&front_end.take_frames()).len(), 1);
+}
+
+#[test]
+fn lifetime_is_read_as_people_type_it() {
+    let valid = [("30", 30_000), ("0.5", 500), ("1.5h", 5_400_000), ("2 minutes", 120_000)];
+    let valid = valid.map(|(text, millis)| (text, Some(Expiry(NOW.now / 1000 + millis))));
+    let invalid = ["0", "-1", "nan", "inf", "1e30", "1M", ""].map(|text| (text, None));
+    for (text, expiry) in valid.into_iter().chain(invalid) {
+        let bytes = Connection::new().send_bytes(&build_writes(&format!("TTL: {text}"))[0]);
+        assert_eq!(
+            parse_frames(&bytes).first().map(|put| put.header.expiry.unwrap()),
+            expiry,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn byte_order_mark_is_skipped_in_json_and_kept_in_a_raw_value() {
+    let send = |method: &str, content_type: &str, body: &str| {
+        let head = format!("Content-Type: {content_type}\r\nContent-Length: {}", body.len());
+        Connection::new().send_bytes(format!("{method} /kv/k HTTP/1.1\r\n{head}\r\n\r\n{body}"))
+    };
+    for (method, body) in
+        [("PUT", r#"{"value":"v"}"#), ("PATCH", r#"{"increment":1}"#), ("DELETE", "{}")]
+    {
+        assert_eq!(send(method, "", &format!("\u{feff}{body}\r\n")), send(method, "", body));
+    }
+    assert!(send("PUT", "text/plain", "\u{feff}v").ends_with("\u{feff}v".as_bytes()));
+    let mut conn = Connection::new();
+    conn.send_bytes(b"PUT /kv/k HTTP/1.1\r\nContent-Length: 6\r\n\r\n\xff\xfe{\0}\0");
+    assert!(conn.take_output().contains("UTF-16"));
+}
+
+#[test]
+fn unknown_keyspace_is_named() {
+    let mut conn = Connection::new();
+    for (name, path) in [("carts", "kv/a"), ("users", "kv"), ("carts", "kv/b"), ("logs", "watch")] {
+        let bytes = conn.send_bytes(format!("GET /ks/{name}/{path} HTTP/1.1\r\n\r\n"));
+        let status = ErrorCode::UnknownKeyspace.into();
+        let response = conn.deliver_reply(&parse_frames(&bytes)[0].header, status, |_| {});
+        assert!(response.contains(name), "{response}");
     }
 }

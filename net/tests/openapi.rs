@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use coronet_net::codec::{
-    ChangedKey, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply, ReplySibling,
-    WatchPage,
+    ChangedKey, ConditionalReply, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply,
+    ReplySibling, Request, WatchPage,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
-    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFrame,
-    Status, TypedValue,
+    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
+    RequestFrame, Status, TypedValue,
 };
 use coronet_ring::{Actor, Dot, Expiry, Hlc, Object, Sibling};
 use serde_json::{Value, json};
@@ -109,6 +109,8 @@ fn send_request(request: &str, node_reply: NodeReply<'_>) -> (String, Value, Opt
     let (head, body) = output.split_once("\r\n\r\n").unwrap();
     let body: Value = if head.contains(EVENT_STREAM) {
         body.split_terminator("\n\n").map(parse_event).collect()
+    } else if head.starts_with("HTTP/1.1 304") {
+        json!(body)
     } else {
         serde_json::from_str(body).unwrap()
     };
@@ -133,7 +135,15 @@ fn serve_frame(front_end: &mut FrontEnd, node_reply: NodeReply<'_>) -> Option<Op
     let header = ReplyHeader::new(op.to_u8(), frame.header.request_id, status);
     let mut reply = Vec::new();
     let mut writer = FrameWriter::reply(&mut reply, &header);
-    write_reply(writer.body(), op, node_reply);
+    match Request::decode(&frame, &LIMITS).unwrap() {
+        Request::Put(put) if frame.header.flags.contains(RequestFlags::LINEARIZABLE) => {
+            // Only a condition with a tag fails.
+            let written = PutReply { hlc: Hlc(1), context: &[1; 8] };
+            ConditionalReply::write_start(writer.body(), put.context.is_empty().then_some(written));
+            write_reply(writer.body(), Op::Get, node_reply);
+        }
+        _ => write_reply(writer.body(), op, node_reply),
+    }
     writer.finish();
     front_end.read_replies(&mut reply, 0);
     Some(op)
@@ -275,6 +285,16 @@ fn documented_responses_are_those_of_the_server() {
         }
         let encoded = format_request_with_body(&method, &url, "Content-Encoding: gzip\r\n", "{}");
         seen.insert(send_request(&encoded, NodeReply::Values(&[b"a"])).0);
+        for header in ["If-Match: \"1\"\r\n", "If-None-Match: *\r\n"] {
+            let request = format_request(&method, &url, header);
+            for values in values {
+                let (status, body, _) = send_request(&request, NodeReply::Values(values));
+                if status == "412" {
+                    check_schema(&document, &document["components"]["schemas"]["Current"], &body);
+                }
+                seen.insert(status);
+            }
+        }
         assert!(documented.keys().eq(&seen), "{method} {url} returns only {seen:?}");
     }
 }
@@ -294,8 +314,14 @@ fn documented_parameters_are_understood() {
                 _ => format_request(&method, &url, &format!("{name}: {value}\r\n")),
             };
             let (status, body, found) = send_request(&send(&example), NodeReply::Values(&[b"a"]));
-            assert_eq!(status.as_str(), "200", "{name}: {example}: {body}");
-            assert_eq!(found, op, "{name}: {example}: {body}");
+            let expected = match (method.as_str(), name) {
+                ("GET", "If-None-Match") => ("304", op),
+                ("PATCH" | "DELETE", "If-Match" | "If-None-Match" | "Linearizable") => {
+                    ("200", Some(Op::Put))
+                }
+                _ => ("200", op),
+            };
+            assert_eq!((status.as_str(), found), expected, "{name}: {example}: {body}");
             let takes_any_text = matches!(name, "prefix" | "Idempotency-Key");
             let (status, ..) = send_request(&send("!"), NodeReply::Values(&[b"a"]));
             assert_eq!(status == "400", !takes_any_text, "{method} {url}, {name}: !");

@@ -19,6 +19,7 @@ from .errors import (
     AccessError,
     BusyError,
     ClientClosedError,
+    ConditionFailedError,
     ConnectError,
     ConnectionLostError,
     CoronetError,
@@ -31,7 +32,7 @@ from .errors import (
     UnknownKeyspaceError,
 )
 from .mutation import Mutation
-from .options import ClientOptions, FeedStart, Quorum, RequestOptions, WriteOptions
+from .options import ClientOptions, Condition, FeedStart, Quorum, RequestOptions, WriteOptions
 from .responses import (
     Change,
     ChangeBatch,
@@ -61,6 +62,8 @@ __all__ = [
     "Client",
     "ClientClosedError",
     "ClientOptions",
+    "Condition",
+    "ConditionFailedError",
     "ConnectError",
     "ConnectionLostError",
     "CoronetError",

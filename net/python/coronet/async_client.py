@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from copy import copy
+from datetime import timedelta
 from random import randrange
 from time import monotonic
 from typing import Self, Unpack
@@ -13,13 +14,13 @@ from ._core.call import Operation
 from ._core.frame import Op, Reply, Request
 from ._core.requests import Keyspace, KeyspaceAction
 from ._core.routing import Target
-from ._core.settings import ClientSettings, RequestSettings
+from ._core.settings import ClientSettings, RequestSettings, convert_durations, parse_options
 from ._core.update import Merge, Update
 from ._io.multi_get import MultiGet
 from ._io.session import Session
-from .errors import CoronetError, ProtocolError
+from .errors import ConditionFailedError, CoronetError, ProtocolError
 from .mutation import Mutation
-from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
+from .options import ClientOptions, Condition, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
@@ -43,7 +44,8 @@ class AsyncClient:
     def __init__(
         self, addresses: str | Iterable[str] = "127.0.0.1", **options: Unpack[ClientOptions]
     ) -> None:
-        self._session = Session(parse_addresses(addresses), ClientSettings(**options))
+        settings = ClientSettings(**convert_durations(options))
+        self._session = Session(parse_addresses(addresses), settings)
         self._keyspace = Keyspace("default")
 
     async def __aenter__(self) -> Self:
@@ -69,25 +71,52 @@ class AsyncClient:
 
     async def get(self, key: bytes | str, **options: Unpack[RequestOptions]) -> GetResponse:
         """Reads a key. A key without a value is not an error: `value` is `None`."""
-        return replies.decode_siblings(
-            await self._look_up_key(Op.GET, key, RequestSettings(**options))
-        )
+        return replies.decode_siblings(await self._look_up_key(Op.GET, key, parse_options(options)))
 
     async def put(
         self, key: bytes | str, value: bytes | str, **options: Unpack[WriteOptions]
     ) -> PutResponse:
         """Stores a value. Without a `context` it is blind, and by default replaces all siblings."""
-        return await self._write_key(Op.PUT, key, value, RequestSettings(**options))
+        return await self._write_key(Op.PUT, key, value, parse_options(options))
 
     async def delete(self, key: bytes | str, **options: Unpack[WriteOptions]) -> PutResponse:
         """Deletes a key. With a `context`, a concurrent write survives."""
-        return await self._write_key(Op.DELETE, key, b"", RequestSettings(**options))
+        return await self._write_key(Op.DELETE, key, b"", parse_options(options))
+
+    async def put_if(
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        condition: Condition,
+        **options: Unpack[WriteOptions],
+    ) -> PutResponse:
+        """Replaces all values if the condition holds; otherwise raises `ConditionFailedError`.
+
+        Needs a majority of the key's replicas; quorums and durability do not apply.
+        """
+        return await self._write_if(Op.PUT, key, value, condition, parse_options(options))
+
+    async def delete_if(
+        self, key: bytes | str, condition: Condition, **options: Unpack[WriteOptions]
+    ) -> PutResponse:
+        """Deletes a key if the condition holds; otherwise raises `ConditionFailedError`."""
+        return await self._write_if(Op.DELETE, key, b"", condition, parse_options(options))
+
+    async def get_linearizable(
+        self, key: bytes | str, **options: Unpack[RequestOptions]
+    ) -> GetResponse:
+        """Reads a key in one order with its conditional writes, from a majority of its replicas."""
+        cluster = await self._session.ensure_cluster()
+        key = cluster.layout.limits.encode_key(key)
+        request = requests.build_linearizable_get(key)
+        reply = await self._send_request(request, cluster.locate_key(key), parse_options(options))
+        return replies.decode_siblings(reply)
 
     async def mutate(
         self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
     ) -> MutateResponse:
         """Changes a counter, set, register or map. A removal should pass a read's `context`."""
-        reply = await self._write_key(Op.MUTATE, key, mutation.encode(), RequestSettings(**options))
+        reply = await self._write_key(Op.MUTATE, key, mutation.encode(), parse_options(options))
         return replies.decode_mutated(reply)
 
     async def update(
@@ -113,7 +142,7 @@ class AsyncClient:
         self, keys: Iterable[bytes | str], **options: Unpack[RequestOptions]
     ) -> list[GetResponse | CoronetError]:
         """Reads keys in parallel. Returns a response or an error for each, in their order."""
-        reader = MultiGet(self._session, self._keyspace, RequestSettings(**options))
+        reader = MultiGet(self._session, self._keyspace, parse_options(options))
         return await reader.read_keys(requests.collect_keys(keys))
 
     async def list_keys(
@@ -140,7 +169,7 @@ class AsyncClient:
         prefix = requests.encode_field("prefix", prefix, 0, cluster.layout.limits.max_key)
         partition, cursor = requests.split_position(position)
         request = requests.build_list(prefix, cursor, page_size)
-        reply = await self._send_request(request, Target(partition), RequestSettings(**options))
+        reply = await self._send_request(request, Target(partition), parse_options(options))
         page = replies.decode_page(reply)
         if page.next_position == position:
             raise ProtocolError("LIST cursor does not advance")
@@ -161,11 +190,11 @@ class AsyncClient:
         request = requests.build_watch(prefix, position)
         return replies.decode_changes(await self._send_request(request, target, RequestSettings()))
 
-    async def create_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
+    async def create_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""
         return (await self._request_keyspaces(KeyspaceAction.CREATE, name, settings))[0]
 
-    async def alter_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
+    async def alter_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Changes the named settings; an empty string restores the default."""
         return (await self._request_keyspaces(KeyspaceAction.ALTER, name, settings))[0]
 
@@ -213,12 +242,36 @@ class AsyncClient:
         reply = await self._send_request(request, cluster.locate_key(key), options)
         return replies.decode_written(reply)
 
+    async def _write_if(
+        self,
+        op: Op,
+        key: bytes | str,
+        value: bytes | str,
+        condition: Condition,
+        options: RequestSettings,
+    ) -> PutResponse:
+        if options.context:
+            raise TypeError(
+                "a conditional write replaces all values: pass the context as condition"
+            )
+        cluster = await self._session.ensure_cluster()
+        limits = cluster.layout.limits
+        key = limits.encode_key(key)
+        request = requests.build_conditional(op, key, condition, limits.encode_value(value))
+        reply = await self._send_request(request, cluster.locate_key(key), options)
+        outcome = replies.decode_conditional(reply)
+        if isinstance(outcome, PutResponse):
+            return outcome
+        error = ConditionFailedError("the condition is false, nothing was written: see `current`")
+        error.current = outcome
+        raise error
+
     async def _fetch_default_w(self) -> str | None:
         own = (known for known in await self.list_keyspaces() if known.id == self._keyspace.id)
         return next((known.settings.get("w") for known in own), None)
 
     async def _request_keyspaces(
-        self, action: KeyspaceAction, name: str, settings: Mapping[str, str | int]
+        self, action: KeyspaceAction, name: str, settings: Mapping[str, object]
     ) -> list[KeyspaceInfo]:
         request = requests.build_keyspace(action, name, settings)
         # Nodes ignore the keyspace in the header here; it supplies the name for errors.

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterable, Iterator
 from copy import copy
+from datetime import timedelta
 from typing import Self, Unpack
 
 from ._core.requests import collect_keys
@@ -11,7 +12,7 @@ from ._io.loop_thread import LoopThread
 from .async_client import AsyncClient
 from .errors import CoronetError
 from .mutation import Mutation
-from .options import ClientOptions, FeedStart, RequestOptions, WriteOptions
+from .options import ClientOptions, Condition, FeedStart, RequestOptions, WriteOptions
 from .responses import (
     ChangeBatch,
     GetResponse,
@@ -77,6 +78,29 @@ class Client:
         """Deletes a key. With a `context`, a concurrent write survives."""
         return self._thread.run_coroutine(self._client.delete(key, **options))
 
+    def put_if(
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        condition: Condition,
+        **options: Unpack[WriteOptions],
+    ) -> PutResponse:
+        """Replaces all values if the condition holds; otherwise raises `ConditionFailedError`.
+
+        Needs a majority of the key's replicas; quorums and durability do not apply.
+        """
+        return self._thread.run_coroutine(self._client.put_if(key, value, condition, **options))
+
+    def delete_if(
+        self, key: bytes | str, condition: Condition, **options: Unpack[WriteOptions]
+    ) -> PutResponse:
+        """Deletes a key if the condition holds; otherwise raises `ConditionFailedError`."""
+        return self._thread.run_coroutine(self._client.delete_if(key, condition, **options))
+
+    def get_linearizable(self, key: bytes | str, **options: Unpack[RequestOptions]) -> GetResponse:
+        """Reads a key in one order with its conditional writes, from a majority of its replicas."""
+        return self._thread.run_coroutine(self._client.get_linearizable(key, **options))
+
     def mutate(
         self, key: bytes | str, mutation: Mutation, **options: Unpack[WriteOptions]
     ) -> MutateResponse:
@@ -139,11 +163,11 @@ class Client:
         """
         return self._thread.run_coroutine(self._client.read_changes(prefix, position))
 
-    def create_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
+    def create_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Takes settings such as `conflicts="lww"`. Succeeds if an equal keyspace exists."""
         return self._thread.run_coroutine(self._client.create_keyspace(name, **settings))
 
-    def alter_keyspace(self, name: str, **settings: str | int) -> KeyspaceInfo:
+    def alter_keyspace(self, name: str, **settings: str | int | timedelta) -> KeyspaceInfo:
         """Changes the named settings; an empty string restores the default."""
         return self._thread.run_coroutine(self._client.alter_keyspace(name, **settings))
 

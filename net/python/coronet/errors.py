@@ -3,6 +3,8 @@
 from enum import IntEnum
 from typing import Any
 
+from .responses import GetResponse
+
 _RETRYABLE_BIT = 0x4000
 _POSSIBLY_APPLIED_BIT = 0x8000
 
@@ -79,6 +81,13 @@ class ClientClosedError(CoronetError):
 
 class InvalidSizeError(CoronetError, ValueError):
     """A part of the request is outside the node's limits; nothing was sent."""
+
+
+class ConditionFailedError(CoronetError):
+    """The condition of a write is false; no attempt of it was applied."""
+
+    current: GetResponse
+    """The state of the key on which the condition was tested."""
 
 
 class ProtocolError(CoronetError):

@@ -1,10 +1,13 @@
-"""Keyword arguments of clients and requests. Durations are seconds."""
+"""Keyword arguments of clients and requests. Durations are seconds, or a `timedelta`."""
 
+from datetime import timedelta
 from ssl import SSLContext
 from typing import Literal, TypedDict
 
 from .tls import TlsFiles
 
+Condition = bytes | Literal["absent", "present"]
+"""A context holds if the key has a value, and was not written since that response."""
 FeedStart = bytes | Literal["now", "oldest"]
 Quorum = int | Literal["one", "quorum", "all", "available"]
 
@@ -14,15 +17,15 @@ class ClientOptions(TypedDict, total=False):
 
     name: str
     """Shown to operators of the cluster; at most 255 bytes."""
-    request_timeout: float
+    request_timeout: float | timedelta
     """Longest duration of a request, retries included. Default 10."""
-    connect_timeout: float
+    connect_timeout: float | timedelta
     """Longest time to open a connection, handshakes included. Default 5."""
-    attempt_timeout: float
+    attempt_timeout: float | timedelta
     """Longest wait for one node while another could serve the request. Default 2."""
-    stall_timeout: float
+    stall_timeout: float | timedelta
     """A timeout closes the connection if it has owed a reply and been silent so long. Default 5."""
-    topology_max_age: float
+    topology_max_age: float | timedelta
     """A request that finds the topology older refreshes it in the background. Default 5."""
     max_retries: int
     """Per request; not counted while the cluster is busy. Default 8."""
@@ -54,9 +57,9 @@ class RequestOptions(TypedDict, total=False):
     """A read returns only the latest sibling; a write replaces all siblings."""
     monotonic: bool
     """No later strict read with the same R misses what this read returns."""
-    ttl: float | None
+    ttl: float | timedelta | None
     """Lifetime of the written value, from the attempt that is applied."""
-    timeout: float | None
+    timeout: float | timedelta | None
     """Replaces the client's `request_timeout`."""
     max_retries: int | None
     """Replaces the client's limit, and also retries what every node has refused."""

@@ -4,6 +4,8 @@ from dataclasses import dataclass, field
 from enum import IntFlag
 from typing import Any, TypeAlias
 
+from .options import Condition
+
 TypedValue: TypeAlias = int | set[bytes] | bytes | dict[bytes, "TypedValue"]
 """A counter, set, register or map."""
 
@@ -65,6 +67,11 @@ class GetResponse:
             return None
         # Of equal timestamps the last counts, as in the Rust client.
         return max(reversed(self.siblings), key=lambda sibling: sibling.hlc).value
+
+    @property
+    def unchanged(self) -> Condition:
+        """The condition that the key is as this read has found it, with or without a value."""
+        return self.context if self.siblings else "absent"
 
     @property
     def typed_value(self) -> TypedValue | None:

@@ -48,6 +48,11 @@ def serve_listing(request: Received) -> None:
 
 
 class ManyKeysTest(ScriptedTest):
+    async def test_unknown_keyspace_is_named_for_each_key(self) -> None:
+        body = pack("<3H", 1, 0, ErrorCode.UNKNOWN_KEYSPACE)
+        client = await self.connect(await self.start_node(lambda request: request.reply(body)))
+        self.assertIn("carts", str(await client.keyspace("carts").multi_get(["k"])))
+
     async def test_multi_get_is_split_by_core_and_reassembled_in_order(self) -> None:
         client = await self.connect(await self.start_node(serve_multi_get, NodeConfig(cores=CORES)))
         keys = [b"%d" % (number % 90) for number in range(100)] + [b"busy"]

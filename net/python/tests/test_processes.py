@@ -5,6 +5,7 @@ import os
 import shutil
 import ssl
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -16,6 +17,7 @@ from coronet import (
     AsyncClient,
     Change,
     Client,
+    ConditionFailedError,
     ConnectError,
     CoronetError,
     ErrorCode,
@@ -57,6 +59,26 @@ class StandaloneTest(TestCase):
         self.assertEqual([sibling.value for sibling in merged.siblings], [b"ab"])
         self.client.delete("cart", context=merged.context)
         self.assertIsNone(self.client.get("cart").value)
+
+    def test_false_condition_raises_with_the_current_value(self) -> None:
+        absent = self.client.get_linearizable("seat").unchanged
+        first = self.client.put_if("seat", "ann", absent)
+        self.client.put_if("seat", "bob", first.context)
+        for condition in absent, first.context:
+            with self.assertRaises(ConditionFailedError) as caught:
+                self.client.put_if("seat", "eve", condition)
+            self.assertEqual(caught.exception.current.value, b"bob")
+        self.client.delete_if("seat", caught.exception.current.unchanged)
+        self.assertRaises(ConditionFailedError, self.client.delete_if, "seat", "present")
+
+    def test_timedelta_is_a_duration(self) -> None:
+        hour = timedelta(hours=1)
+        with Client(STANDALONE_ADDRESS, request_timeout=hour, connect_timeout=hour) as client:
+            created = client.create_keyspace("hourly", ttl=hour)
+            self.assertEqual(created, client.create_keyspace("hourly", ttl="1h"))
+            client.put("daily", "v", ttl=24 * hour, timeout=hour)
+            (found,) = client.get("daily").siblings
+        self.assertEqual(round(((found.expires_at or 0) - (found.hlc >> 12) / 1e6) / 3600), 24)
 
     def test_write_repeated_with_its_token_does_not_undo_a_later_one(self) -> None:
         token = os.urandom(16)

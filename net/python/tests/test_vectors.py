@@ -99,6 +99,15 @@ def build_request(op: Op, body: dict[str, Any]) -> Request:
             return Request(op, body.get("payload", "").encode())
 
 
+def build_linearizable(op: Op, body: dict[str, Any]) -> Request:
+    key = body["key"].encode()
+    if op is Op.GET:
+        return requests.build_linearizable_get(key)
+    condition = body["context"].encode() or body["condition"]
+    action = Op[body["action"].upper()]
+    return requests.build_conditional(action, key, condition, body["value"].encode())
+
+
 def read_reply(*pieces: bytes) -> Reply | None:
     reader = ReplyReader()
     reader.expect_reply(7)
@@ -108,11 +117,13 @@ def read_reply(*pieces: bytes) -> Reply | None:
     return reader.take_reply()
 
 
-def decode_body(reply: Reply) -> object:
+def decode_body(reply: Reply, vector: dict[str, Any]) -> object:
     try:
         replies.check_status(reply)
     except ServerError as error:
         return {"retry_after_ms": error.retry_after * 1000, "text": str(error).partition(": ")[2]}
+    if vector.get("linearizable"):
+        return replies.decode_conditional(reply)
     return DECODERS[reply.header.op](reply)
 
 
@@ -144,7 +155,8 @@ def convert_to_json(value: object) -> object:
 class VectorTest(TestCase):
     def test_requests_encode_to_their_bytes(self) -> None:
         for vector in VECTORS["requests"]:
-            request = build_request(Op(vector["op"]), vector["body"])
+            build = build_linearizable if vector.get("linearizable") else build_request
+            request = build(Op(vector["op"]), vector["body"])
             frame = encode_request(request, RequestHeader(**encode_texts(vector["header"])))
             self.assertEqual(frame.hex(), vector["hex"], vector["name"])
 
@@ -153,7 +165,7 @@ class VectorTest(TestCase):
             reply = read_reply(*(bytes([byte]) for byte in bytes.fromhex(vector["hex"])))
             assert reply
             self.assertEqual(reply.header._asdict(), vector["header"])
-            body = json.dumps(decode_body(reply), default=convert_to_json)
+            body = json.dumps(decode_body(reply, vector), default=convert_to_json)
             self.assertEqual(json.loads(body), vector["body"])
 
     def test_vectors_have_exactly_the_operations_of_the_client(self) -> None:
@@ -177,7 +189,7 @@ class VectorTest(TestCase):
                 for rest in (b"", b"\x00" + content[at + 1 :], b"\xff" + content[at + 1 :]):
                     with suppress(CoronetError):
                         if reply := read_reply(seal_frame(content[:at] + rest)):
-                            decode_body(reply)
+                            decode_body(reply, vector)
 
     def test_hashes_match(self) -> None:
         for vector in VECTORS["hashes"]:

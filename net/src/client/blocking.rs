@@ -27,9 +27,9 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Addresses, ChangeBatch, ClientBuilder, ClientError, FeedStart, GetResponse, Layout,
-    ListOptions, ListedKey, MutateResponse, Position, PutResponse, RequestOptions, Sibling,
-    Topology,
+    Addresses, ChangeBatch, ClientBuilder, ClientError, Condition, ConditionalResult, FeedStart,
+    GetResponse, Layout, ListOptions, ListedKey, MutateResponse, Position, PutResponse,
+    RequestOptions, Sibling, Topology,
 };
 use crate::Mutation;
 use crate::codec::{KeyspaceInfo, RouteReply, StatsReply};
@@ -211,6 +211,60 @@ impl Client {
         options: &RequestOptions,
     ) -> Result<PutResponse, ClientError> {
         self.block_on(self.client.delete_with(key, options))
+    }
+
+    /// Stores a value if the condition holds. See [`super::Client::put_if`].
+    pub fn put_if(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        condition: Condition<'_>,
+    ) -> Result<ConditionalResult, ClientError> {
+        self.block_on(self.client.put_if(key, value, condition))
+    }
+
+    /// See [`super::Client::put_if_with`].
+    pub fn put_if_with(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        condition: Condition<'_>,
+        options: &RequestOptions,
+    ) -> Result<ConditionalResult, ClientError> {
+        self.block_on(self.client.put_if_with(key, value, condition, options))
+    }
+
+    /// Deletes a key if the condition holds. See [`super::Client::delete_if`].
+    pub fn delete_if(
+        &self,
+        key: &[u8],
+        condition: Condition<'_>,
+    ) -> Result<ConditionalResult, ClientError> {
+        self.block_on(self.client.delete_if(key, condition))
+    }
+
+    /// See [`super::Client::delete_if_with`].
+    pub fn delete_if_with(
+        &self,
+        key: &[u8],
+        condition: Condition<'_>,
+        options: &RequestOptions,
+    ) -> Result<ConditionalResult, ClientError> {
+        self.block_on(self.client.delete_if_with(key, condition, options))
+    }
+
+    /// See [`super::Client::get_linearizable`].
+    pub fn get_linearizable(&self, key: &[u8]) -> Result<GetResponse, ClientError> {
+        self.block_on(self.client.get_linearizable(key))
+    }
+
+    /// See [`super::Client::get_linearizable_with`].
+    pub fn get_linearizable_with(
+        &self,
+        key: &[u8],
+        options: &RequestOptions,
+    ) -> Result<GetResponse, ClientError> {
+        self.block_on(self.client.get_linearizable_with(key, options))
     }
 
     /// Reads many keys in parallel. Returns one result per key, in the order of `keys`.

@@ -205,8 +205,11 @@ impl ClientInner {
                 Err(failed) => failed,
             };
             // Without an earlier attempt nothing was applied: the node was slow, or this client's
-            // clock lags. The next attempt counts as the first.
-            let is_late = error.code() == Some(ErrorCode::TooOld) && !call.in_doubt;
+            // clock lags. The next attempt counts as the first. For a conditional write the error
+            // can also mean that its outcome is no longer known.
+            let is_late = error.code() == Some(ErrorCode::TooOld)
+                && !call.in_doubt
+                && !options.is_linearizable;
             let mut retry = if is_late { RetryDecision::After(Duration::ZERO) } else { retry };
             call.in_doubt |= error.possibly_applied() && !is_late;
             if retry == RetryDecision::NodeFailed {
@@ -250,7 +253,7 @@ impl ClientInner {
                     let error =
                         if is_unreachable { last_server_error.unwrap_or(error) } else { error };
                     return Err(self
-                        .add_keyspace_name(error, request)
+                        .add_keyspace_name(error, Some(request))
                         .with_earlier_doubt(call.in_doubt));
                 }
             }
@@ -292,11 +295,16 @@ impl ClientInner {
             let retry = RetryDecision::from_node_failure(error.is_retryable());
             AttemptError { error, retry }
         })?;
+        let is_linearizable = call.options.is_linearizable;
+        if is_linearizable && !link.has_conditions {
+            return Err(refuse_conditions());
+        }
         let stamper = Stamper {
             link: &link,
             servers: &self.cluster.clock,
             op: call.request.op(),
             ttl: call.options.ttl,
+            is_linearizable,
         };
         let mut first_attempt = call.first_attempt.filter(|_| call.in_doubt);
         let epoch = view.epoch().or_else(|| Some(node.layout()?.epoch())).unwrap_or_default();
@@ -311,6 +319,7 @@ impl ClientInner {
             stamper.stamp_header(&mut header, &mut first_attempt);
             let is_given = is_write && matches!(call.options.token, TokenChoice::Given(_));
             header.flags.set(RequestFlags::GIVEN_TOKEN, is_given && link.has_lifetimes);
+            header.flags.set(RequestFlags::LINEARIZABLE, is_linearizable);
             call.request.encode(&header, call.token.as_ref(), out);
         };
         let reply = async {
@@ -344,10 +353,14 @@ impl ClientInner {
     }
 
     /// Adds the keyspace's name to an unknown-keyspace error, because nodes only know its id.
-    fn add_keyspace_name(&self, mut error: ClientError, request: &Request<'_>) -> ClientError {
+    pub fn add_keyspace_name(
+        &self,
+        mut error: ClientError,
+        request: Option<&Request<'_>>,
+    ) -> ClientError {
         if let ClientError::Server { code: ErrorCode::UnknownKeyspace, text, .. } = &mut error {
             let name = match request {
-                Request::Keyspace(request) => request.name,
+                Some(Request::Keyspace(request)) => request.name,
                 _ => &self.keyspace_name,
             };
             *text = format!(
@@ -390,6 +403,18 @@ impl Call<'_> {
             ..RequestHeader::new(self.request.op(), id)
         }
     }
+}
+
+/// A node of an earlier release would only report an unknown flag.
+#[cold]
+fn refuse_conditions() -> AttemptError {
+    let text = "conditional writes and linearizable reads need a newer release: upgrade all nodes";
+    let error = ClientError::Server {
+        code: ErrorCode::Unsupported,
+        text: text.to_owned(),
+        possibly_applied: false,
+    };
+    AttemptError { error, retry: RetryDecision::Never }
 }
 
 /// A node that executes such a request late would undo a later one.

@@ -66,7 +66,7 @@ pub enum ClientError {
     /// A key or value is outside the node's limits; nothing was sent.
     #[error("{what} has {len} bytes, which is out of range: use {min} to {max}")]
     InvalidSize {
-        /// `key`, `value` or `position`.
+        /// `key`, `value`, `context` or `position`.
         what: &'static str,
         /// Length of the key or value in bytes.
         len: usize,

@@ -24,6 +24,7 @@
 //! covers them. A write with that context replaces exactly the siblings that were read.
 //! [`Client::update`] wraps this cycle of read, merge and write. Keyspaces can resolve conflicts by
 //! timestamp instead (`conflicts` set to `lww`, see [`Client::create_keyspace`]).
+//! [`Client::put_if`] lets only one of the two clients succeed.
 //!
 //! # Retries
 //!
@@ -62,6 +63,7 @@ mod builder;
 mod call;
 mod clock;
 mod cluster;
+mod conditional;
 mod discovery;
 mod error;
 #[doc(hidden)]
@@ -101,6 +103,7 @@ use crate::codec::{
 
 pub use address::Addresses;
 pub use builder::ClientBuilder;
+pub use conditional::{Condition, ConditionalResult};
 pub use error::ClientError;
 pub use layout::Layout;
 pub use list::{Listing, Position};

@@ -60,7 +60,8 @@ pub(super) async fn multi_get<K: AsRef<[u8]>>(
     while let Some(joined) = tasks.join_next().await {
         // The keys of a task that panicked or was canceled retain their initial error.
         let Ok((positions, replies)) = joined else { continue };
-        let filled = replies.and_then(|replies| fill_results(&replies, &positions, &mut results));
+        let filled =
+            replies.and_then(|replies| fill_results(inner, &replies, &positions, &mut results));
         if let Err(error) = filled {
             for position in positions {
                 results[position] = Err(error.clone());
@@ -134,6 +135,7 @@ impl KeyBatch {
 }
 
 fn fill_results(
+    inner: &ClientInner,
     replies: &Replies,
     positions: &[usize],
     results: &mut [Result<GetResponse, ClientError>],
@@ -151,7 +153,7 @@ fn fill_results(
             })?;
             results[*position] = match entry.result {
                 Ok(reply) => Ok(GetResponse::new(&reply, info)),
-                Err(code) => Err(to_key_error(code)),
+                Err(code) => Err(inner.add_keyspace_name(to_key_error(code), None)),
             };
         }
     }

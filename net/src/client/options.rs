@@ -43,6 +43,7 @@ pub struct RequestOptions {
     pub(super) max_retries: Option<u32>,
     pub(super) ttl: Option<Duration>,
     pub(super) explain: Option<ExplanationSink>,
+    pub(super) is_linearizable: bool,
 }
 
 impl RequestOptions {
@@ -170,6 +171,10 @@ impl RequestOptions {
         let follows_w = self.r == Quorum::DEFAULT && self.w == Quorum::AVAILABLE;
         let r = if follows_w { self.w } else { self.r };
         Self { r, context: Vec::new(), token: TokenChoice::Automatic, ..self.clone() }
+    }
+
+    pub(super) fn to_linearizable(&self) -> Self {
+        Self { is_linearizable: true, ..self.clone() }
     }
 
     pub(super) fn has_default_quorums(&self) -> bool {

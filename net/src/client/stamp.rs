@@ -10,7 +10,7 @@ use super::host::{Instant, wall_time};
 use super::link::{Link, LinkError, Replies};
 use super::lock;
 use super::node::build_hello;
-use crate::codec::{HelloReply, PutReply, Request};
+use crate::codec::{ConditionalReply, HelloReply, PutReply, Request};
 use crate::{ErrorCode, Op, RequestFlags, RequestHeader, Status};
 
 /// A consumer of the feed writes nothing that would reveal a step of the node's clock.
@@ -22,6 +22,7 @@ pub(super) struct Stamper<'a> {
     pub servers: &'a ServerClock,
     pub op: Op,
     pub ttl: Option<Duration>,
+    pub is_linearizable: bool,
 }
 
 impl Stamper<'_> {
@@ -92,7 +93,13 @@ impl Stamper<'_> {
         match replies.status() {
             Status::Error(ErrorCode::TooOld) => lock(&self.link.clock).refute(),
             Status::Ok if matches!(self.op, Op::Put | Op::Delete | Op::Mutate) => {
-                let Ok(reply) = PutReply::decode(&replies.last.body) else { return };
+                let body = &replies.last.body;
+                let written = if self.is_linearizable {
+                    ConditionalReply::decode(body).ok().and_then(|reply| reply.written)
+                } else {
+                    PutReply::decode(body).ok()
+                };
+                let Some(reply) = written else { return };
                 let timestamp = ClockReading { time: reply.hlc.micros(), at: Instant::now() };
                 if lock(&self.link.clock).check_timestamp(timestamp) {
                     self.servers.observe_reading(timestamp);

@@ -1,6 +1,7 @@
 //! The client and a standalone node: pipelining, retries, limits.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod conditional;
 mod retries;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coronet_net::client::{Client, ClientError, RequestOptions, blocking};
-use coronet_net::codec::{Request, RouteReply, StatsReply};
+use coronet_net::codec::{MultiGetWriter, Request, RouteReply, StatsReply};
 use coronet_net::{Durability, ErrorCode, Limits, Op, Quorum, QuorumMode, Status};
 use coronet_ring::{CoreId, Epoch, Hlc, NodeId, PartitionMap};
 
@@ -383,4 +384,22 @@ fn blocking_client_works_from_several_threads() {
     drop(client);
     stop.send(()).unwrap();
     runtime_thread.join().unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn unknown_keyspace_is_named_for_each_of_many_keys() {
+    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+        while let Some(request) = conn.next().await {
+            let refuse = |body: &mut Vec<u8>| {
+                let mut results = MultiGetWriter::new(body);
+                results.push_error(0, ErrorCode::UnknownKeyspace);
+                results.finish();
+            };
+            conn.reply(&request, Status::Ok, refuse).await;
+        }
+    })
+    .await;
+    let carts = Client::connect(&node.address).await.unwrap().keyspace("carts");
+    let error = carts.multi_get(&[b"k"]).await.remove(0).unwrap_err();
+    assert!(error.to_string().contains("carts"), "{error}");
 }

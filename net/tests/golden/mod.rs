@@ -1,6 +1,7 @@
 //! Checks `docs/protocol-vectors.json` and `docs/internals/PROTOCOL.md` against this crate.
 
 mod bodies;
+mod conditional;
 mod data_types;
 mod feed;
 mod frames;
@@ -54,9 +55,18 @@ fn parse_examples() -> BTreeMap<&'static str, Vec<u8>> {
 
 #[test]
 fn encoded_frames_match_the_vectors() {
-    let requests =
-        [frames::encode_requests(), data_types::encode_requests(), feed::encode_requests()];
-    let replies = [frames::encode_replies(), data_types::encode_replies(), feed::encode_replies()];
+    let requests = [
+        frames::encode_requests(),
+        data_types::encode_requests(),
+        feed::encode_requests(),
+        conditional::encode_requests(),
+    ];
+    let replies = [
+        frames::encode_replies(),
+        data_types::encode_replies(),
+        feed::encode_replies(),
+        conditional::encode_replies(),
+    ];
     for (section, encoded) in [("requests", requests.concat()), ("replies", replies.concat())] {
         let mut vectors = read_frames(section);
         for (name, bytes) in encoded {

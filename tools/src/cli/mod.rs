@@ -13,6 +13,7 @@ mod clocks;
 pub mod cluster;
 mod cluster_change;
 mod concerns;
+mod conditional;
 mod config;
 mod confirm;
 mod debug;
@@ -63,6 +64,9 @@ use crate::lab;
 use crate::offline;
 use client::RemoteStore;
 use options::{CliArgs, Command};
+
+/// Set by a command that has failed before it prints, so that `| head` cannot make it a success.
+static EXIT_ON_CLOSED_OUTPUT: std::sync::OnceLock<u8> = std::sync::OnceLock::new();
 
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
@@ -119,8 +123,12 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
                     format!("cannot start the runtime: {e}; check `ulimit -n`"),
                 )
             })?
-            .block_on(run_client(options))
-            .map(ExitCode::from),
+            .block_on(async {
+                match conditional::run(options, matches).await? {
+                    Some(exit) => Ok(exit),
+                    None => run_client(options).await.map(ExitCode::from),
+                }
+            }),
     }
 }
 
@@ -265,7 +273,9 @@ fn print_summary(summary: &Summary, verb: &str, json: bool) -> Result<Exit, CliE
 fn print(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => {
+            std::process::exit(EXIT_ON_CLOSED_OUTPUT.get().map_or(0, |code| i32::from(*code)))
+        }
         written => written.map_err(|e| CliError::local("cannot write to standard output", &e)),
     }
 }

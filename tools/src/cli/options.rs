@@ -14,6 +14,7 @@ use super::backup::restore::RestoreArgs;
 use super::certs::CertsCommand;
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
+use super::conditional;
 use super::config::ConfigCommand;
 use super::debug::DebugCommand;
 use super::key::KeyArg;
@@ -216,6 +217,7 @@ pub struct WriteArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_if_absent(), arg = conditional::define_if_unchanged())]
 pub struct PutArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -239,6 +241,7 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_linearizable())]
 pub struct GetArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -256,6 +259,7 @@ pub struct GetArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_if_unchanged())]
 pub struct DeleteArgs {
     #[command(flatten)]
     pub key: KeyArg,

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 
 use anstream::eprintln;
-use coronet_net::client::{Client, PutResponse};
+use coronet_net::client::{Client, GetResponse, PutResponse, RequestOptions};
 use coronet_net::typed_json::TypedJson;
 use coronet_ring::CoreId;
 use serde::Serialize;
@@ -19,16 +19,24 @@ use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
-    let mut options = args.write.to_options();
-    if let Some(ttl) = args.ttl {
-        options = options.ttl(ttl);
-    }
-    let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
+    let (value, options) = prepare_put(client, args)?;
     let stored = client.put_with(&args.key.to_bytes()?, &value, &options).await?;
     if args.write.verbose {
         print_reply_info(&stored.info);
     }
     print_write(&args.key, &stored, args.json)
+}
+
+pub(super) fn prepare_put(
+    client: &Client,
+    args: &PutArgs,
+) -> Result<(Vec<u8>, RequestOptions), CliError> {
+    let mut options = args.write.to_options();
+    if let Some(ttl) = args.ttl {
+        options = options.ttl(ttl);
+    }
+    let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
+    Ok((value, options))
 }
 
 /// A missing value must not empty the key: it may be an unset variable, or have been parsed as an
@@ -82,7 +90,11 @@ struct WriteJson {
     context: String,
 }
 
-fn print_write(key: &KeyArg, stored: &PutResponse, json: bool) -> Result<Exit, CliError> {
+pub(super) fn print_write(
+    key: &KeyArg,
+    stored: &PutResponse,
+    json: bool,
+) -> Result<Exit, CliError> {
     if json {
         print_json(&WriteJson {
             key: JsonBytes::of(&key.to_bytes()?),
@@ -112,49 +124,60 @@ struct SiblingJson {
 
 pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
     let options = args.read.to_options();
-    let mut found = client.get_with(&args.key.to_bytes()?, &options).await?;
+    print_read(client.get_with(&args.key.to_bytes()?, &options).await?, args)
+}
+
+pub(super) fn print_read(found: GetResponse, args: &GetArgs) -> Result<Exit, CliError> {
     if args.verbose {
         print_reply_info(&found.info);
     }
     if found.info.acks == 0 {
         eprintln!("no replica of the key was reached, so it may have a value");
     }
-    // The newest value first: it is printed without --json.
-    found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
     let exit = match found.siblings.len() {
         _ if !found.exists() => Exit::NotFound,
         2.. if args.fail_on_siblings => Exit::Siblings,
         _ => Exit::Ok,
     };
-    if args.json {
-        let siblings = found.siblings.iter().map(|sibling| SiblingJson {
-            value: ValueJson::of(sibling),
-            hlc: sibling.hlc.0,
-            deleted: sibling.tombstone,
-        });
-        let json = GetJson {
-            key: JsonBytes::of(&args.key.to_bytes()?),
-            siblings: siblings.collect(),
-            context: encode_token(&found.context),
-            unconfirmed: found.info.acks == 0,
-        };
-        print_json(&legacy::json::extend(legacy::json::GET, json))?;
-    } else if exit == Exit::Ok
-        && let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref())
-    {
-        print_typed_value(&typed.into())?;
-    } else if exit == Exit::Ok {
-        let value = found.value().unwrap_or_default();
-        print(value)?;
-        if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
-            print(b"\n")?;
-        }
+    if args.json || exit == Exit::Ok {
+        print_values(&args.key, found, args.json)?;
     } else if exit == Exit::Siblings {
         eprintln!("the key has siblings: read them with --json, replace them with `put --context`");
     } else if std::io::stdout().is_terminal() {
         eprintln!("the key has no value");
     }
     Ok(exit)
+}
+
+pub(super) fn print_values(
+    key: &KeyArg,
+    mut found: GetResponse,
+    json: bool,
+) -> Result<(), CliError> {
+    // The newest value first: it is printed without --json.
+    found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
+    if json {
+        let siblings = found.siblings.iter().map(|sibling| SiblingJson {
+            value: ValueJson::of(sibling),
+            hlc: sibling.hlc.0,
+            deleted: sibling.tombstone,
+        });
+        let json = GetJson {
+            key: JsonBytes::of(&key.to_bytes()?),
+            siblings: siblings.collect(),
+            context: encode_token(&found.context),
+            unconfirmed: found.info.acks == 0,
+        };
+        print_json(&legacy::json::extend(legacy::json::GET, json))?;
+    } else if let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref()) {
+        print_typed_value(&typed.into())?;
+    } else if let Some(value) = found.value() {
+        print(value)?;
+        if std::io::stdout().is_terminal() && !value.ends_with(b"\n") {
+            print(b"\n")?;
+        }
+    }
+    Ok(())
 }
 
 fn print_typed_value(json: &TypedJson) -> Result<(), CliError> {

@@ -28,6 +28,9 @@ pub enum Exit {
     Interrupted = 130,
 }
 
+/// The condition of a write is false. No variant of [`Exit`], which is released.
+pub const CONDITION_FAILED: u8 = 9;
+
 /// Shown by `--help`.
 pub const HELP: &str = "\
 Exit codes:
@@ -40,6 +43,7 @@ Exit codes:
   6  no reply in time: a write may or may not have been applied
   7  the login failed, or the user lacks a right
   8  a local file or directory failed, or data is damaged or not as expected
+  9  the condition of a write is false; nothing was applied
   70 to 79  doctor: the exit code of coronetd
   130  interrupted";
 

@@ -15,6 +15,7 @@ mod backup;
 mod bench;
 mod cli;
 mod clusters;
+mod conditional;
 mod data_types;
 mod datadir;
 mod examples;

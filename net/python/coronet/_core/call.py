@@ -9,7 +9,7 @@ from random import SystemRandom
 from ..errors import ConnectError, CoronetError, ErrorCode, ServerError
 from .clock import ClockReading, NodeClock, ServerClock
 from .frame import Op, Reply, Request, RequestHeader, encode_request
-from .replies import check_status
+from .replies import APPLIED, check_status
 from .requests import Keyspace
 from .routing import Target
 from .settings import TOKEN_BYTES, ClientSettings, RequestSettings, encode_quorum
@@ -147,7 +147,12 @@ class Call:
             node_clock.refute()
         check_status(reply, is_write=self.is_write)
         if self.is_write:
-            hlc = int.from_bytes(reply.bodies[-1][:8], "little")
+            body = reply.bodies[-1]
+            if self.operation.request.is_linearizable:
+                if not body.startswith(APPLIED):
+                    return
+                body = body[1:]
+            hlc = int.from_bytes(body[:8], "little")
             self._clock.observe_write(hlc, node_clock, now)
 
     def has_retries(self) -> bool:
@@ -163,7 +168,9 @@ class Call:
             can_repeat = self._is_repeatable or not self._attempt.is_sent
             return Failure.NODE_FAILED if error.is_retryable and can_repeat else Failure.PERMANENT
         self._last_server_error = error
-        if error.code == ErrorCode.TOO_OLD and not self._is_in_doubt:
+        # For a conditional write the error can also mean that its outcome is no longer known.
+        can_be_applied = self._is_in_doubt or self.operation.request.is_linearizable
+        if error.code == ErrorCode.TOO_OLD and not can_be_applied:
             return Failure.LATE
         self._is_in_doubt |= error.possibly_applied
         return self._classify_refusal(error)
@@ -214,11 +221,6 @@ class Call:
         if isinstance(error, ConnectError):
             # A node's error reply is more informative than a later connection failure.
             error = self._last_server_error or error
-        if error.code == ErrorCode.UNKNOWN_KEYSPACE:
-            # Nodes know an unknown keyspace only by its id.
-            name = self.operation.keyspace.name
-            error.args = (
-                f"no contacted node serves keyspace {name!r}: create it, or retry if it is new",
-            )
+        self.operation.keyspace.add_name(error)
         error.possibly_applied |= self._is_in_doubt
         return error

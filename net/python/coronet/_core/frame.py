@@ -22,6 +22,7 @@ _FLAG_EXPIRY = 1 << 4
 _FLAG_EXPLAIN = 1 << 6
 _FLAG_LIFETIME = 1 << 7
 _FLAG_GIVEN_TOKEN = 1 << 8
+_FLAG_LINEARIZABLE = 1 << 10
 _REPLY_FLAG_MORE = 1 << 1
 _REPLY_FLAG_EXPLANATION = 1 << 7
 _REPLY_FLAG = 1 << 15
@@ -54,6 +55,7 @@ class Op(IntEnum):
 class Request(NamedTuple):
     op: Op
     body: bytes = b""
+    is_linearizable: bool = False
 
 
 @dataclass(slots=True)
@@ -78,6 +80,8 @@ class RequestHeader:
 
 def encode_request(request: Request, header: RequestHeader) -> bytes:
     flags = (_FLAG_RETRY if header.is_retry else 0) | (_FLAG_EXPLAIN if header.explain else 0)
+    if request.is_linearizable:
+        flags |= _FLAG_LINEARIZABLE
     flagged_fields = b""
     if header.token is not None:
         flags |= _FLAG_TOKEN | (_FLAG_GIVEN_TOKEN if header.is_given_token else 0)

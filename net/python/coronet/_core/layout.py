@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from struct import iter_unpack
 
-from ..errors import ProtocolError
+from ..errors import ErrorCode, ProtocolError, create_server_error
 from ..responses import Member, Topology
 from .frame import VERSION, Reply
 from .reader import FieldReader
@@ -13,6 +13,7 @@ from .requests import Limits
 
 _TABLE_MAGIC_AND_VERSION = b"CRPT\x01"
 _FEATURE_LIFETIMES = 2
+_FEATURE_CONDITIONS = 4
 _NO_NODE = 0xFFFF
 _MAX_PARTITIONS = 1 << 15
 _MAX_SPLITS = 8
@@ -35,6 +36,14 @@ class Layout:
 
     def has_lifetimes(self) -> bool:
         return bool(self.features & _FEATURE_LIFETIMES)
+
+    def require_conditions(self) -> None:
+        """A node of an earlier release would only report an unknown flag."""
+        if not self.features & _FEATURE_CONDITIONS:
+            raise create_server_error(
+                ErrorCode.UNSUPPORTED,
+                "conditional writes and linearizable reads need a newer release: upgrade all nodes",
+            )
 
     def choose_port(self, core: int, dialed: int) -> int:
         """Returns `dialed` if all cores share a port, so that port forwarding works."""

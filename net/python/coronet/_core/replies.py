@@ -24,6 +24,8 @@ from .frame import STATUS_NOT_FOUND, Reply
 from .reader import FieldReader
 from .typed_value import read_typed_value
 
+APPLIED = b"\x01"
+_NOT_APPLIED = b"\x00"
 _WATCH_CAUGHT_UP = 1
 _SIBLING_TOMBSTONE = 1 << 0
 _SIBLING_EXPIRES = 1 << 1
@@ -51,6 +53,21 @@ def decode_written(reply: Reply) -> PutResponse:
     reader = FieldReader(reply.bodies[-1])
     try:
         return PutResponse(reader.read_int(8), reader.read_bytes(2), _decode_info(reply))
+    except ProtocolError as error:
+        error.possibly_applied = True
+        raise
+
+
+def decode_conditional(reply: Reply) -> PutResponse | GetResponse:
+    """Returns the applied write, or the state of the key if the condition failed."""
+    reader = FieldReader(reply.bodies[-1])
+    try:
+        outcome = reader.read_exactly(1)
+        if outcome == APPLIED:
+            return PutResponse(reader.read_int(8), reader.read_bytes(2), _decode_info(reply))
+        if outcome == _NOT_APPLIED:
+            return _read_siblings(reader, _decode_info(reply))
+        raise ProtocolError(f"conditional write has the unknown outcome {outcome[0]}")
     except ProtocolError as error:
         error.possibly_applied = True
         raise

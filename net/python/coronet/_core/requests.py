@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import IntEnum
+from math import ceil
 from struct import pack
 
-from ..errors import InvalidSizeError
-from ..options import FeedStart
+from ..errors import CoronetError, ErrorCode, InvalidSizeError
+from ..options import Condition, FeedStart
 from .frame import VERSION, Op, Request
 from .settings import ClientSettings
 from .xxh3 import compute_xxh3
@@ -19,6 +21,9 @@ _FEATURE_CURRENT_REPLIES = 1
 _FEED_ORIGINS = {"now": 0, "oldest": 1}
 _FORMAT_GET_REPLY = 1
 _MAX_WATCH_WAIT_MS = 1000
+_CONDITIONS = {"absent": 1, "present": 2}
+_CONDITION_UNCHANGED = 3
+_CONDITIONAL_ACTIONS = {Op.PUT: 1, Op.DELETE: 2}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,12 @@ class Keyspace:
     def __init__(self, name: str) -> None:
         self.name = name
         self.id = 0 if name == "default" else compute_xxh3(name.encode()) & 0xFFFFFFFF
+
+    def add_name(self, error: CoronetError) -> None:
+        """Nodes know an unknown keyspace only by its id."""
+        if error.code == ErrorCode.UNKNOWN_KEYSPACE:
+            advice = "create it, or retry if it is new"
+            error.args = (f"no contacted node serves keyspace {self.name!r}: {advice}",)
 
 
 class KeyspaceAction(IntEnum):
@@ -94,6 +105,24 @@ def build_write(op: Op, key: bytes, context: bytes, value: bytes = b"") -> Reque
     return Request(op, pack("<IH", len(key), len(context)) + key + context + value)
 
 
+def build_linearizable_get(key: bytes) -> Request:
+    return build_lookup(Op.GET, key)._replace(is_linearizable=True)
+
+
+def build_conditional(op: Op, key: bytes, condition: Condition, value: bytes = b"") -> Request:
+    """For PUT and DELETE; both travel as a PUT."""
+    if isinstance(condition, bytes):
+        number = _CONDITION_UNCHANGED
+        context = encode_field("context", condition, 1, _MAX_CONTEXT_BYTES)
+    elif isinstance(condition, str) and condition in _CONDITIONS:
+        number = _CONDITIONS[condition]
+        context = b""
+    else:
+        raise ValueError(f"condition is {condition!r}: use 'absent', 'present' or a context")
+    write = pack("<BBBI", number, _CONDITIONAL_ACTIONS[op], 0, 0) + value
+    return build_write(Op.PUT, key, context, write)._replace(is_linearizable=True)
+
+
 def build_multi_get(keys: Sequence[bytes]) -> Request:
     encoded = b"".join(pack("<I", len(key)) + key for key in keys)
     return Request(Op.MULTI_GET, pack("<H", len(keys)) + encoded)
@@ -120,11 +149,18 @@ def build_watch(prefix: bytes, start: FeedStart) -> Request:
     return Request(Op.WATCH, fields + prefix + pack("<I", len(position)) + position)
 
 
-def build_keyspace(action: KeyspaceAction, name: str, settings: Mapping[str, str | int]) -> Request:
+def build_keyspace(action: KeyspaceAction, name: str, settings: Mapping[str, object]) -> Request:
     body = pack("<B", action) + _encode_short_field("name", name) + pack("<H", len(settings))
     for setting, value in settings.items():
+        if isinstance(value, timedelta):
+            value = _format_duration(value)
         body += _encode_short_field("setting", setting) + _encode_short_field(setting, str(value))
     return Request(Op.KEYSPACE, body)
+
+
+def _format_duration(duration: timedelta) -> str:
+    millis = ceil(duration / timedelta(milliseconds=1))
+    return f"{millis}ms" if millis % 1000 else f"{millis // 1000}s"
 
 
 def _encode_short_field(what: str, data: bytes | str, most: int = 0xFFFF) -> bytes:

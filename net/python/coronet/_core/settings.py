@@ -1,8 +1,10 @@
 """Defaults and checks of the keyword arguments that `coronet.options` documents."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import timedelta
 from ssl import SSLContext
-from typing import Literal
+from typing import Any, Literal
 
 from ..options import Quorum
 from ..tls import TlsFiles
@@ -72,6 +74,17 @@ class RequestSettings:
             | self.monotonic << 5
             | self.min_racks << 8
         )
+
+
+def convert_durations(options: Mapping[str, object]) -> dict[str, Any]:
+    return {
+        name: value.total_seconds() if isinstance(value, timedelta) else value
+        for name, value in options.items()
+    }
+
+
+def parse_options(options: Mapping[str, object]) -> RequestSettings:
+    return RequestSettings(**convert_durations(options)) if options else RequestSettings()
 
 
 def encode_quorum(quorum: Quorum | None) -> int:

@@ -46,6 +46,8 @@ class MultiGet:
         try:
             reply = await self._send_request(build_multi_get(batch.keys), Target(core=batch.core))
             for key, result in zip(batch.keys, decode_results(reply, len(batch.keys)), strict=True):
+                if isinstance(result, CoronetError):
+                    self._keyspace.add_name(result)
                 if not isinstance(result, BusyError):
                     self._results[key] = result
         except CoronetError as error:

@@ -112,6 +112,8 @@ async def _run_attempt(
     try:
         async with asyncio.timeout(deadline - monotonic()):
             link = await node.ensure_link(core)
+            if call.operation.request.is_linearizable:
+                link.layout.require_conditions()
             if call.is_write:
                 await link.refresh_clock(settings, has_ttl=call.operation.options.ttl is not None)
             reply = await link.send_frame(

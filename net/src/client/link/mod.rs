@@ -119,6 +119,7 @@ pub(super) struct Link {
     pub reading_clock: tokio::sync::Mutex<()>,
     /// Whether the node turns a lifetime into an expiry itself.
     pub has_lifetimes: bool,
+    pub has_conditions: bool,
 }
 
 impl Link {
@@ -145,6 +146,7 @@ impl Link {
             clock: Mutex::new(NodeClock::new(reply.wall_micros)),
             reading_clock: tokio::sync::Mutex::default(),
             has_lifetimes: reply.features & HelloReply::LIFETIMES != 0,
+            has_conditions: reply.features & HelloReply::CONDITIONS != 0,
         };
         Ok((link, reply))
     }

@@ -9,6 +9,7 @@ use std::mem::MaybeUninit;
 
 use httparse::Status;
 
+use super::preconditions::ConditionHeaders;
 use super::refusal::Refusal;
 use super::unsupported::UnsupportedHeaders;
 
@@ -69,7 +70,7 @@ const FIELDS: &[(&str, Field)] = &[
 ];
 
 /// A request without its body.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct Head<'a> {
     pub(super) method: &'a str,
     pub(super) target: &'a str,
@@ -77,6 +78,7 @@ pub(super) struct Head<'a> {
     is_1_1: bool,
     fields: [Option<&'a str>; FIELDS.len()],
     pub(super) unsupported: UnsupportedHeaders,
+    pub(super) conditions: Option<Box<ConditionHeaders>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -239,10 +241,12 @@ impl<'a> Head<'a> {
             is_1_1: request.version == Some(1),
             fields: [None; FIELDS.len()],
             unsupported: UnsupportedHeaders::default(),
+            conditions: None,
         };
         for header in request.headers.iter() {
             let Some(index) = find_field(header.name) else {
                 head.unsupported.record_header(header.name, header.value);
+                ConditionHeaders::record_header(&mut head.conditions, header.name, header.value);
                 continue;
             };
             let Ok(value) = std::str::from_utf8(header.value) else {

@@ -3,14 +3,18 @@
 //! [`framing`] splits the stream into requests, [`request`] decodes them into typed requests of
 //! the binary protocol, [`response`] encodes the replies, [`refusal`] has the errors.
 //! [`monitoring`] serves the resources for operators. [`get_template`] lets most GETs skip the
-//! first two steps. [`watch`] turns a connection into a stream of changes.
+//! first two steps. [`watch`] turns a connection into a stream of changes. [`preconditions`]
+//! decodes the headers of conditional requests, and [`conditional`] executes them.
 
+mod conditional;
 mod framing;
 mod get_template;
 mod host;
+mod keyspace_names;
 mod login;
 mod monitoring;
 mod mutation;
+mod preconditions;
 mod refusal;
 mod request;
 mod response;
@@ -19,15 +23,17 @@ mod watch;
 
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use coronet_ring::Token;
+use coronet_ring::{KeyspaceId, Token};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{ReadContext, ReadOutcome, TokenSource};
 use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
-use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
-use framing::{Field, Framing, FramingOutcome, MessageLimits};
+use crate::{ErrorCode, Limits, Op, ReplyFrame, RequestHeader, Status};
+use conditional::Conditional;
+use framing::{Field, Framing, FramingOutcome, Message, MessageLimits};
 use get_template::GetTemplate;
+use keyspace_names::KeyspaceNames;
 use login::{Admission, HttpLogin};
 use monitoring::Resource;
 use refusal::Refusal;
@@ -60,6 +66,7 @@ pub(super) struct HttpConnection {
     queue: ReplyQueue<Exchange>,
     keys: KeysInUse,
     last_get: GetTemplate,
+    keyspaces: KeyspaceNames,
     /// The last response of the connection, once a client watches.
     stream: Option<Box<EventStream>>,
     tokens: TokenSource,
@@ -74,6 +81,8 @@ struct Exchange {
     options: ResponseOptions<'static>,
     /// The request's entry in [`KeysInUse`], removed with the reply.
     key_hash: Option<u64>,
+    keyspace: KeyspaceId,
+    conditional: Option<Box<Conditional>>,
     listing: Option<Box<Listing>>,
     report: Option<ReportKind>,
     /// The node's explanation as JSON; a listing stores only that of its last request.
@@ -112,6 +121,7 @@ impl HttpConnection {
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
             last_get: GetTemplate::default(),
+            keyspaces: KeyspaceNames::default(),
             stream: None,
             tokens,
             is_closed: false,
@@ -197,13 +207,9 @@ impl HttpConnection {
             ..ResponseOptions::default()
         };
         match monitoring::decode_resource(&message.head) {
-            Ok(None) => match request::decode(&message, &self.limits, context.now) {
-                Ok(call) => {
-                    self.last_get.record_request(input, &message, &call);
-                    if !self.start_request(&call, options, context, frames) {
-                        return ReadOutcome::Blocked;
-                    }
-                }
+            Ok(None) => match self.start_message(input, &message, options, context, frames) {
+                Ok(true) => {}
+                Ok(false) => return ReadOutcome::Blocked,
                 Err(refusal) => self.refuse_request(&refusal, options, output),
             },
             Ok(Some(Resource::Page)) => {
@@ -218,6 +224,30 @@ impl HttpConnection {
         }
         self.is_closed |= is_last;
         ReadOutcome::Bytes(message.consumed)
+    }
+
+    /// Decodes and starts the request at the front of `input`; false if it must wait.
+    fn start_message(
+        &mut self,
+        input: &[u8],
+        message: &Message<'_>,
+        options: ResponseOptions<'static>,
+        context: ReadContext,
+        frames: &mut Vec<u8>,
+    ) -> Result<bool, Refusal> {
+        let mut call = request::decode(message, &self.limits, context.now)?;
+        self.keyspaces.record_target(call.header.keyspace, message.head.target);
+        let Some(headers) = &message.head.conditions else {
+            self.last_get.record_request(input, message, &call);
+            return Ok(self.start_request(&call, options, context, frames));
+        };
+        let conditional = Conditional::convert_call(&mut call, headers.decode()?)?;
+        let id = self.queue.next_id();
+        let is_started = self.start_request(&call, options, context, frames);
+        if let Some(exchange) = self.queue.get_mut(id) {
+            exchange.conditional = conditional;
+        }
+        Ok(is_started)
     }
 
     /// Appends the frame of a request; false if it must wait for another one with the same key.
@@ -251,12 +281,14 @@ impl HttpConnection {
         };
         let options = ResponseOptions { is_raw: call.is_raw, ..options };
         let key_hash = key_use.map(|(hash, _)| hash);
-        let id = self.queue.push(Exchange { options, key_hash, listing, ..Exchange::default() });
+        let keyspace = call.header.keyspace;
+        let exchange = Exchange { options, key_hash, keyspace, listing, ..Exchange::default() };
+        let id = self.queue.push(exchange);
         let mut header = RequestHeader { request_id: id, ..call.header };
         let mut token = None;
         if let Some((hash, key_use)) = key_use {
             self.keys.add(hash, key_use);
-            if key_use == KeyUse::Write {
+            if key_use != KeyUse::Read {
                 // A repetition is recognized by its pinned token; any other write begins now.
                 token = Some(call.token.unwrap_or_else(|| self.tokens.next()));
                 header.first_attempt = Some(context.now);
@@ -318,6 +350,30 @@ impl HttpConnection {
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) {
+        if reply.header.status == Status::Error(ErrorCode::UnknownKeyspace)
+            && let Some(body) = self.name_unknown_keyspace(reply)
+        {
+            return self.translate_reply(&ReplyFrame { body: &body, ..*reply }, frames, output);
+        }
+        self.translate_reply(reply, frames, output);
+    }
+
+    #[cold]
+    fn name_unknown_keyspace(&mut self, reply: &ReplyFrame<'_>) -> Option<Vec<u8>> {
+        let keyspace = match &self.stream {
+            _ if reply.header.is_explanation() => return None,
+            Some(stream) => stream.keyspace(),
+            None => self.queue.get_mut(reply.header.request_id)?.keyspace,
+        };
+        self.keyspaces.encode_error(keyspace)
+    }
+
+    fn translate_reply(
+        &mut self,
+        reply: &ReplyFrame<'_>,
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) {
         if let Some(stream) = &mut self.stream {
             if stream.write_events(reply, output) && !self.is_next_request_last {
                 stream.request_page(frames);
@@ -337,6 +393,9 @@ impl HttpConnection {
             exchange.explanation = reply.body.to_vec();
             return;
         }
+        if exchange.conditional.as_mut().is_some_and(|it| it.read_after_bad_tag(reply, frames)) {
+            return;
+        }
         if let Some(hash) = exchange.key_hash.take() {
             self.keys.remove(hash);
         }
@@ -351,7 +410,10 @@ impl HttpConnection {
                 Some(kind) if reply.header.status == Status::Ok => {
                     monitoring::write_report(out, kind, reply.body, exchange.options);
                 }
-                _ => write_response(out, reply, exchange.options()),
+                _ => match &exchange.conditional {
+                    Some(conditional) => conditional.write_response(out, reply, exchange.options()),
+                    None => write_response(out, reply, exchange.options()),
+                },
             });
         };
         listing.keys.add_page(&page);

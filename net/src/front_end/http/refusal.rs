@@ -24,6 +24,10 @@ impl Refusal {
         Refusal { is_fatal: true, ..Refusal::new(status, text) }
     }
 
+    pub(super) fn header(name: &str, value: &str, allowed: &str) -> Self {
+        Refusal::new(400, format!("header {name} is {value:?}: use {allowed}"))
+    }
+
     pub(super) fn method(allow: &'static str) -> Self {
         let text = format!("method not allowed: use {allow}");
         Refusal { allow: Some(allow), ..Refusal::new(405, text) }
@@ -73,6 +77,7 @@ pub(super) fn describe_status(status: u16) -> &'static str {
         408 => "Request Timeout",
         409 => "Conflict",
         410 => "Gone",
+        412 => "Precondition Failed",
         413 => "Content Too Large",
         415 => "Unsupported Media Type",
         417 => "Expectation Failed",

@@ -65,6 +65,10 @@ impl Call<'_> {
     pub(super) fn key_use(&self) -> Option<(u64, KeyUse)> {
         match &self.action {
             Action::Get { key } => Some((key_hash(key), KeyUse::Read)),
+            // Even a single node executes conditional writes in no fixed order.
+            Action::Put { key, .. } if self.header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                Some((key_hash(key), KeyUse::Update))
+            }
             Action::Put { key, .. } | Action::Mutate { key, .. } | Action::Delete { key, .. } => {
                 Some((key_hash(key), KeyUse::Write))
             }
@@ -112,7 +116,8 @@ pub(super) fn decode<'a>(
         None => return Err(Refusal::new(400, UNKNOWN_RESOURCE_ERROR)),
     };
     if key.is_some() && matches!(head.method, "PUT" | "PATCH" | "DELETE") {
-        head.unsupported.check_write(&message.body)?;
+        let has_if_match = head.conditions.as_ref().is_some_and(|headers| headers.has_if_match());
+        head.unsupported.check_write(&message.body, has_if_match)?;
     }
     let (action, is_raw) = match (head.method, key) {
         ("GET" | "HEAD", Some(key)) => (Action::Get { key }, is_raw_accepted(head)),
@@ -139,11 +144,12 @@ pub(super) fn decode<'a>(
     if let (Some(text), Action::Put { .. } | Action::Mutate { .. }) =
         (head.get(Field::Ttl), &action)
     {
-        let ttl = parse_duration(text).filter(|ttl| !ttl.is_zero());
+        let ttl = parse_duration(text).or_else(|| scale_duration(text, 1000));
+        let ttl = ttl.filter(|ttl| !ttl.is_zero());
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
         let at = ttl.and_then(|ttl| ttl.checked_add(now / 1000)).filter(|at| *at < Expiry::NEVER.0);
         header.expiry = Some(at.map(Expiry).ok_or_else(|| {
-            Refusal::new(400, format!("header TTL is {text:?}: use a time such as 30s, 5min or 7d"))
+            Refusal::header("TTL", text, "seconds above 0, or a time such as 30s, 5min or 7d")
         })?);
     }
     // An explanation is a field of the JSON body.
@@ -277,7 +283,7 @@ fn decode_patch<'a>(
     key: Cow<'a, [u8]>,
     limits: &Limits,
 ) -> Result<Action<'a>, Refusal> {
-    let body = MutationBody::parse(&message.body)?;
+    let body = MutationBody::parse(skip_byte_order_mark(&message.body)?)?;
     let context = decode_context(&message.head, body.context.as_deref())?;
     Ok(Action::Mutate { key, context, value: body.encode_mutation(limits)? })
 }
@@ -315,7 +321,7 @@ fn decode_json_value<'a>(message: &Message<'a>) -> Result<(Cow<'a, [u8]>, Vec<u8
 
 /// The context of a DELETE, whose body is optional.
 fn decode_json_context(message: &Message<'_>) -> Result<Vec<u8>, Refusal> {
-    let body = match message.body.is_empty() {
+    let body = match skip_byte_order_mark(&message.body)?.trim_ascii().is_empty() {
         true => JsonBody::default(),
         false => parse_json(&message.body)?,
     };
@@ -325,8 +331,19 @@ fn decode_json_context(message: &Message<'_>) -> Result<Vec<u8>, Refusal> {
     decode_context(&message.head, body.context.as_deref())
 }
 
+/// JSON is UTF-8, and a parser may ignore its mark (RFC 8259, 8.1).
+fn skip_byte_order_mark(json: &[u8]) -> Result<&[u8], Refusal> {
+    match json {
+        [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            Err(Refusal::new(400, "the body has the byte order mark of UTF-16: save it as UTF-8"))
+        }
+        _ => Ok(json),
+    }
+}
+
 fn parse_json(bytes: &[u8]) -> Result<JsonBody<'_>, Refusal> {
-    serde_json::from_slice(bytes).map_err(|error| {
+    serde_json::from_slice(skip_byte_order_mark(bytes)?).map_err(|error| {
         let text = format!(
             "the body must be {{\"value\": \"text\", \"context\": \"...\"}}: {error}; to send a \
              value as it is, use Content-Type: {RAW_CONTENT_TYPE}"
@@ -350,14 +367,10 @@ fn decode_context(head: &Head<'_>, in_body: Option<&str>) -> Result<Vec<u8>, Ref
     decode_opaque(text).ok_or_else(damaged)
 }
 
-fn refuse_header(name: &str, value: &str, allowed: &str) -> Refusal {
-    Refusal::new(400, format!("header {name} is {value:?}: use {allowed}"))
-}
-
 fn decode_quorum(head: &Head<'_>, field: Field) -> Result<Quorum, Refusal> {
     let Some(text) = head.get(field) else { return Ok(Quorum::DEFAULT) };
     parse_quorum(text).ok_or_else(|| {
-        refuse_header(&format!("{field:?}"), text, "one, quorum, all, available or a number")
+        Refusal::header(&format!("{field:?}"), text, "one, quorum, all, available or a number")
     })
 }
 
@@ -367,43 +380,48 @@ fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Ref
     match head.get(Field::Explain) {
         None | Some("false") => {}
         Some("true") => header.flags = header.flags | RequestFlags::EXPLAIN,
-        Some(other) => return Err(refuse_header("Explain", other, "true or false")),
+        Some(other) => return Err(Refusal::header("Explain", other, "true or false")),
     }
     let consistency = &mut header.consistency;
     consistency.mode = match head.get(Field::QuorumMode) {
         None => None,
         Some("sloppy") => Some(QuorumMode::Sloppy),
         Some("strict") => Some(QuorumMode::Strict),
-        Some(other) => return Err(refuse_header("Quorum-Mode", other, "sloppy or strict")),
+        Some(other) => return Err(Refusal::header("Quorum-Mode", other, "sloppy or strict")),
     };
     consistency.durability = match head.get(Field::Durability) {
         None => None,
         Some("durable") => Some(Durability::Durable),
         Some("buffered") => Some(Durability::Buffered),
-        Some(other) => return Err(refuse_header("Durability", other, "durable or buffered")),
+        Some(other) => return Err(Refusal::header("Durability", other, "durable or buffered")),
     };
     if let Some(text) = head.get(Field::Deadline) {
         let micros = parse_duration(text).and_then(|time| u32::try_from(time.as_micros()).ok());
         header.deadline_us = micros.filter(|micros| *micros > 0).ok_or_else(|| {
-            refuse_header("Deadline", text, "a time such as 500ms or 2s, up to 1h")
+            Refusal::header("Deadline", text, "a time such as 500ms or 2s, up to 1h")
         })?;
     }
     Ok(())
 }
 
-/// Parses a number with a unit, such as `500ms` or `7d`.
+/// Parses a number with a unit, such as `500ms`, `1.5h` or `7 days`.
 fn parse_duration(text: &str) -> Option<Duration> {
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
-    let number: u64 = text[..digits].parse().ok()?;
-    let unit = match text[digits..].trim() {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let unit_millis = match unit.trim() {
         "ms" => 1,
-        "s" => 1000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
+        "s" | "sec" | "second" | "seconds" => 1000,
+        "m" | "min" | "minute" | "minutes" => 60_000,
+        "h" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
         _ => return None,
     };
-    number.checked_mul(unit).map(Duration::from_millis)
+    scale_duration(number, unit_millis)
+}
+
+/// Rounds to milliseconds.
+fn scale_duration(number: &str, unit_millis: u32) -> Option<Duration> {
+    let millis = (number.parse::<f64>().ok()? * f64::from(unit_millis)).round();
+    (0.0..u64::MAX as f64).contains(&millis).then(|| Duration::from_millis(millis as u64))
 }
 
 /// Hashes an idempotency key, so that every retry of a request has the same token.

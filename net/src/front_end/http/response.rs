@@ -1,12 +1,14 @@
 //! Encodes a reply of the binary protocol as an HTTP response.
 
 use std::io::Write;
+use std::ops::Range;
 
 use base64::display::Base64Display;
 
 use super::BASE64;
+use super::preconditions::SIBLINGS_SUFFIX;
 use super::refusal::{Refusal, describe_status, to_http_status};
-use crate::codec::{ErrorReply, GetReply, ListPage, MutateReply, PutReply};
+use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
 use crate::front_end::text::{encode_opaque, write_decimal, write_opaque};
 use crate::typed_json::TypedJson;
 use crate::{ErrorCode, Op, ReplyFlags, ReplyFrame, Status, TypedValue};
@@ -57,10 +59,15 @@ impl<'a> ResponseWriter<'a> {
         let length_at = out.len();
         out.extend_from_slice(&[b' '; LENGTH_DIGITS]);
         let mut writer = ResponseWriter { out, options, length_at };
-        if let Some(connection) = options.connection {
-            writer.start_header("Connection").extend_from_slice(connection.as_bytes());
-        }
+        writer.write_connection();
         writer
+    }
+
+    #[inline]
+    fn write_connection(&mut self) {
+        if let Some(connection) = self.options.connection {
+            self.start_header("Connection").extend_from_slice(connection.as_bytes());
+        }
     }
 
     /// Starts a header; the caller appends its value.
@@ -128,90 +135,109 @@ pub(super) fn write_response(
         (Status::Error(code), _) => {
             return write_node_error(out, code, frame.body, options);
         }
-        (_, Some(Op::Get)) => write_get(out, frame, options),
-        (_, Some(Op::Put | Op::Delete)) => write_put(out, frame, options),
-        (_, Some(Op::Mutate)) => write_patch(out, frame, options),
+        (_, Some(Op::Get)) => GetReply::decode(frame.body)
+            .ok()
+            .map(|reply| write_values(out, frame, reply, false, options)),
+        (_, Some(op @ (Op::Put | Op::Delete | Op::Mutate))) => PutReply::decode(frame.body)
+            .ok()
+            .and_then(|reply| write_applied(out, frame, op, reply, options)),
         _ => None,
     };
     if written.is_none() {
-        // This node encoded the reply itself, so a decoding failure is a bug.
-        let refusal = Refusal::new(500, "the reply could not be decoded; report this as a bug");
-        write_refusal(out, &refusal, options);
+        write_undecodable(out, options);
     }
 }
 
-fn write_get(
+/// This node encoded the reply itself, so a decoding failure is a bug.
+pub(super) fn write_undecodable(out: &mut Vec<u8>, options: ResponseOptions<'_>) {
+    let refusal = Refusal::new(500, "the reply could not be decoded; report this as a bug");
+    write_refusal(out, &refusal, options);
+}
+
+/// Writes the state of a key: as the result of a read, or as the cause of a failed condition.
+pub(super) fn write_values(
     out: &mut Vec<u8>,
     frame: &ReplyFrame<'_>,
+    reply: GetReply<'_>,
+    has_condition_failed: bool,
     options: ResponseOptions<'_>,
-) -> Option<()> {
-    let reply = GetReply::decode(frame.body).ok()?;
+) {
     let mut values = reply.iter();
     let first = values.next();
     let is_single = reply.len() == 1;
-    let is_raw = options.is_raw && first.is_some_and(|sibling| !sibling.typed);
-    let (status, content_type) = match first {
-        None => (404, JSON_CONTENT_TYPE),
-        Some(_) if !is_single => (300, JSON_CONTENT_TYPE),
-        Some(_) if is_raw => (200, RAW_CONTENT_TYPE),
-        Some(_) => (200, JSON_CONTENT_TYPE),
+    let is_raw = options.is_raw && is_single && first.is_some_and(|sibling| !sibling.typed);
+    let status = match reply.len() {
+        _ if has_condition_failed => 412,
+        0 => 404,
+        1 => 200,
+        _ => 300,
     };
+    let content_type = if is_raw { RAW_CONTENT_TYPE } else { JSON_CONTENT_TYPE };
     let mut response = ResponseWriter::start(out, status, content_type, options);
-    write_headers(&mut response, frame, reply.context());
-    response.finish(|body| match first {
-        Some(sibling) if is_raw && is_single => body.extend_from_slice(sibling.value),
-        Some(sibling) if is_single => {
-            body.push(b'{');
-            write_value(body, sibling.value, sibling.decode_typed_value());
-            body.push(b',');
-            write_context(body, reply.context());
-            body.push(b'}');
-        }
-        Some(value) => {
-            body.extend_from_slice(b"{\"versions\":[");
-            for (at, sibling) in std::iter::once(value).chain(values).enumerate() {
-                body.extend_from_slice(if at == 0 { b"{" } else { b",{" });
-                write_value(body, sibling.value, sibling.decode_typed_value());
-                body.push(b'}');
-            }
-            body.extend_from_slice(b"],");
-            write_context(body, reply.context());
-            body.push(b'}');
-        }
-        None => {
-            body.extend_from_slice(b"{\"error\":\"the key has no value\",");
-            write_context(body, reply.context());
-            body.push(b'}');
-        }
-    });
-    Some(())
-}
-
-fn write_put(
-    out: &mut Vec<u8>,
-    frame: &ReplyFrame<'_>,
-    options: ResponseOptions<'_>,
-) -> Option<()> {
-    let reply = PutReply::decode(frame.body).ok()?;
-    let mut response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
-    write_headers(&mut response, frame, reply.context);
+    let context = write_headers(&mut response, frame, reply.context(), reply.len());
     response.finish(|body| {
-        body.push(b'{');
-        write_context(body, reply.context);
-        body.push(b'}');
+        match first {
+            Some(sibling) if is_raw => return body.extend_from_slice(sibling.value),
+            Some(sibling) if is_single => {
+                body.push(b'{');
+                write_value(body, sibling.value, sibling.decode_typed_value());
+            }
+            Some(value) => {
+                body.extend_from_slice(b"{\"versions\":[");
+                for (at, sibling) in std::iter::once(value).chain(values).enumerate() {
+                    body.extend_from_slice(if at == 0 { b"{" } else { b",{" });
+                    write_value(body, sibling.value, sibling.decode_typed_value());
+                    body.push(b'}');
+                }
+                body.push(b']');
+            }
+            None => body.extend_from_slice(b"{\"error\":\"the key has no value\""),
+        }
+        if has_condition_failed && first.is_some() {
+            body.extend_from_slice(b",\"error\":\"the condition is false for the current value\"");
+        }
+        body.extend_from_slice(b",\"context\":\"");
+        context.write(body);
+        body.extend_from_slice(b"\"}");
     });
-    Some(())
 }
 
-fn write_patch(
+pub(super) fn write_not_modified(
     out: &mut Vec<u8>,
     frame: &ReplyFrame<'_>,
+    context: &[u8],
+    options: ResponseOptions<'_>,
+) {
+    out.extend_from_slice(b"HTTP/1.1 304 Not Modified\r\nCache-Control: no-store");
+    let mut response = ResponseWriter { out, options, length_at: 0 };
+    response.write_connection();
+    write_headers(&mut response, frame, context, 1);
+    out.extend_from_slice(b"\r\n\r\n");
+}
+
+/// Writes the response to a write. `op` corresponds to its method.
+pub(super) fn write_applied(
+    out: &mut Vec<u8>,
+    frame: &ReplyFrame<'_>,
+    op: Op,
+    reply: PutReply<'_>,
     options: ResponseOptions<'_>,
 ) -> Option<()> {
-    let reply = MutateReply::decode(frame.body).ok()?;
+    if op == Op::Mutate {
+        // The result of a mutation takes the place of the context.
+        let result = i64::from_le_bytes(reply.context.try_into().ok()?);
+        let mut response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
+        write_headers(&mut response, frame, &[], 0);
+        response.finish(|body| drop(write!(body, "{{\"result\":{result}}}")));
+        return Some(());
+    }
     let mut response = ResponseWriter::start(out, 200, JSON_CONTENT_TYPE, options);
-    write_headers(&mut response, frame, &[]);
-    response.finish(|body| drop(write!(body, "{{\"result\":{}}}", reply.result)));
+    let context = write_headers(&mut response, frame, reply.context, (op == Op::Put).into());
+    response.finish(|body| {
+        body.extend_from_slice(b"{\"context\":\"");
+        context.write(body);
+        body.extend_from_slice(b"\"}");
+    });
     Some(())
 }
 
@@ -225,14 +251,49 @@ pub(super) fn write_value(body: &mut Vec<u8>, plain: &[u8], typed: Option<TypedV
     }
 }
 
-fn write_headers(response: &mut ResponseWriter<'_>, frame: &ReplyFrame<'_>, context: &[u8]) {
+/// The context of a response. Copying its text from the ETag is cheaper than encoding it again.
+enum ContextText<'a> {
+    Unwritten(&'a [u8]),
+    WrittenAt(Range<usize>),
+}
+
+impl ContextText<'_> {
+    #[inline]
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            ContextText::Unwritten(context) => write_opaque(out, context),
+            ContextText::WrittenAt(range) => out.extend_from_within(range.clone()),
+        }
+    }
+}
+
+/// `values` is the number of values that the context stands for; without one there is no ETag.
+fn write_headers<'a>(
+    response: &mut ResponseWriter<'_>,
+    frame: &ReplyFrame<'_>,
+    context: &'a [u8],
+    values: usize,
+) -> ContextText<'a> {
     write_decimal(response.start_header("Acks"), frame.header.acks.into());
     if frame.header.flags.contains(ReplyFlags::SLOPPY) {
         response.start_header("Sloppy").extend_from_slice(b"true");
     }
-    if response.options.is_raw {
-        write_opaque(response.start_header("Context"), context);
+    let mut text = ContextText::Unwritten(context);
+    if values > 0 {
+        let out = &mut *response.out;
+        out.extend_from_slice(b"\r\nETag: \"");
+        let start = out.len();
+        write_opaque(out, context);
+        text = ContextText::WrittenAt(start..out.len());
+        if values > 1 {
+            out.extend_from_slice(SIBLINGS_SUFFIX.as_bytes());
+        }
+        out.push(b'"');
     }
+    if response.options.is_raw {
+        text.write(response.start_header("Context"));
+    }
+    text
 }
 
 fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: ResponseOptions<'_>) {
@@ -302,12 +363,6 @@ pub(super) fn write_bytes(body: &mut Vec<u8>, name: &str, value: &[u8]) {
             let _ = write!(body, "\"{value}\",\"encoding\":\"base64\"");
         }
     }
-}
-
-fn write_context(body: &mut Vec<u8>, context: &[u8]) {
-    body.extend_from_slice(b"\"context\":\"");
-    write_opaque(body, context);
-    body.push(b'"');
 }
 
 fn write_string(body: &mut Vec<u8>, text: &str) {

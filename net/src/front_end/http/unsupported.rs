@@ -4,17 +4,11 @@
 
 use super::refusal::Refusal;
 
-const NO_CONDITIONS: &str = "writes have no conditions; send the context of your read instead";
+const USE_IF_MATCH: &str = "send the ETag of your read in If-Match";
 
-/// Each name, with advice. A condition is refused with 400, because 412 says that it is false: a
-/// client would read again and retry without end.
-const REFUSED_HEADERS: [(&str, &str); 5] = [
-    ("If-Match", NO_CONDITIONS),
-    ("If-None-Match", NO_CONDITIONS),
-    ("If-Unmodified-Since", NO_CONDITIONS),
-    ("If", NO_CONDITIONS),
-    ("Content-Range", "send the whole value"),
-];
+/// Each name, with advice.
+const REFUSED_HEADERS: [(&str, &str); 2] =
+    [("If", USE_IF_MATCH), ("Content-Range", "send the whole value")];
 
 /// Codings that leave the body as it is. Some clients put their character set into the header.
 const PLAIN_CODINGS: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
@@ -23,6 +17,7 @@ const PLAIN_CODINGS: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
 pub(super) struct UnsupportedHeaders {
     refused: Option<&'static (&'static str, &'static str)>,
     has_content_coding: bool,
+    has_date_condition: bool,
 }
 
 impl UnsupportedHeaders {
@@ -31,15 +26,21 @@ impl UnsupportedHeaders {
             let coding = value.trim_ascii();
             self.has_content_coding |=
                 !PLAIN_CODINGS.iter().any(|plain| coding.eq_ignore_ascii_case(plain));
+        } else if name.eq_ignore_ascii_case("if-unmodified-since") {
+            self.has_date_condition = true;
         } else if self.refused.is_none() {
             self.refused = REFUSED_HEADERS.iter().find(|(it, _)| name.eq_ignore_ascii_case(it));
         }
     }
 
     #[inline]
-    pub(super) fn check_write(self, body: &[u8]) -> Result<(), Refusal> {
+    pub(super) fn check_write(self, body: &[u8], has_if_match: bool) -> Result<(), Refusal> {
         match self.refused {
             Some((name, advice)) => Err(refuse_header(400, name, advice)),
+            // `If-Match` takes the place of the date (RFC 9110, 13.1.4).
+            None if self.has_date_condition && !has_if_match => {
+                Err(refuse_header(400, "If-Unmodified-Since", USE_IF_MATCH))
+            }
             None if self.has_content_coding && !body.is_empty() => {
                 let advice = "decode the body, or omit the header to store the bytes as they are";
                 Err(refuse_header(415, "Content-Encoding", advice))

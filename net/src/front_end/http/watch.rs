@@ -100,6 +100,10 @@ impl EventStream {
         stream
     }
 
+    pub(super) fn keyspace(&self) -> KeyspaceId {
+        self.header.keyspace
+    }
+
     pub(super) fn request_page(&self, frames: &mut Vec<u8>) {
         self.query.to_request().encode_without_checksum(&self.header, None, frames);
     }
