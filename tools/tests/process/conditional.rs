@@ -183,9 +183,11 @@ fn check_http(http: &str) {
     };
     let send =
         |status, request, header: &str| expect_status(http, status, request, header, &json!({}));
-    put(412, "If-Match: *", "0");
+    let replace = "If-Match: *\r\nIdempotency-Key: replace";
+    put(412, replace, "0");
     let create = "If-None-Match: *\r\nIdempotency-Key: create";
     let first = put(200, create, "1").tag;
+    assert_eq!(put(412, replace, "0").tag, first, "a failure is final");
     assert_eq!(put(200, create, "1").tag, first);
     assert_eq!(put(412, "If-None-Match: *", "2").tag, first);
     send(304, "GET /kv/doc", &format!("If-None-Match: {first}"));

@@ -19,7 +19,7 @@ pub(super) enum Conditional {
         header: RequestHeader,
         key: Vec<u8>,
     },
-    /// The tag of a write is none of this key; a read fetches the value for the 412.
+    /// The node has refused the write; a read fetches the value for the 412.
     Failed,
 }
 
@@ -53,14 +53,16 @@ impl Conditional {
         Ok(Some(Box::new(write)))
     }
 
-    /// Appends a read if the node has rejected the tag of a write, and returns whether it did.
-    pub(super) fn read_after_bad_tag(
+    /// Appends a read if the tag of a write is none of its key, or if its condition has failed in an
+    /// earlier attempt. Returns whether it did.
+    pub(super) fn read_after_refusal(
         &mut self,
         reply: &ReplyFrame<'_>,
         frames: &mut Vec<u8>,
     ) -> bool {
         let Conditional::Write { header, key } = self else { return false };
-        if reply.header.status != Status::Error(ErrorCode::BadContext) {
+        if !matches!(reply.header.status, Status::Error(ErrorCode::BadContext | ErrorCode::Changed))
+        {
             return false;
         }
         let header = RequestHeader {

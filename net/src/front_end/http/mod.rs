@@ -393,7 +393,7 @@ impl HttpConnection {
             exchange.explanation = reply.body.to_vec();
             return;
         }
-        if exchange.conditional.as_mut().is_some_and(|it| it.read_after_bad_tag(reply, frames)) {
+        if exchange.conditional.as_mut().is_some_and(|it| it.read_after_refusal(reply, frames)) {
             return;
         }
         if let Some(hash) = exchange.key_hash.take() {
