@@ -21,6 +21,7 @@ _FEATURE_CURRENT_REPLIES = 1
 _FEED_ORIGINS = {"now": 0, "oldest": 1}
 _FORMAT_GET_REPLY = 1
 _MAX_WATCH_WAIT_MS = 1000
+_UNITS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 _CONDITIONS = {"absent": 1, "present": 2}
 _CONDITION_UNCHANGED = 3
 _CONDITIONAL_ACTIONS = {Op.PUT: 1, Op.DELETE: 2}
@@ -160,7 +161,7 @@ def build_keyspace(action: KeyspaceAction, name: str, settings: Mapping[str, obj
 
 def _format_duration(duration: timedelta) -> str:
     millis = ceil(duration / timedelta(milliseconds=1))
-    return f"{millis}ms" if millis % 1000 else f"{millis // 1000}s"
+    return next(f"{millis // size}{unit}" for unit, size in _UNITS.items() if not millis % size)
 
 
 def _encode_short_field(what: str, data: bytes | str, most: int = 0xFFFF) -> bytes:
