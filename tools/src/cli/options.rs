@@ -14,6 +14,7 @@ use super::backup::restore::RestoreArgs;
 use super::certs::CertsCommand;
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
+use super::conditional;
 use super::config::ConfigCommand;
 use super::debug::DebugCommand;
 use super::key::KeyArg;
@@ -217,6 +218,7 @@ pub struct WriteArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_if_absent(), arg = conditional::define_if_unchanged())]
 pub struct PutArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -240,6 +242,7 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_linearizable())]
 pub struct GetArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -257,6 +260,7 @@ pub struct GetArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = conditional::define_if_unchanged())]
 pub struct DeleteArgs {
     #[command(flatten)]
     pub key: KeyArg,
