@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::quorum::ReplicaSet;
@@ -44,6 +45,8 @@ pub(super) struct Context<E: NodeEnv> {
     replica_sets: RefCell<ReplicaSets>,
     wire_limits: coronet_net::Limits,
     is_draining: Cell<bool>,
+    /// When this process first knew a topology.
+    placed_at: Cell<Nanos>,
     counters: Counters,
     outbox: RefCell<Outbox<DataBatch>>,
     /// Requests sent on the fast path, by control core.
@@ -65,6 +68,7 @@ impl<E: NodeEnv> Context<E> {
                 to_u32(limits.max_value_bytes),
             ),
             is_draining: Cell::new(false),
+            placed_at: Cell::default(),
             counters: Counters::default(),
             outbox: RefCell::new(Outbox::new(usize::from(config.cores) + control_cores)),
             fast_requests: vec![Cell::new(0); control_cores],
@@ -102,7 +106,14 @@ impl<E: NodeEnv> Context<E> {
     }
 
     pub fn update_placement(&self, view: PlacementView) {
+        if self.replica_sets.borrow().topology().is_none() {
+            self.placed_at.set(self.env.now());
+        }
         self.replica_sets.borrow_mut().update(view);
+    }
+
+    pub fn placed_at(&self) -> Nanos {
+        self.placed_at.get()
     }
 
     pub fn wire_limits(&self) -> &coronet_net::Limits {

@@ -1,7 +1,9 @@
 //! Conditional writes and linearizable reads: passes them to a proposer, and encodes its verdict.
 
 use std::rc::Rc;
+use std::time::Duration;
 
+use coronet_lsm::env::TaskClass;
 use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutBody, PutReply, Request};
 use coronet_net::{ErrorCode, FrameWriter, ReplyHeader};
 use coronet_ring::CausalContext;
@@ -14,15 +16,21 @@ use super::router::{RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::ConsensusRequest;
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
+use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::{NodeEnv, PendingReply};
 
+/// A new cluster raises its version within this time. Until then requests wait for that.
+const FIRST_RAISE_TIME: Duration = Duration::from_secs(8);
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 pub(super) struct Conditionals<E: NodeEnv> {
     context: Rc<Context<E>>,
     store: Rc<Store<E>>,
+    connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
 }
 
@@ -30,18 +38,20 @@ impl<E: NodeEnv> Conditionals<E> {
     pub(super) fn new(
         context: &Rc<Context<E>>,
         store: &Rc<Store<E>>,
+        connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
     ) -> Self {
         Conditionals {
             context: Rc::clone(context),
             store: Rc::clone(store),
+            connections: Rc::clone(connections),
             router: Rc::clone(router),
         }
     }
 
     #[inline(never)]
     pub(super) fn execute(
-        &self,
+        self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: &mut PendingReply,
@@ -54,11 +64,6 @@ impl<E: NodeEnv> Conditionals<E> {
             return self.router.forward_request(request, reply);
         };
         self.context.require_replicas(key.leaf, keyspace.replication())?;
-        if self.context.cluster_version() == ClusterVersion::FIRST {
-            let text = "conditional writes and linearizable reads need cluster version 2: raise \
-                        the version, see docs/UPGRADING.md";
-            return Err(RequestError::new(ErrorCode::Unsupported, text));
-        }
         if request.header.consistency.racks > 1 {
             let text = "a conditional request waits for a majority on any racks: omit the racks";
             return Err(RequestError::new(ErrorCode::InvalidArgument, text));
@@ -72,15 +77,38 @@ impl<E: NodeEnv> Conditionals<E> {
         } else {
             count(&self.context.counters().gets);
         }
-        self.router.start_proposer(ConsensusRequest {
+        let request = ConsensusRequest {
             client: Some(request.build_client_reply(keyspace, key.hash, reply)),
             keyspace: keyspace.id,
             leaf: key.leaf,
             key: key.key.to_vec(),
             deadline: compute_deadline(request.header, reply.to.arrived),
             operation,
-        });
+        };
+        if self.context.cluster_version() > ClusterVersion::FIRST {
+            self.router.start_proposer(request);
+        } else {
+            let waiting = Rc::clone(self).wait_for_version(request, reply.clone());
+            self.context.env().spawn(TaskClass::Foreground, waiting);
+        }
         Ok(ReplyState::Pending)
+    }
+
+    async fn wait_for_version(self: Rc<Self>, request: ConsensusRequest, reply: PendingReply) {
+        let env = self.context.env();
+        let error = loop {
+            if self.context.cluster_version() > ClusterVersion::FIRST {
+                return self.router.start_proposer(request);
+            } else if env.now().since(self.context.placed_at()) >= FIRST_RAISE_TIME {
+                let text = "conditional writes and linearizable reads need cluster version 2: \
+                            run `coronet cluster upgrade`";
+                break RequestError::new(ErrorCode::Unsupported, text);
+            } else if reply.is_expired(env.now()) || self.context.is_draining() {
+                break RequestError::deadline_exceeded();
+            }
+            env.sleep(VERSION_POLL_INTERVAL).await;
+        };
+        self.connections.send_error(&reply, &error);
     }
 
     fn parse_write(
