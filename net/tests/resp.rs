@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use coronet_net::codec::{
-    Cursor, ErrorReply, GetReplyWriter, ListEntry, ListPageWriter, PutReply, ReplySibling, Request,
+    Cursor, ErrorReply, GetReplyWriter, KeyspaceAction, KeyspaceReply, ListEntry, ListPageWriter,
+    PutReply, ReplySibling, Request,
 };
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
@@ -18,7 +19,8 @@ const PARTITIONS: u32 = 16;
 /// The fixed wall clock, in milliseconds since the Unix epoch.
 const NOW: u64 = 1_000_000;
 
-/// An in-memory node with one RESP connection; replies to every request at once.
+/// An in-memory node with one RESP connection; replies to every request at once. It has cluster
+/// version 1, and so no conditional writes.
 struct Node {
     front_end: FrontEnd,
     input: Vec<u8>,
@@ -96,10 +98,12 @@ impl Node {
         let header = &frame.header;
         let request = Request::decode(frame, &LIMITS).unwrap();
         let is_conditional = header.flags.contains(RequestFlags::IF_UNCHANGED);
-        if header.op == Op::Put {
+        let is_linearizable = header.flags.contains(RequestFlags::LINEARIZABLE);
+        if header.op == Op::Put && !is_linearizable {
             self.puts.push((*frame.token.unwrap(), header.flags));
         }
         let status = match &request {
+            _ if is_linearizable => ErrorCode::Unsupported.into(),
             Request::Put(_) if !self.failures.is_empty() => {
                 (self.meanwhile)(self);
                 self.failures.pop().unwrap().into()
@@ -110,6 +114,12 @@ impl Node {
                 ErrorCode::Changed.into()
             }
             Request::Put(put) if put.value == b"busy" => ErrorCode::Busy.into(),
+            Request::Keyspace(it) if it.action == KeyspaceAction::Create => {
+                ErrorCode::Denied.into()
+            }
+            _ if header.effective_keyspace() != KeyspaceId::DEFAULT => {
+                ErrorCode::UnknownKeyspace.into()
+            }
             _ => Status::Ok,
         };
         let reply = ReplyHeader::new(header.op.to_u8(), header.request_id, status);
@@ -138,6 +148,7 @@ impl Node {
                 PutReply::write(body, Hlc(1), |_| {});
             }
             Request::List(list) => self.write_page(&list, body),
+            Request::Keyspace(_) => KeyspaceReply::default().write(body),
             other => panic!("{other:?}"),
         }
         writer.finish();
@@ -253,12 +264,46 @@ fn times_to_live_are_kept_replaced_and_removed() {
 fn commands_of_a_refused_transaction_are_not_executed() {
     let mut node = Node::new();
     node.run_command("SET a 1");
-    for end in ["EXEC", "discard"] {
-        for command in ["multi", "DEL a", "MULTI", "SET a 2", end] {
-            assert!(node.run_command(command).contains("no transactions"), "{command}");
-        }
-        assert_eq!(node.run_command("GET a"), "$1\r\n1\r\n");
+    node.front_end.require_atomic_transactions();
+    for (commands, reason) in [
+        ("multi,DEL a,MULTI,SET a 2,discard", "nested"),
+        ("MULTI,DEL a,LPUSH a 1,DEL a,EXEC", "EXECABORT"),
+        ("MULTI,DEL a,GET,EXEC", "EXECABORT"),
+        ("MULTI,SELECT 1,DEL a,EXEC", "EXECABORT"),
+        ("MULTI,DEL a,RESET,EXEC", "without MULTI"),
+        ("WATCH a,MULTI,DEL a,EXEC", "EXECABORT"),
+        ("MULTI,DEL a,CORONET.PUT a 2,EXEC", "cannot be part of an atomic write"),
+        ("MULTI,DEL a,DEL b,EXEC", "resp.transactions"),
+        ("MULTI,FLUSHDB,EXEC", "resp.transactions"),
+        ("MULTI,GET a,DEL a,EXEC", "not supported"),
+    ] {
+        let replies = node.send_bytes(commands.split(',').map(encode_command).collect::<String>());
+        assert!(replies.contains(reason), "{commands}: {replies}");
+        assert_eq!(node.run_command("GET a"), "$1\r\n1\r\n", "{commands}");
     }
+    let long = encode_command(&format!("SET a {}", "v".repeat(4000))).repeat(300);
+    let replies = node.send_bytes(format!("MULTI\r\n{long}EXEC\r\n"));
+    assert!(replies.contains("the transaction exceeds") && replies.contains("EXECABORT"));
+}
+
+#[test]
+fn pipeline_after_a_failed_select_leaves_the_previous_database() {
+    let mut node = Node::new();
+    let replies = node.send_bytes("SET a 1\r\nSELECT 1\r\nFLUSHDB\r\nSET b 1\r\n");
+    assert!(replies.contains("-NOPERM") && replies.contains("keyspace create db1"), "{replies}");
+    assert!(node.stored.keys().eq([b"a"]));
+}
+
+#[test]
+fn keys_and_flushdb_beyond_their_limit_change_nothing() {
+    let mut node = Node::new();
+    let keys = (0..=100_000).map(|n| format!("k{n}").into_bytes());
+    node.stored = keys.map(|key| (key, (Vec::new(), Expiry::NEVER))).collect();
+    assert!(node.run_command("FLUSHDB").contains("more than 100000 keys"));
+    assert_eq!(node.stored.len(), 100_001);
+    assert!(node.run_command("KEYS k9999?").starts_with("*10\r\n"));
+    node.stored.retain(|key, _| key.len() < 5);
+    assert_eq!(node.send_bytes("FLUSHDB\r\nKEYS *\r\n"), "+OK\r\n*0\r\n");
 }
 
 #[test]
@@ -266,17 +311,21 @@ fn unsupported_commands_are_refused_with_the_reason() {
     let mut node = Node::new();
     for (command, reason) in [
         ("APPEND a b", "CORONET.PUT"),
-        ("SET a 1 NX", "CORONET.PUT"),
+        ("SET a 1 NX", "not supported"),
+        ("SET a 1 NX XX", "syntax"),
+        ("SET a 1 IFEQ", "syntax"),
         ("WATCH a", "transactions"),
-        ("LPUSH a 1", "unknown command 'LPUSH'"),
-        ("SELECT 1", "only 0"),
+        ("LPUSH a 1", "no lists"),
+        ("ZADD a 1 b", "no sorted sets"),
+        ("NOTHING", "unknown command 'NOTHING'"),
+        ("SELECT 16", "0 to 15"),
         ("GET", "wrong number of arguments for 'get'"),
         ("EXPIRE a -9223372036854776", "invalid expire time"),
         ("MSET a", "wrong number of arguments"),
         ("MSET a 1 b", "wrong number of arguments"),
         ("SET a 1 EX", "syntax"),
         ("SET a 1 EX 1 PX 1", "syntax"),
-        ("EXPIRE a 1 NX", "options"),
+        ("EXPIRE a 1 NX GT", "options"),
         ("SCAN x", "cursor"),
         ("SET a busy", "busy, not applied"),
         ("HELLO 4", "NOPROTO"),
@@ -486,6 +535,9 @@ fn generate_command() -> impl Strategy<Value = String> {
         (key, key).prop_map(|(a, b)| encode_command(&format!("MSET {a} 1 {b} 2"))),
         (key, key).prop_map(|(a, b)| encode_command(&format!("DEL {a} {b}"))),
         key.prop_map(|key| encode_command(&format!("EXPIRE {key} 10"))),
+        Just(encode_command("MULTI")),
+        Just(encode_command("EXEC")),
+        Just(encode_command("FLUSHDB")),
         Just("PING\r\n".to_owned()),
         Just(encode_command("NOTHING")),
     ]

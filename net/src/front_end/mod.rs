@@ -164,6 +164,13 @@ impl FrontEnd {
         }
     }
 
+    /// Refuses the Redis transactions that name several keys.
+    pub fn require_atomic_transactions(&mut self) {
+        if let Connection::Resp(resp) = &mut self.connection {
+            resp.needs_atomic_transactions = true;
+        }
+    }
+
     /// Translates requests from the front of `input` and returns their length. The next call must
     /// pass the rest and what has arrived since.
     pub fn read_requests(&mut self, input: &[u8], context: ReadContext) -> usize {
@@ -203,19 +210,25 @@ impl FrontEnd {
         self.is_blocked
     }
 
-    /// Whether the requests belong to an endless response. Each has its own deadline.
+    /// Whether the requests belong to a long or endless response. Each has its own deadline.
     #[inline]
     pub fn is_streaming(&self) -> bool {
-        matches!(&self.connection, Connection::Http(http) if http.is_streaming())
+        match &self.connection {
+            Connection::Http(http) => http.is_streaming(),
+            Connection::Resp(resp) => resp.is_streaming(),
+        }
     }
 
     pub fn has_frames(&self) -> bool {
         !self.frames.is_empty()
     }
 
-    /// Bytes of translated requests that the node has not taken yet.
+    /// Bytes of requests that were read, and that the node has not taken yet.
     pub fn frames_len(&self) -> usize {
-        self.frames.len()
+        match &self.connection {
+            Connection::Http(_) => self.frames.len(),
+            Connection::Resp(resp) => self.frames.len() + resp.queued_bytes(),
+        }
     }
 
     /// Takes the translated requests; [`Self::return_frames`] returns those that the node did not

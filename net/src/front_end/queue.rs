@@ -114,6 +114,10 @@ pub(super) enum KeyUse {
     Read,
     /// A single write per key.
     Write,
+    /// Like `Write`, but a request that finds another type is sent again, after later ones.
+    Increment,
+    /// Like `Increment`, for the assignment of one field.
+    Assignment,
     /// Reads the key, then writes it.
     Update,
 }
@@ -145,7 +149,9 @@ impl KeysInUse {
         }
         self.others.get(&hash).is_some_and(|(earlier, _)| match (earlier, key_use) {
             (KeyUse::Read, KeyUse::Read) => false,
-            (KeyUse::Write, KeyUse::Write) => !writes_are_ordered,
+            (KeyUse::Write, KeyUse::Write)
+            | (KeyUse::Increment, KeyUse::Increment)
+            | (KeyUse::Assignment, KeyUse::Assignment) => !writes_are_ordered,
             _ => true,
         })
     }

@@ -40,6 +40,8 @@ pub enum Action<'a> {
     Mutate(&'a [u8]),
     /// Gives the value, plain or typed, the expiry of the request. A past one deletes it.
     Touch,
+    /// An encoded [`Batch`](super::Batch). If it changes nothing, the condition counts as failed.
+    Batch(&'a [u8]),
 }
 
 /// Encoded as condition u8, action u8, options u8, the operand of the condition (u32 length,
@@ -66,7 +68,7 @@ impl<'a> ConditionalWrite<'a> {
     /// The operand of the action.
     pub fn value(&self) -> &'a [u8] {
         match self.action {
-            Action::Put(value) | Action::Mutate(value) => value,
+            Action::Put(value) | Action::Mutate(value) | Action::Batch(value) => value,
             Action::Delete | Action::Touch => &[],
         }
     }
@@ -90,6 +92,7 @@ impl<'a> ConditionalWrite<'a> {
             Action::Delete => 2,
             Action::Mutate(_) => 3,
             Action::Touch => 4,
+            Action::Batch(_) => 5,
         };
         let options = (u8::from(self.returns_previous) * OPTION_RETURNS_PREVIOUS)
             | (u8::from(self.keeps_expiry) * OPTION_KEEPS_EXPIRY)
@@ -121,6 +124,7 @@ impl<'a> ConditionalWrite<'a> {
             (2, []) => Action::Delete,
             (3, mutation @ [_, ..]) => Action::Mutate(mutation),
             (4, []) => Action::Touch,
+            (5, batch) => Action::Batch(batch),
             _ => return None,
         };
         let known = OPTION_RETURNS_PREVIOUS | OPTION_KEEPS_EXPIRY | OPTION_NEEDS_STRING;

@@ -12,7 +12,7 @@ use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
 use super::receipts::{MAX_RECEIPTS, Receipts, collect_seen_twins};
 use super::shares::Shares;
-use super::value::{DataType, TypedValue};
+use super::value::{DataType, TypedValue, parse_integer};
 use crate::{Actor, Dot, Expiry, Hlc, ObjectError, ObjectRef, VersionVector};
 
 /// A removal waits for entries that only its client has seen, until all replicas are found equal
@@ -235,7 +235,16 @@ impl<'a> TypedState<'a> {
     }
 
     pub fn sum_counter(&self, path: &'a [u8]) -> i128 {
-        sum_amounts(self.list_entries(path))
+        let start = find_start(self.list_entries(strip_type(path)), path.len());
+        sum_amounts(self.list_entries(path)).saturating_add(start.unwrap_or(0).into())
+    }
+
+    /// Whether a reader sees a register with a number in place of the counter at `path`.
+    pub fn has_number_register(&self, path: &'a [u8]) -> bool {
+        let field = strip_type(path);
+        !self.has_other_type(field)
+            && self.list_visible(field).all(|(key, _)| key.path.len() == path.len())
+            && find_start(self.list_entries(field), path.len()).is_some()
     }
 
     pub fn measure_entries(&self) -> usize {
@@ -294,6 +303,20 @@ impl<'a> TypedState<'a> {
     }
 }
 
+/// The path of a counter without its last step, which a register of the same field shares.
+fn strip_type(path: &[u8]) -> &[u8] {
+    &path[..path.len().saturating_sub(1)]
+}
+
+/// The number at which a counter starts: that of the register beside it, whose path has `len` bytes.
+fn find_start<'a>(entries: impl Iterator<Item = Entry<'a>>, len: usize) -> Option<i64> {
+    let registers = entries.filter_map(|(key, content)| match content {
+        Content::Register { time, value } if key.path.len() == len => Some((time, value)),
+        _ => None,
+    });
+    parse_integer(registers.max()?.1)
+}
+
 pub(super) fn sum_amounts<'a>(entries: impl Iterator<Item = Entry<'a>>) -> i128 {
     entries.fold(0, |sum, (_, content)| sum.saturating_add(content.amount()))
 }
@@ -303,7 +326,7 @@ fn build_value<'a>(entries: &[Entry<'a>], start: usize, maps_left: usize) -> Opt
     let to_step = |(key, _): &Entry<'a>| read_step(key.path, start);
     let data_type = to_step(entries.first()?)?.data_type;
     let end = entries.partition_point(|e| to_step(e).is_some_and(|s| s.data_type == data_type));
-    let entries = &entries[..end];
+    let (entries, hidden) = entries.split_at(end);
     Some(match data_type {
         DataType::Map => {
             let fields = entries.chunk_by(|a, b| to_step(a) == to_step(b)).filter_map(|field| {
@@ -316,7 +339,11 @@ fn build_value<'a>(entries: &[Entry<'a>], start: usize, maps_left: usize) -> Opt
             let steps = entries.iter().filter_map(to_step);
             TypedValue::Set(steps.map(|step| step.name.to_vec()).collect())
         }
-        DataType::Counter => TypedValue::Counter(clamp_count(sum_amounts(entries.iter().copied()))),
+        DataType::Counter => {
+            let first = find_start(hidden.iter().copied(), start + 1).unwrap_or(0);
+            let sum = sum_amounts(entries.iter().copied()).saturating_add(first.into());
+            TypedValue::Counter(clamp_count(sum))
+        }
         DataType::Register => match entries.iter().map(|(_, content)| content).max()? {
             Content::Register { value, .. } => TypedValue::Register(value.to_vec()),
             _ => return None,

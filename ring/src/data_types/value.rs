@@ -1,5 +1,6 @@
 //! Typed values as clients see them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{read_bytes, read_list, write_bytes, write_list};
@@ -7,7 +8,8 @@ use super::mutation::MAX_PATH_FIELDS;
 use crate::bytes::Reader;
 
 /// The discriminant is the number on disk and on the wire. If concurrent mutations create a value
-/// with different types, the lowest one hides the others.
+/// with different types, the lowest one hides the others; but a counter starts at the number
+/// in a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum DataType {
@@ -42,6 +44,13 @@ pub enum TypedValue {
     Register(Vec<u8>),
 }
 
+/// Accepts only the digits that a counter would have, so neither `+1` nor `01`.
+pub(super) fn parse_integer(digits: &[u8]) -> Option<i64> {
+    const MAX_DIGITS: usize = 20;
+    let text = std::str::from_utf8(&digits[..digits.len().min(MAX_DIGITS)]).ok()?;
+    text.parse().ok().filter(|number: &i64| number.to_string().as_bytes() == digits)
+}
+
 impl TypedValue {
     pub fn data_type(&self) -> DataType {
         match self {
@@ -56,6 +65,19 @@ impl TypedValue {
     pub fn get_field(&self, name: impl AsRef<[u8]>) -> Option<&TypedValue> {
         let TypedValue::Map(fields) = self else { return None };
         fields.get(name.as_ref())
+    }
+
+    /// The bytes of a register, or the decimal digits of a counter.
+    pub fn to_bytes(&self) -> Option<Cow<'_, [u8]>> {
+        match self {
+            TypedValue::Counter(count) => Some(count.to_string().into_bytes().into()),
+            TypedValue::Register(bytes) => Some(bytes.into()),
+            TypedValue::Set(_) | TypedValue::Map(_) => None,
+        }
+    }
+
+    pub(crate) fn to_integer(&self) -> Option<i64> {
+        parse_integer(&self.to_bytes()?)
     }
 
     /// Type u8, then a list of names and values, a list of members, an i64, or bytes. Lists follow

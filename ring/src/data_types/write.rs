@@ -230,8 +230,14 @@ impl<'a> TypedWrite<'a> {
         let conflicts =
             if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
         let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
+        // Nodes of cluster version 1 would read the increments without the register.
+        let can_add = self.surroundings.can_write_notes
+            && self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
+        let is_wrong = |path: &'a Vec<u8>| {
+            self.state.has_other_type(path) && !(can_add && self.state.has_number_register(path))
+        };
         if (self.mutation.is_some() && values.any(|sibling| !sibling.typed))
-            || self.targets.keys().any(|path| self.state.has_other_type(path))
+            || self.targets.keys().any(is_wrong)
         {
             return Err(MutationError::WrongType);
         }

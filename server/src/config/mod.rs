@@ -20,6 +20,7 @@ pub(crate) mod memory;
 mod names;
 mod peer_address;
 mod resources;
+pub(crate) mod resp;
 mod security;
 mod setting;
 mod settings;

@@ -202,6 +202,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .default("10 s")
         .help("How long a node behind a load balancer still serves after SIGTERM."),
+    super::resp::TRANSACTIONS,
     legacy_clients::CLIENTS,
     legacy_clients::EXCEPTIONS,
 ];

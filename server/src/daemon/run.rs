@@ -68,6 +68,7 @@ struct NodeSetup {
     cluster: ClusterConfig,
     security: Security,
     client_policy: ClientPolicy,
+    needs_atomic_transactions: bool,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -127,6 +128,7 @@ pub(super) fn run_node(
         peer_listener: Mutex::new(peer_listener),
         security,
         client_policy: LegacyClients::new(config).derive_policy(converted.is_some()),
+        needs_atomic_transactions: crate::config::resp::needs_atomic_transactions(config),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -418,6 +420,7 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         let opened = Shard::open(env.clone(), &dir, setup.shard.clone()).await;
         let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
         shard.set_client_policy(setup.client_policy.clone());
+        shard.set_atomic_transactions(setup.needs_atomic_transactions);
         Some(shard)
     } else {
         None

@@ -145,7 +145,7 @@ fn command_for_another_type_is_refused_except_set() {
         ("CORONET.GET k", "-WRONGTYPE"),
         ("SET k 1", "+OK"),
         ("SCARD k", "-WRONGTYPE"),
-        ("INCR k", "-WRONGTYPE"),
+        ("HINCRBY k a 1", "-WRONGTYPE"),
         ("GET k", "$1 1"),
     ];
     check_pipeline(&TestNode::new(1), &script);
@@ -199,4 +199,155 @@ fn mget_of_more_than_64_mib_is_refused_and_the_connection_serves_on() {
     let mget = |keys| conn.exchange_text(encode_command(&format!("MGET{}", " k".repeat(keys))));
     assert_eq!(mget(4097), "-ERR the values exceed 67108864 bytes: request fewer keys\r\n");
     assert!(mget(2).starts_with("*2\r\n$16384\r\n"));
+}
+
+/// Runs the commands of one key as a pipeline, and as one transaction.
+fn check_alone_and_in_transaction(script: &[(&str, &str)]) {
+    check_pipeline(&TestNode::new(2), script);
+    check_transaction(&TestNode::new(2), script);
+    // Each transaction starts with what the previous one has stored.
+    for len in 1..=3 {
+        let node = TestNode::new(1);
+        script.chunks(len).for_each(|part| check_transaction(&node, part));
+    }
+}
+
+fn check_transaction(node: &TestNode, script: &[(&str, &str)]) {
+    let replies: Vec<_> = script.iter().map(|(_, reply)| *reply).collect();
+    let result = format!("*{} {}", script.len(), replies.join(" "));
+    let mut pipeline = vec![("MULTI", "+OK")];
+    pipeline.extend(script.iter().map(|(command, _)| (*command, "+QUEUED")));
+    pipeline.push(("EXEC", &result));
+    check_pipeline(node, &pipeline);
+}
+
+#[test]
+fn conditional_writes_reply_as_in_redis() {
+    check_alone_and_in_transaction(&[
+        ("SET k a XX", "$-1"),
+        ("SET k a NX", "+OK"),
+        ("SETNX k b", ":0"),
+        ("SET k b NX GET", "$1 a"),
+        ("SET k b IFEQ x", "$-1"),
+        ("SET k b IFEQ a", "+OK"),
+        ("GETSET k c", "$1 b"),
+        ("DELIFEQ k b", ":0"),
+        ("DELIFEQ k c", ":1"),
+        ("GETDEL k", "$-1"),
+        ("SETNX k d", ":1"),
+        ("HSETNX k f 1", "-WRONGTYPE"),
+        ("GETDEL k", "$1 d"),
+        ("HSETNX k f 1", ":1"),
+        ("HSETNX k f 2", ":0"),
+        ("GETDEL k", "-WRONGTYPE"),
+        ("DELIFEQ k 1", "-WRONGTYPE"),
+        ("HGET k f", "$1 1"),
+        ("SET k e XX", "+OK"),
+        ("MGET k", "*1 $1 e"),
+    ]);
+}
+
+#[test]
+fn conditions_of_expire_compare_with_the_current_expiry() {
+    for creation in [("SET k v", "+OK"), ("SADD k v", ":1")] {
+        check_alone_and_in_transaction(&[
+            creation,
+            ("EXPIREAT k 9000000005 XX", ":0"),
+            ("EXPIREAT k 9000000005 GT", ":0"),
+            ("EXPIREAT k 9000000005 XX LT", ":0"),
+            ("EXPIREAT k 9000000005 NX", ":1"),
+            ("EXPIREAT k 9000000006 NX", ":0"),
+            ("EXPIREAT k 9000000006 LT", ":0"),
+            ("EXPIREAT k 9000000007 GT", ":1"),
+            ("EXPIRETIME k", ":9000000007"),
+            ("PERSIST k", ":1"),
+            ("TTL k", ":-1"),
+            ("EXPIRE k -1 LT", ":1"),
+            ("EXISTS k", ":0"),
+        ]);
+    }
+}
+
+#[test]
+fn increments_continue_from_a_written_number_and_keep_its_expiry() {
+    check_alone_and_in_transaction(&[
+        ("SET k 10 EXAT 9000000000", "+OK"),
+        ("INCR k", ":11"),
+        ("INCRBY k 5", ":16"),
+        ("DECR k", ":15"),
+        ("EXPIRETIME k", ":9000000000"),
+        ("SET k 01", "+OK"),
+        ("INCR k", "-ERR value is not an integer or out of range"),
+        ("SET k 9223372036854775807", "+OK"),
+        ("INCR k", "-ERR increment or decrement would overflow"),
+        ("DEL k", ":1"),
+        ("HSET k n 10", ":1"),
+        ("EXPIREAT k 9000000000", ":1"),
+        ("HINCRBY k n 2", ":12"),
+        ("HSET k n 5", ":0"),
+        ("HSET k n 6", ":0"),
+        ("HINCRBY k n 1", ":7"),
+        ("HGET k n", "$1 7"),
+        ("EXPIRETIME k", ":9000000000"),
+        ("HMSET k n x m y", "+OK"),
+        ("HINCRBY k n 1", "-ERR value is not an integer or out of range"),
+        ("HMGET k n o", "*2 $1 x $-1"),
+        ("HKEYS k", "*2 $1 m $1 n"),
+        ("HVALS k", "*2 $1 y $1 x"),
+        ("HDEL k m n", ":2"),
+        ("SADD k a b", ":2"),
+        ("SREM k a", ":1"),
+        ("SMISMEMBER k a b", "*2 :0 :1"),
+        ("TTL k", ":-1"),
+    ]);
+}
+
+#[test]
+fn comparison_takes_the_newest_of_concurrent_values() {
+    let node = TestNode::new(1);
+    let conn = node.connect_client(0);
+    let unwritten = decode_context(&conn.get(b"k"));
+    conn.put(b"k", b"a");
+    conn.put_with(b"k", b"b", &unwritten);
+    check_pipeline(&node, &[("SET k c IFEQ a", "$-1"), ("SET k c IFEQ b", "+OK")]);
+    assert_eq!(decode_values(&conn.get(b"k")), [b"c".to_vec()]);
+}
+
+#[test]
+fn transaction_on_several_keys_runs_in_order_past_errors() {
+    check_transaction(
+        &TestNode::new(2),
+        &[
+            ("SET a 1", "+OK"),
+            ("SADD a x", "-WRONGTYPE"),
+            ("PING", "+PONG"),
+            ("SETNX b 2", ":1"),
+            ("INCR b", ":3"),
+            ("DBSIZE", ":2"),
+            ("MGET a b", "*2 $1 1 $1 3"),
+        ],
+    );
+}
+
+#[test]
+fn databases_are_listed_and_flushed_separately() {
+    check_pipeline(
+        &TestNode::new(2),
+        &[
+            ("SET a 0", "+OK"),
+            ("SELECT 1", "+OK"),
+            ("GET a", "$-1"),
+            ("HSET h ab 1 b 2", ":2"),
+            ("SADD s ab b", ":2"),
+            ("HSCAN h 0 MATCH a*", "*2 $1 0 *2 $2 ab $1 1"),
+            ("HSCAN h 0 NOVALUES", "*2 $1 0 *2 $2 ab $1 b"),
+            ("SSCAN s 0 MATCH ?", "*2 $1 0 *1 $1 b"),
+            ("KEYS [a-h]", "*1 $1 h"),
+            ("FLUSHDB", "+OK"),
+            ("SET n 1", "+OK"),
+            ("SCAN 0", "*2 $1 0 *1 $1 n"),
+            ("SELECT 0", "+OK"),
+            ("KEYS *", "*1 $1 a"),
+        ],
+    );
 }

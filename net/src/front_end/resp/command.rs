@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use coronet_ring::Expiry;
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
+use super::atomic::{AtomicWrite, BatchTask, WriteReply};
 use super::data_types::{TypedCommand, decode_typed};
+use super::select::DATABASES;
 use super::table::{COMMANDS, describe_refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
@@ -17,6 +20,7 @@ const DEFAULT_SCAN_COUNT: u32 = 10;
 const MAX_SCAN_COUNT: u32 = 10_000;
 /// The exact text of Redis, because clients may match on it.
 const SYNTAX_ERROR: &str = "ERR syntax error";
+pub(super) const INTEGER_ERROR: &str = "ERR value is not an integer or out of range";
 
 /// The arguments of a command, its name included, borrowed from the input.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +55,7 @@ impl<'a> Arguments<'a> {
 
     pub(super) fn decode_number(&self, index: usize) -> Result<i64, String> {
         let number = std::str::from_utf8(self.get(index)).ok().and_then(|text| text.parse().ok());
-        number.ok_or_else(|| "ERR value is not an integer or out of range".to_owned())
+        number.ok_or_else(|| INTEGER_ERROR.to_owned())
     }
 
     fn decode_quorum(&self, index: usize) -> Result<Quorum, String> {
@@ -74,6 +78,8 @@ pub(super) enum ReadReply {
     Type,
     /// The remaining lifetime, in units of this many milliseconds.
     TimeToLive(u64),
+    /// The expiry since the Unix epoch, in units of this many milliseconds.
+    ExpiryTime(u64),
     /// All siblings with their causal context.
     Siblings,
 }
@@ -87,12 +93,10 @@ pub(super) enum NewExpiry {
     At(Expiry),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum UpdateReply {
-    Ok,
-    OldValue,
-    /// 1 if the key was changed, else 0.
-    IsChanged,
+impl NewExpiry {
+    pub(super) fn time(self) -> Option<Expiry> {
+        if let NewExpiry::At(time) = self { Some(time) } else { None }
+    }
 }
 
 /// Reads a key, then changes its value or expiry.
@@ -101,7 +105,7 @@ pub(super) struct Update {
     /// `None` changes only the expiry, and does nothing if there is no value.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: NewExpiry,
-    pub(super) reply: UpdateReply,
+    pub(super) reply: WriteReply,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +116,14 @@ pub(super) enum ManyKeys {
     Count,
     /// DEL: counts, then deletes what exists.
     Delete,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ScanOptions {
+    pub(super) cursor: u64,
+    pub(super) pattern: Vec<u8>,
+    pub(super) count: u32,
+    pub(super) has_values: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -137,6 +149,15 @@ pub(super) enum Command<'a> {
         key: &'a [u8],
         update: Update,
     },
+    Conditional {
+        key: &'a [u8],
+        write: AtomicWrite,
+    },
+    /// EXEC of a transaction on one key.
+    Batch {
+        key: &'a [u8],
+        batch: Box<BatchTask>,
+    },
     Typed {
         key: &'a [u8],
         command: Box<TypedCommand>,
@@ -147,18 +168,19 @@ pub(super) enum Command<'a> {
     },
     /// MSET; each key once.
     WriteMany(Vec<(&'a [u8], &'a [u8])>),
-    Scan {
-        cursor: u64,
-        pattern: Vec<u8>,
-        count: u32,
-    },
+    Scan(ScanOptions),
     CountKeys,
+    /// KEYS with its pattern, or FLUSHDB.
+    Keys(Option<Vec<u8>>),
+    /// SELECT of another database than 0.
+    Select(i64),
     /// A command that concerns only the connection.
     Session,
 }
 
-/// Decodes a command; the error is the text of the reply. `now`: milliseconds since the Unix epoch.
-pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
+/// The name of a supported command with a possible number of arguments.
+#[inline(always)] // its result would go through memory in each GET
+pub(super) fn find_name(args: Arguments<'_>) -> Result<&'static str, String> {
     let Some(spec) = COMMANDS.iter().find(|spec| args.is_command(spec.name)) else {
         return Err(describe_refusal(&args.read_keyword(0)));
     };
@@ -167,6 +189,13 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
     if (spec.arity >= 0 && count != spec.arity) || count < -spec.arity {
         return Err(describe_wrong_count(name));
     }
+    Ok(name)
+}
+
+/// Decodes a command; the error is the text of the reply. `now`: milliseconds since the Unix epoch.
+pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> {
+    let name = find_name(args)?;
+    let count = args.len();
     match name {
         "GET" => Ok(build_read(args, ReadReply::Value)),
         "STRLEN" => Ok(build_read(args, ReadReply::Length)),
@@ -186,7 +215,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "PEXPIREAT" => decode_expire(args, 0, 1),
         "PERSIST" => {
             let expiry = NewExpiry::At(Expiry::NEVER);
-            let update = Update { value: None, expiry, reply: UpdateReply::IsChanged };
+            let update = Update { value: None, expiry, reply: WriteReply::Number };
             Ok(Command::Update { key: args.get(1), update })
         }
         "DEL" | "UNLINK" => {
@@ -194,9 +223,9 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             let keys = args.iter_from(1).filter(|key| seen.insert(*key)).collect();
             build_multi_key_command(keys, ManyKeys::Delete)
         }
-        "EXISTS" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Count),
+        "EXISTS" | "TOUCH" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Count),
         "MGET" => build_multi_key_command(args.iter_from(1).collect(), ManyKeys::Values),
-        "MSET" if count % 2 == 0 => Err(describe_wrong_count(name)),
+        "MSET" if count.is_multiple_of(2) => Err(describe_wrong_count(name)),
         "MSET" => {
             // If a key is repeated, its last value wins.
             let mut seen = BTreeSet::new();
@@ -206,7 +235,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             check_key_count(writes.len())?;
             Ok(Command::WriteMany(writes))
         }
-        "SCAN" => decode_scan(args),
+        "SCAN" => decode_scan_options(args, 1).map(Command::Scan),
         "DBSIZE" => Ok(Command::CountKeys),
         "CORONET.GET" => match (args.len(), args.read_keyword(2).as_str()) {
             (2, _) => Ok(build_read(args, ReadReply::Siblings)),
@@ -218,13 +247,45 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             _ => Err("ERR use CORONET.GET key [R one|quorum|all|N]".to_owned()),
         },
         "CORONET.PUT" => decode_put(args),
-        "HSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
+        "EXPIRETIME" => Ok(build_read(args, ReadReply::ExpiryTime(1000))),
+        "PEXPIRETIME" => Ok(build_read(args, ReadReply::ExpiryTime(1))),
+        "SETNX" | "GETSET" | "GETDEL" | "DELIFEQ" => {
+            let value = args.get(2);
+            let (condition, action, reply) = match name {
+                "SETNX" => (Condition::Absent, Action::Put(value), WriteReply::Number),
+                "GETSET" => (Condition::Always, Action::Put(value), WriteReply::OldValue),
+                "GETDEL" => (Condition::Present, Action::Delete, WriteReply::OldValue),
+                _ => (Condition::Equal(value), Action::Delete, WriteReply::Number),
+            };
+            Ok(build_conditional(args, condition, action, reply))
+        }
+        "KEYS" => Ok(Command::Keys(Some(decode_pattern(args.get(1))?))),
+        "FLUSHDB" => match (count, args.read_keyword(1).as_str()) {
+            (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Keys(None)),
+            _ => Err(SYNTAX_ERROR.to_owned()),
+        },
+        "SELECT" => match args.decode_number(1)? {
+            0 => Ok(Command::Session),
+            database @ 1..DATABASES => Ok(Command::Select(database)),
+            _ => Err(format!("ERR DB index is out of range: use 0 to {}", DATABASES - 1)),
+        },
+        "HSET" | "HMSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
         _ => Ok(decode_typed(name, args)?.unwrap_or(Command::Session)),
     }
 }
 
 fn build_read(args: Arguments<'_>, reply: ReadReply) -> Command<'_> {
     Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT }
+}
+
+pub(super) fn build_conditional<'a>(
+    args: Arguments<'a>,
+    condition: Condition<'_>,
+    action: Action<'_>,
+    reply: WriteReply,
+) -> Command<'a> {
+    let write = AtomicWrite::new(ConditionalWrite::new(condition, action), None, reply);
+    Command::Conditional { key: args.get(1), write }
 }
 
 fn describe_wrong_count(name: &str) -> String {
@@ -274,15 +335,33 @@ fn add_positive_time(
 /// EXPIRE and its variants. A time in the past deletes the key.
 fn decode_expire(args: Arguments<'_>, base: u64, unit: i64) -> Result<Command<'_>, String> {
     if args.len() > 3 {
-        return Err(format!(
-            "ERR the options of {} are not supported: two replicas could find their condition true \
-             at the same time; omit them",
-            args.read_keyword(0)
-        ));
+        let write = ConditionalWrite::new(decode_expire_condition(args)?, Action::Touch);
+        let expiry = Some(add_time(args, 2, base, unit)?);
+        let write = AtomicWrite::new(write, expiry, WriteReply::Number);
+        return Ok(Command::Conditional { key: args.get(1), write });
     }
     let expiry = NewExpiry::At(add_time(args, 2, base, unit)?);
-    let update = Update { value: None, expiry, reply: UpdateReply::IsChanged };
+    let update = Update { value: None, expiry, reply: WriteReply::Number };
     Ok(Command::Update { key: args.get(1), update })
+}
+
+/// The errors have the texts of Redis.
+fn decode_expire_condition(args: Arguments<'_>) -> Result<Condition<'static>, String> {
+    let mut given = [false; 4];
+    for option in (3..args.len()).map(|at| args.read_keyword(at)) {
+        let at = ["NX", "XX", "GT", "LT"].iter().position(|name| *name == option);
+        given[at.ok_or_else(|| format!("ERR Unsupported option {option}"))?] = true;
+    }
+    let conflict = |names| Err(format!("ERR {names} options at the same time are not compatible"));
+    match given {
+        [true, false, false, false] => Ok(Condition::Lasting),
+        [true, ..] => conflict("NX and XX, GT or LT"),
+        [_, _, true, true] => conflict("GT and LT"),
+        [_, _, true, false] => Ok(Condition::ExpiresEarlier),
+        [_, true, _, true] => Ok(Condition::ExpiresLater),
+        [_, false, _, true] => Ok(Condition::LastsLonger),
+        [_, _, false, false] => Ok(Condition::Expiring),
+    }
 }
 
 /// The expiry set by an option such as `EX 10`; `None` for any other option.
@@ -305,6 +384,7 @@ fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> 
     let value = args.get(2);
     let mut expiry = NewExpiry::Default;
     let mut returns_old = false;
+    let mut condition = Condition::Always;
     let mut at = 3;
     while at < args.len() {
         let option = args.read_keyword(at);
@@ -316,22 +396,31 @@ fn decode_set<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String> 
             }
             ("KEEPTTL", None) if expiry == NewExpiry::Default => expiry = NewExpiry::Keep,
             ("GET", None) => returns_old = true,
-            ("NX" | "XX", None) => {
-                return Err(format!(
-                    "ERR {option} is not supported: two replicas could accept such a write at the \
-                     same time; read with CORONET.GET, then write with CORONET.PUT and the context"
-                ));
+            ("NX", None) if matches!(condition, Condition::Always | Condition::Absent) => {
+                condition = Condition::Absent;
+            }
+            ("XX", None) if matches!(condition, Condition::Always | Condition::Present) => {
+                condition = Condition::Present;
+            }
+            ("IFEQ", None) if condition == Condition::Always && at + 1 < args.len() => {
+                at += 1;
+                condition = Condition::Equal(args.get(at));
             }
             _ => return Err(SYNTAX_ERROR.to_owned()),
         }
         at += 1;
     }
-    if !returns_old && expiry != NewExpiry::Keep {
-        let expiry = if let NewExpiry::At(time) = expiry { Some(time) } else { None };
-        return Ok(Command::Write { key, value, expiry });
+    if returns_old || !matches!(condition, Condition::Always) {
+        let mut write = ConditionalWrite::new(condition, Action::Put(value));
+        write.keeps_expiry = expiry == NewExpiry::Keep;
+        let reply = if returns_old { WriteReply::OldValue } else { WriteReply::Ok };
+        let write = AtomicWrite::new(write, expiry.time(), reply);
+        return Ok(Command::Conditional { key, write });
     }
-    let reply = if returns_old { UpdateReply::OldValue } else { UpdateReply::Ok };
-    let update = Update { value: Some(value.to_vec()), expiry, reply };
+    if expiry != NewExpiry::Keep {
+        return Ok(Command::Write { key, value, expiry: expiry.time() });
+    }
+    let update = Update { value: Some(value.to_vec()), expiry, reply: WriteReply::Ok };
     Ok(Command::Update { key, update })
 }
 
@@ -348,37 +437,45 @@ fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String
         _ => return Err(SYNTAX_ERROR.to_owned()),
     };
     let expiry = NewExpiry::At(expiry);
-    let reply = UpdateReply::OldValue;
+    let reply = WriteReply::OldValue;
     Ok(Command::Update { key, update: Update { value: None, expiry, reply } })
 }
 
-fn decode_scan<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {
-    let cursor = std::str::from_utf8(args.get(1)).ok().and_then(|text| text.parse().ok());
-    let cursor = cursor.ok_or_else(|| "ERR invalid cursor".to_owned())?;
-    let mut pattern = b"*".to_vec();
-    let mut count = DEFAULT_SCAN_COUNT;
-    if args.len() % 2 == 1 {
-        return Err(SYNTAX_ERROR.to_owned());
+fn decode_pattern(pattern: &[u8]) -> Result<Vec<u8>, String> {
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return Err(format!("ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"));
     }
-    for at in (2..args.len()).step_by(2) {
-        match args.read_keyword(at).as_str() {
-            "MATCH" if args.get(at + 1).len() > MAX_PATTERN_BYTES => {
-                return Err(format!(
-                    "ERR the pattern exceeds {MAX_PATTERN_BYTES} bytes: shorten it"
-                ));
-            }
-            "MATCH" => pattern = args.get(at + 1).to_vec(),
+    Ok(pattern.to_vec())
+}
+
+/// The arguments of SCAN, HSCAN or SSCAN from the cursor on, which has the index `start`.
+pub(super) fn decode_scan_options(
+    args: Arguments<'_>,
+    start: usize,
+) -> Result<ScanOptions, String> {
+    let cursor = std::str::from_utf8(args.get(start)).ok().and_then(|text| text.parse().ok());
+    let cursor = cursor.ok_or_else(|| "ERR invalid cursor".to_owned())?;
+    let mut options =
+        ScanOptions { cursor, pattern: b"*".to_vec(), count: DEFAULT_SCAN_COUNT, has_values: true };
+    let mut indexes = start + 1..args.len();
+    while let Some(option) = indexes.next().map(|at| args.read_keyword(at)) {
+        if option == "NOVALUES" && args.is_command("HSCAN") {
+            options.has_values = false;
+            continue;
+        }
+        let at = indexes.next().ok_or(SYNTAX_ERROR)?;
+        match option.as_str() {
+            "MATCH" => options.pattern = decode_pattern(args.get(at))?,
             "COUNT" => {
-                let number =
-                    u32::try_from(args.decode_number(at + 1)?).ok().filter(|count| *count > 0);
-                count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
+                let number = u32::try_from(args.decode_number(at)?).ok().filter(|count| *count > 0);
+                options.count = number.ok_or(SYNTAX_ERROR)?.min(MAX_SCAN_COUNT);
             }
-            "TYPE" if args.read_keyword(at + 1) == "STRING" => {}
+            "TYPE" if args.is_command("SCAN") && args.read_keyword(at) == "STRING" => {}
             "TYPE" => return Err("ERR SCAN cannot filter by type: omit TYPE".to_owned()),
             _ => return Err(SYNTAX_ERROR.to_owned()),
         }
     }
-    Ok(Command::Scan { cursor, pattern, count })
+    Ok(options)
 }
 
 fn decode_put<'a>(args: Arguments<'a>) -> Result<Command<'a>, String> {

@@ -3,28 +3,32 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::command::{Arguments, Command};
+use coronet_ring::consensus::{Action, Condition};
+
+use super::atomic::WriteReply;
+use super::command::{Arguments, Command, build_conditional, decode_scan_options};
+use super::glob;
+use super::mutate::MutateTask;
 use super::reply::Encoder;
-use super::requests::{Requests, WriteOptions};
-use super::task::find_newest_sibling;
-use crate::codec::{GetReply, MutateReply, PutBody, ReplySibling};
-use crate::{ErrorCode, Mutation, Op, Quorum, ReplyFrame, Status, TypedValue};
+use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling};
+use crate::codec::{GetReply, ReplySibling};
+use crate::{Mutation, TypedValue};
 
 /// The exact text of Redis, because clients may match on it.
 pub(super) const WRONG_TYPE_ERROR: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub(super) const OVERFLOW_ERROR: &str = "ERR increment or decrement would overflow";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum TypedCommand {
-    ReadSet(SetQuery),
-    ReadHash(HashQuery),
-    /// An encoded mutation.
-    Mutate(Vec<u8>),
-    /// Reads first, so that the removal also covers writes that the issuing replica lacks.
-    Remove {
-        key: Vec<u8>,
-        mutation: Vec<u8>,
-    },
+    Query(Query),
+    Mutate(MutateTask),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Query {
+    Set(SetQuery),
+    Hash(HashQuery),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,14 +36,21 @@ pub(super) enum SetQuery {
     Members,
     Count,
     Contains(Vec<u8>),
+    ContainsEach(Vec<Vec<u8>>),
+    Scan { pattern: Vec<u8> },
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HashQuery {
     Fields,
+    Names,
+    Values,
     Count,
     Contains(Vec<u8>),
     Field(Vec<u8>),
+    Length(Vec<u8>),
+    EachField(Vec<Vec<u8>>),
+    Scan { pattern: Vec<u8>, has_values: bool },
 }
 
 /// `None` if `name` is not a data type command. The caller has checked the number of arguments.
@@ -48,10 +59,11 @@ pub(super) fn decode_typed<'a>(
     args: Arguments<'a>,
 ) -> Result<Option<Command<'a>>, String> {
     let key = args.get(1);
-    let mutate = |mutation: Mutation| match mutation.is_removal() {
-        true => TypedCommand::Remove { key: key.to_vec(), mutation: mutation.encode() },
-        false => TypedCommand::Mutate(mutation.encode()),
-    };
+    let reply = if name == "HMSET" { WriteReply::Ok } else { WriteReply::Number };
+    let mutate = |mutation| TypedCommand::Mutate(MutateTask::new(key, &mutation, reply));
+    let read_set = |query| TypedCommand::Query(Query::Set(query));
+    let read_hash = |query| TypedCommand::Query(Query::Hash(query));
+    let collect_names = || args.iter_from(2).map(<[u8]>::to_vec).collect();
     let command = match name {
         "INCR" => mutate(Mutation::increment(1)),
         "DECR" => mutate(Mutation::increment(-1)),
@@ -62,82 +74,72 @@ pub(super) fn decode_typed<'a>(
         }
         "SADD" => mutate(Mutation::add_members(args.iter_from(2))),
         "SREM" => mutate(Mutation::remove_members(args.iter_from(2))),
-        "SMEMBERS" => TypedCommand::ReadSet(SetQuery::Members),
-        "SCARD" => TypedCommand::ReadSet(SetQuery::Count),
-        "SISMEMBER" => TypedCommand::ReadSet(SetQuery::Contains(args.get(2).to_vec())),
-        "HSET" => {
+        "SMEMBERS" => read_set(SetQuery::Members),
+        "SCARD" => read_set(SetQuery::Count),
+        "SISMEMBER" => read_set(SetQuery::Contains(args.get(2).to_vec())),
+        "SMISMEMBER" => read_set(SetQuery::ContainsEach(collect_names())),
+        "SSCAN" => read_set(SetQuery::Scan { pattern: decode_scan_options(args, 2)?.pattern }),
+        "HSETNX" => {
+            let mutation = Mutation::assign_fields([(args.get(2), args.get(3))]).encode();
+            let condition = Condition::FieldAbsent(args.get(2));
+            return Ok(Some(build_conditional(args, condition, Action::Mutate(&mutation), reply)));
+        }
+        "HSET" | "HMSET" => {
             mutate(Mutation::assign_fields(args.iter_from(2).zip(args.iter_from(3)).step_by(2)))
         }
         "HINCRBY" => mutate(Mutation::increment(args.decode_number(3)?).at([args.get(2)])),
         "HDEL" => mutate(Mutation::remove_fields(args.iter_from(2))),
-        "HGETALL" => TypedCommand::ReadHash(HashQuery::Fields),
-        "HLEN" => TypedCommand::ReadHash(HashQuery::Count),
-        "HEXISTS" => TypedCommand::ReadHash(HashQuery::Contains(args.get(2).to_vec())),
-        "HGET" => TypedCommand::ReadHash(HashQuery::Field(args.get(2).to_vec())),
+        "HGETALL" => read_hash(HashQuery::Fields),
+        "HLEN" => read_hash(HashQuery::Count),
+        "HEXISTS" => read_hash(HashQuery::Contains(args.get(2).to_vec())),
+        "HGET" => read_hash(HashQuery::Field(args.get(2).to_vec())),
+        "HSTRLEN" => read_hash(HashQuery::Length(args.get(2).to_vec())),
+        "HMGET" => read_hash(HashQuery::EachField(collect_names())),
+        "HKEYS" => read_hash(HashQuery::Names),
+        "HVALS" => read_hash(HashQuery::Values),
+        "HSCAN" => {
+            let options = decode_scan_options(args, 2)?;
+            read_hash(HashQuery::Scan { pattern: options.pattern, has_values: options.has_values })
+        }
         _ => return Ok(None),
     };
     Ok(Some(Command::Typed { key, command: Box::new(command) }))
 }
 
-impl TypedCommand {
-    pub(super) fn mutation(&self) -> Option<&[u8]> {
-        match self {
-            TypedCommand::Mutate(mutation) | TypedCommand::Remove { mutation, .. } => {
-                Some(mutation)
-            }
-            TypedCommand::ReadSet(_) | TypedCommand::ReadHash(_) => None,
+impl Query {
+    pub(super) fn write_found(&self, found: &GetReply<'_>, encoder: &mut Encoder<'_>) {
+        match find_newest_sibling(found).map(|newest| newest.decode_typed_value()) {
+            Some(None) => encoder.write_error(WRONG_TYPE_ERROR),
+            value => self.write_reply(value.flatten().as_ref(), encoder),
         }
     }
 
-    pub(super) fn send_first_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
-        let TypedCommand::Mutate(value) = self else {
-            return requests.send_get(id, key, Quorum::DEFAULT);
-        };
-        requests.send_mutation(id, PutBody { key, context: &[], value }, WriteOptions::default());
-    }
-
-    /// Returns true if the command is complete.
-    pub(super) fn on_reply(&mut self, reply: &ReplyFrame<'_>, requests: &mut Requests<'_>) -> bool {
-        let TypedCommand::Remove { key, mutation } = self else { return true };
-        // The replica cannot separate what was read from later mutations, so those go too.
-        if reply.header.status == Status::Error(ErrorCode::Changed) {
-            let blind = TypedCommand::Mutate(std::mem::take(mutation));
-            blind.send_first_request(reply.header.request_id, key, requests);
-            *self = blind;
-            return false;
-        }
-        if reply.header.op == Op::Get.to_u8()
-            && reply.header.status == Status::Ok
-            && let Ok(found) = GetReply::decode(reply.body)
-        {
-            let body = PutBody { key, context: found.context(), value: mutation };
-            requests.send_mutation(reply.header.request_id, body, WriteOptions::default());
-            return false;
-        }
-        true
-    }
-
-    /// `last` is the node's last reply and must not be an error.
-    pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
-        if self.mutation().is_some() {
-            // A removal from a key without a value ends after its read.
-            let reply =
-                MutateReply::decode(last.body).ok().filter(|_| last.header.status == Status::Ok);
-            return encoder.write_integer(reply.map_or(0, |reply| reply.result));
-        }
-        let newest = GetReply::decode(last.body).ok().as_ref().and_then(find_newest_sibling);
-        match (self, newest.as_ref().map(ReplySibling::decode_typed_value)) {
-            (Self::ReadSet(query), None) => query.write_reply(&BTreeSet::new(), encoder),
-            (Self::ReadHash(query), None) => query.write_reply(&BTreeMap::new(), encoder),
-            (Self::ReadSet(query), Some(Some(TypedValue::Set(members)))) => {
-                query.write_reply(&members, encoder);
+    pub(super) fn write_reply(&self, value: Option<&TypedValue>, encoder: &mut Encoder<'_>) {
+        let start = encoder.out.len();
+        let mut result = Ok(());
+        match (self, value) {
+            (Self::Set(query), None) => query.write_reply(&BTreeSet::new(), encoder),
+            (Self::Set(query), Some(TypedValue::Set(members))) => {
+                query.write_reply(members, encoder)
             }
-            (Self::ReadHash(query), Some(Some(TypedValue::Map(fields)))) => {
-                query.write_reply(&fields, encoder);
+            (Self::Hash(query), None) => result = query.write_reply(&BTreeMap::new(), encoder),
+            (Self::Hash(query), Some(TypedValue::Map(fields))) => {
+                result = query.write_reply(fields, encoder);
             }
-            _ => encoder.write_error(WRONG_TYPE_ERROR),
+            _ => result = Err(WRONG_TYPE_ERROR.to_owned()),
+        }
+        if let Err(error) = result {
+            encoder.out.truncate(start);
+            encoder.write_error(&error);
         }
     }
+}
+
+/// The whole value was read, so one reply has all of it, as for a small value in Redis.
+fn start_scan_reply(len: usize, encoder: &mut Encoder<'_>) {
+    encoder.write_array(2);
+    encoder.write_bulk(b"0");
+    encoder.write_array(len);
 }
 
 impl SetQuery {
@@ -149,52 +151,98 @@ impl SetQuery {
             }
             SetQuery::Count => encoder.write_integer(members.len() as i64),
             SetQuery::Contains(member) => encoder.write_integer(members.contains(member).into()),
+            SetQuery::ContainsEach(names) => {
+                encoder.write_array(names.len());
+                names.iter().for_each(|name| encoder.write_integer(members.contains(name).into()));
+            }
+            SetQuery::Scan { pattern } => {
+                let found = Vec::from_iter(members.iter().filter(|it| glob::is_match(pattern, it)));
+                start_scan_reply(found.len(), encoder);
+                found.iter().for_each(|member| encoder.write_bulk(member));
+            }
         }
     }
 }
 
 impl HashQuery {
-    fn write_reply(&self, fields: &BTreeMap<Vec<u8>, TypedValue>, encoder: &mut Encoder<'_>) {
+    /// After an error the caller discards what was written.
+    fn write_reply(
+        &self,
+        fields: &BTreeMap<Vec<u8>, TypedValue>,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<(), String> {
+        let find_field = |name: &[u8]| fields.get(name).map(read_field).transpose();
         match self {
             HashQuery::Fields => {
-                let values: Option<Vec<_>> = fields.values().map(format_string).collect();
-                let Some(values) = values else { return encoder.write_error(WRONG_TYPE_ERROR) };
                 encoder.write_map(fields.len());
-                for (name, value) in fields.keys().zip(values) {
+                for (name, value) in fields {
                     encoder.write_bulk(name);
-                    encoder.write_bulk(&value);
+                    encoder.write_bulk(&read_field(value)?);
+                }
+            }
+            HashQuery::Names => {
+                encoder.write_array(fields.len());
+                fields.keys().for_each(|name| encoder.write_bulk(name));
+            }
+            HashQuery::Values => {
+                encoder.write_array(fields.len());
+                for value in fields.values() {
+                    encoder.write_bulk(&read_field(value)?);
                 }
             }
             HashQuery::Count => encoder.write_integer(fields.len() as i64),
             HashQuery::Contains(name) => encoder.write_integer(fields.contains_key(name).into()),
-            HashQuery::Field(name) => match fields.get(name).map(format_string) {
-                Some(None) => encoder.write_error(WRONG_TYPE_ERROR),
-                value => encoder.write_optional(value.flatten().as_deref()),
-            },
+            HashQuery::Field(name) => encoder.write_optional(find_field(name)?.as_deref()),
+            HashQuery::Length(name) => {
+                encoder.write_integer(find_field(name)?.map_or(0, |value| value.len() as i64));
+            }
+            HashQuery::EachField(names) => {
+                let values: Vec<_> =
+                    names.iter().map(|name| find_field(name)).collect::<Result<_, _>>()?;
+                if values.iter().flatten().map(|it| it.len()).sum::<usize>() > MAX_COLLECTED_BYTES {
+                    return Err(format!(
+                        "ERR the values exceed {MAX_COLLECTED_BYTES} bytes: request fewer fields"
+                    ));
+                }
+                encoder.write_array(values.len());
+                values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
+            }
+            HashQuery::Scan { pattern, has_values } => {
+                let found =
+                    Vec::from_iter(fields.iter().filter(|it| glob::is_match(pattern, it.0)));
+                start_scan_reply(found.len() * (1 + usize::from(*has_values)), encoder);
+                for (name, value) in found {
+                    encoder.write_bulk(name);
+                    if *has_values {
+                        encoder.write_bulk(&read_field(value)?);
+                    }
+                }
+            }
         }
+        Ok(())
     }
+}
+
+fn read_field(value: &TypedValue) -> Result<Cow<'_, [u8]>, &'static str> {
+    value.to_bytes().ok_or(WRONG_TYPE_ERROR)
 }
 
 /// What GET returns; `None` for a set or a map.
 pub(super) fn read_string<'a>(sibling: &ReplySibling<'a>) -> Option<Cow<'a, [u8]>> {
     match sibling.decode_typed_value() {
-        Some(typed) => format_string(&typed).map(Cow::Owned),
+        Some(typed) => typed.to_bytes().map(|bytes| bytes.into_owned().into()),
         None => Some(Cow::Borrowed(sibling.value)),
     }
 }
 
 pub(super) fn describe_type(sibling: &ReplySibling<'_>) -> &'static str {
-    match sibling.decode_typed_value() {
-        Some(TypedValue::Set(_)) => "set",
-        Some(TypedValue::Map(_)) => "hash",
-        Some(TypedValue::Counter(_) | TypedValue::Register(_)) | None => "string",
-    }
+    sibling.decode_typed_value().as_ref().map_or("string", name_type)
 }
 
-fn format_string(value: &TypedValue) -> Option<Vec<u8>> {
+pub(super) fn name_type(value: &TypedValue) -> &'static str {
     match value {
-        TypedValue::Counter(count) => Some(count.to_string().into_bytes()),
-        TypedValue::Register(bytes) => Some(bytes.clone()),
-        TypedValue::Set(_) | TypedValue::Map(_) => None,
+        TypedValue::Set(_) => "set",
+        TypedValue::Map(_) => "hash",
+        TypedValue::Counter(_) | TypedValue::Register(_) => "string",
     }
 }

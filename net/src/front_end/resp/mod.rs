@@ -2,23 +2,29 @@
 //!
 //! [`parse`] splits the stream into commands, [`command`] decodes them, [`session`] handles those
 //! that concern only the connection. The others become a [`task`] of one or more requests of the
-//! binary protocol, whose replies [`reply`] encodes.
+//! binary protocol, whose replies [`reply`] encodes. Between MULTI and EXEC a [`transaction`]
+//! queues them.
 
+mod atomic;
 mod command;
 mod data_types;
 mod explain;
 mod glob;
+mod keys;
 mod login;
+mod mutate;
 mod parse;
 mod reply;
 mod requests;
 mod scan;
+mod select;
 mod session;
 mod table;
 mod task;
+mod transaction;
 mod update;
 
-use coronet_ring::key_hash;
+use coronet_ring::{KeyspaceId, key_hash};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
@@ -27,13 +33,17 @@ use crate::{Limits, ReplyFrame, Status};
 use command::{Arguments, Command, ManyKeys};
 use data_types::TypedCommand;
 use explain::Explanations;
+use keys::KeysTask;
 use login::{Admission, RespLogin};
+use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser};
 use reply::Encoder;
 use requests::{Requests, WriteOptions};
 use scan::{KeyCount, Scan};
+use select::SelectTask;
 use session::Session;
 use task::{ManyTask, Task};
+use transaction::Scope;
 use update::UpdateTask;
 
 /// Each command reserves this many consecutive request ids.
@@ -50,10 +60,15 @@ pub(super) struct RespConnection {
     parser: CommandParser,
     queue: ReplyQueue<PendingCommand>,
     keys: KeysInUse,
+    batches: BatchQueue,
     tokens: TokenSource,
     session: Session,
     /// Bytes of values buffered by the commands in progress.
     collected_bytes: usize,
+    /// The only pending command runs alone.
+    has_barrier: bool,
+    /// Transactions on several keys are refused.
+    pub(super) needs_atomic_transactions: bool,
     is_closed: bool,
 }
 
@@ -61,6 +76,7 @@ pub(super) struct RespConnection {
 struct PendingCommand {
     task: Task,
     is_resp3: bool,
+    keyspace: KeyspaceId,
     /// The command's entries in [`KeysInUse`], removed when it completes.
     key_hashes: KeyHashes,
     explanations: Option<Box<Explanations>>,
@@ -71,6 +87,7 @@ impl PendingCommand {
         PendingCommand {
             task: Task::Login,
             is_resp3: false,
+            keyspace: KeyspaceId::DEFAULT,
             key_hashes: KeyHashes::default(),
             explanations: None,
         }
@@ -113,9 +130,12 @@ impl RespConnection {
             parser: CommandParser::default(),
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
+            batches: BatchQueue::default(),
             session: Session::new((tokens.seed[0] >> 1) as i64),
             tokens,
             collected_bytes: 0,
+            has_barrier: false,
+            needs_atomic_transactions: false,
             is_closed: false,
         }
     }
@@ -130,6 +150,16 @@ impl RespConnection {
 
     pub(super) fn held_bytes(&self) -> usize {
         self.queue.held_bytes() + self.collected_bytes
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.session.transaction.as_ref().map_or(0, |transaction| transaction.bytes())
+            + self.batches.measure_frames()
+    }
+
+    /// Whether one command sends a long series of requests.
+    pub(super) fn is_streaming(&self) -> bool {
+        self.has_barrier || self.session.transaction.as_ref().is_some_and(|it| it.is_running())
     }
 
     pub(super) fn read_request(
@@ -183,10 +213,18 @@ impl RespConnection {
             self.is_closed = true;
             return true;
         }
-        if let Err(text) = self.session.check_transaction(args) {
-            self.session.login.iter_mut().for_each(RespLogin::count_refusal);
-            self.refuse_command(text, output);
-            return true;
+        if self.has_barrier {
+            return false;
+        }
+        if self.session.transaction.is_some() {
+            match (args.read_keyword(0).as_str(), args.len()) {
+                ("EXEC", 1) => return self.execute_transaction(context, frames, output),
+                ("MULTI" | "DISCARD" | "RESET", 1) | ("QUIT", _) => {}
+                _ => {
+                    self.queue_command(args, context.now / 1000, output);
+                    return true;
+                }
+            }
         }
         if let Some(login) = &mut self.session.login {
             match login.admit_command(args) {
@@ -207,6 +245,80 @@ impl RespConnection {
                 }
             }
         }
+        self.run_command(args, context, frames, output)
+    }
+
+    fn queue_command(&mut self, args: Arguments<'_>, now: u64, output: &mut Vec<u8>) {
+        let command = command::decode(args, now).ok();
+        let sizes = command.iter().try_for_each(|command| self.check_sizes(command));
+        let Some(transaction) = &mut self.session.transaction else { return };
+        let max_bytes = self.command_limits.command;
+        match sizes.and_then(|()| transaction.queue_command(args, command.as_ref(), max_bytes)) {
+            Ok(()) => self.queue.push_reply(output, |out| out.extend_from_slice(b"+QUEUED\r\n")),
+            Err(error) => {
+                transaction.abort();
+                self.refuse_command(&error, output);
+            }
+        }
+    }
+
+    /// EXEC. Returns false while it waits; it is then read again after the next reply.
+    fn execute_transaction(
+        &mut self,
+        context: ReadContext,
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> bool {
+        let Some(mut transaction) = self.session.transaction.take() else { return true };
+        if let Scope::OneKey(key) = transaction.scope() {
+            if self.keys.has_conflict(key_hash(key), KeyUse::Update, false) {
+                self.session.transaction = Some(transaction);
+                return false;
+            }
+            match transaction.build_batch(&mut self.session, context.now / 1000).map(Box::new) {
+                Ok(batch) => {
+                    return self.start_command(
+                        Command::Batch { key, batch },
+                        false,
+                        context,
+                        frames,
+                        output,
+                    );
+                }
+                Err(error) => self.refuse_command(&error, output),
+            }
+            return true;
+        }
+        if !transaction.is_running() {
+            let is_resp3 = self.session.is_resp3;
+            match transaction.start_commands(self.needs_atomic_transactions) {
+                Ok(len) => {
+                    self.queue.push_reply(output, |out| Encoder { out, is_resp3 }.write_array(len))
+                }
+                Err(error) => {
+                    self.refuse_command(error, output);
+                    return true;
+                }
+            }
+        }
+        while self.queue.is_empty() {
+            let Some(command) = transaction.take_command() else { return true };
+            let is_started = self.run_command(command.arguments(), context, frames, output);
+            debug_assert!(is_started, "a command waits although none is pending");
+        }
+        self.session.transaction = Some(transaction);
+        false
+    }
+
+    /// Decodes an admitted command and starts it; false if it must wait.
+    #[inline(always)] // a second caller must not cost each GET a call
+    fn run_command(
+        &mut self,
+        args: Arguments<'_>,
+        context: ReadContext,
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> bool {
         let (args, is_explained) = explain::strip_prefix(args);
         let command = match command::decode(args, context.now / 1000) {
             Ok(Command::Session) if is_explained => {
@@ -224,28 +336,47 @@ impl RespConnection {
             }
             Ok(command) => command,
             Err(error) => {
+                self.session.is_watching |= args.is_command("WATCH");
                 self.refuse_command(&error, output);
                 return true;
             }
         };
+        self.start_command(command, is_explained, context, frames, output)
+    }
+
+    #[inline(always)] // as `run_command`
+    fn start_command(
+        &mut self,
+        command: Command<'_>,
+        is_explained: bool,
+        context: ReadContext,
+        frames: &mut Vec<u8>,
+        output: &mut Vec<u8>,
+    ) -> bool {
+        let is_barrier = command.is_barrier();
+        if is_barrier && !self.queue.is_empty() {
+            return false;
+        }
         if let Err(error) = self.check_sizes(&command) {
             self.refuse_command(&error, output);
             return true;
         }
         let key_hashes = KeyHashes::of(&command);
         let key_use = command.key_use();
-        let is_ordered = context.writes_are_ordered;
+        let is_ordered = context.writes_are_ordered && self.batches.is_empty();
         if key_hashes.iter().any(|hash| self.keys.has_conflict(*hash, key_use, is_ordered)) {
             return false;
         }
-        let Some(task) = self.start_task(command, is_explained, context.now, frames) else {
+        let Some(task) = self.start_task(command, is_explained, context, frames) else {
             self.refuse_command("ERR invalid cursor", output);
             return true;
         };
         key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
         let explanations = is_explained.then(Box::default);
+        self.has_barrier = is_barrier;
         self.queue.push(PendingCommand {
             task,
+            keyspace: self.session.keyspace,
             is_resp3: self.session.is_resp3,
             key_hashes,
             explanations,
@@ -258,10 +389,16 @@ impl RespConnection {
         &mut self,
         command: Command<'_>,
         is_explained: bool,
-        now: u64,
+        context: ReadContext,
         frames: &mut Vec<u8>,
     ) -> Option<Task> {
-        let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
+        let mut requests = Requests {
+            frames,
+            tokens: &mut self.tokens,
+            now: context.now,
+            is_explained,
+            keyspace: self.session.keyspace,
+        };
         let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
         let task = match command {
             Command::Read { key, reply, r } => {
@@ -282,9 +419,35 @@ impl RespConnection {
                 requests.send_get(first_id, key, crate::Quorum::DEFAULT);
                 Task::Update(Box::new(UpdateTask::new(key, update)))
             }
-            Command::Typed { key, command } => {
-                command.send_first_request(first_id, key, &mut requests);
-                Task::Typed(command)
+            Command::Typed { key, command } => match *command {
+                TypedCommand::Query(query) => {
+                    requests.send_get(first_id, key, crate::Quorum::DEFAULT);
+                    Task::Query(Box::new(query))
+                }
+                TypedCommand::Mutate(mutate) => {
+                    mutate.send_first_request(first_id, !context.writes_are_ordered, &mut requests);
+                    Task::Mutate(Box::new(mutate))
+                }
+            },
+            Command::Conditional { key, write } => {
+                write.send_request(first_id, key, &mut requests);
+                Task::Conditional(Box::new((key.to_vec(), write)))
+            }
+            Command::Batch { key, batch } => {
+                batch.send_request(first_id, key, &mut requests);
+                Task::Batch(batch)
+            }
+            Command::Keys(pattern) => {
+                let keys = KeysTask::new(pattern);
+                keys.request_page(first_id, &[], &mut requests);
+                Task::Keys(Box::new(keys))
+            }
+            Command::Select(database) => {
+                let select = SelectTask::new(database);
+                // Even if it fails: the rest of a pipeline must not reach the previous database.
+                self.session.keyspace = select.keyspace();
+                select.send_request(first_id, &mut requests);
+                Task::Select(Box::new(select))
             }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {
@@ -299,8 +462,8 @@ impl RespConnection {
                 }
                 Task::Many(Box::new(ManyTask::write(writes.len())))
             }
-            Command::Scan { cursor, pattern, count } => {
-                let scan = Scan::new(cursor, pattern, count, self.partitions)?;
+            Command::Scan(options) => {
+                let scan = Scan::new(options, self.partitions)?;
                 scan.request_first_page(first_id, &mut requests);
                 Task::Scan(Box::new(scan))
             }
@@ -358,13 +521,26 @@ impl RespConnection {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
         }
         self.is_closed |= matches!(pending.task, Task::Login) && reply.header.status != Status::Ok;
+        let start = frames.len();
+        let is_mutation = matches!(pending.task, Task::Mutate(_));
         let is_explained = pending.explanations.is_some();
-        let mut requests = Requests { frames, tokens: &mut self.tokens, now, is_explained };
+        let mut requests = Requests {
+            frames,
+            tokens: &mut self.tokens,
+            now,
+            is_explained,
+            keyspace: pending.keyspace,
+        };
         let before = pending.task.collected_bytes();
         let is_done = pending.task.on_reply(part, reply, &mut requests);
         let after = if is_done { 0 } else { pending.task.collected_bytes() };
         self.collected_bytes = self.collected_bytes + after - before;
+        if is_mutation && matches!(pending.task, Task::Batch(_)) {
+            self.batches.add_command(entry, frames, start);
+        }
         if is_done {
+            self.batches.finish_command(entry, frames);
+            self.has_barrier = false;
             pending.key_hashes.iter().for_each(|hash| self.keys.remove(*hash));
             self.queue.finish(
                 entry,
@@ -399,11 +575,25 @@ impl Command<'_> {
             | Command::Write { key, .. }
             | Command::Put { key, .. }
             | Command::Typed { key, .. }
+            | Command::Conditional { key, .. }
+            | Command::Batch { key, .. }
             | Command::Update { key, .. } => visit(key),
             Command::Many { keys, .. } => keys.iter().for_each(|key| visit(key)),
             Command::WriteMany(writes) => writes.iter().for_each(|(key, _)| visit(key)),
-            Command::Scan { .. } | Command::CountKeys | Command::Session => {}
+            Command::Scan(_)
+            | Command::CountKeys
+            | Command::Keys(_)
+            | Command::Select(_)
+            | Command::Session => {}
         }
+    }
+
+    /// Whether the command concerns all keys, and so runs alone.
+    fn is_barrier(&self) -> bool {
+        matches!(
+            self,
+            Command::Scan(_) | Command::CountKeys | Command::Keys(_) | Command::Select(_)
+        )
     }
 
     /// How the command uses each of its keys.
@@ -411,10 +601,10 @@ impl Command<'_> {
         match self {
             Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,
             Command::Update { .. } | Command::Many { kind: ManyKeys::Delete, .. } => KeyUse::Update,
-            Command::Typed { command, .. } => match **command {
-                TypedCommand::ReadSet(_) | TypedCommand::ReadHash(_) => KeyUse::Read,
-                TypedCommand::Mutate(_) => KeyUse::Write,
-                TypedCommand::Remove { .. } => KeyUse::Update,
+            Command::Conditional { .. } | Command::Batch { .. } => KeyUse::Update,
+            Command::Typed { command, .. } => match &**command {
+                TypedCommand::Query(_) => KeyUse::Read,
+                TypedCommand::Mutate(mutate) => mutate.key_use,
             },
             _ => KeyUse::Read,
         }
@@ -427,7 +617,12 @@ impl Command<'_> {
             Command::WriteMany(writes) => {
                 writes.iter().map(|(_, value)| value.len()).max().unwrap_or_default()
             }
-            Command::Typed { command, .. } => command.mutation().map_or(0, <[u8]>::len),
+            Command::Typed { command, .. } => match &**command {
+                TypedCommand::Mutate(mutate) => mutate.mutation.len(),
+                TypedCommand::Query(_) => 0,
+            },
+            Command::Conditional { write, .. } => write.measure_values(),
+            Command::Batch { batch, .. } => batch.encode_batch().map_or(0, |bytes| bytes.len()),
             _ => 0,
         }
     }

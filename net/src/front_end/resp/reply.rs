@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use crate::codec::DecodeError;
 use crate::front_end::text::write_decimal;
 
 /// Appends values to the output of a connection.
@@ -24,6 +25,10 @@ impl Encoder<'_> {
         // A line break would end the reply.
         self.out.extend(text.bytes().map(|byte| if byte.is_ascii_control() { b' ' } else { byte }));
         self.out.extend_from_slice(b"\r\n");
+    }
+
+    pub(super) fn write_invalid_reply(&mut self, error: DecodeError) {
+        self.write_error(&format!("ERR invalid reply: {error}; report this bug"));
     }
 
     pub(super) fn write_integer(&mut self, number: i64) {

@@ -1,6 +1,6 @@
 //! Encodes the binary-protocol requests of Redis commands.
 
-use coronet_ring::{Expiry, Token};
+use coronet_ring::{Expiry, KeyspaceId, Token};
 
 use crate::codec::{DeleteBody, PutBody, Request};
 use crate::front_end::TokenSource;
@@ -14,12 +14,13 @@ pub(super) struct Requests<'a> {
     /// Microseconds since the Unix epoch.
     pub(super) now: u64,
     pub(super) is_explained: bool,
+    pub(super) keyspace: KeyspaceId,
 }
 
 impl Requests<'_> {
     fn build_header(&self, op: Op, id: u64) -> RequestHeader {
         let flags = if self.is_explained { RequestFlags::EXPLAIN } else { RequestFlags::NONE };
-        RequestHeader { flags, ..RequestHeader::new(op, id) }
+        RequestHeader { flags, keyspace: self.keyspace, ..RequestHeader::new(op, id) }
     }
 
     pub(super) fn send_request(&mut self, id: u64, request: &Request<'_>) {
@@ -38,6 +39,28 @@ impl Requests<'_> {
         let mut header = self.build_header(Op::Get, id);
         header.consistency.monotonic = true;
         Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
+    pub(super) fn send_linearizable_get(&mut self, id: u64, key: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.flags.set(RequestFlags::LINEARIZABLE, true);
+        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
+    /// `write`: an encoded conditional write.
+    pub(super) fn send_conditional(
+        &mut self,
+        id: u64,
+        key: &[u8],
+        write: &[u8],
+        expiry: Option<Expiry>,
+    ) {
+        let mut header = self.build_header(Op::Put, id);
+        header.flags.set(RequestFlags::LINEARIZABLE, true);
+        header.expiry = expiry;
+        header.first_attempt = Some(self.now);
+        let request = Request::Put(PutBody { key, context: &[], value: write });
+        request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
     }
 
     /// Deletes what the context covers, and what the issuing replica has beyond it.

@@ -6,8 +6,9 @@
 //! hash. Either way a key that exists during the whole scan is returned, and the node stores no
 //! state.
 
-use coronet_ring::{KeyspaceId, PartitionId, key_hash};
+use coronet_ring::{PartitionId, key_hash};
 
+use super::command::ScanOptions;
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
@@ -80,7 +81,8 @@ pub(super) struct Scan {
 
 impl Scan {
     /// `None` if the cursor is invalid.
-    pub(super) fn new(cursor: u64, pattern: Vec<u8>, count: u32, partitions: u32) -> Option<Self> {
+    pub(super) fn new(options: ScanOptions, partitions: u32) -> Option<Self> {
+        let ScanOptions { cursor, pattern, count, .. } = options;
         let start = Position::from_cursor(cursor, partitions)?;
         let count = count as usize;
         Some(Scan { partitions, start, pattern, count, keys: Vec::new(), next: None })
@@ -92,7 +94,7 @@ impl Scan {
             // The cast is safe: there are at most 2^15 partitions.
             let partition = PartitionId(self.start.partition as u16);
             Cursor { partition, last_key: &[] }.encode(
-                KeyspaceId::DEFAULT,
+                requests.keyspace,
                 self.prefix(),
                 self.partitions,
                 &mut cursor,
@@ -130,8 +132,7 @@ impl Scan {
                 self.keys.push(ListedKey { partition, hash, key });
             }
         }
-        let next =
-            Cursor::decode(page.cursor(), KeyspaceId::DEFAULT, self.prefix(), self.partitions);
+        let next = Cursor::decode(page.cursor(), requests.keyspace, self.prefix(), self.partitions);
         // Partitions before `reached` are complete.
         let reached = next.map_or(self.partitions, |cursor| u32::from(cursor.partition.0));
         self.next = self.find_end(reached);
@@ -208,7 +209,7 @@ impl KeyCount {
         requests: &mut Requests<'_>,
     ) -> bool {
         self.counted += page.len() as u64;
-        let next = Cursor::decode(page.cursor(), KeyspaceId::DEFAULT, &[], self.partitions);
+        let next = Cursor::decode(page.cursor(), requests.keyspace, &[], self.partitions);
         let reached = next.map_or(self.partitions, |cursor| u32::from(cursor.partition.0));
         if reached >= self.partitions {
             return true;

@@ -1,10 +1,13 @@
 //! Commands that concern only the connection: handshake, client name and server information.
 
+use coronet_ring::KeyspaceId;
+
 use super::command::Arguments;
 use super::glob;
 use super::login::RespLogin;
 use super::reply::Encoder;
 use super::table::{COMMANDS, CommandSpec};
+use super::transaction::Transaction;
 
 /// The Redis version reported to clients, which choose their features by it.
 const REDIS_VERSION: &str = "7.2.0";
@@ -19,8 +22,11 @@ pub(super) struct Session {
     name: Vec<u8>,
     /// The connection closes after the pending replies.
     pub(super) has_quit: bool,
-    /// MULTI was refused, and the client has not ended its transaction yet.
-    is_in_transaction: bool,
+    pub(super) keyspace: KeyspaceId,
+    /// From MULTI until the last command of EXEC has started.
+    pub(super) transaction: Option<Box<Transaction>>,
+    /// WATCH was refused. A pipeline does not wait for that error, so the next EXEC fails, too.
+    pub(super) is_watching: bool,
     /// `None` if the node has no users. Credentials are checked before their command gets here.
     pub(super) login: Option<RespLogin>,
 }
@@ -28,21 +34,6 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(client_id: i64) -> Self {
         Session { client_id, ..Session::default() }
-    }
-
-    /// Refuses the commands that follow MULTI: clients send them before they see its error, and
-    /// report the whole transaction as failed.
-    pub(super) fn check_transaction(&mut self, args: Arguments<'_>) -> Result<(), &'static str> {
-        if !self.is_in_transaction {
-            self.is_in_transaction = args.get(0).eq_ignore_ascii_case(b"MULTI");
-            return Ok(());
-        }
-        if matches!(args.read_keyword(0).as_str(), "EXEC" | "DISCARD" | "RESET" | "QUIT") {
-            self.is_in_transaction = false;
-            return Ok(());
-        }
-        Err("ERR not executed, there are no transactions: send DISCARD, then repeat it without \
-             MULTI")
     }
 
     /// Appends the reply to a command without keys.
@@ -61,8 +52,31 @@ impl Session {
                 encoder.write_error("ERR wrong number of arguments for 'ping' command");
             }
             ("PING" | "ECHO", _) => encoder.write_bulk(args.get(1)),
-            ("SELECT", "0") => encoder.write_simple("OK"),
-            ("SELECT", _) => encoder.write_error("ERR DB index is out of range: there is only 0"),
+            ("SELECT", _) => {
+                self.keyspace = KeyspaceId::DEFAULT;
+                encoder.write_simple("OK");
+            }
+            ("MULTI", _) if self.transaction.is_some() => {
+                encoder.write_error("ERR MULTI calls can not be nested");
+            }
+            ("MULTI", _) => {
+                let transaction = self.transaction.insert(Box::default());
+                if std::mem::take(&mut self.is_watching) {
+                    transaction.abort();
+                }
+                encoder.write_simple("OK");
+            }
+            ("DISCARD", _) if self.transaction.is_some() => {
+                self.transaction = None;
+                encoder.write_simple("OK");
+            }
+            (name @ ("EXEC" | "DISCARD"), _) => {
+                encoder.write_error(&format!("ERR {name} without MULTI"))
+            }
+            ("UNWATCH", _) => {
+                self.is_watching = false;
+                encoder.write_simple("OK");
+            }
             ("AUTH", _) if self.login.is_some() => encoder.write_simple("OK"),
             ("AUTH", _) => encoder.write_error("ERR this node has no users: connect without AUTH"),
             ("QUIT", _) => {
@@ -70,8 +84,7 @@ impl Session {
                 self.has_quit = true;
             }
             ("RESET", _) => {
-                self.is_resp3 = false;
-                self.name = Vec::new();
+                *self = Session { login: self.login.take(), ..Session::new(self.client_id) };
                 self.new_encoder(out).write_simple("RESET");
             }
             ("INFO", _) => encoder.write_bulk(format_info().as_bytes()),
@@ -193,7 +206,7 @@ fn format_info() -> String {
 
 /// Replies to CONFIG GET with the three settings that tools such as `redis-benchmark` read.
 fn write_config(encoder: &mut Encoder<'_>, args: Arguments<'_>) {
-    let found: Vec<_> = [("save", ""), ("appendonly", "yes"), ("databases", "1")]
+    let found: Vec<_> = [("save", ""), ("appendonly", "yes"), ("databases", "16")]
         .into_iter()
         .filter(|(name, _)| is_setting_requested(args, name))
         .collect();

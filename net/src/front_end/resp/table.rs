@@ -71,6 +71,28 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("HGETALL", 2, false, ONE_KEY),
     define_command("HLEN", 2, false, ONE_KEY),
     define_command("HEXISTS", 3, false, ONE_KEY),
+    define_command("HMGET", -3, false, ONE_KEY),
+    define_command("HMSET", -4, true, ONE_KEY),
+    define_command("HKEYS", 2, false, ONE_KEY),
+    define_command("HVALS", 2, false, ONE_KEY),
+    define_command("HSTRLEN", 3, false, ONE_KEY),
+    define_command("HSCAN", -3, false, ONE_KEY),
+    define_command("HSETNX", 4, true, ONE_KEY),
+    define_command("SSCAN", -3, false, ONE_KEY),
+    define_command("SMISMEMBER", -3, false, ONE_KEY),
+    define_command("SETNX", 3, true, ONE_KEY),
+    define_command("GETSET", 3, true, ONE_KEY),
+    define_command("GETDEL", 2, true, ONE_KEY),
+    define_command("DELIFEQ", 3, true, ONE_KEY),
+    define_command("EXPIRETIME", 2, false, ONE_KEY),
+    define_command("PEXPIRETIME", 2, false, ONE_KEY),
+    define_command("TOUCH", -2, false, ALL_KEYS),
+    define_command("MULTI", 1, false, NO_KEYS),
+    define_command("EXEC", 1, true, NO_KEYS),
+    define_command("DISCARD", 1, false, NO_KEYS),
+    define_command("UNWATCH", 1, false, NO_KEYS),
+    define_command("KEYS", 2, false, NO_KEYS),
+    define_command("FLUSHDB", -1, true, NO_KEYS),
     define_command("SCAN", -2, false, NO_KEYS),
     define_command("DBSIZE", 1, false, NO_KEYS),
     define_command("CORONET.GET", -2, false, ONE_KEY),
@@ -88,33 +110,46 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("SELECT", 2, false, NO_KEYS),
 ];
 
-const REFUSED_COMMANDS: &[(&[&str], &str)] = &[
+/// Names, separated by spaces, and the reason.
+const REFUSED_COMMANDS: &[(&str, &str)] = &[
+    ("WATCH", "transactions have no conditions; use SET with IFEQ"),
     (
-        &["MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"],
-        "there are no transactions, because replicas accept writes independently",
+        "INCRBYFLOAT HINCRBYFLOAT APPEND SETRANGE SETBIT",
+        "two replicas could do it at the same time, and one result would be lost; read the key, \
+         then use SET with IFEQ, or CORONET.PUT with the context",
     ),
     (
-        &["INCRBYFLOAT", "APPEND", "SETRANGE", "GETSET", "GETDEL", "SETNX", "MSETNX", "SETBIT"],
-        "two replicas could do it at the same time, and one result would be lost; read with \
-         CORONET.GET, then write with CORONET.PUT and the context",
+        "MSETNX RENAME RENAMENX COPY MOVE SMOVE SWAPDB",
+        "no write is atomic over several keys; write them one by one",
     ),
     (
-        &["EVAL", "EVALSHA", "SCRIPT", "FUNCTION", "FCALL"],
-        "there are no scripts; send their commands from the client",
+        "EVAL EVAL_RO EVALSHA EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO",
+        "there are no scripts; use SET with NX or IFEQ, DELIFEQ, or MULTI on one key",
     ),
     (
-        &["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUBLISH", "MONITOR"],
+        "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE PUBLISH SPUBLISH \
+         PUBSUB MONITOR",
         "there are no channels; use a message broker",
     ),
     (
-        &["KEYS", "RANDOMKEY", "FLUSHALL", "FLUSHDB"],
-        "it would take too long in a large database; use SCAN",
+        "LPUSH LPUSHX RPUSH RPUSHX LPOP RPOP LMPOP BLPOP BRPOP BLMPOP LMOVE BLMOVE RPOPLPUSH \
+         BRPOPLPUSH LRANGE LLEN LINDEX LINSERT LPOS LREM LSET LTRIM XADD XREAD XREADGROUP XRANGE \
+         XGROUP XLEN",
+        "there are no lists or streams, because replicas agree on no order; use a message broker",
     ),
+    (
+        "ZADD ZINCRBY ZREM ZCARD ZCOUNT ZSCORE ZMSCORE ZRANK ZREVRANK ZRANGE ZREVRANGE ZSCAN \
+         ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREMRANGEBYSCORE ZREMRANGEBYRANK ZPOPMIN \
+         ZPOPMAX BZPOPMIN BZPOPMAX ZUNIONSTORE ZINTERSTORE",
+        "there are no sorted sets; use a hash of scores, and sort in the client",
+    ),
+    ("RANDOMKEY", "it would take too long in a large database; use SCAN"),
+    ("FLUSHALL", "other applications may have keyspaces here; use FLUSHDB"),
 ];
 
 /// The error reply to an unsupported or unknown command.
 pub(super) fn describe_refusal(name: &str) -> String {
-    match REFUSED_COMMANDS.iter().find(|(names, _)| names.contains(&name)) {
+    match REFUSED_COMMANDS.iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
         Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
         None => format!("ERR unknown command '{name}': COMMAND lists the supported ones"),
     }

@@ -3,19 +3,26 @@
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
+use coronet_ring::data_types::{DataType, MutationError};
 
+use super::atomic::{AtomicWrite, BatchTask};
 use super::command::{ManyKeys, ReadReply};
-use super::data_types::{TypedCommand, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::keys::KeysTask;
+use super::mutate::MutateTask;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::scan::{KeyCount, Scan};
+use super::select::SelectTask;
 use super::update::UpdateTask;
-use crate::codec::{DeleteBody, ErrorReply, GetReply, ListPage, PutReply, ReplySibling};
+use crate::codec::{
+    ConditionalReply, DeleteBody, ErrorReply, GetReply, ListPage, PutReply, ReplySibling,
+};
 use crate::front_end::text::encode_opaque;
-use crate::{ErrorCode, ReplyFlags, ReplyFrame, Status};
+use crate::{ErrorCode, Quorum, ReplyFlags, ReplyFrame, Status};
 
-/// Most bytes of values that one MGET collects.
-const MAX_COLLECTED_BYTES: usize = 64 << 20;
+/// Most bytes of values that one command collects.
+pub(super) const MAX_COLLECTED_BYTES: usize = 64 << 20;
 
 /// Errors for which Redis has a prefix of its own; all others begin with `ERR`.
 const ERROR_KINDS: [(ErrorCode, &str); 3] = [
@@ -33,11 +40,25 @@ pub(super) enum Task {
     Put,
     Update(Box<UpdateTask>),
     Many(Box<ManyTask>),
-    Typed(Box<TypedCommand>),
+    Query(Box<Query>),
+    Mutate(Box<MutateTask>),
+    /// The key and its write.
+    Conditional(Box<(Vec<u8>, AtomicWrite)>),
+    Batch(Box<BatchTask>),
+    Keys(Box<KeysTask>),
+    Select(Box<SelectTask>),
     Scan(Box<Scan>),
     CountKeys(KeyCount),
     /// Precedes the command with the credentials, and has a reply of its own only if it fails.
     Login,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    Pending,
+    Done,
+    /// Nothing was written, and only a batch can execute the command.
+    NeedsBatch,
 }
 
 /// A multi-key command, executed as one request per key.
@@ -173,11 +194,27 @@ impl Task {
             (Status::Ok, Task::Scan(_) | Task::CountKeys(_)) => ListPage::decode(reply.body).ok(),
             _ => None,
         };
-        match (self, page) {
+        match (&mut *self, page) {
             (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
-            (Task::Typed(command), _) => command.on_reply(reply, requests),
+            (Task::Query(_) | Task::Batch(_), _) => true,
+            (Task::Mutate(mutate), _) => {
+                let progress = mutate.on_reply(reply, requests);
+                if progress == Progress::NeedsBatch {
+                    *self = start_batch(id, &mutate.key, mutate.to_atomic_write(), requests);
+                }
+                progress == Progress::Done
+            }
+            (Task::Conditional(sent), _) => {
+                let Some(next) = continue_conditional(&sent.0, &sent.1, reply, requests) else {
+                    return true;
+                };
+                *self = next;
+                false
+            }
+            (Task::Keys(keys), _) => keys.on_reply(reply, requests),
+            (Task::Select(select), _) => select.on_reply(reply, requests),
             (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
             (Task::CountKeys(count), Some(page)) => count.on_page(id, &page, requests),
             (Task::Scan(_) | Task::CountKeys(_), None) => true,
@@ -188,6 +225,7 @@ impl Task {
     pub(super) fn collected_bytes(&self) -> usize {
         match self {
             Task::Many(many) => many.collected_bytes,
+            Task::Keys(keys) => keys.collected_bytes(),
             _ => 0,
         }
     }
@@ -197,14 +235,29 @@ impl Task {
         match (self, last.header.status) {
             (Task::Update(update), _) => update.write_reply(encoder),
             (Task::Many(many), _) => many.write_reply(encoder),
+            (Task::Keys(keys), _) => keys.write_reply(encoder),
+            (Task::Select(select), _) => select.write_reply(last, encoder),
+            // Under cluster version 1 no type changes.
+            (Task::Batch(batch), Status::Error(ErrorCode::Unsupported))
+                if !batch.is_transaction =>
+            {
+                encoder.write_error(WRONG_TYPE_ERROR);
+            }
             (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
                 Ok(found) => write_value(*reply, &found, now, encoder),
-                Err(error) => {
-                    encoder.write_error(&format!("ERR invalid reply: {error}; report this bug"))
-                }
+                Err(error) => encoder.write_invalid_reply(error),
             },
-            (Task::Typed(command), _) => command.write_reply(last, encoder),
+            (Task::Query(query), _) => match GetReply::decode(last.body) {
+                Ok(found) => query.write_found(&found, encoder),
+                Err(error) => encoder.write_invalid_reply(error),
+            },
+            (Task::Conditional(sent), _) => match ConditionalReply::decode(last.body) {
+                Ok(reply) => sent.1.write_reply(&reply, encoder),
+                Err(error) => encoder.write_invalid_reply(error),
+            },
+            (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
+            (Task::Batch(batch), _) => batch.write_reply(last, encoder),
             (Task::Login, _) => {}
             (Task::Write, _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
@@ -216,6 +269,50 @@ impl Task {
             (Task::CountKeys(count), _) => count.write(encoder),
         }
     }
+}
+
+fn start_batch(id: u64, key: &[u8], write: AtomicWrite, requests: &mut Requests<'_>) -> Task {
+    let batch = BatchTask::from_write(write, requests.now / 1000);
+    batch.send_request(id, key, requests);
+    Task::Batch(Box::new(batch))
+}
+
+/// The task that takes over from a conditional write; `None` if the reply is final.
+fn continue_conditional(
+    key: &[u8],
+    write: &AtomicWrite,
+    reply: &ReplyFrame<'_>,
+    requests: &mut Requests<'_>,
+) -> Option<Task> {
+    let id = reply.header.request_id;
+    match reply.header.status {
+        Status::Error(ErrorCode::Unsupported) => {
+            let update = UpdateTask::from_exchange(key, write)?;
+            requests.send_get(id, key, Quorum::DEFAULT);
+            Some(Task::Update(Box::new(update)))
+        }
+        Status::Ok if write.has_failed_on_siblings(&ConditionalReply::decode(reply.body).ok()?) => {
+            Some(start_batch(id, key, write.clone(), requests))
+        }
+        _ => None,
+    }
+}
+
+/// Writes the time from `since` to the expiry of a value, in units of `unit` milliseconds.
+pub(super) fn write_expiry(
+    expiry: Option<Expiry>,
+    since: u64,
+    unit: u64,
+    encoder: &mut Encoder<'_>,
+) {
+    encoder.write_integer(match expiry {
+        None => -2,
+        Some(Expiry::NEVER) => -1,
+        Some(expiry) => {
+            let left = expiry.0.saturating_sub(since).saturating_add(unit / 2);
+            i64::try_from(left / unit).unwrap_or(i64::MAX)
+        }
+    });
 }
 
 fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut Encoder<'_>) {
@@ -239,13 +336,11 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
         (ReadReply::Type, newest) => {
             encoder.write_simple(newest.as_ref().map_or("none", describe_type))
         }
-        (ReadReply::TimeToLive(_), None) => encoder.write_integer(-2),
-        (ReadReply::TimeToLive(_), Some(sibling)) if sibling.expiry == Expiry::NEVER => {
-            encoder.write_integer(-1);
+        (ReadReply::TimeToLive(unit), newest) => {
+            write_expiry(newest.map(|it| it.expiry), now, unit, encoder)
         }
-        (ReadReply::TimeToLive(unit), Some(sibling)) => {
-            let left = sibling.expiry.0.saturating_sub(now) + unit / 2;
-            encoder.write_integer(i64::try_from(left / unit).unwrap_or(i64::MAX));
+        (ReadReply::ExpiryTime(unit), newest) => {
+            write_expiry(newest.map(|it| it.expiry), 0, unit, encoder)
         }
         (ReadReply::Siblings, _) => {
             encoder.write_array(1 + found.len());
@@ -262,11 +357,19 @@ pub(super) fn format_error(code: ErrorCode, body: &[u8]) -> String {
     let kind =
         ERROR_KINDS.iter().find(|(known, _)| *known == code).map_or("ERR", |(_, kind)| *kind);
     let text = ErrorReply::decode(body).map(|error| error.text).unwrap_or_default();
+    if text.contains(&MutationError::Overflow.to_string()) {
+        return OVERFLOW_ERROR.to_owned();
+    }
     format!("{kind} {code}: {text}")
 }
 
 /// The sibling for commands that return one value. Siblings are sorted by dot, so ties are
-/// broken as under last write wins.
+/// broken as under last write wins. A counter has missed the plain value beside it, so its increments
+/// count as earlier.
 pub(super) fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
-    found.iter().max_by_key(|sibling| sibling.hlc)
+    let rank = |it: &ReplySibling<'_>| {
+        let is_counter = it.typed && it.value.first() == Some(&(DataType::Counter as u8));
+        (!is_counter, it.hlc)
+    };
+    found.iter().max_by(|a, b| rank(a).cmp(&rank(b)))
 }

@@ -1,11 +1,13 @@
-//! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL or
-//! GET.
+//! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL.
+//! Under cluster version 1, which has no conditional writes, also SET with GET.
 
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
+use coronet_ring::consensus::{Action, Condition};
 
-use super::command::{NewExpiry, Update, UpdateReply};
+use super::atomic::{AtomicWrite, WriteReply};
+use super::command::{NewExpiry, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
 use super::requests::{Requests, SentWrite, WriteOptions};
@@ -79,6 +81,19 @@ impl UpdateTask {
             can_touch: true,
             result: None,
         }
+    }
+
+    /// `None` unless the write is a SET with GET and without a condition.
+    pub(super) fn from_exchange(key: &[u8], write: &AtomicWrite) -> Option<Self> {
+        let step = write.to_step()?;
+        let (Condition::Always, Action::Put(value)) = (step.write.condition, step.write.action)
+        else {
+            return None;
+        };
+        let unset = if step.write.keeps_expiry { NewExpiry::Keep } else { NewExpiry::Default };
+        let expiry = step.expiry.map_or(unset, NewExpiry::At);
+        let update = Update { value: Some(value.to_vec()), expiry, reply: WriteReply::OldValue };
+        Some(Self::new(key, update))
     }
 
     /// Returns true once the result is known.
@@ -186,7 +201,7 @@ impl UpdateTask {
         };
         let is_persistent = found.iter().all(|sibling| sibling.expiry == Expiry::NEVER);
         let is_noop = newest.is_none() || (is_persistent && expiry == Some(Expiry::NEVER));
-        if newest.is_some() && self.old.is_none() && self.update.reply == UpdateReply::OldValue {
+        if newest.is_some() && self.old.is_none() && self.update.reply == WriteReply::OldValue {
             self.result = Some(Err(WRONG_TYPE_ERROR.to_owned()));
         } else if is_noop && self.update.value.is_none() {
             // After a touch in doubt, the value has what that asked for.
@@ -235,9 +250,9 @@ impl UpdateTask {
     pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match (&self.result, self.update.reply) {
             (Some(Err(error)), _) => encoder.write_error(error),
-            (_, UpdateReply::Ok) => encoder.write_simple("OK"),
-            (_, UpdateReply::OldValue) => encoder.write_optional(self.old.as_deref()),
-            (result, UpdateReply::IsChanged) => {
+            (_, WriteReply::Ok) => encoder.write_simple("OK"),
+            (_, WriteReply::OldValue) => encoder.write_optional(self.old.as_deref()),
+            (result, WriteReply::Number) => {
                 encoder.write_integer(i64::from(matches!(result, Some(Ok(true)))));
             }
         }

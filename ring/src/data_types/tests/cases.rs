@@ -246,3 +246,16 @@ fn removed_members_take_bounded_space() {
     }
     assert!(a.copy.unwrap().len() < 20_000);
 }
+
+#[test]
+fn increments_add_to_an_assigned_number_whether_or_not_their_replica_has_it() {
+    let [mut a, mut b, mut c] = create_peers();
+    let increment = |field: &str| Mutation::increment(1).at([field]);
+    a.mutate(Mutation::assign_fields([("n", "10"), ("text", "010")])).unwrap();
+    b.merge_copy(&a);
+    assert_eq!(a.mutate(increment("text")), Err(MutationError::WrongType.into()));
+    assert_eq!([&mut a, &mut b, &mut c].map(|it| it.mutate(increment("n")).unwrap()), [11, 11, 1]);
+    a.merge_copy(&b);
+    a.merge_copy(&c);
+    assert_eq!(a.value().unwrap().get_field("n"), Some(&TypedValue::Counter(13)));
+}

@@ -143,6 +143,11 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.set_client_policy(policy);
     }
 
+    /// Whether new Redis connections refuse transactions on several keys.
+    pub fn set_atomic_transactions(&self, is_required: bool) {
+        self.inner.intake.set_atomic_transactions(is_required);
+    }
+
     /// Checks timeouts; called about every 50 ms.
     pub fn tick(&self) {
         let inner = &self.inner;

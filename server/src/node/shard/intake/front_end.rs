@@ -8,10 +8,19 @@ use crate::node::shard::connections::Connection;
 use crate::node::{ConnId, NodeEnv};
 
 impl<E: NodeEnv> Intake<E> {
+    pub fn set_atomic_transactions(&self, is_required: bool) {
+        self.needs_atomic_transactions.set(is_required);
+    }
+
     pub(super) fn new_front_end(&self, protocol: FrontEndProtocol) -> FrontEnd {
         let partitions = self.context.partition_map().partitions();
         let config = FrontEndConfig { limits: *self.context.wire_limits(), partitions };
-        FrontEnd::new(protocol, config, [self.context.env().random(), self.context.env().random()])
+        let seed = [self.context.env().random(), self.context.env().random()];
+        let mut front_end = FrontEnd::new(protocol, config, seed);
+        if self.needs_atomic_transactions.get() {
+            front_end.require_atomic_transactions();
+        }
+        front_end
     }
 
     /// Executes whole requests from the front of `bytes`, and requests triggered by earlier

@@ -13,7 +13,7 @@ mod startup;
 
 pub(super) use startup::Startup;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
@@ -35,6 +35,7 @@ pub(super) struct Intake<E: NodeEnv> {
     requests: Rc<Requests<E>>,
     startup: Rc<Startup<E>>,
     client_policy: RefCell<ClientPolicy>,
+    needs_atomic_transactions: Cell<bool>,
     /// The engine keys of a group of requests; reused, so that a prefetch does not allocate.
     prefetch_keys: RefCell<Vec<u8>>,
     /// Holds replies that a front end translates at once; otherwise empty.
@@ -56,6 +57,7 @@ impl<E: NodeEnv> Intake<E> {
             requests: Rc::clone(requests),
             startup: Rc::clone(startup),
             client_policy: RefCell::default(),
+            needs_atomic_transactions: Cell::new(false),
             prefetch_keys: RefCell::default(),
             replies: RefCell::default(),
         }

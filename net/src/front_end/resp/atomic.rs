@@ -1,0 +1,245 @@
+//! Commands that a majority of the key's replicas decides: a conditional write, or a transaction
+//! on one key, whose writes are one [`Batch`].
+
+use std::borrow::Cow;
+
+use coronet_ring::Expiry;
+use coronet_ring::consensus::{
+    Action, Batch, BatchStep, Condition, ConditionalWrite, Draft, StepError,
+};
+use coronet_ring::data_types::MutationError;
+
+use super::command::{INTEGER_ERROR, ReadReply};
+use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, name_type};
+use super::reply::Encoder;
+use super::requests::Requests;
+use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
+use crate::codec::{ConditionalReply, GetReply, ReplySibling};
+use crate::{Op, ReplyFrame, TypedValue};
+
+/// What a write returns to the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteReply {
+    /// Null if the condition failed.
+    Ok,
+    /// The result of a mutation, or else 1; 0 if the condition failed.
+    Number,
+    OldValue,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct AtomicWrite {
+    /// A [`ConditionalWrite`].
+    encoded: Vec<u8>,
+    expiry: Option<Expiry>,
+    reply: WriteReply,
+}
+
+impl AtomicWrite {
+    pub(super) fn new(
+        mut write: ConditionalWrite<'_>,
+        expiry: Option<Expiry>,
+        reply: WriteReply,
+    ) -> Self {
+        write.returns_previous = reply == WriteReply::OldValue;
+        write.needs_string =
+            write.returns_previous || matches!(write.condition, Condition::Equal(_));
+        AtomicWrite { encoded: write.encode(), expiry, reply }
+    }
+
+    pub(super) fn from_mutation(mutation: &[u8], reply: WriteReply) -> Self {
+        Self::new(ConditionalWrite::new(Condition::Always, Action::Mutate(mutation)), None, reply)
+    }
+
+    pub(super) fn to_step(&self) -> Option<BatchStep<'_>> {
+        Some(BatchStep::new(ConditionalWrite::decode(&self.encoded)?, self.expiry))
+    }
+
+    /// The bytes of both operands.
+    pub(super) fn measure_values(&self) -> usize {
+        self.to_step().map_or(0, |step| match step.write.condition {
+            Condition::Equal(operand) | Condition::FieldAbsent(operand) => {
+                operand.len() + step.write.value().len()
+            }
+            _ => step.write.value().len(),
+        })
+    }
+
+    pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
+        requests.send_conditional(id, key, &self.encoded, self.expiry);
+    }
+
+    /// Whether only siblings have made the comparison fail. A Redis client sees none of them, and
+    /// would repeat it for ever.
+    pub(super) fn has_failed_on_siblings(&self, reply: &ConditionalReply<'_>) -> bool {
+        reply.written.is_none()
+            && reply.found.len() > 1
+            && self.to_step().is_some_and(|it| matches!(it.write.condition, Condition::Equal(_)))
+    }
+
+    pub(super) fn write_reply(&self, reply: &ConditionalReply<'_>, encoder: &mut Encoder<'_>) {
+        let draft = start_draft(&reply.found);
+        let old = draft.value().map(TypedValue::to_bytes);
+        let needs_string = self.to_step().is_some_and(|step| step.write.needs_string);
+        let result = match reply.written {
+            Some(_) => Ok(1),
+            None if needs_string && reply.found.iter().any(|it| is_collection(&it)) => {
+                Err(StepError::WrongType)
+            }
+            None => Err(StepError::ConditionFailed),
+        };
+        self.write_result(result, old.flatten().as_deref(), encoder);
+    }
+
+    fn write_result(
+        &self,
+        result: Result<i64, StepError>,
+        old: Option<&[u8]>,
+        encoder: &mut Encoder<'_>,
+    ) {
+        match (result, self.reply) {
+            (Ok(_) | Err(StepError::ConditionFailed), WriteReply::OldValue) => {
+                encoder.write_optional(old);
+            }
+            (Ok(_), WriteReply::Ok) => encoder.write_simple("OK"),
+            (Ok(number), WriteReply::Number) => encoder.write_integer(number),
+            (Err(StepError::ConditionFailed), WriteReply::Ok) => encoder.write_null(),
+            (Err(StepError::ConditionFailed), WriteReply::Number) => encoder.write_integer(0),
+            (Err(StepError::NotInteger), _) => encoder.write_error(INTEGER_ERROR),
+            (Err(StepError::Overflow), _) => encoder.write_error(OVERFLOW_ERROR),
+            (Err(StepError::TooLarge), _) => {
+                encoder.write_error(&format!("ERR {}", MutationError::TooLarge));
+            }
+            (Err(_), _) => encoder.write_error(WRONG_TYPE_ERROR),
+        }
+    }
+}
+
+fn is_collection(sibling: &ReplySibling<'_>) -> bool {
+    sibling.decode_typed_value().is_some_and(|value| value.to_bytes().is_none())
+}
+
+/// A command of a transaction on one key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum AtomicStep {
+    Write(AtomicWrite),
+    Read(ReadReply),
+    Query(Query),
+    /// MGET, which names the key once.
+    Values,
+    /// EXISTS, which names the key this many times.
+    Count(usize),
+    /// The encoded reply of a command without a key.
+    Known(Vec<u8>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct BatchTask {
+    steps: Vec<AtomicStep>,
+    /// Milliseconds since the Unix epoch.
+    now: u64,
+    /// The reply is an array.
+    pub(super) is_transaction: bool,
+}
+
+impl BatchTask {
+    pub(super) fn from_transaction(steps: Vec<AtomicStep>, now: u64) -> Self {
+        BatchTask { steps, now, is_transaction: true }
+    }
+
+    pub(super) fn from_write(write: AtomicWrite, now: u64) -> Self {
+        BatchTask { steps: vec![AtomicStep::Write(write)], now, is_transaction: false }
+    }
+
+    /// `None` if all commands only read.
+    pub(super) fn encode_batch(&self) -> Option<Vec<u8>> {
+        let writes = self.steps.iter().filter_map(|step| match step {
+            AtomicStep::Write(write) => write.to_step(),
+            _ => None,
+        });
+        let batch = Batch::new(self.now, writes.collect());
+        (!batch.steps.is_empty()).then(|| batch.encode())
+    }
+
+    pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
+        let Some(batch) = self.encode_batch() else {
+            return requests.send_linearizable_get(id, key);
+        };
+        let mut write = ConditionalWrite::new(Condition::Always, Action::Batch(&batch));
+        write.returns_previous = true;
+        requests.send_conditional(id, key, &write.encode(), None);
+    }
+
+    /// `last` must not be an error.
+    pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
+        let found = match last.header.op == Op::Get.to_u8() {
+            true => GetReply::decode(last.body),
+            false => ConditionalReply::decode(last.body).map(|reply| reply.found),
+        };
+        match found {
+            Ok(found) => self.write_results(start_draft(&found), encoder),
+            Err(error) => encoder.write_invalid_reply(error),
+        }
+    }
+
+    fn write_results(&self, mut draft: Draft, encoder: &mut Encoder<'_>) {
+        if self.is_transaction {
+            encoder.write_array(self.steps.len());
+        }
+        let end = encoder.out.len() + MAX_COLLECTED_BYTES;
+        for step in &self.steps {
+            let has_room = encoder.out.len() < end;
+            let string = draft.value().and_then(TypedValue::to_bytes);
+            match step {
+                AtomicStep::Write(write) => {
+                    let needs_old = write.reply == WriteReply::OldValue;
+                    let old = string.filter(|_| needs_old && has_room).map(Cow::into_owned);
+                    let step = write.to_step().ok_or(StepError::WrongType);
+                    let result = step.and_then(|step| draft.apply_step(&step, self.now));
+                    match has_room || !needs_old {
+                        true => write.write_result(result, old.as_deref(), encoder),
+                        false => write_overflow(encoder),
+                    }
+                }
+                AtomicStep::Known(reply) => encoder.out.extend_from_slice(reply),
+                AtomicStep::Count(count) => {
+                    encoder.write_integer(draft.value().map_or(0, |_| *count as i64));
+                }
+                _ if !has_room => write_overflow(encoder),
+                AtomicStep::Read(reply) => write_property(*reply, &draft, self.now, encoder),
+                AtomicStep::Query(query) => query.write_reply(draft.value(), encoder),
+                AtomicStep::Values => {
+                    encoder.write_array(1);
+                    encoder.write_optional(string.as_deref());
+                }
+            }
+        }
+    }
+}
+
+fn write_overflow(encoder: &mut Encoder<'_>) {
+    encoder.write_error(&format!(
+        "ERR the command has run, but the replies exceed {MAX_COLLECTED_BYTES} bytes: read less"
+    ));
+}
+
+fn start_draft(found: &GetReply<'_>) -> Draft {
+    let Some(newest) = find_newest_sibling(found) else { return Draft::default() };
+    let value =
+        newest.decode_typed_value().unwrap_or_else(|| TypedValue::Register(newest.value.to_vec()));
+    Draft::new(value, newest.expiry, found.iter().any(|sibling| !sibling.typed))
+}
+
+fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder: &mut Encoder<'_>) {
+    let expiry = draft.value().map(|_| draft.expiry());
+    match (reply, draft.value().map(TypedValue::to_bytes)) {
+        (ReadReply::Type, _) => encoder.write_simple(draft.value().map_or("none", name_type)),
+        (ReadReply::TimeToLive(unit), _) => write_expiry(expiry, now, unit, encoder),
+        (ReadReply::ExpiryTime(unit), _) => write_expiry(expiry, 0, unit, encoder),
+        (_, Some(None)) | (ReadReply::Siblings, _) => encoder.write_error(WRONG_TYPE_ERROR),
+        (ReadReply::Value, string) => encoder.write_optional(string.flatten().as_deref()),
+        (ReadReply::Length, string) => {
+            encoder.write_integer(string.flatten().map_or(0, |bytes| bytes.len() as i64));
+        }
+    }
+}

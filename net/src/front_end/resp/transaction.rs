@@ -1,0 +1,188 @@
+//! MULTI and EXEC. A transaction on one key becomes one atomic command. The commands of any other
+//! run one after the other.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use coronet_ring::Expiry;
+use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
+
+use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
+use super::command::{self, Arguments, Command, ManyKeys, NewExpiry, ReadReply};
+use super::data_types::TypedCommand;
+use super::reply::Encoder;
+use super::session::Session;
+
+/// Commands that change how the following ones are read, or whose reply or work is out of
+/// proportion to their length.
+const REFUSED_COMMANDS: [&str; 7] =
+    ["AUTH", "HELLO", "SELECT", "COMMAND", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
+/// The exact text of Redis, because clients may match on it.
+const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
+
+#[derive(Debug)]
+pub(super) struct QueuedCommand {
+    input: Vec<u8>,
+    ranges: Vec<Range<usize>>,
+}
+
+impl QueuedCommand {
+    pub(super) fn arguments(&self) -> Arguments<'_> {
+        Arguments { input: &self.input, ranges: &self.ranges }
+    }
+}
+
+/// The keys that the commands name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    #[default]
+    NoKey,
+    OneKey(Vec<u8>),
+    SeveralKeys,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Queuing,
+    Aborted,
+    Running,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    phase: Phase,
+    commands: VecDeque<QueuedCommand>,
+    scope: Scope,
+    bytes: usize,
+}
+
+impl Transaction {
+    pub(super) fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// The memory of the queued commands.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    pub(super) fn abort(&mut self) {
+        *self = Transaction { phase: Phase::Aborted, ..Transaction::default() };
+    }
+
+    /// `command`: `None` if its arguments are invalid, which is its result in EXEC, as in Redis.
+    pub(super) fn queue_command(
+        &mut self,
+        args: Arguments<'_>,
+        command: Option<&Command<'_>>,
+        max_bytes: usize,
+    ) -> Result<(), String> {
+        let name = command::find_name(args)?;
+        if REFUSED_COMMANDS.contains(&name) {
+            return Err(format!("ERR {name} is not allowed in a transaction: send it outside"));
+        }
+        if self.phase == Phase::Aborted {
+            return Ok(());
+        }
+        let input = &args.input[..args.ranges.last().map_or(0, |range| range.end)];
+        self.bytes += input.len() + size_of_val(args.ranges) + size_of::<QueuedCommand>();
+        if self.bytes > max_bytes {
+            return Err(format!("ERR the transaction exceeds {max_bytes} bytes: split it"));
+        }
+        match command {
+            Some(command) if command.is_barrier() => self.scope = Scope::SeveralKeys,
+            Some(command) => command.for_each_key(|key| match &self.scope {
+                Scope::NoKey => self.scope = Scope::OneKey(key.to_vec()),
+                Scope::OneKey(only) if only == key => {}
+                _ => self.scope = Scope::SeveralKeys,
+            }),
+            None => {}
+        }
+        self.commands
+            .push_back(QueuedCommand { input: input.to_vec(), ranges: args.ranges.to_vec() });
+        Ok(())
+    }
+
+    /// Begins to run the commands one by one, and returns their number.
+    pub(super) fn start_commands(&mut self, must_be_atomic: bool) -> Result<usize, &'static str> {
+        if self.phase == Phase::Aborted {
+            return Err(ABORT_ERROR);
+        }
+        if must_be_atomic && self.scope == Scope::SeveralKeys {
+            return Err("EXECABORT a transaction on several keys is not atomic, and \
+                        resp.transactions is \"atomic\": send the commands without MULTI");
+        }
+        self.phase = Phase::Running;
+        Ok(self.commands.len())
+    }
+
+    pub(super) fn take_command(&mut self) -> Option<QueuedCommand> {
+        self.commands.pop_front()
+    }
+
+    /// For a transaction on one key. `now`: milliseconds since the Unix epoch.
+    pub(super) fn build_batch(&self, session: &mut Session, now: u64) -> Result<BatchTask, String> {
+        if self.commands.len() > Batch::MAX_STEPS {
+            return Err(format!(
+                "EXECABORT the transaction has {} commands, the limit for one key is {}: split it",
+                self.commands.len(),
+                Batch::MAX_STEPS
+            ));
+        }
+        let steps = self.commands.iter().map(QueuedCommand::arguments).map(|args| {
+            let mut out = Vec::new();
+            match command::decode(args, now) {
+                Ok(Command::Session) => session.execute_command(args, &mut out),
+                Ok(command) => return to_atomic_step(command).ok_or_else(|| args.read_keyword(0)),
+                Err(text) => Encoder { out: &mut out, is_resp3: false }.write_error(&text),
+            }
+            Ok(AtomicStep::Known(out))
+        });
+        let steps = steps.collect::<Result<_, _>>().map_err(|name| {
+            format!("EXECABORT this {name} cannot be part of an atomic write: send it outside")
+        })?;
+        Ok(BatchTask::from_transaction(steps, now))
+    }
+}
+
+fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {
+    let write = |condition, action, expiry, reply| {
+        AtomicStep::Write(AtomicWrite::new(ConditionalWrite::new(condition, action), expiry, reply))
+    };
+    Some(match command {
+        Command::Read { reply, .. } if reply != ReadReply::Siblings => AtomicStep::Read(reply),
+        Command::Write { value, expiry, .. } => {
+            write(Condition::Always, Action::Put(value), expiry, WriteReply::Ok)
+        }
+        Command::WriteMany(writes) => {
+            write(Condition::Always, Action::Put(writes.first()?.1), None, WriteReply::Ok)
+        }
+        Command::Many { kind: ManyKeys::Delete, .. } => {
+            write(Condition::Present, Action::Delete, None, WriteReply::Number)
+        }
+        Command::Many { kind: ManyKeys::Count, keys } => AtomicStep::Count(keys.len()),
+        Command::Many { kind: ManyKeys::Values, keys } if keys.len() == 1 => AtomicStep::Values,
+        Command::Conditional { write, .. } => AtomicStep::Write(write),
+        Command::Update { update, .. } => {
+            let mut write = match (&update.value, update.expiry) {
+                (Some(value), _) => ConditionalWrite::new(Condition::Always, Action::Put(value)),
+                (None, NewExpiry::At(Expiry::NEVER)) => {
+                    ConditionalWrite::new(Condition::Expiring, Action::Touch)
+                }
+                (None, _) => ConditionalWrite::new(Condition::Present, Action::Touch),
+            };
+            write.keeps_expiry = update.expiry == NewExpiry::Keep;
+            AtomicStep::Write(AtomicWrite::new(write, update.expiry.time(), update.reply))
+        }
+        Command::Typed { command, .. } => match *command {
+            TypedCommand::Query(query) => AtomicStep::Query(query),
+            TypedCommand::Mutate(mutate) => AtomicStep::Write(mutate.to_atomic_write()),
+        },
+        _ => return None,
+    })
+}

@@ -1,0 +1,282 @@
+//! The value of a key between the steps of a [`Batch`](super::Batch).
+//!
+//! The deciding replica runs the steps to find what it has to write. The client gets the previous
+//! value and runs them again, which gives it the result of each step and the values in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::batch::BatchStep;
+use super::request::{Action, Condition};
+use crate::Expiry;
+use crate::data_types::{Mutation, MutationError, MutationOp, TypedValue};
+
+/// Each incremented field is a mutation of its own, which rewrites the whole map.
+const MAX_INCREMENTED_FIELDS: usize = 256;
+
+/// The step has changed nothing; the other steps still apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepError {
+    ConditionFailed,
+    /// Also for mutations of registers and nested values, which a batch does not have.
+    WrongType,
+    NotInteger,
+    Overflow,
+    TooLarge,
+}
+
+/// What the replica writes for a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum DraftWrite<'a> {
+    Put(&'a [u8]),
+    Delete,
+    Mutate(Mutation),
+    Touch,
+}
+
+/// How the steps have changed one member or field, or the counter of the key, in this order.
+#[derive(Debug, Clone, Copy, Default)]
+struct Edit {
+    is_removed: bool,
+    is_assigned: bool,
+    increment: Option<i128>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Draft {
+    /// Plain bytes are a register.
+    value: Option<TypedValue>,
+    /// `None` leaves it to the keyspace.
+    expiry: Option<Expiry>,
+    /// The stored object has plain bytes, and so takes no mutation.
+    has_plain_value: bool,
+    /// Nothing of the stored value remains.
+    is_replaced: bool,
+    is_touched: bool,
+    edits: BTreeMap<Vec<u8>, Edit>,
+}
+
+impl Draft {
+    /// `value`: of the sibling that counts, with plain bytes as a register.
+    /// `has_plain_value`: any sibling has plain bytes.
+    pub fn new(value: TypedValue, expiry: Expiry, has_plain_value: bool) -> Self {
+        Draft { value: Some(value), expiry: Some(expiry), has_plain_value, ..Draft::default() }
+    }
+
+    pub fn value(&self) -> Option<&TypedValue> {
+        self.value.as_ref()
+    }
+
+    /// Disregards the keyspace's time to live for a value that the batch has created.
+    pub fn expiry(&self) -> Expiry {
+        self.expiry.unwrap_or(Expiry::NEVER)
+    }
+
+    /// Returns the result of a mutation, or else 1. `now`: the time of the batch.
+    pub fn apply_step(&mut self, step: &BatchStep<'_>, now: u64) -> Result<i64, StepError> {
+        if step.write.needs_string && self.count_elements().is_some() {
+            return Err(StepError::WrongType);
+        }
+        if !self.is_condition_met(step) {
+            return Err(StepError::ConditionFailed);
+        }
+        let mut result = 1;
+        match step.write.action {
+            Action::Put(bytes) => {
+                let expiry = self.expiry.filter(|_| step.write.keeps_expiry);
+                self.replace_value(Some(TypedValue::Register(bytes.to_vec())), expiry);
+            }
+            Action::Delete => self.replace_value(None, None),
+            Action::Mutate(bytes) => result = self.apply_mutation(bytes)?,
+            Action::Touch => {}
+            Action::Batch(_) => return Err(StepError::WrongType),
+        }
+        match step.expiry.filter(|_| self.value.is_some()) {
+            Some(expiry) if expiry.has_passed(now) => self.replace_value(None, None),
+            Some(expiry) => (self.expiry, self.is_touched) = (Some(expiry), true),
+            None => {}
+        }
+        Ok(result)
+    }
+
+    fn is_condition_met(&self, step: &BatchStep<'_>) -> bool {
+        let (current, requested) = (self.expiry(), step.expiry.unwrap_or(Expiry::NEVER));
+        match (step.write.condition, &self.value) {
+            (Condition::Always, _) | (Condition::Absent | Condition::FieldAbsent(_), None) => true,
+            (_, None) | (Condition::Absent | Condition::Unchanged, _) => false,
+            (Condition::Present, _) => true,
+            (Condition::Equal(bytes), Some(value)) => value.to_bytes().as_deref() == Some(bytes),
+            (Condition::FieldAbsent(name), Some(value)) => value.get_field(name).is_none(),
+            (Condition::Lasting, _) => current == Expiry::NEVER,
+            (Condition::Expiring, _) => current != Expiry::NEVER,
+            (Condition::ExpiresEarlier, _) => current < requested,
+            (Condition::LastsLonger, _) => current > requested,
+            (Condition::ExpiresLater, _) => current > requested && current != Expiry::NEVER,
+        }
+    }
+
+    /// `None` unless the value is a set or a map.
+    fn count_elements(&self) -> Option<usize> {
+        match self.value.as_ref()? {
+            TypedValue::Map(fields) => Some(fields.len()),
+            TypedValue::Set(members) => Some(members.len()),
+            TypedValue::Counter(_) | TypedValue::Register(_) => None,
+        }
+    }
+
+    fn replace_value(&mut self, value: Option<TypedValue>, expiry: Option<Expiry>) {
+        *self = Draft { value, expiry, is_replaced: true, ..Draft::default() };
+    }
+
+    fn apply_mutation(&mut self, bytes: &[u8]) -> Result<i64, StepError> {
+        let Mutation { path, op } = Mutation::decode(bytes).map_err(|_| StepError::TooLarge)?;
+        if let ([], MutationOp::Increment(amount)) = (&path[..], &op) {
+            return self.increment_key(*amount);
+        }
+        if self.has_plain_value {
+            return Err(StepError::WrongType);
+        }
+        let had_value = self.value.is_some();
+        let value = self.value.get_or_insert_with(|| match op {
+            MutationOp::Add(_) | MutationOp::Remove(_) => TypedValue::Set(BTreeSet::new()),
+            _ => TypedValue::Map(BTreeMap::new()),
+        });
+        let result = edit_elements(value, Mutation { path, op }, &mut self.edits);
+        match self.count_elements() {
+            Some(0) if had_value => self.replace_value(None, None),
+            Some(0) => self.value = None,
+            _ => {}
+        }
+        result
+    }
+
+    /// Digits become a counter, with which the increments of all replicas merge.
+    fn increment_key(&mut self, amount: i64) -> Result<i64, StepError> {
+        let count = add_amount(self.value.as_ref(), amount)?;
+        if self.has_plain_value || matches!(self.value, Some(TypedValue::Register(_))) {
+            self.replace_value(None, self.expiry);
+        }
+        let added = if self.value.is_some() { amount } else { count };
+        *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(added);
+        self.value = Some(TypedValue::Counter(count));
+        Ok(count)
+    }
+
+    /// The writes that turn the stored value into this one. They leave what the steps have not
+    /// named, so that concurrent mutations merge with them.
+    pub(super) fn list_writes(&self) -> Result<Vec<DraftWrite<'_>>, MutationError> {
+        if let (true, Some(TypedValue::Register(bytes))) = (self.is_replaced, &self.value) {
+            return Ok(vec![DraftWrite::Put(bytes)]);
+        }
+        let mut writes = Vec::from_iter(self.is_replaced.then_some(DraftWrite::Delete));
+        writes.extend(self.list_mutations()?.into_iter().map(DraftWrite::Mutate));
+        if writes.is_empty() && self.is_touched {
+            writes.push(DraftWrite::Touch);
+        }
+        Ok(writes)
+    }
+
+    /// The expiry of the writes, unless they arrive at it by themselves: choosing it again would
+    /// undo a concurrent touch.
+    pub(super) fn find_new_expiry(&self) -> Option<Expiry> {
+        let edits = self.edits.values();
+        let written = edits.filter(|edit| edit.is_assigned || edit.increment.is_some()).count();
+        // The removals come first, and an emptied value loses its expiry.
+        let can_be_emptied = self.count_elements() == Some(written)
+            && self.edits.values().any(|edit| edit.is_removed);
+        self.expiry.filter(|_| self.is_touched || self.is_replaced || can_be_emptied)
+    }
+
+    fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {
+        let select_names = |is_selected: fn(&Edit) -> bool| {
+            let selected = self.edits.iter().filter(|(_, edit)| is_selected(edit));
+            let names: Vec<_> = selected.map(|(name, _)| name.as_slice()).collect();
+            (!names.is_empty()).then_some(names)
+        };
+        let removed = select_names(|edit| edit.is_removed);
+        let assigned = select_names(|edit| edit.is_assigned);
+        let mut mutations = Vec::new();
+        if let Some(TypedValue::Map(fields)) = &self.value {
+            mutations.extend(removed.map(Mutation::remove_fields));
+            mutations.extend(assigned.map(|names| {
+                let to_pair = |name: &[u8]| Some((name.to_vec(), fields.get(name)?.to_bytes()?));
+                Mutation::assign_fields(names.into_iter().filter_map(to_pair))
+            }));
+        } else {
+            mutations.extend(removed.map(Mutation::remove_members));
+            mutations.extend(assigned.map(Mutation::add_members));
+        }
+        let increments = self.edits.iter().filter_map(|(name, it)| Some((name, it.increment?)));
+        if increments.clone().count() > MAX_INCREMENTED_FIELDS {
+            return Err(MutationError::TooLarge);
+        }
+        for (name, amount) in increments {
+            let amount = i64::try_from(amount).map_err(|_| MutationError::Overflow)?;
+            let path = self.count_elements().map(|_| name.as_slice());
+            mutations.push(Mutation::increment(amount).at(path));
+        }
+        Ok(mutations)
+    }
+}
+
+fn add_amount(value: Option<&TypedValue>, amount: i64) -> Result<i64, StepError> {
+    let count = match value {
+        None => 0,
+        Some(TypedValue::Map(_) | TypedValue::Set(_)) => return Err(StepError::WrongType),
+        Some(value) => value.to_integer().ok_or(StepError::NotInteger)?,
+    };
+    count.checked_add(amount).ok_or(StepError::Overflow)
+}
+
+fn edit_elements(
+    value: &mut TypedValue,
+    mutation: Mutation,
+    edits: &mut BTreeMap<Vec<u8>, Edit>,
+) -> Result<i64, StepError> {
+    let removal = Edit { is_removed: true, ..Edit::default() };
+    let mut result = 0;
+    match (value, &mutation.path[..], mutation.op) {
+        (TypedValue::Set(members), [], MutationOp::Add(names)) => {
+            for name in names {
+                result += i64::from(members.insert(name.clone()));
+                edits.entry(name).or_default().is_assigned = true;
+            }
+        }
+        (TypedValue::Set(members), [], MutationOp::Remove(names)) => {
+            for name in names.into_iter().filter(|name| members.remove(name)) {
+                result += 1;
+                edits.insert(name, removal);
+            }
+        }
+        (TypedValue::Map(fields), [], MutationOp::RemoveFields(names)) => {
+            for name in names.into_iter().filter(|name| fields.remove(name).is_some()) {
+                result += 1;
+                edits.insert(name, removal);
+            }
+        }
+        (TypedValue::Map(fields), [], MutationOp::AssignFields(pairs)) => {
+            let mut old = pairs.iter().filter_map(|(name, _)| fields.get(name));
+            if old.any(|value| value.to_bytes().is_none()) {
+                return Err(StepError::WrongType);
+            }
+            for (name, bytes) in pairs {
+                let old = fields.insert(name.clone(), TypedValue::Register(bytes));
+                result += i64::from(old.is_none());
+                let edit = edits.entry(name).or_default();
+                let is_removed = edit.is_removed || matches!(old, Some(TypedValue::Counter(_)));
+                *edit = Edit { is_removed, is_assigned: true, increment: None };
+            }
+        }
+        (TypedValue::Map(fields), [name], MutationOp::Increment(amount)) => {
+            result = add_amount(fields.get(name), amount)?;
+            fields.insert(name.clone(), TypedValue::Counter(result));
+            let edit = edits.entry(name.clone()).or_default();
+            // An assignment writes the final digits.
+            if !edit.is_assigned {
+                *edit.increment.get_or_insert(0) += i128::from(amount);
+            }
+        }
+        _ => return Err(StepError::WrongType),
+    }
+    Ok(result)
+}
