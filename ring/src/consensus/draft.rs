@@ -10,9 +10,6 @@ use super::request::{Action, Condition};
 use crate::Expiry;
 use crate::data_types::{Mutation, MutationError, MutationOp, TypedValue};
 
-/// Each incremented field is a mutation of its own, which rewrites the whole map.
-const MAX_INCREMENTED_FIELDS: usize = 256;
-
 /// The step has changed nothing; the other steps still apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -28,10 +25,9 @@ pub enum StepError {
 /// What the replica writes for a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DraftWrite<'a> {
-    Put(&'a [u8]),
-    Delete,
-    Mutate(Mutation),
-    Touch,
+    Single(Action<'a>),
+    /// For [`apply_parts`](crate::data_types::apply_parts).
+    Typed(Vec<Option<Mutation>>),
 }
 
 /// How the steps have changed one member or field, or the counter of the key, in this order.
@@ -57,7 +53,8 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// `value`: of the sibling that counts, with plain bytes as a register.
+    /// `value`: that of the newest sibling, with plain bytes as a register. A counter counts as
+    /// older than plain bytes.
     /// `has_plain_value`: any sibling has plain bytes.
     pub fn new(value: TypedValue, expiry: Expiry, has_plain_value: bool) -> Self {
         Draft { value: Some(value), expiry: Some(expiry), has_plain_value, ..Draft::default() }
@@ -162,29 +159,27 @@ impl Draft {
         Ok(count)
     }
 
-    /// The writes that turn the stored value into this one. They leave what the steps have not
-    /// named, so that concurrent mutations merge with them.
-    pub(super) fn list_writes(&self) -> Result<Vec<DraftWrite<'_>>, MutationError> {
-        if let (true, Some(TypedValue::Register(bytes))) = (self.is_replaced, &self.value) {
-            return Ok(vec![DraftWrite::Put(bytes)]);
-        }
-        let mut writes = Vec::from_iter(self.is_replaced.then_some(DraftWrite::Delete));
-        writes.extend(self.list_mutations()?.into_iter().map(DraftWrite::Mutate));
-        if writes.is_empty() && self.is_touched {
-            writes.push(DraftWrite::Touch);
-        }
-        Ok(writes)
+    /// The write that turns the stored value into this one. It leaves what the steps have not
+    /// named, so that concurrent mutations merge with it.
+    pub(super) fn build_write(&self) -> Result<Option<DraftWrite<'_>>, MutationError> {
+        let action = match &self.value {
+            None if self.is_replaced => Action::Delete,
+            Some(TypedValue::Register(bytes)) if self.is_replaced => Action::Put(bytes),
+            _ if !self.edits.is_empty() => {
+                let deletion = self.is_replaced.then_some(None);
+                let parts =
+                    deletion.into_iter().chain(self.list_mutations()?.into_iter().map(Some));
+                return Ok(Some(DraftWrite::Typed(parts.collect())));
+            }
+            _ if self.is_touched => Action::Touch,
+            _ => return Ok(None),
+        };
+        Ok(Some(DraftWrite::Single(action)))
     }
 
-    /// The expiry of the writes, unless they arrive at it by themselves: choosing it again would
-    /// undo a concurrent touch.
+    /// The expiry of the write. Choosing an unchanged one again would undo a concurrent touch.
     pub(super) fn find_new_expiry(&self) -> Option<Expiry> {
-        let edits = self.edits.values();
-        let written = edits.filter(|edit| edit.is_assigned || edit.increment.is_some()).count();
-        // The removals come first, and an emptied value loses its expiry.
-        let can_be_emptied = self.count_elements() == Some(written)
-            && self.edits.values().any(|edit| edit.is_removed);
-        self.expiry.filter(|_| self.is_touched || self.is_replaced || can_be_emptied)
+        self.expiry.filter(|_| self.is_touched || self.is_replaced)
     }
 
     fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {
@@ -193,7 +188,7 @@ impl Draft {
             let names: Vec<_> = selected.map(|(name, _)| name.as_slice()).collect();
             (!names.is_empty()).then_some(names)
         };
-        let removed = select_names(|edit| edit.is_removed);
+        let removed = select_names(|edit| edit.is_removed).filter(|_| !self.is_replaced);
         let assigned = select_names(|edit| edit.is_assigned);
         let mut mutations = Vec::new();
         if let Some(TypedValue::Map(fields)) = &self.value {
@@ -207,9 +202,6 @@ impl Draft {
             mutations.extend(assigned.map(Mutation::add_members));
         }
         let increments = self.edits.iter().filter_map(|(name, it)| Some((name, it.increment?)));
-        if increments.clone().count() > MAX_INCREMENTED_FIELDS {
-            return Err(MutationError::TooLarge);
-        }
         for (name, amount) in increments {
             let amount = i64::try_from(amount).map_err(|_| MutationError::Overflow)?;
             let path = self.count_elements().map(|_| name.as_slice());

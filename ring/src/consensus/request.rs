@@ -40,7 +40,7 @@ pub enum Action<'a> {
     Mutate(&'a [u8]),
     /// Gives the value, plain or typed, the expiry of the request. A past one deletes it.
     Touch,
-    /// An encoded [`Batch`](super::Batch). If it changes nothing, the condition counts as failed.
+    /// An encoded [`Batch`](super::Batch).
     Batch(&'a [u8]),
 }
 

@@ -41,6 +41,7 @@ pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, Mu
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
 pub use value::{DataType, TypedValue};
+pub(crate) use write::apply_parts;
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
 
 use std::collections::BTreeSet;

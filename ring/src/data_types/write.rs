@@ -95,30 +95,14 @@ pub fn apply_in(
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mutation = change.value.map(Mutation::decode).transpose()?;
     let mutation = mutation.as_ref();
-    // A deletion removes the empty prefix, which all entries have.
-    let targets = mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets);
+    let targets = list_write_targets(mutation);
     let state = TypedState::load(&stored, wall_micros / 1000)?;
     if let Some(applied) = find_receipt(&stored, &state, change) {
         into.extend_from_slice(stored_bytes.unwrap_or_default());
         return Ok(applied);
     }
-    // The context of a mutation supersedes no sibling, whose other entries would be lost.
-    let superseding = Change { context: change.context.filter(|_| mutation.is_none()), ..*change };
-    let (context, dot) = issue_dot(stored.context(), &superseding, issuer.last_dot)?;
-    let hlc = issuer.now.max(Hlc(stored.latest_hlc().0.saturating_add(1)));
-    let mut write = TypedWrite {
-        stored,
-        change,
-        issuer,
-        surroundings,
-        mutation,
-        targets: &targets,
-        state,
-        context,
-        dot,
-        hlc,
-        wall: Hlc::from_micros(wall_micros),
-    };
+    let mut write =
+        TypedWrite::new((stored, state), change, (mutation, &targets), issuer, surroundings)?;
     write.check_order()?;
     write.check_type()?;
     write.state.replace_seen(write.context.vector().clone());
@@ -131,12 +115,54 @@ pub fn apply_in(
         && !stored.values().any(|sibling| sibling.typed)
         && !write.is_waiting()
         && !write.state.has_value(&[]);
-    let written = if is_noop { stored.latest_hlc() } else { hlc };
+    let written = if is_noop { stored.latest_hlc() } else { write.hlc };
     let expiry = write.update_expiry();
     write.record_receipt(result);
     write.trim_history(expiry);
     write.check_limits(old_size)?;
     write.encode_object(result, written, expiry, into)
+}
+
+/// Applies the parts in their order, under one dot. `None` deletes, also plain values. Only the
+/// first part may remove anything, and no two may write one path. The caller has checked the types,
+/// and that this is no repetition.
+pub(crate) fn apply_parts(
+    stored: ObjectRef<'_>,
+    change: &Change<'_>,
+    parts: &[Option<Mutation>],
+    (issuer, surroundings): (Issuer, Surroundings),
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
+    let parts: Vec<_> =
+        parts.iter().map(|it| (it.as_ref(), list_write_targets(it.as_ref()))).collect();
+    let (first, targets) = parts.first().ok_or(MutationError::Malformed)?;
+    let state = TypedState::load(&stored, surroundings.wall_micros / 1000)?;
+    let mut write =
+        TypedWrite::new((stored, state), change, (*first, targets), issuer, surroundings)?;
+    write.state.replace_seen(write.context.vector().clone());
+    let old_size = write.state.measure_entries();
+    write.update_lifetime();
+    for (mutation, targets) in &parts {
+        (write.mutation, write.targets) = (*mutation, targets);
+        write.change_entries()?;
+        if mutation.is_none() {
+            write.update_lifetime();
+            write.state.expiry = None;
+        }
+    }
+    write.consolidate_actors();
+    let expiry = write.update_expiry();
+    write.record_receipt(0);
+    write.trim_history(expiry);
+    write.check_limits(old_size)?;
+    write.mutation = *first;
+    let written = write.hlc;
+    write.encode_object(0, written, expiry, into)
+}
+
+/// A deletion removes the empty prefix, which all entries have.
+fn list_write_targets(mutation: Option<&Mutation>) -> Targets<'_> {
+    mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets)
 }
 
 /// The outcome of an earlier attempt with the same token.
@@ -178,6 +204,34 @@ struct TypedWrite<'a> {
 }
 
 impl<'a> TypedWrite<'a> {
+    fn new(
+        (stored, state): (ObjectRef<'a>, TypedState<'a>),
+        change: &'a Change<'a>,
+        (mutation, targets): (Option<&'a Mutation>, &'a Targets<'a>),
+        issuer: Issuer,
+        surroundings: Surroundings,
+    ) -> Result<Self, ChangeError> {
+        // The context of a mutation supersedes no sibling, whose other entries would be lost.
+        let superseding =
+            Change { context: change.context.filter(|_| mutation.is_none()), ..*change };
+        let (context, dot) = issue_dot(stored.context(), &superseding, issuer.last_dot)?;
+        let hlc = issuer.now.max(Hlc(stored.latest_hlc().0.saturating_add(1)));
+        let wall = Hlc::from_micros(surroundings.wall_micros);
+        Ok(TypedWrite {
+            stored,
+            change,
+            issuer,
+            surroundings,
+            mutation,
+            targets,
+            state,
+            context,
+            dot,
+            hlc,
+            wall,
+        })
+    }
+
     /// Microseconds since the Unix epoch. Capped, because a time in the future would win every
     /// register, and refuse all retries once its receipt is evicted.
     fn first_attempt(&self) -> u64 {

@@ -69,12 +69,15 @@ impl AtomicWrite {
         requests.send_conditional(id, key, &self.encoded, self.expiry);
     }
 
-    /// Whether only siblings have made the comparison fail. A Redis client sees none of them, and
-    /// would repeat it for ever.
-    pub(super) fn has_failed_on_siblings(&self, reply: &ConditionalReply<'_>) -> bool {
-        reply.written.is_none()
-            && reply.found.len() > 1
-            && self.to_step().is_some_and(|it| matches!(it.write.condition, Condition::Equal(_)))
+    /// Whether the condition has failed for a reason that the client could not see.
+    pub(super) fn needs_batch(&self, reply: &ConditionalReply<'_>) -> bool {
+        match self.to_step().filter(|_| reply.written.is_none()).map(|step| step.write.condition) {
+            // The client reads only the newest sibling, and would repeat the comparison for ever.
+            Some(Condition::Equal(_)) => reply.found.len() > 1,
+            // The value has expired since, and null would mean that the client has created the key.
+            Some(Condition::Absent) => self.reply == WriteReply::OldValue && reply.found.is_empty(),
+            _ => false,
+        }
     }
 
     pub(super) fn write_reply(&self, reply: &ConditionalReply<'_>, encoder: &mut Encoder<'_>) {

@@ -291,7 +291,7 @@ fn continue_conditional(
             requests.send_get(id, key, Quorum::DEFAULT);
             Some(Task::Update(Box::new(update)))
         }
-        Status::Ok if write.has_failed_on_siblings(&ConditionalReply::decode(reply.body).ok()?) => {
+        Status::Ok if write.needs_batch(&ConditionalReply::decode(reply.body).ok()?) => {
             Some(start_batch(id, key, write.clone(), requests))
         }
         _ => None,
