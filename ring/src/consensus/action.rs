@@ -1,0 +1,243 @@
+//! Tests a condition on the current object, and builds the object that an action leaves.
+
+use coronet_probe::{Bug, seeded};
+
+use super::batch::Batch;
+use super::draft::{Draft, DraftWrite};
+use super::operation::Write;
+use super::request::{Action, Condition, ConditionalWrite};
+use crate::causality::touch;
+use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
+use crate::data_types::{
+    self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
+};
+use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
+
+/// The proposer as the issuer of a dot.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stamp {
+    /// The write gets the next dot.
+    pub last_dot: Dot,
+    pub wall_micros: u64,
+    pub stable_point: Hlc,
+}
+
+impl Stamp {
+    /// Under a slow clock, a rebuild would mistake a write before the stable point for a ghost.
+    pub(super) fn to_hlc(self) -> Hlc {
+        Hlc::from_micros(self.wall_micros).max(Hlc(self.stable_point.0.saturating_add(1)))
+    }
+}
+
+/// A key as one write finds it.
+pub(super) struct Subject<'a> {
+    write: &'a Write,
+    stamp: Stamp,
+    object: ObjectRef<'a>,
+    /// What a read would return.
+    values: Vec<(SiblingRef<'a>, Option<TypedValue>)>,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn new(
+        write: &'a Write,
+        object: ObjectRef<'a>,
+        stamp: Stamp,
+    ) -> Result<Self, ObjectError> {
+        let values = data_types::read_siblings(&object, write.conflicts, stamp.wall_micros / 1000)?;
+        Ok(Subject { write, stamp, object, values })
+    }
+
+    pub(super) fn is_absent(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    fn now_millis(&self) -> u64 {
+        self.stamp.wall_micros / 1000
+    }
+
+    fn stored(&self) -> Option<&'a [u8]> {
+        Some(self.object.as_bytes()).filter(|bytes| !bytes.is_empty())
+    }
+
+    fn find_typed(&self) -> Option<&TypedValue> {
+        self.values.iter().find_map(|(_, typed)| typed.as_ref())
+    }
+
+    /// `None` if the key is absent.
+    fn find_expiry(&self) -> Option<Expiry> {
+        self.find_typed()
+            .and_then(|_| data_types::find_concurrent_expiry(&self.object, self.now_millis()))
+            .or_else(|| self.values.iter().map(|(sibling, _)| sibling.expiry).max())
+    }
+
+    pub(super) fn is_met(&self, request: &ConditionalWrite<'_>) -> bool {
+        let typed = self.find_typed();
+        if request.needs_string && matches!(typed, Some(TypedValue::Map(_) | TypedValue::Set(_))) {
+            return false;
+        }
+        let Some(expiry) = self.find_expiry() else {
+            return match request.condition {
+                _ if request.action == Action::Touch => false,
+                Condition::Always | Condition::Absent | Condition::FieldAbsent(_) => true,
+                Condition::Unchanged => seeded(Bug::CollectedKeyUnchanged) && self.is_covered(),
+                _ => false,
+            };
+        };
+        let requested = self.write.expiry.unwrap_or(Expiry::NEVER);
+        match request.condition {
+            Condition::Always | Condition::Present => true,
+            Condition::Absent => false,
+            Condition::Unchanged => self.is_covered(),
+            Condition::Equal(expected) => self.is_equal(expected),
+            Condition::FieldAbsent(name) => {
+                !matches!(typed, Some(TypedValue::Map(fields)) if fields.contains_key(name))
+            }
+            Condition::Lasting => expiry == Expiry::NEVER,
+            Condition::Expiring => expiry != Expiry::NEVER,
+            Condition::ExpiresEarlier => expiry < requested,
+            Condition::LastsLonger => expiry > requested,
+            Condition::ExpiresLater => expiry > requested && expiry != Expiry::NEVER,
+        }
+    }
+
+    fn is_covered(&self) -> bool {
+        let mut live = self.object.current().filter(|it| !it.expiry.has_passed(self.now_millis()));
+        live.all(|sibling| self.write.context.contains(sibling.dot))
+    }
+
+    fn is_equal(&self, expected: &[u8]) -> bool {
+        match &self.values[..] {
+            [(plain, None)] => plain.value == expected,
+            [(_, Some(TypedValue::Register(value)))] => value == expected,
+            [(_, Some(TypedValue::Counter(count)))] => count.to_string().as_bytes() == expected,
+            _ => false,
+        }
+    }
+
+    /// Appends the new object to `into`, or nothing for a batch without effect.
+    pub(super) fn apply(
+        &self,
+        request: &ConditionalWrite<'_>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let expiry = if request.keeps_expiry { self.find_expiry() } else { self.write.expiry };
+        self.apply_action(request.action, expiry, into)
+    }
+
+    /// The result of a write that leaves the object as it is.
+    pub(super) fn skip_write(&self) -> AppliedChange {
+        let (context, hlc) = (self.object.context(), self.stamp.to_hlc());
+        AppliedChange { context, hlc, is_retry: false, dot: None, siblings: 0, result: None }
+    }
+
+    fn build_change(&self, expiry: Option<Expiry>) -> Change<'a> {
+        Change {
+            token: Some(&self.write.token),
+            replace: self.write.conflicts == Conflicts::LastWriteWins,
+            ttl: self.write.ttl,
+            expiry,
+            ..Change::default()
+        }
+    }
+
+    fn apply_action(
+        &self,
+        action: Action<'_>,
+        expiry: Option<Expiry>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let change = self.build_change(expiry);
+        let deletion = Change { expiry: None, ..change };
+        let mutation = Change { kind: WriteKind::Mutation, ..change };
+        let expiry = expiry.unwrap_or(Expiry::NEVER);
+        let touch = Change { expiry: Some(expiry), ..mutation };
+        match action {
+            Action::Batch(batch) => self.apply_batch(batch, into),
+            Action::Put(value) => self.apply_change(Change { value: Some(value), ..change }, into),
+            Action::Delete => self.apply_change(deletion, into),
+            Action::Mutate(it) => self.apply_change(Change { value: Some(it), ..mutation }, into),
+            Action::Touch if expiry.has_passed(self.now_millis()) => {
+                self.apply_change(deletion, into)
+            }
+            Action::Touch if self.find_typed().is_some() => {
+                let bytes = Mutation { path: Vec::new(), op: MutationOp::Touch }.encode();
+                self.apply_change(Change { value: Some(&bytes), ..touch }, into)
+            }
+            Action::Touch => self.apply_change(Change { value: Some(&[]), ..touch }, into),
+        }
+    }
+
+    /// The client starts with the same draft, from the values in its reply.
+    fn start_draft(&self) -> Draft {
+        let newest = self.values.iter().max_by_key(|(sibling, typed)| {
+            (!matches!(typed, Some(TypedValue::Counter(_))), sibling.hlc)
+        });
+        let Some((sibling, typed)) = newest else { return Draft::default() };
+        let chosen = typed
+            .as_ref()
+            .and_then(|_| data_types::find_concurrent_expiry(&self.object, self.now_millis()));
+        let value = typed.clone().unwrap_or_else(|| TypedValue::Register(sibling.value.to_vec()));
+        let has_plain_value = self.values.iter().any(|(sibling, _)| !sibling.typed);
+        Draft::new(value, chosen.unwrap_or(sibling.expiry), has_plain_value)
+    }
+
+    fn apply_batch(&self, bytes: &[u8], into: &mut Vec<u8>) -> Result<AppliedChange, ChangeError> {
+        let batch = Batch::decode(bytes).ok_or(MutationError::Malformed)?;
+        let mut draft = self.start_draft();
+        for step in &batch.steps {
+            // The client finds the error of a step by itself.
+            let _ = draft.apply_step(step, batch.now);
+        }
+        let expiry = draft.find_new_expiry();
+        match draft.build_write()? {
+            None => Ok(self.skip_write()),
+            Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
+            Some(DraftWrite::Typed(parts)) => {
+                let change = self.build_change(expiry);
+                data_types::apply_parts(self.object, &change, &parts, self.describe_issuer(), into)
+            }
+        }
+    }
+
+    fn describe_issuer(&self) -> (Issuer, Surroundings) {
+        let Stamp { last_dot, wall_micros, .. } = self.stamp;
+        let now = self.stamp.to_hlc();
+        let Write { max_value_bytes, can_have_imports, surroundings, .. } = *self.write;
+        let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
+        let surroundings = Surroundings {
+            wall_micros,
+            can_write_notes: true,
+            can_have_expired: true,
+            ..surroundings
+        };
+        (issuer, surroundings)
+    }
+
+    /// The write has seen all of the object, so timestamps decide nothing.
+    fn apply_change(
+        &self,
+        change: Change<'_>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let Stamp { last_dot, wall_micros, .. } = self.stamp;
+        let now = self.stamp.to_hlc();
+        let mut seen = self.object.context();
+        if touch::is_touch(&change) {
+            let change = Change { context: Some(&seen), ..change };
+            return touch::apply(self.stored(), &change, last_dot, wall_micros, into);
+        }
+        if data_types::is_typed_write(self.stored(), &change) {
+            let (issuer, surroundings) = self.describe_issuer();
+            return data_types::apply_in(self.stored(), &change, issuer, surroundings, into);
+        }
+        if seeded(Bug::ClockOrdersConditions) && self.object.latest_hlc() > now {
+            seen = Default::default();
+        } else {
+            // The client may have read a plain write that has no majority yet.
+            seen.merge(&self.write.context);
+        }
+        let change = Change { context: Some(&seen), ..change };
+        update::apply_at(self.stored(), &change, last_dot, WriteTime::new(now, wall_micros), into)
+    }
+}
