@@ -314,7 +314,7 @@ fn unsupported_commands_are_refused_with_the_reason() {
         ("SET a 1 NX", "not supported"),
         ("SET a 1 NX XX", "syntax"),
         ("SET a 1 IFEQ", "syntax"),
-        ("WATCH a", "transactions"),
+        ("WATCH a b", "transactions"),
         ("LPUSH a 1", "no lists"),
         ("ZADD a 1 b", "no sorted sets"),
         ("NOTHING", "unknown command 'NOTHING'"),

@@ -79,6 +79,9 @@ impl<'a> Subject<'a> {
         let Some(expiry) = self.find_expiry() else {
             return match request.condition {
                 _ if request.action == Action::Touch => false,
+                Condition::Absent if matches!(request.action, Action::Batch(_)) => {
+                    self.is_covered()
+                }
                 Condition::Always | Condition::Absent | Condition::FieldAbsent(_) => true,
                 Condition::Unchanged => seeded(Bug::CollectedKeyUnchanged) && self.is_covered(),
                 _ => false,

@@ -40,7 +40,8 @@ pub enum Action<'a> {
     Mutate(&'a [u8]),
     /// Gives the value, plain or typed, the expiry of the request. A past one deletes it.
     Touch,
-    /// An encoded [`Batch`](super::Batch).
+    /// An encoded [`Batch`](super::Batch). With it, `Absent` also fails on a deletion that the
+    /// context of the request does not cover.
     Batch(&'a [u8]),
 }
 

@@ -351,3 +351,23 @@ fn databases_are_listed_and_flushed_separately() {
         ],
     );
 }
+
+#[test]
+fn transaction_runs_only_if_its_watched_key_is_unchanged() {
+    let node = TestNode::new(2);
+    let conn = node.connect_as(0, RESP);
+    for (between, end) in [
+        ("SET k 5\nDEL k", "*-1"),
+        ("GET k", ":1"),
+        ("WATCH k", ":2"),
+        ("INCR k\nWATCH k", "*-1"),
+        ("SET k 7\nUNWATCH", ":8"),
+        ("WATCH other", "use one key"),
+        ("MULTI\nDEL other", "use one key"),
+        ("PING", ":9"),
+        ("DEL k", "*-1"),
+    ] {
+        let replies = conn.exchange_text(format!("WATCH k\n{between}\nMULTI\nINCR k\nEXEC\n"));
+        assert!(replies.trim_end().ends_with(end), "{between}: {replies}");
+    }
+}

@@ -114,6 +114,15 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(int(self.client.hget("counts", "n")), 100 + 3 * CLIENTS)
         self.assertGreater(self.client.ttl("count"), 0)
 
+    def test_watched_key_loses_no_update(self) -> None:
+        def append(pipeline: redis.client.Pipeline) -> None:
+            old = pipeline.get("watched") or ""
+            pipeline.multi()
+            pipeline.set("watched", old + "x")
+
+        race(lambda it: it.transaction(append, "watched"))
+        self.assertEqual(self.client.get("watched"), "x" * CLIENTS)
+
     def test_increments_in_transactions_are_unique(self) -> None:
         results = race(lambda it: it.pipeline().incr("rate").expire("rate", 9000, nx=True).execute(), 3)
         self.assertEqual(sorted(results), [[n, n == 1] for n in range(1, 3 * CLIENTS + 1)])

@@ -14,7 +14,8 @@ use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, name_type};
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
-use crate::codec::{ConditionalReply, GetReply, ReplySibling};
+use super::watch::WatchedKey;
+use crate::codec::{ConditionalReply, GetReply, PutBody, ReplySibling};
 use crate::{Op, ReplyFrame, TypedValue};
 
 /// What a write returns to the client.
@@ -66,7 +67,11 @@ impl AtomicWrite {
     }
 
     pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
-        requests.send_conditional(id, key, &self.encoded, self.expiry);
+        requests.send_conditional(
+            id,
+            PutBody { key, context: &[], value: &self.encoded },
+            self.expiry,
+        );
     }
 
     /// Whether the condition has failed for a reason that the client could not see.
@@ -139,6 +144,7 @@ pub(super) enum AtomicStep {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BatchTask {
     steps: Vec<AtomicStep>,
+    watched: Option<Box<WatchedKey>>,
     /// Milliseconds since the Unix epoch.
     now: u64,
     /// The reply is an array.
@@ -146,41 +152,53 @@ pub(super) struct BatchTask {
 }
 
 impl BatchTask {
-    pub(super) fn from_transaction(steps: Vec<AtomicStep>, now: u64) -> Self {
-        BatchTask { steps, now, is_transaction: true }
+    pub(super) fn from_transaction(
+        steps: Vec<AtomicStep>,
+        watched: Option<Box<WatchedKey>>,
+        now: u64,
+    ) -> Self {
+        BatchTask { steps, watched, now, is_transaction: true }
     }
 
     pub(super) fn from_write(write: AtomicWrite, now: u64) -> Self {
-        BatchTask { steps: vec![AtomicStep::Write(write)], now, is_transaction: false }
+        BatchTask {
+            steps: vec![AtomicStep::Write(write)],
+            watched: None,
+            now,
+            is_transaction: false,
+        }
     }
 
-    /// `None` if all commands only read.
+    /// `None` if all commands only read, and no key is watched.
     pub(super) fn encode_batch(&self) -> Option<Vec<u8>> {
         let writes = self.steps.iter().filter_map(|step| match step {
             AtomicStep::Write(write) => write.to_step(),
             _ => None,
         });
         let batch = Batch::new(self.now, writes.collect());
-        (!batch.steps.is_empty()).then(|| batch.encode())
+        (!batch.steps.is_empty() || self.watched.is_some()).then(|| batch.encode())
     }
 
     pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
         let Some(batch) = self.encode_batch() else {
             return requests.send_linearizable_get(id, key);
         };
-        let mut write = ConditionalWrite::new(Condition::Always, Action::Batch(&batch));
+        let watched = self.watched.as_ref().map(|it| (it.condition, &it.context[..]));
+        let (condition, context) = watched.unwrap_or((Condition::Always, &[]));
+        let mut write = ConditionalWrite::new(condition, Action::Batch(&batch));
         write.returns_previous = true;
-        requests.send_conditional(id, key, &write.encode(), None);
+        requests.send_conditional(id, PutBody { key, context, value: &write.encode() }, None);
     }
 
     /// `last` must not be an error.
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
         let found = match last.header.op == Op::Get.to_u8() {
-            true => GetReply::decode(last.body),
-            false => ConditionalReply::decode(last.body).map(|reply| reply.found),
+            true => GetReply::decode(last.body).map(Some),
+            false => ConditionalReply::decode(last.body).map(|it| it.written.and(Some(it.found))),
         };
         match found {
-            Ok(found) => self.write_results(start_draft(&found), encoder),
+            Ok(None) => encoder.write_null_array(),
+            Ok(Some(found)) => self.write_results(start_draft(&found), encoder),
             Err(error) => encoder.write_invalid_reply(error),
         }
     }

@@ -174,6 +174,9 @@ pub(super) enum Command<'a> {
     Keys(Option<Vec<u8>>),
     /// SELECT of another database than 0.
     Select(i64),
+    Watch {
+        key: &'a [u8],
+    },
     /// A command that concerns only the connection.
     Session,
 }
@@ -259,6 +262,8 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             };
             Ok(build_conditional(args, condition, action, reply))
         }
+        "WATCH" if count == 2 => Ok(Command::Watch { key: args.get(1) }),
+        "WATCH" => Err("ERR transactions are atomic on one key only: watch one key".to_owned()),
         "KEYS" => Ok(Command::Keys(Some(decode_pattern(args.get(1))?))),
         "FLUSHDB" => match (count, args.read_keyword(1).as_str()) {
             (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Keys(None)),

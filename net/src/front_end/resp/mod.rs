@@ -23,6 +23,7 @@ mod table;
 mod task;
 mod transaction;
 mod update;
+mod watch;
 
 use coronet_ring::{KeyspaceId, key_hash};
 
@@ -45,6 +46,7 @@ use session::Session;
 use task::{ManyTask, Task};
 use transaction::Scope;
 use update::UpdateTask;
+use watch::Watch;
 
 /// Each command reserves this many consecutive request ids.
 const MAX_COMMAND_REQUESTS: u64 = 1 << 16;
@@ -336,7 +338,9 @@ impl RespConnection {
             }
             Ok(command) => command,
             Err(error) => {
-                self.session.is_watching |= args.is_command("WATCH");
+                if args.is_command("WATCH") {
+                    self.session.watch = Watch::Failed;
+                }
                 self.refuse_command(&error, output);
                 return true;
             }
@@ -358,6 +362,9 @@ impl RespConnection {
             return false;
         }
         if let Err(error) = self.check_sizes(&command) {
+            if matches!(command, Command::Watch { .. }) {
+                self.session.watch = Watch::Failed;
+            }
             self.refuse_command(&error, output);
             return true;
         }
@@ -436,6 +443,10 @@ impl RespConnection {
             Command::Batch { key, batch } => {
                 batch.send_request(first_id, key, &mut requests);
                 Task::Batch(batch)
+            }
+            Command::Watch { key } => {
+                requests.send_linearizable_get(first_id, key);
+                Task::Watch(key.into())
             }
             Command::Keys(pattern) => {
                 let keys = KeysTask::new(pattern);
@@ -538,6 +549,9 @@ impl RespConnection {
         if is_mutation && matches!(pending.task, Task::Batch(_)) {
             self.batches.add_command(entry, frames, start);
         }
+        if let Task::Watch(key) = &pending.task {
+            self.session.watch.record_read(pending.keyspace, key, reply);
+        }
         if is_done {
             self.batches.finish_command(entry, frames);
             self.has_barrier = false;
@@ -577,6 +591,7 @@ impl Command<'_> {
             | Command::Typed { key, .. }
             | Command::Conditional { key, .. }
             | Command::Batch { key, .. }
+            | Command::Watch { key }
             | Command::Update { key, .. } => visit(key),
             Command::Many { keys, .. } => keys.iter().for_each(|key| visit(key)),
             Command::WriteMany(writes) => writes.iter().for_each(|(key, _)| visit(key)),
@@ -588,11 +603,15 @@ impl Command<'_> {
         }
     }
 
-    /// Whether the command concerns all keys, and so runs alone.
+    /// Whether the command concerns all keys or the following commands, and so runs alone.
     fn is_barrier(&self) -> bool {
         matches!(
             self,
-            Command::Scan(_) | Command::CountKeys | Command::Keys(_) | Command::Select(_)
+            Command::Scan(_)
+                | Command::CountKeys
+                | Command::Keys(_)
+                | Command::Select(_)
+                | Command::Watch { .. }
         )
     }
 

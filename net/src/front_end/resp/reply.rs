@@ -47,6 +47,10 @@ impl Encoder<'_> {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
+    pub(super) fn write_null_array(&mut self) {
+        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
+    }
+
     pub(super) fn write_optional(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.write_bulk(bytes),

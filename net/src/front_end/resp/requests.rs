@@ -47,19 +47,13 @@ impl Requests<'_> {
         Request::Get { key }.encode_without_checksum(&header, None, self.frames);
     }
 
-    /// `write`: an encoded conditional write.
-    pub(super) fn send_conditional(
-        &mut self,
-        id: u64,
-        key: &[u8],
-        write: &[u8],
-        expiry: Option<Expiry>,
-    ) {
+    /// The value is an encoded conditional write.
+    pub(super) fn send_conditional(&mut self, id: u64, put: PutBody<'_>, expiry: Option<Expiry>) {
         let mut header = self.build_header(Op::Put, id);
         header.flags.set(RequestFlags::LINEARIZABLE, true);
         header.expiry = expiry;
         header.first_attempt = Some(self.now);
-        let request = Request::Put(PutBody { key, context: &[], value: write });
+        let request = Request::Put(put);
         request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
     }
 

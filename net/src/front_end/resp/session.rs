@@ -8,6 +8,7 @@ use super::login::RespLogin;
 use super::reply::Encoder;
 use super::table::{COMMANDS, CommandSpec};
 use super::transaction::Transaction;
+use super::watch::Watch;
 
 /// The Redis version reported to clients, which choose their features by it.
 const REDIS_VERSION: &str = "7.2.0";
@@ -25,8 +26,7 @@ pub(super) struct Session {
     pub(super) keyspace: KeyspaceId,
     /// From MULTI until the last command of EXEC has started.
     pub(super) transaction: Option<Box<Transaction>>,
-    /// WATCH was refused. A pipeline does not wait for that error, so the next EXEC fails, too.
-    pub(super) is_watching: bool,
+    pub(super) watch: Watch,
     /// `None` if the node has no users. Credentials are checked before their command gets here.
     pub(super) login: Option<RespLogin>,
 }
@@ -60,10 +60,8 @@ impl Session {
                 encoder.write_error("ERR MULTI calls can not be nested");
             }
             ("MULTI", _) => {
-                let transaction = self.transaction.insert(Box::default());
-                if std::mem::take(&mut self.is_watching) {
-                    transaction.abort();
-                }
+                let watch = std::mem::take(&mut self.watch);
+                self.transaction = Some(Box::new(Transaction::new(watch, self.keyspace)));
                 encoder.write_simple("OK");
             }
             ("DISCARD", _) if self.transaction.is_some() => {
@@ -74,7 +72,7 @@ impl Session {
                 encoder.write_error(&format!("ERR {name} without MULTI"))
             }
             ("UNWATCH", _) => {
-                self.is_watching = false;
+                self.watch = Watch::None;
                 encoder.write_simple("OK");
             }
             ("AUTH", _) if self.login.is_some() => encoder.write_simple("OK"),

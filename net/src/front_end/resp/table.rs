@@ -90,6 +90,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("MULTI", 1, false, NO_KEYS),
     define_command("EXEC", 1, true, NO_KEYS),
     define_command("DISCARD", 1, false, NO_KEYS),
+    define_command("WATCH", -2, false, ALL_KEYS),
     define_command("UNWATCH", 1, false, NO_KEYS),
     define_command("KEYS", 2, false, NO_KEYS),
     define_command("FLUSHDB", -1, true, NO_KEYS),
@@ -112,7 +113,6 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 
 /// Names, separated by spaces, and the reason.
 const REFUSED_COMMANDS: &[(&str, &str)] = &[
-    ("WATCH", "transactions have no conditions; use SET with IFEQ"),
     (
         "INCRBYFLOAT HINCRBYFLOAT APPEND SETRANGE SETBIT",
         "two replicas could do it at the same time, and one result would be lost; read the key, \

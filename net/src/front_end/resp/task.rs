@@ -45,6 +45,8 @@ pub(super) enum Task {
     /// The key and its write.
     Conditional(Box<(Vec<u8>, AtomicWrite)>),
     Batch(Box<BatchTask>),
+    /// WATCH with its key.
+    Watch(Box<[u8]>),
     Keys(Box<KeysTask>),
     Select(Box<SelectTask>),
     Scan(Box<Scan>),
@@ -198,7 +200,7 @@ impl Task {
             (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
-            (Task::Query(_) | Task::Batch(_), _) => true,
+            (Task::Query(_) | Task::Batch(_) | Task::Watch(_), _) => true,
             (Task::Mutate(mutate), _) => {
                 let progress = mutate.on_reply(reply, requests);
                 if progress == Progress::NeedsBatch {
@@ -259,7 +261,7 @@ impl Task {
             (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
             (Task::Batch(batch), _) => batch.write_reply(last, encoder),
             (Task::Login, _) => {}
-            (Task::Write, _) => encoder.write_simple("OK"),
+            (Task::Write | Task::Watch(_), _) => encoder.write_simple("OK"),
             (Task::Put, _) => {
                 let context = PutReply::decode(last.body).map(|reply| reply.context);
                 let context = encode_opaque(context.unwrap_or_default()).to_string();

@@ -4,21 +4,24 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
+use coronet_ring::{Expiry, KeyspaceId};
 
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
 use super::command::{self, Arguments, Command, ManyKeys, NewExpiry, ReadReply};
 use super::data_types::TypedCommand;
 use super::reply::Encoder;
 use super::session::Session;
+use super::watch::{Watch, WatchedKey};
 
 /// Commands that change how the following ones are read, or whose reply or work is out of
 /// proportion to their length.
-const REFUSED_COMMANDS: [&str; 7] =
-    ["AUTH", "HELLO", "SELECT", "COMMAND", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
+const REFUSED_COMMANDS: [&str; 8] =
+    ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
 /// The exact text of Redis, because clients may match on it.
 const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
+const WATCH_ERROR: &str =
+    "EXECABORT WATCH has failed, or it and the transaction name several keys: use one key";
 
 #[derive(Debug)]
 pub(super) struct QueuedCommand {
@@ -45,7 +48,8 @@ pub(super) enum Scope {
 enum Phase {
     #[default]
     Queuing,
-    Aborted,
+    /// With the reply to EXEC.
+    Aborted(&'static str),
     Running,
 }
 
@@ -55,9 +59,21 @@ pub(super) struct Transaction {
     commands: VecDeque<QueuedCommand>,
     scope: Scope,
     bytes: usize,
+    watched: Option<Box<WatchedKey>>,
 }
 
 impl Transaction {
+    pub(super) fn new(watch: Watch, keyspace: KeyspaceId) -> Self {
+        match watch {
+            Watch::None => Transaction::default(),
+            Watch::Key(watched) if watched.keyspace == keyspace => {
+                let scope = Scope::OneKey(watched.key.clone());
+                Transaction { scope, watched: Some(watched), ..Transaction::default() }
+            }
+            _ => Transaction { phase: Phase::Aborted(WATCH_ERROR), ..Transaction::default() },
+        }
+    }
+
     pub(super) fn scope(&self) -> &Scope {
         &self.scope
     }
@@ -72,7 +88,7 @@ impl Transaction {
     }
 
     pub(super) fn abort(&mut self) {
-        *self = Transaction { phase: Phase::Aborted, ..Transaction::default() };
+        *self = Transaction { phase: Phase::Aborted(ABORT_ERROR), ..Transaction::default() };
     }
 
     /// `command`: `None` if its arguments are invalid, which is its result in EXEC, as in Redis.
@@ -86,7 +102,7 @@ impl Transaction {
         if REFUSED_COMMANDS.contains(&name) {
             return Err(format!("ERR {name} is not allowed in a transaction: send it outside"));
         }
-        if self.phase == Phase::Aborted {
+        if matches!(self.phase, Phase::Aborted(_)) {
             return Ok(());
         }
         let input = &args.input[..args.ranges.last().map_or(0, |range| range.end)];
@@ -110,8 +126,11 @@ impl Transaction {
 
     /// Begins to run the commands one by one, and returns their number.
     pub(super) fn start_commands(&mut self, must_be_atomic: bool) -> Result<usize, &'static str> {
-        if self.phase == Phase::Aborted {
-            return Err(ABORT_ERROR);
+        if let Phase::Aborted(error) = self.phase {
+            return Err(error);
+        }
+        if self.watched.is_some() {
+            return Err(WATCH_ERROR);
         }
         if must_be_atomic && self.scope == Scope::SeveralKeys {
             return Err("EXECABORT a transaction on several keys is not atomic, and \
@@ -146,7 +165,7 @@ impl Transaction {
         let steps = steps.collect::<Result<_, _>>().map_err(|name| {
             format!("EXECABORT this {name} cannot be part of an atomic write: send it outside")
         })?;
-        Ok(BatchTask::from_transaction(steps, now))
+        Ok(BatchTask::from_transaction(steps, self.watched.clone(), now))
     }
 }
 
