@@ -5,6 +5,7 @@ mod identity;
 mod node;
 mod pipelines;
 mod preflight;
+mod resp;
 mod support;
 mod surroundings;
 mod topology;
