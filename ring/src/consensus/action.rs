@@ -2,11 +2,15 @@
 
 use coronet_probe::{Bug, seeded};
 
+use super::batch::Batch;
+use super::draft::{Draft, DraftWrite};
 use super::operation::Write;
 use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::touch;
 use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
-use crate::data_types::{self, Issuer, Mutation, MutationOp, Surroundings, TypedValue};
+use crate::data_types::{
+    self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
+};
 use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
 
 /// The proposer as the issuer of a dot.
@@ -75,6 +79,9 @@ impl<'a> Subject<'a> {
         let Some(expiry) = self.find_expiry() else {
             return match request.condition {
                 _ if request.action == Action::Touch => false,
+                Condition::Absent if matches!(request.action, Action::Batch(_)) => {
+                    self.is_covered()
+                }
                 Condition::Always | Condition::Absent | Condition::FieldAbsent(_) => true,
                 Condition::Unchanged => seeded(Bug::CollectedKeyUnchanged) && self.is_covered(),
                 _ => false,
@@ -111,25 +118,45 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Appends the new object to `into`.
+    /// Appends the new object to `into`, or nothing for a batch without effect.
     pub(super) fn apply(
         &self,
         request: &ConditionalWrite<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let expiry = if request.keeps_expiry { self.find_expiry() } else { self.write.expiry };
-        let change = Change {
+        self.apply_action(request.action, expiry, into)
+    }
+
+    /// The result of a write that leaves the object as it is.
+    pub(super) fn skip_write(&self) -> AppliedChange {
+        let (context, hlc) = (self.object.context(), self.stamp.to_hlc());
+        AppliedChange { context, hlc, is_retry: false, dot: None, siblings: 0, result: None }
+    }
+
+    fn build_change(&self, expiry: Option<Expiry>) -> Change<'a> {
+        Change {
             token: Some(&self.write.token),
             replace: self.write.conflicts == Conflicts::LastWriteWins,
             ttl: self.write.ttl,
             expiry,
             ..Change::default()
-        };
+        }
+    }
+
+    fn apply_action(
+        &self,
+        action: Action<'_>,
+        expiry: Option<Expiry>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let change = self.build_change(expiry);
         let deletion = Change { expiry: None, ..change };
         let mutation = Change { kind: WriteKind::Mutation, ..change };
         let expiry = expiry.unwrap_or(Expiry::NEVER);
         let touch = Change { expiry: Some(expiry), ..mutation };
-        match request.action {
+        match action {
+            Action::Batch(batch) => self.apply_batch(batch, into),
             Action::Put(value) => self.apply_change(Change { value: Some(value), ..change }, into),
             Action::Delete => self.apply_change(deletion, into),
             Action::Mutate(it) => self.apply_change(Change { value: Some(it), ..mutation }, into),
@@ -142,6 +169,52 @@ impl<'a> Subject<'a> {
             }
             Action::Touch => self.apply_change(Change { value: Some(&[]), ..touch }, into),
         }
+    }
+
+    /// The client starts with the same draft, from the values in its reply.
+    fn start_draft(&self) -> Draft {
+        let newest = self.values.iter().max_by_key(|(sibling, typed)| {
+            (!matches!(typed, Some(TypedValue::Counter(_))), sibling.hlc)
+        });
+        let Some((sibling, typed)) = newest else { return Draft::default() };
+        let chosen = typed
+            .as_ref()
+            .and_then(|_| data_types::find_concurrent_expiry(&self.object, self.now_millis()));
+        let value = typed.clone().unwrap_or_else(|| TypedValue::Register(sibling.value.to_vec()));
+        let has_plain_value = self.values.iter().any(|(sibling, _)| !sibling.typed);
+        Draft::new(value, chosen.unwrap_or(sibling.expiry), has_plain_value)
+    }
+
+    fn apply_batch(&self, bytes: &[u8], into: &mut Vec<u8>) -> Result<AppliedChange, ChangeError> {
+        let batch = Batch::decode(bytes).ok_or(MutationError::Malformed)?;
+        let mut draft = self.start_draft();
+        for step in &batch.steps {
+            // The client finds the error of a step by itself.
+            let _ = draft.apply_step(step, batch.now);
+        }
+        let expiry = draft.find_new_expiry();
+        match draft.build_write()? {
+            None => Ok(self.skip_write()),
+            Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
+            Some(DraftWrite::Typed(parts)) => {
+                let change = self.build_change(expiry);
+                data_types::apply_parts(self.object, &change, &parts, self.describe_issuer(), into)
+            }
+        }
+    }
+
+    fn describe_issuer(&self) -> (Issuer, Surroundings) {
+        let Stamp { last_dot, wall_micros, .. } = self.stamp;
+        let now = self.stamp.to_hlc();
+        let Write { max_value_bytes, can_have_imports, surroundings, .. } = *self.write;
+        let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
+        let surroundings = Surroundings {
+            wall_micros,
+            can_write_notes: true,
+            can_have_expired: true,
+            ..surroundings
+        };
+        (issuer, surroundings)
     }
 
     /// The write has seen all of the object, so timestamps decide nothing.
@@ -158,14 +231,7 @@ impl<'a> Subject<'a> {
             return touch::apply(self.stored(), &change, last_dot, wall_micros, into);
         }
         if data_types::is_typed_write(self.stored(), &change) {
-            let Write { max_value_bytes, can_have_imports, surroundings, .. } = *self.write;
-            let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
-            let surroundings = Surroundings {
-                wall_micros,
-                can_write_notes: true,
-                can_have_expired: true,
-                ..surroundings
-            };
+            let (issuer, surroundings) = self.describe_issuer();
             return data_types::apply_in(self.stored(), &change, issuer, surroundings, into);
         }
         if seeded(Bug::ClockOrdersConditions) && self.object.latest_hlc() > now {

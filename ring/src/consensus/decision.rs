@@ -95,18 +95,16 @@ impl Trial<'_> {
             return Err(ChangeError::Changed);
         }
         if request.action == Action::Delete && subject.is_absent() && write.repetition.is_none() {
-            let nothing = AppliedChange {
-                context: current.context(),
-                hlc: stamp.to_hlc(),
-                is_retry: false,
-                dot: None,
-                siblings: 0,
-                result: None,
-            };
+            let nothing = subject.skip_write();
             return Ok(Decision::without_change(Ok(self.build_verdict(Some(nothing)))));
         }
         let mut object = Vec::new();
         let applied = subject.apply(request, &mut object)?;
+        if object.is_empty() {
+            // Without a trace of this attempt, another one could still take effect.
+            let verdict = write.repetition.is_none().then(|| self.build_verdict(Some(applied)));
+            return Ok(Decision::without_change(Ok(verdict.ok_or(ChangeError::TooOld)?)));
+        }
         remember_token(&mut object, (&write.token, applied.hlc), write.repetition, attempt.now)?;
         Ok(Decision { result: Ok(self.build_verdict(Some(applied))), object: Some(object) })
     }

@@ -21,8 +21,10 @@
 //! Decision 0076 has the reasons; `ring/tests/consensus_model.rs` checks the protocol.
 
 mod action;
+mod batch;
 mod codec;
 mod decision;
+mod draft;
 mod handover;
 mod message;
 mod operation;
@@ -34,6 +36,8 @@ mod round;
 mod survey;
 mod votes;
 
+pub use batch::{Batch, BatchStep};
+pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use handover::{HandoverRequest, RegisterPage};
 pub use message::{Forward, Promise, Step};

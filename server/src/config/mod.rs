@@ -21,6 +21,7 @@ mod names;
 mod path;
 mod peer_address;
 mod resources;
+pub(crate) mod resp;
 mod security;
 mod setting;
 mod settings;

@@ -145,7 +145,7 @@ fn command_for_another_type_is_refused_except_set() {
         ("CORONET.GET k", "-WRONGTYPE"),
         ("SET k 1", "+OK"),
         ("SCARD k", "-WRONGTYPE"),
-        ("INCR k", "-WRONGTYPE"),
+        ("HINCRBY k a 1", "-WRONGTYPE"),
         ("GET k", "$1 1"),
     ];
     check_pipeline(&TestNode::new(1), &script);

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use crate::codec::DecodeError;
 use crate::front_end::text::write_decimal;
 
 /// Appends values to the output of a connection.
@@ -26,6 +27,10 @@ impl Encoder<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    pub(super) fn write_invalid_reply(&mut self, error: DecodeError) {
+        self.write_error(&format!("ERR invalid reply: {error}; report this bug"));
+    }
+
     pub(super) fn write_integer(&mut self, number: i64) {
         let _ = write!(self.out, ":{number}\r\n");
     }
@@ -40,6 +45,10 @@ impl Encoder<'_> {
 
     pub(super) fn write_null(&mut self) {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
+    }
+
+    pub(super) fn write_null_array(&mut self) {
+        self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
 
     pub(super) fn write_optional(&mut self, bytes: Option<&[u8]>) {
