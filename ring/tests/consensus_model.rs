@@ -16,6 +16,7 @@ enum Flaw {
     RegisterNotRebuilt,
     AcceptSkipped,
     KeyChangedEarly,
+    LostVoteCounted,
 }
 
 /// A set of values: bit n is that of the proposer with ballot n.
@@ -58,6 +59,8 @@ struct State {
     /// Indexed by ballot - 1. Proposer n runs on replica n, which promises first.
     proposers: Vec<Phase>,
     has_lost_disk: bool,
+    /// The proposer that has ended with its disk. What it has sent may still arrive.
+    dead: Option<usize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -159,9 +162,15 @@ impl Protocol {
         }
         state.replicas[lost] = new;
         state.has_lost_disk = true;
-        // The process has ended with its disk; what it has sent may still arrive.
-        if let Some(Phase::Prepare(promises)) = state.proposers.get_mut(lost) {
-            *promises = [None; REPLICAS];
+        for (at, phase) in state.proposers.iter_mut().enumerate() {
+            match phase {
+                Phase::Commit(_, done) if is_majority(*done) => {}
+                Phase::Prepare(promises) if at == lost => *promises = [None; REPLICAS],
+                _ if at == lost => state.dead = Some(lost),
+                _ if self.has(Flaw::LostVoteCounted) => {}
+                Phase::Prepare(promises) => promises[lost] = None,
+                Phase::Accept(_, done) | Phase::Commit(_, done) => *done &= !(1 << lost),
+            }
         }
     }
 }
@@ -171,7 +180,8 @@ fn is_safe(model: &Protocol, state: &State) -> bool {
     let committed =
         |key: u8| state.replicas.iter().fold(0, |all, it| all | it.copies[key as usize]);
     model.tasks.iter().zip(&state.proposers).enumerate().all(|(at, (task, phase))| {
-        let has_read_nothing = matches!(phase, Phase::Commit(0, done) if is_majority(*done));
+        let has_read_nothing =
+            state.dead != Some(at) && matches!(phase, Phase::Commit(0, done) if is_majority(*done));
         let earlier = committed(task.key) & ((2 << at) - 1);
         committed(task.key).count_ones() <= 1 && !(has_read_nothing && earlier != 0)
     })
@@ -183,7 +193,7 @@ impl Model for Protocol {
 
     fn init_states(&self) -> Vec<State> {
         let proposers = vec![Phase::Prepare([None; REPLICAS]); self.tasks.len()];
-        vec![State { replicas: Default::default(), proposers, has_lost_disk: false }]
+        vec![State { replicas: Default::default(), proposers, has_lost_disk: false, dead: None }]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -198,6 +208,7 @@ impl Model for Protocol {
         let mut state = last.clone();
         match event {
             Event::Deliver { proposer, replica } => self.deliver(&mut state, proposer, replica)?,
+            Event::Advance(at) if last.dead == Some(at) => return None,
             Event::Advance(at) => state.proposers[at] = self.advance(last.proposers[at], at)?,
             Event::LoseDisk(lost) => self.rebuild(&mut state, lost),
         }
@@ -229,9 +240,14 @@ fn protocol_is_safe() {
 #[test]
 fn each_rule_is_needed() {
     use Flaw::*;
-    for flaw in
-        [ReadBuriesNothing, PromiseForgotten, RegisterNotRebuilt, AcceptSkipped, KeyChangedEarly]
-    {
+    for flaw in [
+        ReadBuriesNothing,
+        PromiseForgotten,
+        RegisterNotRebuilt,
+        AcceptSkipped,
+        KeyChangedEarly,
+        LostVoteCounted,
+    ] {
         assert!(find_counterexample(Some(flaw)).is_some(), "{flaw:?}");
     }
 }

@@ -234,7 +234,7 @@ impl<'a> Subject<'a> {
             let (issuer, surroundings) = self.describe_issuer();
             return data_types::apply_in(self.stored(), &change, issuer, surroundings, into);
         }
-        if seeded(Bug::ClockOrdersConditions) && self.object.latest_hlc() > now {
+        if seeded(Bug::ClockOrdersConditions) && self.object.latest_hlc().micros() > wall_micros {
             seen = Default::default();
         } else {
             // The client may have read a plain write that has no majority yet.

@@ -144,8 +144,11 @@ impl Trial<'_> {
             hlc: applied.hlc,
             context: applied.context.limit_dots(applied.dot.unwrap_or(self.stamp.last_dot)),
             result: applied.result,
-            tested_at: self.stamp.wall_micros / 1000,
         });
-        Verdict { written, found: (is_wanted && !found.is_empty()).then(|| found.to_vec()) }
+        Verdict {
+            written,
+            found: (is_wanted && !found.is_empty()).then(|| found.to_vec()),
+            tested_at: self.stamp.wall_micros / 1000,
+        }
     }
 }

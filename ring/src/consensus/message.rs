@@ -149,10 +149,8 @@ impl Forward {
     /// A copy has the [`Verdict`], then acknowledgments u8 and racks u8. No copy means "in doubt".
     pub fn encode_outcome(outcome: RequestOutcome) -> ReplicaResponse {
         let (mut bytes, acks) = match outcome {
-            RequestOutcome::Written { context, acks, .. } => (context, acks),
-            RequestOutcome::Read { object, acks } => {
-                (Verdict { written: None, found: object }.encode(), acks)
-            }
+            RequestOutcome::Written { context: verdict, acks, .. }
+            | RequestOutcome::Read { object: Some(verdict), acks } => (verdict, acks),
             RequestOutcome::Failed(CoordinationError::Refused(error)) => {
                 return ReplicaResponse::Refused(error);
             }

@@ -118,8 +118,6 @@ pub struct Written {
     pub context: CausalContext,
     /// The number that a mutation returns.
     pub result: Option<i64>,
-    /// When the condition was tested, in milliseconds since the Unix epoch.
-    pub tested_at: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -129,27 +127,29 @@ pub struct Verdict {
     pub written: Option<Written>,
     /// The object before the operation, unless a write has replaced it and not asked for it.
     pub found: Option<Vec<u8>>,
+    /// Milliseconds since the Unix epoch. The client sees the values that were live then.
+    pub tested_at: u64,
 }
 
 impl Verdict {
-    /// The outcome of an applied write has the encoded verdict in place of a context.
+    /// The outcome has the encoded verdict in place of its object or context.
     pub(super) fn into_outcome(self, acks: AckSummary) -> RequestOutcome {
         match &self.written {
-            None => RequestOutcome::Read { object: self.found, acks },
+            None => RequestOutcome::Read { object: Some(self.encode()), acks },
             Some(Written { hlc, .. }) => {
                 RequestOutcome::Written { context: self.encode(), hlc: *hlc, siblings: 1, acks }
             }
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.found.as_ref().map_or(0, Vec::len) + 128);
         write_object(self.found.as_deref(), &mut bytes);
+        write_u64(self.tested_at, &mut bytes);
         if let Some(written) = &self.written {
             write_u64(written.hlc.0, &mut bytes);
             write_context(&written.context, &mut bytes);
             write_optional(written.result.map(i64::cast_unsigned), &mut bytes);
-            write_u64(written.tested_at, &mut bytes);
         }
         bytes
     }
@@ -157,15 +157,15 @@ impl Verdict {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let reader = &mut Reader::new(bytes);
         let found = read_object(reader)?;
+        let tested_at = reader.u64()?;
         if reader.is_empty() {
-            return Some(Verdict { written: None, found });
+            return Some(Verdict { written: None, found, tested_at });
         }
         let written = Written {
             hlc: Hlc(reader.u64()?),
             context: read_context(reader)?,
             result: read_optional(reader)?.map(u64::cast_signed),
-            tested_at: reader.u64()?,
         };
-        Some(Verdict { written: Some(written), found })
+        Some(Verdict { written: Some(written), found, tested_at })
     }
 }

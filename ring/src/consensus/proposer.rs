@@ -42,7 +42,8 @@ enum Phase {
 }
 
 /// A response names no step. So when the effects of an input include a request, the caller must
-/// drop the responses to all earlier ones.
+/// drop the responses to all earlier ones. It must also report each lost link while the proposer
+/// has its turn.
 pub struct Proposer {
     task: Task,
     phase: Phase,

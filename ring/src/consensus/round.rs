@@ -142,7 +142,12 @@ impl Round {
             return Progress::Failed;
         }
         match self.stage {
-            _ if !self.votes.has_majority(Vote::is_granted) => Progress::Waiting,
+            _ if !self.votes.has_majority(Vote::is_granted) => {
+                if let Stage::Prepare { stragglers_until } = &mut self.stage {
+                    *stragglers_until = None;
+                }
+                Progress::Waiting
+            }
             Stage::Prepare { .. } => self.propose(task, world, effects).unwrap_or(Progress::Failed),
             Stage::Accept => match std::mem::take(&mut self.register.content) {
                 Content::Proposed { object, .. } => self.commit(Some(object), effects),
@@ -227,7 +232,11 @@ impl Task {
     ) -> Result<Decision, ObjectError> {
         let Some(write) = &self.operation.write else {
             let found = current.filter(|_| !self.operation.is_sweep).map(<[u8]>::to_vec);
-            return Ok(Decision::without_change(Ok(Verdict { written: None, found })));
+            return Ok(Decision::without_change(Ok(Verdict {
+                written: None,
+                found,
+                tested_at: stamp.wall_micros / 1000,
+            })));
         };
         let current = current.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
         // Exact, unlike a token: this actor proposes nothing else for the key meanwhile.

@@ -57,9 +57,11 @@ impl Votes {
         }
     }
 
+    /// A replica whose link is lost may return without its disk, so its vote ends, too.
     pub(super) fn record(&mut self, from: NodeId, vote: Vote) {
-        let is_awaited = |it: &&mut Voter| it.peer.node == from && it.vote == Vote::Pending;
-        if let Some(voter) = self.0.iter_mut().find(is_awaited) {
+        if let Some(voter) = self.0.iter_mut().find(|voter| voter.peer.node == from)
+            && (voter.vote == Vote::Pending || (voter.vote.is_granted() && vote == Vote::Lost))
+        {
             voter.vote = vote;
         }
     }

@@ -7,6 +7,7 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{ConditionalReply, GetReply, PutBody, Request};
 use coronet_net::{ErrorCode, Op, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
+use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::conditions::run;
@@ -146,6 +147,9 @@ fn old_proposal_revives_no_collected_value() {
         keys.iter().for_each(|key| script.delete(1, key, &[]));
         script.settle();
         script.settle();
+        assert_eq!(script.read_counter(1, "node.keys_collected"), 150);
+        // So that host 0 is in the first majority.
+        (0..2).for_each(|to| script.world.peer_network.slow_down(2, to, 30));
         script.world.start_process(0);
         script.settle();
         count_values(script, 0, &keys) == [0; 150]
@@ -210,4 +214,20 @@ fn majority_serves_conditions_and_a_minority_only_plain_writes() {
     script.put(1, b"plain", None);
     script.heal();
     assert!(!script.has_value(b"refused"));
+}
+
+#[test]
+fn failed_condition_returns_its_value_even_if_that_expires_meanwhile() {
+    let script = Script::start_without_stale_nodes();
+    let mut failures = 0;
+    for key in build_keys("key", 40) {
+        let expiry = Expiry(script.world.sim.node_env("clients").wall_micros() / 1000 + 50);
+        script.put(1, &key, Some(expiry));
+        let replies = std::iter::repeat_with(|| put_if(&script, &key, Condition::Absent, &[]));
+        for reply in replies.take_while(|reply| !is_applied(reply)) {
+            assert_eq!(ConditionalReply::decode(&reply.body).unwrap().found.len(), 1);
+            failures += 1;
+        }
+    }
+    assert!(failures > 40);
 }

@@ -299,7 +299,11 @@ impl<E: NodeEnv> Coordination<E> {
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
         self.turns.drop_forwarders(node);
         self.promote_all(self.fast_requests.list_awaiting(node));
-        for id in self.requests.fail_rpcs(node) {
+        let mut failed = self.requests.fail_rpcs(node);
+        failed.extend(self.turns.list_holders());
+        failed.sort_unstable();
+        failed.dedup();
+        for id in failed {
             self.handle_input(id, Input::NodeFailed(node));
         }
     }

@@ -65,6 +65,10 @@ impl Turns {
         }
     }
 
+    pub(super) fn list_holders(&self) -> Vec<u64> {
+        self.queues.values().map(|queue| queue.holder).collect()
+    }
+
     pub(super) fn pop_granted(&mut self) -> Option<u64> {
         self.granted.pop_front()
     }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutBody, PutReply, Request};
-use coronet_net::{ErrorCode, FrameWriter, ReplyHeader};
+use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader};
 use coronet_ring::CausalContext;
-use coronet_ring::consensus::{Condition, ConditionalWrite, Operation, Write, Written};
+use coronet_ring::consensus::{Condition, ConditionalWrite, Operation, Verdict, Write};
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::upgrade::ClusterVersion;
 
 use super::parsed_write::find_repetition;
+use super::read::write_reply;
 use super::router::{RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::ConsensusRequest;
@@ -145,15 +146,20 @@ impl<E: NodeEnv> Conditionals<E> {
 
 /// Writes nothing and returns `None` if object or context cannot be encoded.
 pub(super) fn write_verdict(
+    reply: &PendingReply,
     header: &ReplyHeader,
-    mut view: ObjectView,
-    written: Option<&Written>,
-    found: Option<&[u8]>,
+    view: ObjectView,
+    verdict: &[u8],
     out: &mut Vec<u8>,
 ) -> Option<()> {
+    let Verdict { written, found, tested_at, .. } = Verdict::decode(verdict)?;
+    let found = found.as_deref();
+    let view = ObjectView { now: tested_at, ..view };
+    if reply.to.op == Op::Get.to_u8() {
+        return write_reply(reply, header, view, found, out).ok();
+    }
     let mut context = Vec::new();
-    if let Some(written) = written {
-        view.now = written.tested_at;
+    if let Some(written) = &written {
         match written.result {
             Some(result) => context.extend(result.to_le_bytes()),
             None => {

@@ -2,8 +2,7 @@
 
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
-use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
-use coronet_ring::consensus::Verdict;
+use coronet_net::{ErrorCode, FrameWriter, ReplyHeader, Status};
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
 use coronet_ring::coordinate::preface::strip_note;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
@@ -61,28 +60,20 @@ impl<E: NodeEnv> Requests<E> {
             write_error(out, &build_header(error.code.into(), acks), error);
         };
         let is_linearizable = client.reply.to.tag.is_linearizable;
-        let is_conditional = is_linearizable && client.reply.to.op == Op::Put.to_u8();
-        let build_view =
-            || self.reads.build_object_view(&client.reply, client.hash, client.conflicts, now);
-        let damaged = || RequestError::new(ErrorCode::Internal, "the key's object is damaged");
         match outcome {
-            RequestOutcome::Written { context, acks, .. } if is_conditional => {
-                let header = build_header(Status::Ok, acks);
-                let written = Verdict::decode(context).and_then(|it| {
-                    write_verdict(
-                        &header,
-                        build_view(),
-                        it.written.as_ref(),
-                        it.found.as_deref(),
-                        out,
-                    )
-                });
-                written.unwrap_or_else(|| write_failure(&damaged(), acks, out));
-            }
-            RequestOutcome::Read { object, acks } if is_conditional => {
-                let header = build_header(Status::Ok, acks);
-                let written = write_verdict(&header, build_view(), None, object.as_deref(), out);
-                written.unwrap_or_else(|| write_failure(&damaged(), acks, out));
+            RequestOutcome::Written { context: verdict, acks, .. }
+            | RequestOutcome::Read { object: Some(verdict), acks }
+                if is_linearizable =>
+            {
+                let ClientReply { reply, hash, conflicts, .. } = client;
+                let view = self.reads.build_object_view(reply, *hash, *conflicts, now);
+                if write_verdict(reply, &build_header(Status::Ok, acks), view, verdict, out)
+                    .is_none()
+                {
+                    let error =
+                        RequestError::new(ErrorCode::Internal, "the key's object is damaged");
+                    write_failure(&error, acks, out);
+                }
             }
             RequestOutcome::Failed(error) if is_linearizable => {
                 write_failure(&describe_failure(error), &count_known_acks(error), out);
