@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use crate::support::{Node, PROCESS_TIMEOUT, build_command, create_dir, reserve_cluster_ports};
-use crate::topology::wait_until;
 
 struct RespNode {
     node: Node,
@@ -24,9 +23,7 @@ impl RespNode {
         let args = ["--data-dir", dir.path().to_str().unwrap(), "--resp", &port.to_string()];
         let node =
             Node::start_with(build_command().envs(settings.iter().copied()), first_port, &args);
-        let node = RespNode { node, port, _dir: dir };
-        wait_until("cluster version 2", || node.exchange_text("WATCH k\n") == "+OK ");
-        node
+        RespNode { node, port, _dir: dir }
     }
 
     /// In the replies a space stands for a line break.

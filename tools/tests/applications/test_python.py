@@ -1,7 +1,6 @@
 """Django, Flask-Session and redis-py with default settings. REDIS_URLS names one URL per node."""
 
 import os
-import time
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -41,14 +40,6 @@ def race(action: Callable[[redis.Redis], Any], times: int = 1, database: int = 0
 
     with ThreadPoolExecutor(CLIENTS) as pool:
         return [result for results in pool.map(repeat, range(CLIENTS)) for result in results]
-
-
-def setUpModule() -> None:
-    """A new cluster raises its version to 2 just after it has begun to serve."""
-    for node in range(len(URLS)):
-        with connect(node) as client:
-            while "cluster version" in str(client.pipeline(False).getdel("k").execute(raise_on_error=False)[0]):
-                time.sleep(0.05)
 
 
 class Django(unittest.TestCase):
