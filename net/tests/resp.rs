@@ -9,7 +9,7 @@ use coronet_net::codec::{
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
-    RequestFrame, Status, fuzz,
+    RequestFrame, Status, TypedValue, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap, Token};
 use proptest::prelude::*;
@@ -134,7 +134,8 @@ impl Node {
                 if let Some((value, expiry)) = self.stored.get(key) {
                     let hlc = self.hlc;
                     let expiry = *expiry;
-                    reply.push(ReplySibling { hlc, tombstone: false, typed: false, expiry, value });
+                    let typed = key == b"typed";
+                    reply.push(ReplySibling { hlc, tombstone: false, typed, expiry, value });
                 }
                 reply.finish(|context| context.extend_from_slice(b"ctx"));
             }
@@ -292,6 +293,15 @@ fn pipeline_after_a_failed_select_leaves_the_previous_database() {
     let replies = node.send_bytes("SET a 1\r\nSELECT 1\r\nFLUSHDB\r\nSET b 1\r\n");
     assert!(replies.contains("-NOPERM") && replies.contains("keyspace create db1"), "{replies}");
     assert!(node.stored.keys().eq([b"a"]));
+}
+
+#[test]
+fn hset_of_a_counter_is_not_left_to_a_replica_that_may_lack_it() {
+    let mut node = Node::new();
+    let hash = TypedValue::Map([(b"count".to_vec(), TypedValue::Counter(5))].into());
+    node.stored.insert(b"typed".to_vec(), (hash.encode(), Expiry::NEVER));
+    // This node refuses the conditional write, and would panic at a mutation.
+    assert!(node.run_command("HSET typed other 1 count 100").starts_with("-WRONGTYPE"));
 }
 
 #[test]

@@ -34,6 +34,8 @@ mod register;
 mod request;
 mod round;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod votes;
 
 pub use batch::{Batch, BatchStep};

@@ -23,6 +23,8 @@ const FORWARD_TIMEOUT: Micros = 1_000_000;
 const QUEUE_TIMEOUT: Micros = 400_000;
 /// Of the first round; doubles with each timeout.
 const ROUND_TIMEOUT: Micros = 500_000;
+/// Both timeouts grow by the time that the value takes at 4 MB/s.
+const BYTES_PER_MICRO: u64 = 4;
 /// The pause after a failure is random, up to 1 ms at first and up to 128 ms in the end.
 const MAX_PAUSE_DOUBLINGS: u32 = 7;
 /// Rounds of one operation, which bounds the verdicts that it remembers.
@@ -53,6 +55,7 @@ pub struct Proposer {
     /// A leader has got the operation, and has not said what became of it.
     has_lost_attempt: bool,
     failures: u32,
+    forward_timeout: Micros,
     round_timeout: Micros,
     /// The reply if the operation ends now, and is not in doubt.
     error: Option<CoordinationError>,
@@ -64,6 +67,7 @@ pub struct Proposer {
 impl Proposer {
     /// The operation starts with the first tick.
     pub fn new(key: Vec<u8>, operation: Operation, is_inbound: bool, deadline: Micros) -> Self {
+        let transfer_time = operation.estimate_bytes() as u64 / BYTES_PER_MICRO;
         Proposer {
             task: Task { key, operation, proposed: Vec::new() },
             phase: Phase::Routing,
@@ -71,7 +75,8 @@ impl Proposer {
             passed_leaders: Vec::new(),
             has_lost_attempt: false,
             failures: 0,
-            round_timeout: ROUND_TIMEOUT,
+            forward_timeout: FORWARD_TIMEOUT + transfer_time,
+            round_timeout: ROUND_TIMEOUT + transfer_time,
             error: None,
             wakes_at: 0,
             deadline,
@@ -167,7 +172,7 @@ impl Proposer {
                 self.basis = (world.topology, world.cycle);
                 let request = Forward::encode_request(&self.task.operation);
                 effects.push(Effect::Send { to, request });
-                let until = if is_last { self.deadline } else { world.now + FORWARD_TIMEOUT };
+                let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
                 (Phase::Forwarded(to), until)
             }
         };

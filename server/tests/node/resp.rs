@@ -148,7 +148,10 @@ fn command_for_another_type_is_refused_except_set() {
         ("HINCRBY k a 1", "-WRONGTYPE"),
         ("GET k", "$1 1"),
     ];
-    check_pipeline(&TestNode::new(1), &script);
+    let node = TestNode::new(1);
+    // This node stays at cluster version 1, and at first waits for version 2.
+    node.advance_time(Duration::from_secs(10));
+    check_pipeline(&node, &script);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod atomic;
 mod command;
 mod data_types;
 mod explain;
+mod footprint;
 mod glob;
 mod keys;
 mod login;
@@ -31,9 +32,10 @@ use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
 use crate::codec::PutBody;
 use crate::{Limits, ReplyFrame, Status};
-use command::{Arguments, Command, ManyKeys};
+use command::{Arguments, Command};
 use data_types::TypedCommand;
 use explain::Explanations;
+use footprint::KeyHashes;
 use keys::KeysTask;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
@@ -93,28 +95,6 @@ impl PendingCommand {
             key_hashes: KeyHashes::default(),
             explanations: None,
         }
-    }
-}
-
-/// The key hashes of a command. Allocates only for commands with several keys.
-#[derive(Debug, Default)]
-struct KeyHashes {
-    first: Option<u64>,
-    others: Vec<u64>,
-}
-
-impl KeyHashes {
-    fn of(command: &Command<'_>) -> Self {
-        let mut hashes = KeyHashes::default();
-        command.for_each_key(|key| match hashes.first {
-            None => hashes.first = Some(key_hash(key)),
-            Some(_) => hashes.others.push(key_hash(key)),
-        });
-        hashes
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &u64> {
-        self.first.iter().chain(&self.others)
     }
 }
 
@@ -579,70 +559,5 @@ impl RespConnection {
             output,
         );
         self.is_closed = true;
-    }
-}
-
-impl Command<'_> {
-    fn for_each_key(&self, mut visit: impl FnMut(&[u8])) {
-        match self {
-            Command::Read { key, .. }
-            | Command::Write { key, .. }
-            | Command::Put { key, .. }
-            | Command::Typed { key, .. }
-            | Command::Conditional { key, .. }
-            | Command::Batch { key, .. }
-            | Command::Watch { key }
-            | Command::Update { key, .. } => visit(key),
-            Command::Many { keys, .. } => keys.iter().for_each(|key| visit(key)),
-            Command::WriteMany(writes) => writes.iter().for_each(|(key, _)| visit(key)),
-            Command::Scan(_)
-            | Command::CountKeys
-            | Command::Keys(_)
-            | Command::Select(_)
-            | Command::Session => {}
-        }
-    }
-
-    /// Whether the command concerns all keys or the following commands, and so runs alone.
-    fn is_barrier(&self) -> bool {
-        matches!(
-            self,
-            Command::Scan(_)
-                | Command::CountKeys
-                | Command::Keys(_)
-                | Command::Select(_)
-                | Command::Watch { .. }
-        )
-    }
-
-    /// How the command uses each of its keys.
-    fn key_use(&self) -> KeyUse {
-        match self {
-            Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,
-            Command::Update { .. } | Command::Many { kind: ManyKeys::Delete, .. } => KeyUse::Update,
-            Command::Conditional { .. } | Command::Batch { .. } => KeyUse::Update,
-            Command::Typed { command, .. } => match &**command {
-                TypedCommand::Query(_) => KeyUse::Read,
-                TypedCommand::Mutate(mutate) => mutate.key_use,
-            },
-            _ => KeyUse::Read,
-        }
-    }
-
-    fn measure_largest_value(&self) -> usize {
-        match self {
-            Command::Write { value, .. } | Command::Put { value, .. } => value.len(),
-            Command::Update { update, .. } => update.value.as_ref().map_or(0, Vec::len),
-            Command::WriteMany(writes) => {
-                writes.iter().map(|(_, value)| value.len()).max().unwrap_or_default()
-            }
-            Command::Typed { command, .. } => match &**command {
-                TypedCommand::Mutate(mutate) => mutate.mutation.len(),
-                TypedCommand::Query(_) => 0,
-            },
-            Command::Conditional { write, .. } => write.measure_values(),
-            Command::Batch { batch, .. } => batch.encode_batch().map_or(0, |bytes| bytes.len()),
-            _ => 0,
-        }
     }
 }

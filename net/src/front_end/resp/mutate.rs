@@ -11,7 +11,7 @@ use super::requests::{Requests, WriteOptions};
 use super::task::Progress;
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::front_end::queue::KeyUse;
-use crate::{ErrorCode, Mutation, MutationOp, Op, Quorum, ReplyFrame, Status};
+use crate::{ErrorCode, Mutation, MutationOp, Op, Quorum, ReplyFrame, Status, TypedValue};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -23,7 +23,9 @@ enum Kind {
     BlindRemoval,
     /// INCR. Reads first in a cluster: a replica that has missed a SET would start at 0.
     Increment,
-    /// HSET and HINCRBY.
+    /// HSET. Reads first in a cluster: a replica that has missed increments would leave them.
+    Assignment,
+    /// HINCRBY.
     Field,
 }
 
@@ -47,9 +49,9 @@ impl MutateTask {
             }
             MutationOp::Increment(_) => (Kind::Field, KeyUse::Increment),
             MutationOp::AssignFields(fields) if fields.len() == 1 => {
-                (Kind::Field, KeyUse::Assignment)
+                (Kind::Assignment, KeyUse::Assignment)
             }
-            _ => (Kind::Field, KeyUse::Update),
+            _ => (Kind::Assignment, KeyUse::Update),
         };
         MutateTask { key: key.to_vec(), mutation: mutation.encode(), key_use, kind, reply }
     }
@@ -59,7 +61,8 @@ impl MutateTask {
     }
 
     pub(super) fn send_first_request(&self, id: u64, has_peers: bool, requests: &mut Requests<'_>) {
-        if self.kind == Kind::Removal || (self.kind == Kind::Increment && has_peers) {
+        let can_change_type = matches!(self.kind, Kind::Increment | Kind::Assignment);
+        if self.kind == Kind::Removal || (can_change_type && has_peers) {
             requests.send_get(id, &self.key, Quorum::DEFAULT);
         } else {
             self.send_mutation(id, &[], requests);
@@ -69,6 +72,16 @@ impl MutateTask {
     fn send_mutation(&self, id: u64, context: &[u8], requests: &mut Requests<'_>) {
         let body = PutBody { key: &self.key, context, value: &self.mutation };
         requests.send_mutation(id, body, WriteOptions::default());
+    }
+
+    fn is_assigning_counter(&self, found: GetReply<'_>) -> bool {
+        let op = Mutation::decode(&self.mutation).map(|mutation| mutation.op);
+        let Ok(MutationOp::AssignFields(fields)) = op else { return false };
+        found.iter().filter_map(|sibling| sibling.decode_typed_value()).any(|map| {
+            fields
+                .iter()
+                .any(|(name, _)| matches!(map.get_field(name), Some(TypedValue::Counter(_))))
+        })
     }
 
     pub(super) fn on_reply(
@@ -90,9 +103,18 @@ impl MutateTask {
             (Kind::Increment, _, Some(found)) if found.iter().any(|sibling| !sibling.typed) => {
                 return Progress::NeedsBatch;
             }
-            // A counter stays writable where it cannot be read.
-            (Kind::Increment, ..) if is_read => self.send_mutation(id, &[], requests),
-            (Kind::Increment | Kind::Field, Status::Error(ErrorCode::WrongType), _) => {
+            (Kind::Assignment, _, Some(found)) if self.is_assigning_counter(found) => {
+                return Progress::NeedsBatch;
+            }
+            // A value stays writable where it cannot be read.
+            (Kind::Increment | Kind::Assignment, ..) if is_read => {
+                self.send_mutation(id, &[], requests)
+            }
+            (
+                Kind::Increment | Kind::Assignment | Kind::Field,
+                Status::Error(ErrorCode::WrongType),
+                _,
+            ) => {
                 return Progress::NeedsBatch;
             }
             _ => return Progress::Done,

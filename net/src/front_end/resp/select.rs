@@ -6,7 +6,7 @@ use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::format_error;
 use crate::codec::{KeyspaceAction, KeyspaceReply, KeyspaceRequest, Request, Settings};
-use crate::{ReplyFrame, Status};
+use crate::{ErrorCode, ReplyFrame, Status};
 
 /// As in Redis. Bounds the keyspaces that clients create in passing.
 pub(super) const DATABASES: i64 = 16;
@@ -55,11 +55,16 @@ impl SelectTask {
 
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
         match last.header.status {
-            Status::Error(code) if !self.is_listed => encoder.write_error(&format!(
-                "{}; this database needs `coronet keyspace create {}`",
-                format_error(code, last.body),
-                self.name
-            )),
+            Status::Error(code @ ErrorCode::Denied) if !self.is_listed => {
+                encoder.write_error(&format!(
+                    "{}; this database needs `coronet keyspace create {}`",
+                    format_error(code, last.body),
+                    self.name
+                ))
+            }
+            Status::Error(code) if !self.is_listed => {
+                encoder.write_error(&format_error(code, last.body))
+            }
             _ => encoder.write_simple("OK"),
         }
     }

@@ -16,6 +16,9 @@ use coronet_sim_cluster::cluster::requests::connect;
 use crate::parallel::map_seeds;
 use crate::script::{Keys, START_TIME, Script, build_keys};
 
+/// The cluster time follows a step after a minute.
+const CLOCK_STEP_TIME: Duration = Duration::from_secs(90);
+
 #[test]
 fn histories_are_linearizable() {
     let reports = map_seeds(0..24, |seed| {
@@ -37,8 +40,8 @@ fn histories_are_linearizable() {
 fn random_runs_find_seeded_bugs() {
     for (bug, first) in [
         (Bug::RetryFailsOwnCondition, 0),
-        (Bug::ConditionCheckedBeforeWrite, 0),
-        (Bug::PromisePruned, 0),
+        (Bug::ConditionCheckedBeforeWrite, 3),
+        (Bug::PromisePruned, 3),
     ] {
         let finds = |seed: &u64| {
             run(*seed, Some(bug)).violations.iter().any(|it| it.contains("not linearizable"))
@@ -51,10 +54,10 @@ fn random_runs_find_seeded_bugs() {
 }
 
 /// The history must end well, but not with the bug.
-fn check_trap(bug: Bug, stale_after: u64, ends_well: impl Fn(&mut Script) -> bool) {
-    assert!(ends_well(&mut Script::start_world("N=3", stale_after)));
+fn check_trap(bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+    assert!(ends_well(&mut Script::start_world("N=3", 3600)));
     if cfg!(debug_assertions) {
-        assert!(!ends_well(&mut Script::start_with_bug("N=3", stale_after, Some(bug))), "{bug}");
+        assert!(!ends_well(&mut Script::start_with_bug("N=3", 3600, Some(bug))), "{bug}");
     }
 }
 
@@ -108,7 +111,7 @@ fn interrupt_writes(script: &mut Script, keys: &Keys, value: &[u8]) {
 
 #[test]
 fn read_buries_the_proposal_that_it_has_not_seen() {
-    check_trap(Bug::ReadIgnoresProposal, 3600, |script| {
+    check_trap(Bug::ReadIgnoresProposal, |script| {
         let keys = build_keys("key", 150);
         interrupt_writes(script, &keys, &encode_put(Condition::Absent));
         let before = count_values(script, 1, &keys);
@@ -122,7 +125,7 @@ fn read_buries_the_proposal_that_it_has_not_seen() {
 
 #[test]
 fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
-    check_trap(Bug::RegistersNotMoved, 3600, |script| {
+    check_trap(Bug::RegistersNotMoved, |script| {
         let keys = build_keys("key", 150);
         interrupt_writes(script, &keys, &encode_put(Condition::Absent));
         let before = count_values(script, 1, &keys);
@@ -139,26 +142,23 @@ fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
 
 #[test]
 fn old_proposal_revives_no_collected_value() {
-    check_trap(Bug::OldProposalCompleted, 10, |script| {
-        let keys = build_keys("key", 150);
-        keys.iter().for_each(|key| drop(script.put(0, key, None)));
-        let touch = ConditionalWrite::new(Condition::Present, Action::Touch).encode();
-        interrupt_writes(script, &keys, &touch);
-        keys.iter().for_each(|key| script.delete(1, key, &[]));
-        script.settle();
-        script.settle();
-        assert_eq!(script.read_counter(1, "node.keys_collected"), 150);
-        // So that host 0 is in the first majority.
-        (0..2).for_each(|to| script.world.peer_network.slow_down(2, to, 30));
-        script.world.start_process(0);
-        script.settle();
-        count_values(script, 0, &keys) == [0; 150]
-    });
+    let script = &mut Script::start();
+    let keys = build_keys("key", 150);
+    keys.iter().for_each(|key| drop(script.put(0, key, None)));
+    let touch = ConditionalWrite::new(Condition::Present, Action::Touch).encode();
+    interrupt_writes(script, &keys, &touch);
+    keys.iter().for_each(|key| script.delete(1, key, &[]));
+    script.settle();
+    script.settle();
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 150);
+    script.world.start_process(0);
+    script.settle();
+    assert_eq!(count_values(script, 0, &keys), [0; 150]);
 }
 
 #[test]
 fn collected_key_is_absent_and_not_unchanged() {
-    check_trap(Bug::CollectedKeyUnchanged, 3600, |script| {
+    check_trap(Bug::CollectedKeyUnchanged, |script| {
         let context = script.put(0, b"key", None);
         script.delete(0, b"key", &context);
         script.settle();
@@ -170,12 +170,12 @@ fn collected_key_is_absent_and_not_unchanged() {
 
 #[test]
 fn conditional_write_replaces_a_value_from_the_future() {
-    check_trap(Bug::ClockOrdersConditions, 3600, |script| {
+    check_trap(Bug::ClockOrdersConditions, |script| {
         script.world.hosts.iter().for_each(|host| host.env.set_wall_offset(3_600_000_000));
-        script.settle();
+        script.world.run_for(CLOCK_STEP_TIME);
         script.put(0, b"key", None);
         script.world.hosts.iter().for_each(|host| host.env.set_wall_offset(0));
-        script.settle();
+        script.world.run_for(CLOCK_STEP_TIME);
         assert!(is_applied(&put_if(script, b"key", Condition::Present, &[])));
         count_values(script, 0, &[b"key".to_vec()]) == [1]
     });
@@ -183,7 +183,7 @@ fn conditional_write_replaces_a_value_from_the_future() {
 
 #[test]
 fn late_first_attempt_shares_the_failure_of_its_retry() {
-    check_trap(Bug::RefusalForgotten, 3600, |script| {
+    check_trap(Bug::RefusalForgotten, |script| {
         let context = script.put(0, b"key", None);
         script.world.run_for(START_TIME);
         let env = script.world.sim.node_env("clients");

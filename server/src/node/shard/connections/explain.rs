@@ -7,7 +7,8 @@ use std::rc::Rc;
 use coronet_net::codec::{GetReply, PutReply, Request};
 use coronet_net::report::{ExplainedReplica, Explanation, Step};
 use coronet_net::{
-    FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestHeader, Status,
+    FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestFlags, RequestHeader,
+    Status,
 };
 use coronet_ring::coordinate::quorum::QuorumSize;
 use coronet_ring::{CausalContext, NodeId, PartitionId, Replication, key_hash};
@@ -94,6 +95,9 @@ impl<E: NodeEnv> Explainer<E> {
         let n = self.context.count_replicas(keyspace.replication());
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.count_required(n) {
+            _ if header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                format!("a strict majority of N = {n}")
+            }
             Some(_) if quorum == QuorumSize::AVAILABLE => {
                 format!("{name} = available of N = {n}, {mode}")
             }

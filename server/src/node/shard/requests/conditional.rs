@@ -100,9 +100,11 @@ impl<E: NodeEnv> Conditionals<E> {
         let error = loop {
             if self.context.cluster_version() > ClusterVersion::FIRST {
                 return self.router.start_proposer(request);
-            } else if env.now().since(self.context.placed_at()) >= FIRST_RAISE_TIME {
+            } else if !self.context.config().is_new_node
+                || env.now().since(self.context.placed_at()) >= FIRST_RAISE_TIME
+            {
                 let text = "conditional writes and linearizable reads need cluster version 2: \
-                            run `coronet cluster upgrade`";
+                            run `coronet cluster upgrade` while all nodes are up";
                 break RequestError::new(ErrorCode::Unsupported, text);
             } else if reply.is_expired(env.now()) || self.context.is_draining() {
                 break RequestError::deadline_exceeded();
@@ -183,7 +185,7 @@ pub(super) fn describe_failure(error: &CoordinationError) -> RequestError {
              more are back"
         ),
         CoordinationError::InDoubt { .. } => "no majority has confirmed the conditional write: \
-            repeat it with the same token, or read the key linearizably"
+            read the key, or repeat the write if it has a token"
             .to_owned(),
         _ => return error.into(),
     };

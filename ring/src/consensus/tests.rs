@@ -1,0 +1,71 @@
+//! Orders of responses that a simulated cluster hardly reaches.
+
+use super::*;
+use crate::causality::update::{Change, apply};
+use crate::coordinate::Effect;
+use crate::coordinate::message::ReplicaResponse;
+use crate::coordinate::quorum::{Peer, ReplicaSet};
+use crate::{Actor, Cycle, Dot, Hlc, NodeId};
+
+/// Reads a key in cycle 9. Returns the step that each response, or lost link, has begun.
+fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
+    let replicas = (0..3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
+    let world = &mut World {
+        me: NodeId(0),
+        replicas: &ReplicaSet { replicas, ..ReplicaSet::default() },
+        topology: 1,
+        cycle: Cycle(9),
+        now: 0,
+        random: 0,
+        ballots: &mut Ballots::new(Actor(7)),
+    };
+    let mut proposer = Proposer::new(b"key".to_vec(), Operation::default(), true, 1_000_000);
+    // The second round has ballot 2.
+    (0..2).for_each(|_| proposer.take_turn(world, &mut Vec::new()));
+    let respond = |(from, response): &(u128, Option<ReplicaResponse>)| {
+        let mut effects = Vec::new();
+        proposer.on_response(NodeId(*from), response.clone(), world, &mut effects);
+        match effects.first() {
+            Some(Effect::Send { request, .. }) => Step::from_request(request).unwrap().name(),
+            Some(_) => "reply",
+            None => "",
+        }
+    };
+    inputs.iter().map(respond).collect()
+}
+
+/// With a proposal of this cycle.
+fn promise(proposal: Option<u64>) -> Option<ReplicaResponse> {
+    let mut promise = Promise::default();
+    if let Some(cycle) = proposal.map(Cycle) {
+        let mut object = Vec::new();
+        let change = Change { value: Some(b"value"), ..Change::default() };
+        apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+        let content = Content::Proposed { object, cycle };
+        promise.register = Register { ballot: 1, key: b"key".to_vec(), content, refusals: vec![] };
+    }
+    Some(promise.to_response())
+}
+
+#[test]
+fn read_of_all_replicas_takes_one_round_trip() {
+    assert_eq!(list_steps(&[0, 1, 2].map(|from| (from, promise(None)))), ["", "", "reply"]);
+}
+
+#[test]
+fn old_proposal_is_dropped_once_all_replicas_have_promised() {
+    let inputs = [(0, promise(Some(7))), (1, promise(None)), (2, promise(None))];
+    assert_eq!(list_steps(&inputs), ["", "", "commit"]);
+    if cfg!(debug_assertions) {
+        let _watch = coronet_probe::Watch::start(Some(coronet_probe::Bug::OldProposalCompleted));
+        assert_eq!(list_steps(&inputs[..2]), ["", "accept"]);
+    }
+}
+
+#[test]
+fn vote_ends_with_its_link() {
+    let stored = |from| (from, Some(ReplicaResponse::Stored));
+    let inputs =
+        [(0, promise(Some(8))), (1, promise(None)), stored(1), (1, None), stored(2), stored(0)];
+    assert_eq!(list_steps(&inputs), ["", "accept", "", "", "", "commit"]);
+}
