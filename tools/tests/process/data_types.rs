@@ -24,7 +24,7 @@ fn mutations_build_a_map_that_get_prints_as_json() {
     assert_eq!(read("get user"), value);
     assert_eq!(read("get user --json")["siblings"][0]["type"], "map");
     expect_failure(&node.addr, "mutate user increment", 2, "another type");
-    expect_failure(&node.addr, "mutate user assign-fields name", 2, "1 operands");
+    expect_failure(&node.addr, "mutate user assign-fields name", 2, "1 operand:");
 }
 
 #[test]
