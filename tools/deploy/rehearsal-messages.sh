@@ -13,6 +13,7 @@ stage_messages() {
 }
 
 restart_with() { # HOST SED_SCRIPT
+    # shellcheck disable=SC2029  # the caller gives the expression
     ssh "$1" "sed -i '$2' /etc/coronet/coronet.toml && systemctl reset-failed && systemctl restart coronet"
 }
 
