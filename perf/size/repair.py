@@ -163,7 +163,7 @@ def measure_rebuild(cluster: Cluster) -> dict[str, float]:
     data = cluster.sum_counters("cluster.transfer_bytes")
     cluster.run(0, "repair default").check_returncode()
     return {
-        "rebuild and next round: bytes read by all nodes per byte": cluster.count_megabytes("read", before) * 1e6 / data,
+        "rebuild and next round: bytes read per byte": cluster.count_megabytes("read", before) * 1e6 / data,
         "rebuild: share of `cluster.transfer_rate` (32 MiB) that arrives": data / seconds / TRANSFER_RATE,
     }
 

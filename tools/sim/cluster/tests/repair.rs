@@ -8,7 +8,7 @@ use coronet_net::codec::{
     ClusterRequest, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings,
 };
 use coronet_net::{Quorum, Status};
-use coronet_probe::{Bug, Watch};
+use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::upgrade::{ClusterVersion, Release};
 use coronet_ring::{Expiry, KeyspaceId};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
@@ -95,7 +95,7 @@ fn expiry_collection_and_a_change_of_cores_cause_no_difference() {
     }
     script.settle();
     assert!(sum_counters(&script, "node.keys_collected") >= 60);
-    assert_eq!(sum_counters(&script, "cluster.repair_bytes"), 0);
+    assert_eq!(script.world.build_report().marks.get(&Mark::LeavesDiffer), None);
     script.world.hosts[1].set_cores(3);
     script.while_stopped(&[1], |_| {});
     script.settle();
@@ -150,8 +150,7 @@ fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
         script.world.run_for(START_TIME);
         script.while_stopped(&[0, 1, 2], |_| {});
         let put = |script: &mut Script, key: &[u8], value: &[u8]| {
-            let expiry = expire_in(script, DAY);
-            script.write(0, &Request::Put(PutBody { key, context: &[], value }), expiry);
+            script.write(0, &Request::Put(PutBody { key, context: &[], value }), None);
             script.world.run_for(Duration::from_millis(100));
         };
         keys.iter().for_each(|key| put(&mut script, key, &[7; 8000]));
@@ -165,6 +164,7 @@ fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
         assert!(script.read_counter(2, "cluster.repair_pages_delegated") > 0);
         sum_counters(&script, LISTED) == u64::from(PARTITIONS) * 256
             && sum_counters(&script, "cluster.repair_bytes") < 1_200_000
+            && sum_counters(&script, "node.sums_corrected") == 0
     });
 }
 
