@@ -15,6 +15,7 @@ mod acceptor;
 mod admission;
 mod feed;
 mod fence;
+mod inventory;
 mod leaf_listing;
 mod read;
 mod records;
@@ -33,6 +34,7 @@ use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 
+use crate::node::message::inventory::InventoryRequest;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{to_leaf, write_engine_key};
 use crate::node::shard::store::{
@@ -41,6 +43,7 @@ use crate::node::shard::store::{
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 use acceptor::Acceptor;
 use feed::FeedReader;
+use inventory::Inventories;
 use leaf_listing::LeafListing;
 use read::{CopyRead, PrefixListing};
 use recount::Recounts;
@@ -52,6 +55,7 @@ pub(super) struct Replica<E: NodeEnv> {
     store: Rc<Store<E>>,
     recounts: Rc<Recounts<E>>,
     feed: Rc<FeedReader<E>>,
+    inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
@@ -65,6 +69,7 @@ impl<E: NodeEnv> Replica<E> {
             store: Rc::clone(store),
             recounts: Rc::new(Recounts::new(context, store)),
             feed: Rc::new(FeedReader::new(context, store.engine())),
+            inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
@@ -133,6 +138,9 @@ impl<E: NodeEnv> Replica<E> {
             ReplicaRequest::ListForgotten { ref after } => {
                 if let Some(handover) = HandoverRequest::from_request(&request.request) {
                     return Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
+                }
+                if let Some(inventory) = InventoryRequest::from_request(&request.request) {
+                    return self.inventories.send_inventory(rpc_id, partition, inventory);
                 }
                 match CollectedDots::from_request(&request.request) {
                     Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),
