@@ -22,6 +22,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::FlushLosesSums,
         Bug::EntryIndexOutdated,
         Bug::ExcerptRepairsReplica,
+        Bug::ReplaySeparatesPatch,
+        Bug::PinnedRevisionFreed,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,
