@@ -36,6 +36,7 @@ mod policy_support;
 mod prefix_filter;
 mod quarantine;
 mod restored_ranges;
+mod saturation;
 mod stats;
 mod sums;
 mod sums_crash;

@@ -20,6 +20,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::OlderMembersIgnored,
         Bug::ReplacementsNotCounted,
         Bug::FlushLosesSums,
+        Bug::Level0AwaitsLongJob,
+        Bug::BacklogRewritesLevel1,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,
