@@ -101,6 +101,9 @@ flag_set! {
         /// [`ConditionalReply`](crate::codec::ConditionalReply). Only for nodes that announce
         /// [`HelloReply::CONDITIONS`](crate::codec::HelloReply::CONDITIONS).
         LINEARIZABLE = 10,
+        /// A GET decides how its client writes, so it must find what that write will overlap. Only
+        /// for nodes that understand `LINEARIZABLE`.
+        BEFORE_WRITE = 11,
     }
 }
 

@@ -26,6 +26,7 @@ mod consolidation;
 mod lifetime;
 mod mutation;
 mod notes;
+pub(crate) mod numbers;
 mod path;
 mod receipts;
 mod removal;
@@ -38,6 +39,7 @@ mod write;
 mod tests;
 
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+pub use numbers::{add_later_increments, is_number};
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
 pub use value::{DataType, TypedValue};

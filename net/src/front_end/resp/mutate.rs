@@ -11,7 +11,7 @@ use super::requests::{Requests, WriteOptions};
 use super::task::Progress;
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::front_end::queue::KeyUse;
-use crate::{ErrorCode, Mutation, MutationOp, Op, Quorum, ReplyFrame, Status, TypedValue};
+use crate::{ErrorCode, Mutation, MutationOp, Op, ReplyFrame, Status, TypedValue};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -63,7 +63,7 @@ impl MutateTask {
     pub(super) fn send_first_request(&self, id: u64, has_peers: bool, requests: &mut Requests<'_>) {
         let can_change_type = matches!(self.kind, Kind::Increment | Kind::Assignment);
         if self.kind == Kind::Removal || (can_change_type && has_peers) {
-            requests.send_get(id, &self.key, Quorum::DEFAULT);
+            requests.send_get_before_write(id, &self.key);
         } else {
             self.send_mutation(id, &[], requests);
         }
@@ -106,6 +106,8 @@ impl MutateTask {
             (Kind::Assignment, _, Some(found)) if self.is_assigning_counter(found) => {
                 return Progress::NeedsBatch;
             }
+            // Busy replicas may have increments, which the assignment would leave.
+            (Kind::Assignment, Status::Error(ErrorCode::Busy), _) => return Progress::Done,
             // A value stays writable where it cannot be read.
             (Kind::Increment | Kind::Assignment, ..) if is_read => {
                 self.send_mutation(id, &[], requests)

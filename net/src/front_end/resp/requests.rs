@@ -41,6 +41,12 @@ impl Requests<'_> {
         Request::Get { key }.encode_without_checksum(&header, None, self.frames);
     }
 
+    pub(super) fn send_get_before_write(&mut self, id: u64, key: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.flags.set(RequestFlags::BEFORE_WRITE, true);
+        Request::Get { key }.encode_without_checksum(&header, None, self.frames);
+    }
+
     pub(super) fn send_linearizable_get(&mut self, id: u64, key: &[u8]) {
         let mut header = self.build_header(Op::Get, id);
         header.flags.set(RequestFlags::LINEARIZABLE, true);
