@@ -19,6 +19,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::MembershipFollowsSettings,
         Bug::OlderMembersIgnored,
         Bug::ReplacementsNotCounted,
+        Bug::CreationNotAgreed,
         Bug::DefaultExpiryFrozen,
         Bug::LaterIncrementsHidden,
         Bug::ReadBeforeWriteTooSmall,
