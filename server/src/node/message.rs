@@ -10,8 +10,7 @@ pub use batch::{
 };
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{
-    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, PageCall, SecondaryMessage,
-    SecondaryStatus,
+    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus,
 };
 
 use std::fmt;

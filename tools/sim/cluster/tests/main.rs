@@ -19,7 +19,6 @@ mod operator;
 mod parallel;
 mod regions;
 mod removals;
-mod repair;
 mod restores;
 mod script;
 mod seeded;
