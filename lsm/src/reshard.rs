@@ -41,11 +41,23 @@ pub async fn link_into<E: Env>(
     range: &ScanRange,
     options: &Options,
 ) -> Result<()> {
+    link_with_groups(env, sources, dest, (range, |group| group), options).await
+}
+
+/// Like [`link_into`], for a caller with several groups of sums per partition.
+pub async fn link_with_groups<E: Env>(
+    env: &E,
+    sources: &[PathBuf],
+    dest: &Path,
+    (range, partition_of_group): (&ScanRange, fn(u16) -> u16),
+    options: &Options,
+) -> Result<()> {
     clear_dir(env, dest).await?;
     let mut target = Target {
         env,
         dir: dest,
         range,
+        partition_of_group,
         edit: VersionEdit::default(),
         keyspaces: BTreeMap::new(),
         last_seq: Seq(0),
@@ -69,6 +81,7 @@ struct Target<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     range: &'a ScanRange,
+    partition_of_group: fn(u16) -> u16,
     /// Becomes the first record of the manifest.
     edit: VersionEdit,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceOptions>,
@@ -89,7 +102,10 @@ impl<E: Env> Target<'_, E> {
             }
         }
         for (id, keyspace) in &source.keyspaces {
-            self.edit.sums.push((*id, Rc::new(clip_sums(&keyspace.sums, self.range))));
+            self.edit.sums.push((
+                *id,
+                Rc::new(clip_sums(&keyspace.sums, self.range, self.partition_of_group)),
+            ));
         }
     }
 
@@ -267,10 +283,10 @@ async fn count_blob_bytes<E: Env>(
 }
 
 /// The sums of the partitions that start in `range`.
-fn clip_sums(sums: &Sums, range: &ScanRange) -> Sums {
+fn clip_sums(sums: &Sums, range: &ScanRange, partition_of_group: fn(u16) -> u16) -> Sums {
     let mut clipped = Sums::default();
     for (group, sums) in sums.iter() {
-        let partition = &group.to_be_bytes()[..];
+        let partition = &partition_of_group(group).to_be_bytes()[..];
         if partition >= &range.start[..] && range.is_before_end(partition) {
             clipped.add_group(group, sums);
         }

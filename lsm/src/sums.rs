@@ -36,8 +36,15 @@ pub(crate) struct Addition {
 /// Sums of a keyspace, or deltas to them.
 #[derive(Clone, Default)]
 pub(crate) struct Sums {
-    /// Indexed by group; `None` until the group's first addition.
+    /// Indexed by [`to_index`]; `None` until the group's first addition.
     groups: Vec<Option<Box<GroupSums>>>,
+}
+
+const UPPER_HALF: u16 = 1 << 15;
+
+/// Interleaves the two halves of the groups, because a caller may use the first few of each.
+fn to_index(group: u16) -> usize {
+    group.rotate_left(1).into()
 }
 
 impl Sums {
@@ -47,7 +54,7 @@ impl Sums {
     }
 
     pub fn prefetch(&self, group: u16, slot: u8) {
-        if let Some(Some(sums)) = self.groups.get(usize::from(group)) {
+        if let Some(Some(sums)) = self.groups.get(to_index(group)) {
             prefetch(&sums[usize::from(slot)]);
         }
     }
@@ -65,7 +72,7 @@ impl Sums {
     }
 
     fn group_mut(&mut self, group: u16) -> &mut GroupSums {
-        let at = usize::from(group);
+        let at = to_index(group);
         if self.groups.len() <= at {
             self.groups.resize(at + 1, None);
         }
@@ -74,13 +81,17 @@ impl Sums {
 
     /// `None` if all sums of the group are zero.
     pub fn get(&self, group: u16) -> Option<&GroupSums> {
-        let sums = self.groups.get(usize::from(group))?.as_deref()?;
+        let sums = self.groups.get(to_index(group))?.as_deref()?;
         sums.iter().any(|sum| *sum != 0).then_some(sums)
     }
 
     /// The groups with a sum other than zero, ascending.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &GroupSums)> {
-        (0..=u16::MAX).take(self.groups.len()).filter_map(|group| Some((group, self.get(group)?)))
+        let lower = (0..UPPER_HALF).take(self.groups.len().div_ceil(2));
+        lower
+            .clone()
+            .chain(lower.map(|group| group | UPPER_HALF))
+            .filter_map(|group| Some((group, self.get(group)?)))
     }
 }
 

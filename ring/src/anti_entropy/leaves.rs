@@ -1,9 +1,11 @@
 //! The sums of a partition replica, which show whether two replicas hold the same values.
 //!
-//! A sum changes only with the values that never expire. So replicas that forget tombstones or
-//! expired values at different times still have equal sums.
+//! A leaf has two. The *lasting* sum covers the values that never expire, and follows from the data
+//! alone; regions and nodes of cluster version 1 compare it. The *full* sum also covers expiring
+//! values and tombstones, and retains them when they vanish. So replicas that forget those at
+//! different times still have equal sums.
 
-use std::ops::{BitOr, RangeInclusive};
+use std::ops::{BitOr, RangeInclusive, Sub};
 
 use coronet_probe::{Bug, seeded};
 
@@ -14,6 +16,10 @@ use crate::hash::key_hash;
 
 /// Leaves per partition: one for each value of a hash byte.
 pub const LEAVES: usize = 256;
+
+/// The lasting sums are stored in the engine's group with the number of the partition. What the
+/// full sums have beyond them is in the group that also has this bit.
+pub const TRANSIENT_GROUPS: u16 = 1 << 15;
 
 /// One sum per leaf.
 pub type LeafSums = [u64; LEAVES];
@@ -65,9 +71,47 @@ pub fn sum_lasting_dots(hash: u64, object: &ObjectRef<'_>) -> u64 {
 /// by which a repeated write is recognized.
 pub fn compute_digest(hash: u64, object: &[u8], now: u64) -> u64 {
     let Ok(object) = ObjectRef::decode(object) else { return 0 };
-    match sum_dots(hash, &object, |sibling| !sibling.expiry.has_passed(now)) {
-        0 if !object.expiry().has_passed(now) => sum_dots(hash, &object, |_| true),
+    sum_live_dots(hash, &object, now)
+}
+
+fn sum_live_dots(hash: u64, object: &ObjectRef<'_>, now: u64) -> u64 {
+    match sum_dots(hash, object, |sibling| !sibling.expiry.has_passed(now)) {
+        0 if !object.expiry().has_passed(now) => sum_dots(hash, object, |_| true),
         digest => digest,
+    }
+}
+
+/// What an object, or a write, adds to the two sums of its leaf.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Contribution {
+    /// See [`compute_contribution`].
+    pub lasting: u64,
+    /// See [`compute_digest`].
+    pub full: u64,
+}
+
+impl Contribution {
+    /// `now`: milliseconds since the Unix epoch; not called for a single lasting value.
+    #[inline]
+    pub fn of(hash: u64, object: &ObjectRef<'_>, now: impl FnOnce() -> u64) -> Self {
+        if let Some(dot) = object.find_lasting_dot() {
+            let lasting = hash_dot(hash, dot);
+            return Contribution { lasting, full: lasting };
+        }
+        Contribution {
+            lasting: sum_lasting_dots(hash, object),
+            full: sum_live_dots(hash, object, now()),
+        }
+    }
+}
+
+impl Sub for Contribution {
+    type Output = Contribution;
+
+    #[inline]
+    fn sub(self, other: Contribution) -> Contribution {
+        let lasting = self.lasting.wrapping_sub(other.lasting);
+        Contribution { lasting, full: self.full.wrapping_sub(other.full) }
     }
 }
 
@@ -101,9 +145,15 @@ impl LeafSet {
     }
 
     pub fn from_range(leaves: RangeInclusive<u8>) -> Self {
-        let mut set = LeafSet::default();
-        leaves.for_each(|leaf| set.0[usize::from(leaf) / 64] |= 1 << (leaf % 64));
-        set
+        leaves.collect()
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = u8> {
+        (0..=u8::MAX).filter(move |leaf| self.contains(*leaf))
+    }
+
+    pub fn without(self, other: LeafSet) -> LeafSet {
+        LeafSet(std::array::from_fn(|at| self.0[at] & !other.0[at]))
     }
 
     pub fn find_differing(differences: &LeafSums) -> Self {
@@ -157,6 +207,14 @@ impl LeafSet {
             *word = reader.u64()?;
         }
         Some(LeafSet(words))
+    }
+}
+
+impl FromIterator<u8> for LeafSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(leaves: I) -> Self {
+        let mut set = LeafSet::default();
+        leaves.into_iter().for_each(|leaf| set.0[usize::from(leaf) / 64] |= 1 << (leaf % 64));
+        set
     }
 }
 

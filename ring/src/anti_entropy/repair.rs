@@ -1,22 +1,24 @@
-//! Lists the keys of some leaves on two replicas and repairs those that differ.
+//! Finds the keys of some leaves in which two replicas differ, by rewind or listing, and repairs them.
 //!
 //! A pull that may have to copy everything tells its source which keys it has. The source sends the
 //! other objects with its pages, which saves two reads per key, and the replica ingests them
 //! (`docs/internals/REPAIR.md`).
 
+mod key;
+
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use coronet_probe::{Bug, Mark, mark, seeded};
-
+use super::alignment::{Alignment, Evidence};
 use super::forgotten::ForgottenListing;
 use super::ghosts::GhostFilter;
 use super::leaves::LeafSet;
 use super::listing::Listing;
+use super::message::SumsRequest;
+use super::rewind::Rewind;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
 use super::witnesses::Witnesses;
-use crate::causality::merge::merge_all;
 use crate::consensus::Handover;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
@@ -42,6 +44,8 @@ struct KeyRepair {
     is_lost: [bool; 2],
     asked_witnesses: usize,
     pending_merges: u8,
+    /// No listing has told the size of the copies.
+    is_uncharged: bool,
 }
 
 /// Why a session repairs only the local replica. The other one may have a full disk, or have
@@ -91,6 +95,11 @@ pub(super) struct Repair {
     pub(super) is_fallback: bool,
     /// Used only by [`Pull::Return`].
     forgotten: ForgottenListing,
+    /// Precedes the listings, and limits them to the leaves that it does not explain.
+    pub(super) rewind: Option<Rewind>,
+    /// These leaves are not listed even then.
+    pub(super) unlisted: LeafSet,
+    pub(super) alignment: Alignment,
     pub(super) report: SessionReport,
 }
 
@@ -116,6 +125,9 @@ impl Repair {
             handover: None,
             is_fallback: false,
             forgotten: ForgottenListing::new(),
+            rewind: None,
+            unlisted: LeafSet::default(),
+            alignment: Alignment::default(),
             report,
         }
     }
@@ -183,7 +195,16 @@ impl Repair {
             for (listing, request) in self.listings.iter().zip(self.build_copy_requests()) {
                 effects.push(SessionEffect::Send { to: listing.node, key: key.clone(), request });
             }
-            self.keys.insert(key, KeyRepair::default());
+            let is_uncharged = self.rewind.is_some();
+            self.keys.insert(key, KeyRepair { is_uncharged, ..KeyRepair::default() });
+        }
+        if let Some(rewind) = self.rewind.take_if(|it| it.is_done()) {
+            self.finish_rewind(&rewind);
+        }
+        if let Some(rewind) = &mut self.rewind {
+            let request = throttle.is_open(now).then(|| rewind.next_request()).flatten();
+            effects.extend(request.map(|request| self.to_effect(request)));
+            return false;
         }
         if self.has_compared_fallback_copies() {
             return self.keys.is_empty();
@@ -194,6 +215,47 @@ impl Repair {
         self.keys.is_empty()
             && self.ingesting.is_none()
             && self.listings.iter().all(Listing::is_exhausted)
+            && self.align_sums(effects)
+    }
+
+    fn to_effect(&self, (at, request): (usize, SumsRequest)) -> SessionEffect {
+        let to = self.listings[at].node;
+        SessionEffect::Send { to, key: Vec::new(), request: request.to_request() }
+    }
+
+    fn finish_rewind(&mut self, rewind: &Rewind) {
+        self.leaves = rewind.unexplained().without(self.unlisted);
+        self.report.leaves = self.leaves.len();
+        self.report.is_undecided = self.leaves != rewind.unexplained();
+        self.listings.iter_mut().for_each(|listing| listing.is_complete = self.leaves.is_empty());
+        self.alignment.push(Evidence::Listing(self.leaves));
+        // After a pull the source may still lack writes.
+        if self.pull.is_none() {
+            self.alignment.push(Evidence::EqualKeys(rewind.explained_differences()));
+        }
+    }
+
+    /// Returns whether that is done. In a round the peer follows, which has the higher node id, so
+    /// all replicas end with the same residue.
+    fn align_sums(&mut self, effects: &mut Vec<SessionEffect>) -> bool {
+        if self.report.keys_failed > 0 {
+            self.alignment.distrust_keys();
+        }
+        let request = self.alignment.next_request(usize::from(self.pull.is_none()));
+        effects.extend(request.map(|request| self.to_effect(request)));
+        self.alignment.is_done()
+    }
+
+    /// Bytes that are read and then sent count once, so that data arrives at the throttle's rate.
+    fn count_bytes(&self, key: &[u8], response: &ReplicaResponse) -> u64 {
+        let is_uncharged = || self.keys.get(key).is_some_and(|it| it.is_uncharged);
+        match response {
+            ReplicaResponse::LeafKeys(page) if !self.is_fetching_forgotten() => {
+                page.read_bytes.min(MAX_COUNTED_BYTES).max(page.bytes() as u64)
+            }
+            ReplicaResponse::Copy(Some(copy)) if is_uncharged() => copy.len() as u64,
+            _ => 0,
+        }
     }
 
     fn request_pages(&mut self, effects: &mut Vec<SessionEffect>) {
@@ -268,6 +330,9 @@ impl Repair {
     /// The next key whose digests differ, and the size of its copies. `None` until further pages
     /// arrive.
     fn pop_difference(&mut self) -> Option<(Vec<u8>, u64)> {
+        if let Some(rewind) = &mut self.rewind {
+            return rewind.pop_key().map(|key| (key, 0));
+        }
         // Equal copies may be the same ghost.
         let checks_equal_keys = self.pull == Some(Pull::TakeOver) && !self.witnesses.is_empty();
         let [ours, theirs] = &mut self.listings;
@@ -306,8 +371,17 @@ impl Repair {
             return handover.on_response(&body).is_some();
         }
         let at = usize::from(from != self.me());
+        let bytes = self.count_bytes(key, &body);
+        throttle.spend(bytes, now);
+        self.report.bytes += bytes;
         match body {
             body if !self.filter.is_ready() => return self.filter.on_response(&body),
+            body if key.is_empty() && self.alignment.is_pending() => {
+                self.alignment.on_response(&body)
+            }
+            body if key.is_empty() && self.rewind.is_some() => {
+                self.rewind.iter_mut().for_each(|rewind| rewind.on_response(&body));
+            }
             body if self.witnesses.contains(from) => self.on_witness_response(key, body, effects),
             ReplicaResponse::Refused(ReplicaError::Incomplete)
                 if self.trust == SourceTrust::None =>
@@ -329,9 +403,6 @@ impl Repair {
                 self.listings[0].is_complete = true;
             }
             ReplicaResponse::LeafKeys(page) => {
-                let bytes = page.read_bytes.min(MAX_COUNTED_BYTES) + page.bytes() as u64;
-                throttle.spend(bytes, now);
-                self.report.bytes += bytes;
                 let listing = &mut self.listings[at];
                 listing.is_pending = false;
                 listing.is_complete = page.next.is_none();
@@ -370,122 +441,5 @@ impl Repair {
             _ => self.fail_key(key),
         }
         true
-    }
-
-    fn fetch_lost_key(&mut self, at: usize, key: &[u8], effects: &mut Vec<SessionEffect>) {
-        let Some(repair) = self.keys.get_mut(key) else { return };
-        repair.is_lost[at] = true;
-        let to = self.listings[at].node;
-        effects.push(SessionEffect::Send { to, key: key.to_vec(), request: ReplicaRequest::Fetch });
-    }
-
-    fn on_copy(
-        &mut self,
-        at: usize,
-        key: &[u8],
-        copy: Option<Vec<u8>>,
-        effects: &mut Vec<SessionEffect>,
-    ) {
-        let Some(repair) = self.keys.get_mut(key) else { return };
-        repair.copies[at] = Some(copy);
-        self.repair_key(key, effects);
-    }
-
-    fn on_witness_response(
-        &mut self,
-        key: &[u8],
-        body: ReplicaResponse,
-        effects: &mut Vec<SessionEffect>,
-    ) {
-        let Some(repair) = self.keys.get_mut(key) else { return };
-        match (body, &mut repair.copies[1]) {
-            (ReplicaResponse::Copy(copy), Some(theirs)) => {
-                let Ok(merged) =
-                    self.witnesses.merge_copies(&self.filter, copy.as_deref(), theirs.as_deref())
-                else {
-                    return self.fail_key(key);
-                };
-                *theirs = merged;
-                repair.is_lost[1] = false;
-            }
-            (ReplicaResponse::Refused(ReplicaError::Incomplete), _) => {}
-            _ => return self.fail_key(key),
-        }
-        self.repair_key(key, effects);
-    }
-
-    /// Does nothing until both copies have arrived.
-    fn repair_key(&mut self, key: &[u8], effects: &mut Vec<SessionEffect>) {
-        let is_return = self.is_return();
-        let me = self.me();
-        let Some(repair) = self.keys.get_mut(key) else { return };
-        let [Some(ours), Some(theirs)] = &repair.copies else { return };
-        let [is_ours_lost, is_theirs_lost] = repair.is_lost;
-        if is_ours_lost
-            && is_theirs_lost
-            && let Some(to) = self.witnesses.list_nodes(key).nth(repair.asked_witnesses)
-        {
-            repair.asked_witnesses += 1;
-            return effects.push(SessionEffect::Send { to, key: key.to_vec(), request: READ });
-        }
-        // This replica has all that it has acknowledged of the key, and could gain only ghosts.
-        if !is_return && self.trust == SourceTrust::Full && is_theirs_lost && !is_ours_lost {
-            self.keys.remove(key);
-            return;
-        }
-        if self.pull == Some(Pull::TakeOver) && !is_theirs_lost && ours != theirs {
-            repair.pending_merges = 1;
-            let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
-            return effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
-        }
-        let trusted = match self.trust {
-            SourceTrust::After(stable_point) if is_theirs_lost => {
-                self.filter.omit_possible_ghosts(theirs.as_deref(), ours.as_deref(), stable_point)
-            }
-            _ => None,
-        };
-        let trusted = trusted.as_ref().unwrap_or(theirs);
-        let Ok(merged) = merge_all([ours, trusted].into_iter().flatten().map(Vec::as_slice)) else {
-            return self.fail_key(key);
-        };
-        if is_return
-            && let dots = self.forgotten.find_ghosts(key, ours.as_deref(), theirs.as_deref())
-            && !dots.is_empty()
-        {
-            repair.pending_merges += 1;
-            let request = ReplicaRequest::DropGhosts { dots };
-            effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
-        }
-        for (listing, copy) in self.listings.iter().zip([ours, theirs]) {
-            let is_own = listing.node == me;
-            let is_skipped = if is_own { seeded(Bug::RepairOneWay) } else { self.pull.is_some() };
-            // The local copy of a pull may hold a ghost that a rebuild drops meanwhile.
-            let sent = if self.pull.is_some() { trusted } else { &merged };
-            if let Some(object) = sent.as_ref().filter(|_| *copy != merged && !is_skipped) {
-                repair.pending_merges += 1;
-                let request = build_merge(object.clone());
-                let key = key.to_vec();
-                effects.push(SessionEffect::Send { to: listing.node, key, request });
-            }
-        }
-        if repair.pending_merges == 0 {
-            // A write was in flight when the keys were listed.
-            self.keys.remove(key);
-        }
-    }
-
-    fn on_merged(&mut self, key: &[u8]) {
-        let Some(repair) = self.keys.get_mut(key) else { return };
-        repair.pending_merges = repair.pending_merges.saturating_sub(1);
-        if repair.pending_merges == 0 {
-            mark(Mark::AntiEntropyRepair);
-            self.keys.remove(key);
-            self.report.keys_repaired += 1;
-        }
-    }
-
-    /// A replica has refused the request for a key, or will not respond.
-    pub(super) fn fail_key(&mut self, key: &[u8]) {
-        self.report.keys_failed += u64::from(self.keys.remove(key).is_some());
     }
 }

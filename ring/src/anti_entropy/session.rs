@@ -2,10 +2,13 @@
 
 use coronet_probe::{Mark, mark};
 
+use super::alignment::Evidence;
 use super::ghosts::GhostFilter;
 use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
+use super::message::SumsRequest;
 pub use super::repair::Pull;
 use super::repair::Repair;
+use super::rewind::Rewind;
 use super::throttle::Throttle;
 pub use super::witnesses::Witnesses;
 use crate::causality::hlc::Hlc;
@@ -92,7 +95,7 @@ enum Phase {
     },
     Repair {
         repair: Box<Repair>,
-        /// Differences of the listed leaves before the repair; `None` in a full session.
+        /// Differences of the listed leaves before the repair; only for lasting sums.
         differences: Option<Box<LeafSums>>,
     },
     Done,
@@ -131,9 +134,20 @@ pub struct Session {
     phase: Phase,
     lists_written_leaves: bool,
     has_incomplete_source: bool,
+    has_full_sums: bool,
 }
 
 impl Session {
+    fn new(scope: SessionScope, phase: Phase, lists_written_leaves: bool) -> Self {
+        Session {
+            scope,
+            phase,
+            lists_written_leaves,
+            has_incomplete_source: false,
+            has_full_sums: false,
+        }
+    }
+
     /// Compares the sums of `me` and `peer` and repairs the leaves that differ.
     ///
     /// A missed write leaves a constant difference in its leaf; writes in flight make it vary.
@@ -145,7 +159,7 @@ impl Session {
         effects: &mut Vec<SessionEffect>,
     ) -> Self {
         let phase = Phase::Compare { own: None, comparison: Comparison::First };
-        let session = Session { scope, phase, lists_written_leaves, has_incomplete_source: false };
+        let session = Session::new(scope, phase, lists_written_leaves);
         session.request_sums(scope.me, None, effects);
         session
     }
@@ -154,7 +168,7 @@ impl Session {
     pub fn start_full(scope: SessionScope) -> Self {
         let repair = Box::new(Repair::new(scope));
         let phase = Phase::Repair { repair, differences: None };
-        Session { scope, phase, lists_written_leaves: true, has_incomplete_source: false }
+        Session::new(scope, phase, true)
     }
 
     /// Like [`start_full`](Self::start_full), but repairs only this replica.
@@ -179,12 +193,41 @@ impl Session {
                 Phase::Repair { repair, differences: None }
             }
         };
-        let session =
-            Session { scope, phase, lists_written_leaves: true, has_incomplete_source: false };
+        let session = Session::new(scope, phase, true);
         if trust == SourceTrust::None {
             session.request_sums(scope.peer, Some(0), effects);
         }
         session
+    }
+
+    /// Compares and aligns the full sums instead of the lasting ones, which needs cluster version 2.
+    /// Call last before the first tick, with the effects of the start.
+    pub fn use_full_sums(&mut self, effects: &mut Vec<SessionEffect>) {
+        self.has_full_sums = true;
+        match &mut self.phase {
+            Phase::Compare { .. } => {
+                effects.clear();
+                self.request_sums(self.scope.me, None, effects);
+            }
+            Phase::Probe(repair) | Phase::Repair { repair, .. } => {
+                let is_partial =
+                    repair.is_fallback || matches!(repair.pull, Some(Pull::Garbage(_)));
+                if !is_partial && repair.rewind.is_none() {
+                    repair.alignment.push(Evidence::Listing(self.scope.leaves));
+                }
+            }
+            Phase::Pause { .. } | Phase::Done => {}
+        }
+    }
+
+    /// Lets a pull that probably lacks little begin with a rewind, which needs cluster version 2.
+    /// Has no effect on a pull that looks for ghosts. Call before the first tick.
+    pub fn skip_equal_leaves(&mut self) {
+        if let Phase::Repair { repair, .. } = &mut self.phase
+            && matches!(repair.pull, Some(Pull::Transfer | Pull::Rebuild))
+        {
+            repair.rewind = Some(Rewind::new(self.scope.leaves, true));
+        }
     }
 
     /// Call before the first tick of a rebuild. Has no effect if a source may be complete.
@@ -244,7 +287,11 @@ impl Session {
     }
 
     fn request_sums(&self, to: NodeId, known_total: Option<u64>, effects: &mut Vec<SessionEffect>) {
-        let request = ReplicaRequest::SumLeaves { known_total };
+        let request = if self.has_full_sums {
+            SumsRequest::Compare { known_total }.to_request()
+        } else {
+            ReplicaRequest::SumLeaves { known_total }
+        };
         effects.push(SessionEffect::Send { to, key: Vec::new(), request });
     }
 
@@ -312,6 +359,9 @@ impl Session {
                 let differing = LeafSet::find_differing_twice(&before, &differences);
                 let unchanged = LeafSet::find_unchanged(&before, &differences);
                 let listed = if self.lists_written_leaves { differing } else { unchanged };
+                if self.has_full_sums && !differing.is_empty() {
+                    return self.start_rewind(differing, listed);
+                }
                 if listed.is_empty() {
                     let is_undecided = !differing.is_empty();
                     let report = SessionReport { is_undecided, ..SessionReport::default() };
@@ -331,6 +381,14 @@ impl Session {
                 self.finish_session(report, effects);
             }
         }
+    }
+
+    fn start_rewind(&mut self, leaves: LeafSet, listable: LeafSet) {
+        mark(Mark::LeavesDiffer);
+        let mut repair = Box::new(Repair::new(SessionScope { leaves, ..self.scope }));
+        repair.rewind = Some(Rewind::new(leaves, false));
+        repair.unlisted = leaves.without(listable);
+        self.phase = Phase::Repair { repair, differences: None };
     }
 
     /// Both replicas correct their sums, which differ although the replicas hold the same values.

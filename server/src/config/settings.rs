@@ -127,7 +127,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| set_field(&mut c.cluster.transfer_rate, read_rate(v, 1 << 10)))
         .default("256 MiB")
         .help("Bytes per second that this node may compare and fetch for partitions that it gains \
-               or rebuilds. With N = 3, data arrives at a sixth of this rate."),
+               or rebuilds."),
     Setting::new("cluster.phi_threshold",
         |c, v| set_field(&mut c.cluster.phi_threshold, read_count(v, 3, 250).map(|phi| phi as u8)))
         .default("8")

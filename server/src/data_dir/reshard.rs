@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::env::Env;
-use coronet_lsm::reshard::link_into;
+use coronet_lsm::reshard::link_with_groups;
 use coronet_lsm::{Engine, Error, ScanRange};
+use coronet_ring::anti_entropy::leaves::TRANSIENT_GROUPS;
 use coronet_ring::{CoreId, PartitionMap};
 
 use super::{DataDirError, DataDirOptions, Identity, layout};
@@ -38,7 +39,10 @@ pub(super) async fn change_cores<E: Env>(
         };
         let into = layout::core_dir(dir, identity.generation, core);
         let mut failures = 0;
-        while let Err(error) = link_into(env, &sources, &into, &keys, &options.engine).await {
+        let to_partition = |group| group & !TRANSIENT_GROUPS;
+        while let Err(error) =
+            link_with_groups(env, &sources, &into, (&keys, to_partition), &options.engine).await
+        {
             failures += 1;
             if failures > MAX_DAMAGED_TABLES {
                 return Err(error.into());

@@ -113,6 +113,11 @@ impl<E: NodeEnv> NodeCore<E> {
                     coordination.start_proposer(*request);
                 }
             }
+            (CoreMessage::Secondary(SecondaryMessage::PageFetched(page)), _) => {
+                if let Some(CoordinationHandle::Primary(cluster)) = &self.coordination {
+                    cluster.on_page_fetched(page.0, page.1);
+                }
+            }
             (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
                 self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
             }

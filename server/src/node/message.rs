@@ -10,7 +10,8 @@ pub use batch::{
 };
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{
-    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, SecondaryMessage, SecondaryStatus,
+    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, PageCall, SecondaryMessage,
+    SecondaryStatus,
 };
 
 use std::fmt;

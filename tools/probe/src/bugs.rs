@@ -119,6 +119,16 @@ crate::named_enum! {
         LeafNotCompared = "leaf-not-compared",
         /// Anti-entropy repairs the other replica, but not the one that compares.
         RepairOneWay = "repair-one-way",
+        /// The full sums leave out expiring values and tombstones.
+        SumsIgnoreExpiring = "sums-ignore-expiring",
+        /// A rewind ignores the keys in the log of the other replica.
+        RewindOneWay = "rewind-one-way",
+        /// Replicas whose sums differ by an expired write stay that way.
+        ResidueNotAligned = "residue-not-aligned",
+        /// A listing counts the writes beside it as residue.
+        TallyIgnoresWrites = "tally-ignores-writes",
+        /// The sums of a partition that has lost keys still pass for equal.
+        SumsNotScrambled = "sums-not-scrambled",
         /// A replica on a replaced disk serves reads before it is rebuilt.
         EmptyReplicaAnswers = "empty-replica-answers",
         /// A partition counts as rebuilt without a copy from the other replicas.

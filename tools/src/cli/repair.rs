@@ -21,8 +21,8 @@ pub struct RepairArgs {
     /// Repair only this keyspace. Defaults to all.
     #[arg(value_name = "KEYSPACE")]
     pub name: Option<String>,
-    /// Compare every key, instead of those whose checksums differ. Finds expiring values that a
-    /// replica has missed, and reads all data.
+    /// Compare every key, instead of those whose checksums differ. Reads all data. Before
+    /// `coronet cluster upgrade`, only this finds expiring values that a replica has missed.
     #[arg(long)]
     pub full: bool,
     /// Print the result as JSON.

@@ -50,8 +50,14 @@ fn format_counters(stats: &StatsReply) -> String {
 }
 
 /// Labels of the keyspaces in which nodes store their own records, by id.
-const INTERNAL_KEYSPACES: [(u32, &str); 5] =
-    [(1, "(hints)"), (2, "(markers)"), (3, "(garbage)"), (4, "(actors)"), (5, "(registers)")];
+const INTERNAL_KEYSPACES: [(u32, &str); 6] = [
+    (1, "(hints)"),
+    (2, "(markers)"),
+    (3, "(garbage)"),
+    (4, "(actors)"),
+    (5, "(registers)"),
+    (6, "(repair-log)"),
+];
 
 /// Column title and counter.
 const LEVEL_COLUMNS: [(&str, &str); 7] = [

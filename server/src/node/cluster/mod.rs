@@ -36,16 +36,17 @@ use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::{CoreId, PartitionMap};
 
 use crate::node::control_layout::ControlLayout;
 use crate::node::message::{
-    ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, RepairCommand,
-    SecondaryStatus,
+    ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, PageCall,
+    RepairCommand, SecondaryStatus,
 };
 use crate::node::{ControlId, HintDelivery, IngestionResult, NodeEnv, PartitionHint, ReplyAddress};
 pub use config::{ClusterConfig, StoredCluster};
-use coordination::{Coordination, Secondaries};
+use coordination::{Coordination, Secondaries, SessionRpc};
 pub use handle::CoordinationHandle;
 pub use membership::{
     ALL_REACHED, ClusterError, IdentityError, check_identity, read_stored_cluster,
@@ -135,6 +136,13 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub(super) fn on_ingested(&self, result: IngestionResult) {
         self.update_state(|state| state.repair.on_ingested(result, &mut state.coordination));
+    }
+
+    pub(super) fn on_page_fetched(&self, call: PageCall, response: ReplicaResponse) {
+        let rpc = SessionRpc { session: call.session, key: Vec::new(), cycle: call.cycle };
+        self.update_state(|state| {
+            state.repair.on_session_response(&rpc, call.source, response, &mut state.coordination);
+        });
     }
 
     pub(super) fn on_cleaned_up(&self, core: CoreId, stage: u64) {

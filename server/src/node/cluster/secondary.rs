@@ -1,15 +1,20 @@
 //! A secondary control core: coordinates requests using the views that the primary one publishes.
 
 use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use coronet_ring::{Epoch, PartitionMap};
 
 use super::config::ClusterConfig;
-use super::coordination::{Coordination, CoordinationEvent};
+use super::coordination::{
+    BACKGROUND_RPC_TIMEOUT, Coordination, CoordinationEvent, OutgoingRequest, RpcPurpose,
+    SessionRpc,
+};
 use super::handle::CoordinationHandle;
 use crate::node::control_layout::ControlLayout;
-use crate::node::message::{SecondaryMessage, SecondaryStatus};
+use crate::node::message::{PageCall, SecondaryMessage, SecondaryStatus};
 use crate::node::{ControlId, ControlMessage, CoreCondition, CoreMessage, CpuSample, NodeEnv};
 
 /// A handle; clones share its state.
@@ -24,6 +29,8 @@ struct State<E: NodeEnv> {
     coordination: Coordination<E>,
     /// The last status that was sent to the primary control core.
     reported: SecondaryStatus,
+    /// By session.
+    pending_pages: BTreeMap<u64, PageCall>,
 }
 
 impl<E: NodeEnv> SecondaryControl<E> {
@@ -41,6 +48,7 @@ impl<E: NodeEnv> SecondaryControl<E> {
             layout: config.to_control_layout(partition_map),
             coordination: Coordination::new(env, control, config, partition_map, handshake),
             reported: SecondaryStatus::default(),
+            pending_pages: BTreeMap::new(),
         };
         SecondaryControl { state: Rc::new(RefCell::new(state)) }
     }
@@ -67,9 +75,7 @@ impl<E: NodeEnv> SecondaryControl<E> {
     pub(super) fn finish_update(&self) {
         let mut state = self.state.borrow_mut();
         while let Some(event) = state.coordination.next_event() {
-            if matches!(event, CoordinationEvent::LinksChanged) {
-                state.report_status();
-            }
+            state.on_event(event);
         }
         state.coordination.start_inbound_requests();
         if state.coordination.is_overloaded() && !state.reported.is_overloaded {
@@ -97,7 +103,9 @@ impl<E: NodeEnv> State<E> {
             SecondaryMessage::Time(_)
             | SecondaryMessage::FromControl(_)
             | SecondaryMessage::Consensus(_)
+            | SecondaryMessage::PageFetched(_)
             | SecondaryMessage::FromData(_) => {}
+            SecondaryMessage::FetchPage(page) => self.fetch_page(page.0, page.1),
             SecondaryMessage::Cycle(cycle) => coordination.set_cycle(cycle),
             SecondaryMessage::CollectStats { collection } => {
                 // On the executor of a data core, this CPU time is counted for that core.
@@ -116,6 +124,46 @@ impl<E: NodeEnv> State<E> {
                 self.send_to_primary(ControlMessage::Pong { core, condition });
             }
         }
+    }
+
+    fn on_event(&mut self, event: CoordinationEvent) {
+        const LOST: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+        match event {
+            CoordinationEvent::LinksChanged => self.report_status(),
+            CoordinationEvent::Response {
+                purpose: RpcPurpose::AntiEntropy(rpc), response, ..
+            } => {
+                self.return_page(rpc.session, response);
+            }
+            CoordinationEvent::ResponseLost(RpcPurpose::AntiEntropy(rpc)) => {
+                self.return_page(rpc.session, LOST);
+            }
+            CoordinationEvent::RpcsFailed(node) => {
+                while let Some(call) = self.pending_pages.values().find(|it| it.source == node) {
+                    self.return_page(call.session, LOST);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn fetch_page(&mut self, call: PageCall, request: ReplicaRequest) {
+        let PageCall { session, source, keyspace, partition, cycle } = call;
+        let deadline = Some(self.coordination.env().now().after(BACKGROUND_RPC_TIMEOUT));
+        let request =
+            OutgoingRequest { keyspace, partition, key: Vec::new(), deadline, cycle, request };
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session, key: Vec::new(), cycle });
+        self.pending_pages.insert(session, call);
+        if let Err(error) = self.coordination.send_request(source, request, purpose) {
+            self.return_page(session, ReplicaResponse::Refused(error));
+        }
+    }
+
+    fn return_page(&mut self, session: u64, response: ReplicaResponse) {
+        let Some(call) = self.pending_pages.remove(&session) else { return };
+        let message = SecondaryMessage::PageFetched(Box::new((call, response)));
+        let primary = self.layout.address_of(ControlId::PRIMARY);
+        self.coordination.env().send(primary, CoreMessage::Secondary(message));
     }
 
     /// Sends the status if it has changed.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::consensus::Operation;
 use coronet_ring::coordinate::Micros;
+use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::time::TimeBase;
-use coronet_ring::{Cycle, KeyspaceId, NodeId, Subpartition};
+use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::ClientReply;
 use super::batch::{ControlBatch, DataBatch};
@@ -20,7 +21,7 @@ pub struct ClusterTime {
     pub(crate) is_confirmed: bool,
 }
 
-/// The first four go to other cores; the released `CoreMessage` can get no further variant.
+/// The first five go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
     /// For a data core.
@@ -31,6 +32,10 @@ pub enum SecondaryMessage {
     FromData(Arc<DataBatch>),
     /// For any control core.
     Consensus(Box<ConsensusRequest>),
+    /// For the primary control core.
+    PageFetched(Box<(PageCall, ReplicaResponse)>),
+    /// Sends the request of a transfer or rebuild, so that this core receives and decodes the page.
+    FetchPage(Box<(PageCall, ReplicaRequest)>),
     /// Comes through every data core, ahead of the requests that the core has begun under this
     /// view. With an older view the coordinator of an applied write could leave out new replicas.
     Placement(PlacementView),
@@ -41,6 +46,15 @@ pub enum SecondaryMessage {
         collection: u64,
     },
     Ping,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct PageCall {
+    pub session: u64,
+    pub source: NodeId,
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
+    pub cycle: Cycle,
 }
 
 /// A conditional write or a linearizable read.

@@ -44,8 +44,11 @@ fn only_copy_on_a_stale_node_outlasts_damage_of_other_keys() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
 fn only_copy_of_an_expiring_value_outlasts_damage_of_other_keys() {
-    let mut script = Script::start();
+    // Like a value of an earlier release, this one is in no sum, so it stays the only copy.
+    let mut script =
+        Script::start_with_bug("N=3", 10, Some(coronet_probe::Bug::SumsIgnoreExpiring));
     let table = script.fill_table("filler");
     let key = &build_keys("key", 1)[0];
     script.cut_off(0);

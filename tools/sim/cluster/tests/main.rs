@@ -19,6 +19,7 @@ mod operator;
 mod parallel;
 mod regions;
 mod removals;
+mod repair;
 mod restores;
 mod script;
 mod seeded;

@@ -13,7 +13,7 @@ use coronet_sim::{DiskImage, Rng};
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::requests::connect;
-use coronet_sim_cluster::cluster::world::{PARTITIONS, World};
+use coronet_sim_cluster::cluster::world::{Host, PARTITIONS, World};
 
 /// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
@@ -54,6 +54,15 @@ impl Script {
     }
 
     pub fn start_with_bug(setting: &str, stale_after: u64, bug: Option<Bug>) -> Script {
+        Script::start_configured(setting, stale_after, bug, |_| {})
+    }
+
+    pub fn start_configured(
+        setting: &str,
+        stale_after: u64,
+        bug: Option<Bug>,
+        configure: impl Fn(&mut Host),
+    ) -> Script {
         let options = Options {
             bug,
             nodes: Some(3),
@@ -65,6 +74,7 @@ impl Script {
         let mut worlds = (0..400).step_by(4).map(|seed| World::new(seed, &options));
         let mut world =
             worlds.find(|world| world.build_report().setting.contains(setting)).unwrap();
+        world.hosts.iter_mut().for_each(configure);
         for host in 0..3 {
             let env = world.hosts[host].env.clone();
             world.sim.block_on(env.create_dir_all(Path::new("/var"))).unwrap();

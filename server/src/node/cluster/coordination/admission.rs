@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use coronet_net::peer::PeerMessage;
 use coronet_net::peer::record::Record;
+use coronet_ring::anti_entropy::message::is_transfer_listing;
 use coronet_ring::consensus::HandoverRequest;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
@@ -82,8 +83,7 @@ impl Admission {
     /// would then accept writes that pass no fence and never reach the new replicas.
     #[inline]
     fn is_listing_early(&self, request: &ReplicaRequest, sets: &ReplicaSets) -> bool {
-        (matches!(request, ReplicaRequest::ListLeaves { is_transfer: true, .. })
-            || HandoverRequest::is_listing(request))
+        (is_transfer_listing(request) || HandoverRequest::is_listing(request))
             && sets.topology().is_some_and(|known| {
                 known.target().is_some() && self.stored_topology.get() < known.placed_since()
             })

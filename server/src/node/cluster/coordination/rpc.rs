@@ -106,6 +106,9 @@ impl<E: NodeEnv> Coordination<E> {
             RpcPurpose::Request { .. } | RpcPurpose::FireAndForget => {
                 self.lanes.choose_lane(to, request.partition)
             }
+            _ if !self.lanes.is_primary(LaneId::FIRST) => {
+                self.lanes.choose_lane(to, request.partition)
+            }
             // On the primary lane a request reaches the data core after the topology that its node
             // has gossiped. Transfers rely on that.
             _ => LaneId::FIRST,

@@ -83,6 +83,8 @@ struct Sources {
     incomplete: BTreeSet<NodeId>,
     /// The leaves that were copied from a complete source.
     supplied: BTreeMap<KeyspaceId, LeafSet>,
+    /// The leaves that were copied from any source.
+    copied: BTreeMap<KeyspaceId, LeafSet>,
 }
 
 /// Runs one batch of a partition at a time, so that later ones fetch only what the first source
@@ -161,6 +163,13 @@ impl Copies {
         }
     }
 
+    /// Whether another source has supplied these leaves, so that little is left to fetch.
+    pub(super) fn has_copied_before(&self, batch: CopyBatch) -> bool {
+        let copied =
+            self.sources.get(&batch.partition).and_then(|it| it.copied.get(&batch.keyspace));
+        !batch.is_fallback && copied.is_some_and(|leaves| leaves.contains_all(batch.leaves))
+    }
+
     /// False for the kinds of pull that drop no ghosts.
     fn can_have_complete_source(&self, batch: CopyBatch) -> bool {
         let Some(sources) = self.sources.get(&batch.partition) else { return false };
@@ -209,6 +218,9 @@ impl Copies {
         }
         if !is_success {
             self.retry_at = now.after(RETRY_DELAY);
+        } else if let Some(sources) = self.sources.get_mut(&batch.partition) {
+            let copied = sources.copied.entry(batch.keyspace).or_default();
+            *copied = *copied | batch.leaves;
         }
         let Some(copies) = self.remaining.get_mut(&batch.partition) else { return };
         if is_success {
@@ -227,6 +239,19 @@ impl Copies {
         }
         copied
     }
+}
+
+/// Up to `count` partitions, those of all data cores in turn: neighbors share a core.
+pub(super) fn pick_spread(
+    partitions: impl Iterator<Item = PartitionId>,
+    count: usize,
+) -> Vec<PartitionId> {
+    let mut picked: Vec<_> = partitions.take_while(|_| count > 0).collect();
+    if picked.len() > count {
+        picked.select_nth_unstable_by_key(count, |partition| partition.0.reverse_bits());
+    }
+    picked.truncate(count);
+    picked
 }
 
 fn find_reachable_copy(
@@ -252,6 +277,17 @@ mod tests {
 
     fn batch_from(source: u128) -> CopyBatch {
         CopyBatch::gather(copy_from(source), &[], |_| Pull::Transfer)
+    }
+
+    #[test]
+    fn first_partitions_belong_to_all_data_cores() {
+        for cores in [2, 6, 12, 16] {
+            let map = coronet_ring::PartitionMap::new(1024, cores).unwrap();
+            let picked = pick_spread((0..1024).map(PartitionId), MAX_CONCURRENT_PARTITIONS);
+            let used: BTreeSet<_> =
+                picked.iter().map(|partition| map.core_of(*partition)).collect();
+            assert_eq!(used.len(), usize::from(cores));
+        }
     }
 
     #[test]

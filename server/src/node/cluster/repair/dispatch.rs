@@ -15,6 +15,10 @@ use super::{Repair, RepairContext};
 use crate::node::cluster::coordination::{Coordination, SessionRpc};
 use crate::node::{IngestionResult, NodeEnv};
 
+fn has_full_sums<E: NodeEnv>(coordination: &Coordination<E>) -> bool {
+    coordination.replica_sets().cluster_version() > ClusterVersion::FIRST
+}
+
 impl<E: NodeEnv> Repair<E> {
     /// Fetches everything that the source of each batch has of some leaves of a partition.
     pub(super) fn copy_partitions(
@@ -41,6 +45,9 @@ impl<E: NodeEnv> Repair<E> {
             if batch.is_fallback {
                 planned.session.limit_to_fallback_copies();
             }
+            if has_bounds && self.find_copies(batch.pull).has_copied_before(batch) {
+                planned.session.skip_equal_leaves();
+            }
             self.run_session(planned, context.coordination);
         }
     }
@@ -52,7 +59,10 @@ impl<E: NodeEnv> Repair<E> {
         purpose: SessionPurpose,
         coordination: &mut Coordination<E>,
     ) {
-        let planned = self.plan_pull(to, batch, purpose);
+        let mut planned = self.plan_pull(to, batch, purpose);
+        if has_full_sums(coordination) {
+            planned.session.skip_equal_leaves();
+        }
         self.run_session(planned, coordination);
     }
 
@@ -77,9 +87,12 @@ impl<E: NodeEnv> Repair<E> {
 
     pub(super) fn run_session(
         &mut self,
-        planned: PlannedSession,
+        mut planned: PlannedSession,
         coordination: &mut Coordination<E>,
     ) {
+        if has_full_sums(coordination) {
+            planned.session.use_full_sums(&mut planned.effects);
+        }
         let (id, start) = self.runner.add_session(planned);
         self.run_turn(start, coordination);
         let tick = self.runner.tick_session(id);

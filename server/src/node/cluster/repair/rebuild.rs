@@ -1,6 +1,6 @@
 //! Rebuilds partitions that have lost data, after damage or on a replaced disk.
 //!
-//! This node compares each such partition with *every* other replica, key by key: a write that it
+//! This node compares each such partition with *every* other replica: a write that it
 //! has acknowledged with W = 2 may survive on any one of them. So the rebuild waits for a replica
 //! that is down, until the replica returns or the operator removes it. Fallback copies are compared
 //! with one replica.
@@ -13,7 +13,7 @@ use coronet_ring::anti_entropy::session::{Pull, Witnesses};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
 
-use super::copies::{Copies, CopyBatch, PartitionCopy};
+use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};
 use crate::node::cluster::membership::{Members, is_comparable};
 use crate::node::message::Loss;
 use crate::node::{CoreMessage, NodeEnv};
@@ -82,7 +82,7 @@ impl<E: NodeEnv> Rebuild<E> {
         let Rebuild { losses, copies, .. } = &*self;
         let unplanned = losses.keys().copied().filter(|partition| !copies.contains(*partition));
         let free_slots = copies.count_free_slots(|node| members.is_reachable(node));
-        for partition in unplanned.take(free_slots).collect::<Vec<_>>() {
+        for partition in pick_spread(unplanned, free_slots) {
             let copies =
                 topology.split_partition(partition).flat_map(|it| plan_rebuild(members, it));
             self.copies.insert(partition, copies.collect());

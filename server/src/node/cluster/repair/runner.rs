@@ -15,6 +15,8 @@ use crate::node::cluster::config::ClusterConfig;
 use crate::node::cluster::coordination::{
     BACKGROUND_RPC_TIMEOUT, Coordination, OutgoingRequest, RpcPurpose, SessionRpc,
 };
+use crate::node::control_layout::{ControlId, ControlLayout};
+use crate::node::message::{PageCall, SecondaryMessage};
 use crate::node::{CopiedPage, CoreMessage, IngestionResult, NodeEnv, to_micros};
 
 /// Bounds the sessions that are not paused. Each holds up to two pages of keys and 32
@@ -57,7 +59,7 @@ pub(super) struct SessionTurn {
 pub(super) struct Runner<E: NodeEnv> {
     env: E,
     partition_map: PartitionMap,
-
+    layout: ControlLayout,
     /// `None` if anti-entropy is off.
     throttle: Option<Throttle>,
     /// Limits the sessions that fetch the data of new and incomplete partitions.
@@ -77,6 +79,7 @@ struct Counters {
     keys_failed: u64,
     sessions_aborted: u64,
     bytes: u64,
+    pages_delegated: u64,
 }
 
 impl<E: NodeEnv> Runner<E> {
@@ -84,6 +87,7 @@ impl<E: NodeEnv> Runner<E> {
         Runner {
             env,
             partition_map,
+            layout: config.to_control_layout(partition_map),
             throttle: (config.repair_rate > 0).then(|| Throttle::new(config.repair_rate)),
             transfer_throttle: Throttle::new(config.transfer_rate),
             sessions: BTreeMap::new(),
@@ -98,7 +102,7 @@ impl<E: NodeEnv> Runner<E> {
         self.throttle = self.throttle.map(|_| Throttle::new(bytes_per_second));
     }
 
-    pub(super) fn counters(&self) -> [(&'static str, u64); 6] {
+    pub(super) fn counters(&self) -> [(&'static str, u64); 7] {
         let counters = &self.counters;
         [
             ("repair_sessions", counters.sessions),
@@ -107,6 +111,7 @@ impl<E: NodeEnv> Runner<E> {
             ("repair_keys_repaired", counters.keys_repaired),
             ("repair_keys_failed", counters.keys_failed),
             ("repair_sessions_aborted", counters.sessions_aborted),
+            ("repair_pages_delegated", counters.pages_delegated),
         ]
     }
 
@@ -264,6 +269,12 @@ impl<E: NodeEnv> Runner<E> {
         request: OutgoingRequest,
         coordination: &mut Coordination<E>,
     ) -> Vec<SessionEffect> {
+        let request = if to == coordination.me() {
+            Some(request)
+        } else {
+            self.delegate_page(id, to, request)
+        };
+        let Some(request) = request else { return Vec::new() };
         let key = request.key.clone();
         let cycle = request.cycle;
         let purpose = RpcPurpose::AntiEntropy(SessionRpc { session: id, key: key.clone(), cycle });
@@ -275,6 +286,31 @@ impl<E: NodeEnv> Runner<E> {
         self.step_session(id, |session, now, throttle, effects| {
             session.on_response(response, now, throttle, effects);
         })
+    }
+
+    /// Spreads the pages of objects over the control cores. Returns the request if this core must
+    /// send it, as it must the first of a listing, which sets the fence.
+    fn delegate_page(
+        &mut self,
+        session: u64,
+        source: NodeId,
+        mut outgoing: OutgoingRequest,
+    ) -> Option<OutgoingRequest> {
+        let control = self.layout.choose_control_core(outgoing.partition, self.env.core());
+        match &mut outgoing.request {
+            ReplicaRequest::ListLeaves { after: Some(_), known: Some(_), is_transfer, .. }
+                if control != ControlId::PRIMARY =>
+            {
+                *is_transfer = false
+            }
+            _ => return Some(outgoing),
+        }
+        let OutgoingRequest { keyspace, partition, cycle, request, .. } = outgoing;
+        let call = PageCall { session, source, keyspace, partition, cycle };
+        let message = SecondaryMessage::FetchPage(Box::new((call, request)));
+        self.env.send(self.layout.address_of(control), CoreMessage::Secondary(message));
+        self.counters.pages_delegated += 1;
+        None
     }
 
     /// Passes a page to its data core. If the session repairs another node, returns the effects

@@ -1,7 +1,7 @@
 //! Transfers: fetches the data of partitions that this node gains.
 //!
 //! A transfer begins once every reachable node sends its writes to the new replicas, too. For each
-//! partition and keyspace this node then lists all keys on each old replica and on itself, and
+//! partition and keyspace this node then compares itself with each old replica, and
 //! fetches what it lacks (a session of the runner). After that it lacks nothing: what was
 //! written before is on one of the old replicas, what is written later reaches it directly or as a
 //! hint. It reports the partition to the topology log; a restart or a lost connection repeats at
@@ -16,7 +16,7 @@ use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, PartitionId, Subpartition};
 
-use super::copies::{Copies, CopyBatch, PartitionCopy};
+use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::peers::PeerLinks;
 
@@ -104,7 +104,7 @@ impl Transfer {
         let Transfer { unfilled, copies, .. } = &*self;
         let room = copies.count_free_slots(|node| members.can_be_source(node));
         let unplanned = unfilled.keys().copied().filter(|partition| !copies.contains(*partition));
-        for partition in unplanned.take(room).collect::<Vec<_>>() {
+        for partition in pick_spread(unplanned, room) {
             let subpartitions = self.unfilled[&partition].iter();
             let copies = subpartitions.flat_map(|each| plan_copies(members, *each)).collect();
             self.copies.insert(partition, copies);

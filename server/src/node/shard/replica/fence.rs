@@ -4,6 +4,7 @@
 //! certain whether a write comes before or after the listing of a transfer.
 
 use coronet_ring::Replication;
+use coronet_ring::anti_entropy::message::is_transfer_listing;
 use coronet_ring::coordinate::get::is_monotonic_read;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
@@ -23,7 +24,7 @@ pub(super) fn fence_request(
     replication: Replication,
 ) -> Result<(), ReplicaError> {
     let Some(topology) = sets.topology() else { return Ok(()) };
-    if matches!(request.request, ReplicaRequest::ListLeaves { is_transfer: true, .. }) {
+    if is_transfer_listing(&request.request) {
         sets.listed_in.set(topology.placed_since());
     }
     if request.topology >= topology.version() {

@@ -4,17 +4,18 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Scan, ScanOptions, ScanRange};
-use coronet_ring::anti_entropy::leaves::{LeafSet, compute_digest};
+use coronet_ring::anti_entropy::leaves::{Contribution, LeafSet, leaf_of};
+use coronet_ring::anti_entropy::tally::SumPairs;
 use coronet_ring::coordinate::message::{
     KeyDigest, KeyObject, KnownKeys, LeafKeysPage, ReplicaError, ReplicaResponse,
 };
-use coronet_ring::{PartitionId, key_hash};
+use coronet_ring::{ObjectRef, PartitionId, key_hash};
 
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{
-    ENTRIES_PER_YIELD, OpenKeyspace, Store, build_scan_options, to_leaf_mask,
+    ENTRIES_PER_YIELD, OpenKeyspace, Store, TallyRef, build_scan_options, to_leaf_mask,
 };
 
 /// A page ends once its keys reach 64 KiB.
@@ -57,18 +58,10 @@ impl LeafListing {
         store: &Rc<Store<E>>,
         keyspace: &OpenKeyspace<E>,
     ) -> Result<LeafKeysPage, ReplicaError> {
-        if self.after.is_none() {
-            let is_ingested = store.commit_partition(keyspace.id, self.partition).await;
-            // Updates that wait for the disk have passed the fence under an earlier topology.
-            store.wait_for_updates(self.partition).await;
-            // A transfer must not miss a write that is acknowledged later, but must be able to read
-            // from a full disk.
-            if !(is_ingested && store.wait_for_commits().await)
-                && store.engine().check_writable().is_ok()
-            {
-                return Err(ReplicaError::Busy);
-            }
-        }
+        let tally = match self.after.as_deref() {
+            None => self.begin_listing(store, keyspace).await?,
+            after => store.ledger().find_tally(keyspace, self.partition, self.leaves, after),
+        };
         // Other objects may be ghosts or outdated; a read of the single key tells.
         let has_sound_objects =
             || !store.is_incomplete(self.partition, keyspace) && !keyspace.tree.has_damage();
@@ -80,14 +73,47 @@ impl LeafListing {
         let leaves = to_leaf_mask(&self.leaves);
         let options =
             ScanOptions { include_quarantined, leaves, ..build_scan_options(self.build_range()) };
+        if let Some(tally) = tally.upgrade() {
+            tally.borrow_mut().begin_page(store.engine().visible_seq().0);
+        }
         let scan = keyspace.tree.scan(options).await.map_err(|error| to_replica_error(&error))?;
         let page = fill_page(store, scan, known).await;
-        let mut page = page.map_err(|error| to_replica_error(&error))?;
+        let (mut page, listed) = page.map_err(|error| to_replica_error(&error))?;
         if !page.objects.is_empty() && !has_sound_objects() {
             return Err(ReplicaError::Busy);
         }
         page.next = page.next.or_else(|| self.until().map(<[u8]>::to_vec));
+        if let Some(tally) = tally.upgrade().filter(|_| keyspace.has_sound_sums()) {
+            tally.borrow_mut().end_page(&listed, page.next.as_deref());
+            let excess = tally.borrow().residue().map(|residue| residue.lasting.clone());
+            if let Some(excess) = excess {
+                let corrected = store.ledger().correct_sums(keyspace, self.partition, &excess);
+                corrected.map_err(|error| to_replica_error(&error))?;
+            }
+        }
         Ok(page)
+    }
+
+    /// Waits until a scan shows all earlier writes.
+    async fn begin_listing<E: NodeEnv>(
+        &self,
+        store: &Rc<Store<E>>,
+        keyspace: &OpenKeyspace<E>,
+    ) -> Result<TallyRef, ReplicaError> {
+        let is_ingested = store.commit_partition(keyspace.id, self.partition).await;
+        // Updates that wait for the disk have passed the fence under an earlier topology.
+        store.wait_for_updates(self.partition).await;
+        let tally = (!store.is_ingesting(keyspace.id, self.partition))
+            .then(|| store.ledger().find_tally(keyspace, self.partition, self.leaves, None));
+        // A transfer must not miss a write that is acknowledged later, but must be able to read
+        // from a full disk.
+        if is_ingested && store.wait_for_commits().await {
+            Ok(tally.unwrap_or_default())
+        } else if store.engine().check_writable().is_ok() {
+            Err(ReplicaError::Busy)
+        } else {
+            Ok(TallyRef::new())
+        }
     }
 
     fn has_only_fallback_copies<E: NodeEnv>(
@@ -115,14 +141,15 @@ impl LeafListing {
     }
 }
 
-/// Sends no objects without `known`.
+/// Sends no objects without `known`. Also returns the sums of the listed objects.
 async fn fill_page<E: NodeEnv>(
     store: &Store<E>,
     mut scan: Scan<E>,
     known: Option<&KnownKeys>,
-) -> coronet_lsm::Result<LeafKeysPage> {
+) -> coronet_lsm::Result<(LeafKeysPage, SumPairs)> {
     let now = store.engine().wall_micros() / 1000;
     let mut page = LeafKeysPage::default();
+    let mut listed = SumPairs::default();
     let mut key_bytes = 0;
     let mut object_bytes = 0;
     let mut entries_read = 0_u32;
@@ -130,7 +157,9 @@ async fn fill_page<E: NodeEnv>(
         let key = to_user_key(engine_key);
         page.read_bytes += (key.len() + object.len()) as u64;
         let hash = key_hash(key);
-        let digest = compute_digest(hash, object, now);
+        let sums = Contribution::of(hash, &ObjectRef::decode(object).unwrap_or_default(), || now);
+        listed.add(leaf_of(hash), sums);
+        let digest = sums.full;
         if digest != 0 {
             key_bytes += key.len() + size_of::<KeyDigest>();
             let is_lacking = known.is_some_and(|known| !known.hashes.contains(&hash));
@@ -156,5 +185,5 @@ async fn fill_page<E: NodeEnv>(
         scan.advance().await?;
     }
     page.read_bytes += scan.excluded_bytes();
-    Ok(page)
+    Ok((page, listed))
 }

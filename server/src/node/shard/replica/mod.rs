@@ -20,6 +20,7 @@ mod read;
 mod records;
 mod recount;
 mod relay;
+mod sums;
 mod write;
 
 use std::cell::{Cell, RefCell};
@@ -27,6 +28,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::peer::record::Answer;
+use coronet_ring::anti_entropy::message::SumsRequest;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::HandoverRequest;
 use coronet_ring::coordinate::message::{
@@ -45,6 +47,7 @@ use leaf_listing::LeafListing;
 use read::{CopyRead, PrefixListing};
 use recount::Recounts;
 use relay::RelayRequests;
+use sums::SumsHandler;
 use write::{WriteOptions, start_take_over, update_replica};
 
 pub(super) struct Replica<E: NodeEnv> {
@@ -120,10 +123,14 @@ impl<E: NodeEnv> Replica<E> {
                 self.context.refuse_rpc(rpc_id, ReplicaError::Invalid)
             }
             ReplicaRequest::DropGhosts { dots } => {
+                let engine = self.store.engine().clone();
                 let options = build_options(keyspace, Durability::Durable, None);
                 update_replica(&self.store, engine_key, options, move |writer, key, stored| {
                     let left = writer.remove_ghosts(stored, &dots)?;
-                    writer.store_copy(ObjectWrite::new(key, &left, stored), Logging::Skipped)?;
+                    writer.store_copy(
+                        ObjectWrite::new(&engine, key, &left, stored),
+                        Logging::Skipped,
+                    )?;
                     Ok(left)
                 });
             }
@@ -133,6 +140,10 @@ impl<E: NodeEnv> Replica<E> {
             ReplicaRequest::ListForgotten { ref after } => {
                 if let Some(handover) = HandoverRequest::from_request(&request.request) {
                     return Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
+                }
+                if let Some(sums) = SumsRequest::from_request(&request.request) {
+                    let store = Rc::clone(&self.store);
+                    return SumsHandler { store, keyspace, partition }.start(rpc_id, sums);
                 }
                 match CollectedDots::from_request(&request.request) {
                     Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),

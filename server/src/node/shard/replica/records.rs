@@ -132,7 +132,7 @@ impl<E: NodeEnv> Replica<E> {
                 return None;
             }
             self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
-            Some(ObjectWrite::replace_decoded(key, bytes, own.as_ref()))
+            Some(ObjectWrite::replace_decoded(self.store.engine(), key, bytes, own.as_ref()))
         });
         let Ok(CachedRead::Done(Some(write))) = read else { return None };
         self.store.dots().observe_timestamp(written);

@@ -1,4 +1,4 @@
-//! Recomputes the sums of a partition and corrects them.
+//! Recomputes the lasting sums of a partition for a relay, or for a node of cluster version 1.
 //!
 //! Sums follow the writes. They no longer match the data if objects vanish without a write: a
 //! damaged block was dropped, or the keyspace had FIFO compaction before.
@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{ScanOptions, ScanRange};
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, leaf_of};
+use coronet_ring::anti_entropy::leaves::{
+    LEAVES, LeafSums, compute_contribution, leaf_of, subtract_sums,
+};
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 
-use crate::node::counters::count;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_user_key;
-use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, Store, compute_stored_sum};
+use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, Store};
 use crate::node::{NodeEnv, to_micros};
 
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -91,6 +92,7 @@ impl<E: NodeEnv> Recounts<E> {
         let Some(stored) = self.store.wait_for_settled_sums(keyspace, partition).await else {
             return Ok(());
         };
+        let stamp = self.store.ledger().stamp(partition);
         // No await since the sums were read: the scan sees exactly the writes that they include.
         let range = ScanRange::prefix(&partition.0.to_be_bytes());
         let options = ScanOptions { range, include_quarantined: true, ..ScanOptions::default() };
@@ -98,9 +100,9 @@ impl<E: NodeEnv> Recounts<E> {
         let mut counted: LeafSums = [0; LEAVES];
         let mut entries_read = 0_u32;
         while let Some((engine_key, object)) = scan.entry() {
-            let leaf = leaf_of(key_hash(to_user_key(engine_key)));
-            let sum = &mut counted[usize::from(leaf)];
-            *sum = sum.wrapping_add(compute_stored_sum(engine_key, Some(object)));
+            let hash = key_hash(to_user_key(engine_key));
+            let sum = &mut counted[usize::from(leaf_of(hash))];
+            *sum = sum.wrapping_add(compute_contribution(hash, Some(object)));
             throttle.spend(
                 (engine_key.len() + object.len()) as u64,
                 to_micros(self.context.env().now()),
@@ -117,16 +119,10 @@ impl<E: NodeEnv> Recounts<E> {
             }
             scan.advance().await?;
         }
-        if counted != *stored {
-            count(&self.context.counters().sums_corrected);
-            self.context.env().log(&format!(
-                "corrected the sums by which {partition} of keyspace {} is compared with other \
-                 replicas; expected after damage and after a change from FIFO compaction; \
-                 otherwise check the disk",
-                keyspace.name
-            ));
-            self.store.adjust_sums(keyspace, partition, &stored, &counted)?.await?;
+        // A listing may have corrected the same error meanwhile.
+        if self.store.ledger().stamp(partition) != stamp {
+            return Ok(());
         }
-        Ok(())
+        self.store.ledger().correct_sums(keyspace, partition, &subtract_sums(&stored, &counted))
     }
 }

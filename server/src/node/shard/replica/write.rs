@@ -62,7 +62,10 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         if self.store.incomplete().len() > 0 && self.can_pass_on_ghost(entry, &object) {
             return Err(ReplicaError::Incomplete);
         }
-        self.store_copy(ObjectWrite::new(key, &object, stored), Logging::Logged)?;
+        self.store_copy(
+            ObjectWrite::new(self.store.engine(), key, &object, stored),
+            Logging::Logged,
+        )?;
         self.context.send_response(self.options.rpc_id, applied);
         Ok(object)
     }
@@ -139,7 +142,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
         let replaced = if is_forgotten { ObjectRef::decode(bytes).ok() } else { own };
-        let mut write = ObjectWrite::replace_decoded(key, bytes, replaced.as_ref());
+        let mut write =
+            ObjectWrite::replace_decoded(self.store.engine(), key, bytes, replaced.as_ref());
         write.decoded = object.is_empty().then_some(&incoming_object);
         let logging = match merged == MergeOutcome::Unchanged {
             true => Logging::Skipped,

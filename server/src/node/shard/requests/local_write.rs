@@ -6,6 +6,7 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_net::ErrorCode;
 use coronet_ring::ObjectRef;
+use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::update::{AppliedChange, ChangeError};
 use coronet_ring::coordinate::preface::{Note, write_noted_reply};
 
@@ -16,7 +17,7 @@ use crate::node::shard::engine_key::StoredEntry;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::{
     BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite, compute_stored_sum,
+    UncommittedWrite,
 };
 use crate::node::{NodeEnv, PendingReply};
 
@@ -49,7 +50,7 @@ pub(super) struct Scratch {
     pub object: Vec<u8>,
     pub context: Vec<u8>,
     /// Contribution of the replaced object to the sum of its leaf.
-    stored_sum: u64,
+    stored_sum: Contribution,
     #[allow(clippy::vec_box)] // the commit queue takes the boxes
     spare_acks: Vec<Box<ClientAck>>,
 }
@@ -104,7 +105,8 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             // `apply` validates the object.
             let old = stored.map_or(Ok(ObjectRef::default()), ObjectRef::skim)?;
-            *stored_sum = ObjectWrite::replace_decoded(key, &[], Some(&old)).stored_sum;
+            *stored_sum =
+                ObjectWrite::replace_decoded(self.store.engine(), key, &[], Some(&old)).stored_sum;
             let issuer =
                 KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
             let applied = issuer.apply(&write.to_change(value), write.repetition, object);
@@ -178,7 +180,7 @@ impl<E: NodeEnv> QueuedWrite<E> {
         }
         let scratch = &mut *self.scratch.borrow_mut();
         scratch.object.clear();
-        scratch.stored_sum = compute_stored_sum(engine_key, stored);
+        scratch.stored_sum = ObjectWrite::new(store.engine(), engine_key, &[], stored).stored_sum;
         let entry = StoredEntry { key: engine_key, stored };
         let issuer = KeyIssuer { dots: store.dots(), keyspace, entry };
         let applied =

@@ -13,11 +13,12 @@ use coronet_net::ErrorCode;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::{Expiry, KeyspaceId, Replication};
+use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
 use super::feed::{FeedLogs, interrupt_feed, switch_off_feed};
 use super::incomplete::IncompletePartitions;
 use super::reader::TreeReader;
+use super::sums::scramble_sums;
 use crate::node::keyspaces::{EngineSettings, read_quorums};
 use crate::node::map::{Map, new_map};
 use crate::node::message::DefinitionResult;
@@ -247,6 +248,14 @@ impl<E: NodeEnv> Keyspaces<E> {
         if let Some(policy) = &settings.policy
             && tree.policy() != *policy
         {
+            let is_fifo = |policy: &CompactionPolicy| matches!(policy, CompactionPolicy::Fifo(_));
+            if is_fifo(&tree.policy()) && !is_fifo(policy) {
+                for partition in self.context.own_partitions().map(PartitionId) {
+                    scramble_sums(self.context.env(), &tree, partition)?;
+                    self.context.env().coop().await;
+                }
+                self.engine.sync_wal().await?;
+            }
             tree.set_policy(policy.clone()).await?;
         }
         Ok(tree)

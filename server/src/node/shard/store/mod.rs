@@ -43,7 +43,7 @@ pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
-pub(super) use sums::{ObjectWrite, compute_stored_sum};
+pub(super) use sums::{ObjectWrite, TallyRef};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 
 use std::cell::RefCell;
@@ -78,6 +78,7 @@ use key_locks::KeyLocks;
 use leftovers::Leftovers;
 use quarantine::Quarantine;
 use registers::Registers;
+use sums::{Ledger, Upkeep};
 
 /// Pause between two checks whether the writes in flight have become visible.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -99,6 +100,8 @@ pub(super) struct Store<E: NodeEnv> {
     key_locks: KeyLocks<E>,
     ingestions: Ingestions<E>,
     keyspaces: Rc<Keyspaces<E>>,
+    ledger: Rc<Ledger<E>>,
+    upkeep: Upkeep,
     journal: Journal,
     leftovers: Leftovers,
     incomplete: Rc<IncompletePartitions<E>>,
@@ -136,6 +139,7 @@ impl<E: NodeEnv> Store<E> {
         let hints = HintStore::open(engine.clone(), &expiring).await?;
         let dots = Rc::new(Dots::new(context, &engine, &garbage, &expiring, actors));
         let keyspaces = Rc::new(Keyspaces::new(context, engine.clone(), &incomplete)?);
+        let ledger = Rc::new(Ledger::new(context, &engine));
         let cores = usize::from(config.cores) + usize::from(config.control_cores);
         Ok(Store {
             context: Rc::clone(context),
@@ -150,9 +154,19 @@ impl<E: NodeEnv> Store<E> {
             journal: Journal::default(),
             registers: Registers::new(context, &engine),
             leftovers: Leftovers::default(),
-            quarantine: Quarantine::new(context, &engine, &keyspaces, &incomplete, &garbage, &dots),
+            quarantine: Quarantine::new(
+                context,
+                &engine,
+                &keyspaces,
+                &incomplete,
+                &garbage,
+                &dots,
+                &ledger,
+            ),
             collected: CollectedBounds::new(context, &garbage, engine.keyspace(CANDIDATES)?),
             hint_counts: Rc::new(HintCounts::new(context, &engine)),
+            upkeep: Upkeep::default(),
+            ledger,
             engine,
             dots,
             keyspaces,
@@ -170,6 +184,7 @@ impl<E: NodeEnv> Store<E> {
         if self.context.cluster_version() > ClusterVersion::FIRST {
             self.dots.actors().give_up_incarnation();
         }
+        self.ledger.flush_log();
         let result = self.dots.actors().close_engine().await;
         self.durable_commits.close();
         self.buffered_commits.close();
@@ -177,7 +192,12 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// `on_timeout` receives each waiter whose deadline has passed, and returns what still waits.
-    pub fn tick(&self, now: Nanos, on_timeout: impl Fn(CommitWaiter) -> Option<CommitWaiter>) {
+    pub fn tick(
+        self: &Rc<Self>,
+        now: Nanos,
+        on_timeout: impl Fn(CommitWaiter) -> Option<CommitWaiter>,
+    ) {
+        self.upkeep.tick(self, now);
         for line in self.engine.take_incidents() {
             self.context.env().log(&line);
         }
@@ -200,6 +220,10 @@ impl<E: NodeEnv> Store<E> {
 
     pub fn keyspaces(&self) -> &Rc<Keyspaces<E>> {
         &self.keyspaces
+    }
+
+    pub fn ledger(&self) -> &Ledger<E> {
+        &self.ledger
     }
 
     pub fn dots(&self) -> &Dots<E> {

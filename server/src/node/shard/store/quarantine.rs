@@ -23,6 +23,7 @@ use super::incomplete::{IncompletePartitions, Marker, SuspectScope, record_suspe
 use super::keyspaces::{Keyspaces, OpenKeyspace};
 use super::reader::TreeReader;
 use super::registers::REGISTERS;
+use super::sums::{Ledger, REPAIR_LOG};
 use crate::node::NodeEnv;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_partition;
@@ -34,6 +35,7 @@ pub(in crate::node::shard) struct Quarantine<E: NodeEnv> {
     incomplete: Rc<IncompletePartitions<E>>,
     garbage: Rc<GarbageIndex<E>>,
     dots: Rc<Dots<E>>,
+    ledger: Rc<Ledger<E>>,
 }
 
 impl<E: NodeEnv> Quarantine<E> {
@@ -44,6 +46,7 @@ impl<E: NodeEnv> Quarantine<E> {
         incomplete: &Rc<IncompletePartitions<E>>,
         garbage: &Rc<GarbageIndex<E>>,
         dots: &Rc<Dots<E>>,
+        ledger: &Rc<Ledger<E>>,
     ) -> Self {
         Quarantine {
             context: Rc::clone(context),
@@ -52,6 +55,7 @@ impl<E: NodeEnv> Quarantine<E> {
             incomplete: Rc::clone(incomplete),
             garbage: Rc::clone(garbage),
             dots: Rc::clone(dots),
+            ledger: Rc::clone(ledger),
         }
     }
 
@@ -61,7 +65,7 @@ impl<E: NodeEnv> Quarantine<E> {
     }
 
     fn find_damaged_indexes(&self) -> Vec<TreeReader<E>> {
-        let trees = [HINTS, CANDIDATES, ACTORS, REGISTERS]
+        let trees = [HINTS, CANDIDATES, ACTORS, REGISTERS, REPAIR_LOG]
             .into_iter()
             .filter_map(|id| self.engine.keyspace(id).ok());
         let feeds = self.keyspaces.all().into_iter().filter_map(|keyspace| keyspace.feed.clone());
@@ -132,6 +136,7 @@ impl<E: NodeEnv> Quarantine<E> {
             true => Marker::for_ranges(ranges.clone()),
             false => Marker::for_partition(SuspectScope::All),
         };
+        partitions.iter().try_for_each(|it| self.ledger.scramble_sums(keyspace, *it))?;
         self.incomplete.insert(partitions.iter().copied(), &marker, version).await?;
         // Other nodes and clients may know dots of the lost writes.
         self.dots.renew_incarnation();

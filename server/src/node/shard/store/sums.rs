@@ -1,14 +1,35 @@
 //! The sums of a partition's leaves, by which anti-entropy compares replicas.
+//!
+//! The batch that stores an object also changes its sums. The `ledger` then adds the change to the
+//! repair `log` and to the `tallies` of running listings; `upkeep` does the periodic work.
+//!
+//! Invariant: full sums that may cover a lost object are *scrambled*. They then equal no others
+//! until a listing has counted their residue.
 
-use coronet_lsm::{Millis, WriteBatch};
+mod ledger;
+mod legacy;
+mod log;
+mod tallies;
+mod upkeep;
+
+pub(super) use ledger::Ledger;
+pub(super) use log::REPAIR_LOG;
+pub(in crate::node::shard) use tallies::TallyRef;
+pub(super) use upkeep::Upkeep;
+
+use coronet_lsm::{CompactionPolicy, Keyspace, Millis, SyncMode, WriteBatch};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSums, compute_contribution, leaf_of, sum_lasting_dots,
+    Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of,
 };
+use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;
+use super::reader::EngineReader;
 use crate::node::NodeEnv;
-use crate::node::shard::engine_key::to_user_key;
+use crate::node::shard::engine_key::{to_partition, to_user_key};
+use tallies::SumsId;
 
 /// An object that replaces the stored one.
 #[derive(Clone, Copy)]
@@ -17,56 +38,128 @@ pub(in crate::node::shard) struct ObjectWrite<'a> {
     pub key: &'a [u8],
     /// An empty object deletes the key.
     pub bytes: &'a [u8],
-    /// The result of [`compute_stored_sum`] for the replaced object.
-    pub stored_sum: u64,
+    /// What the replaced object has added to the sums of its leaf.
+    pub stored_sum: Contribution,
     /// `bytes` decoded, if the caller has that.
     pub decoded: Option<&'a ObjectRef<'a>>,
 }
 
-/// What the stored object of a key adds to the sum of its leaf. The next write of the key replaces
-/// it, see [`OpenKeyspace::stage_entry`].
-pub(in crate::node::shard) fn compute_stored_sum(engine_key: &[u8], stored: Option<&[u8]>) -> u64 {
-    compute_contribution(key_hash(to_user_key(engine_key)), stored)
-}
-
-/// Adds the difference that an object makes to the batch that stores it.
-fn update_sum(batch: &mut WriteBatch, engine_key: &[u8], object: &ObjectRef<'_>, stored_sum: u64) {
-    let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { return };
-    let hash = key_hash(key);
-    let difference = sum_lasting_dots(hash, object).wrapping_sub(stored_sum);
-    if difference != 0 {
-        batch.add(u16::from_be_bytes(*partition), leaf_of(hash), difference);
-    }
-}
-
 impl<'a> ObjectWrite<'a> {
     /// `stored` is the object that `bytes` replace.
-    pub fn new(key: &'a [u8], bytes: &'a [u8], stored: Option<&[u8]>) -> Self {
-        ObjectWrite { key, bytes, stored_sum: compute_stored_sum(key, stored), decoded: None }
+    pub fn new<E: NodeEnv>(
+        engine: &EngineReader<E>,
+        key: &'a [u8],
+        bytes: &'a [u8],
+        stored: Option<&[u8]>,
+    ) -> Self {
+        let stored = stored.and_then(|it| ObjectRef::decode(it).ok());
+        ObjectWrite::replace_decoded(engine, key, bytes, stored.as_ref())
     }
 
-    pub fn replace_decoded(key: &'a [u8], bytes: &'a [u8], stored: Option<&ObjectRef<'_>>) -> Self {
-        let stored_sum = stored.map_or(0, |it| sum_lasting_dots(key_hash(to_user_key(key)), it));
-        ObjectWrite { key, bytes, stored_sum, decoded: None }
+    #[inline]
+    pub fn replace_decoded<E: NodeEnv>(
+        engine: &EngineReader<E>,
+        key: &'a [u8],
+        bytes: &'a [u8],
+        stored: Option<&ObjectRef<'_>>,
+    ) -> Self {
+        let stored_sum = stored.map(|it| weigh_object(engine, key_hash(to_user_key(key)), it));
+        ObjectWrite { key, bytes, stored_sum: stored_sum.unwrap_or_default(), decoded: None }
     }
+
+    #[inline]
+    pub(super) fn decode(&self) -> ObjectRef<'a> {
+        self.decoded.copied().unwrap_or_else(|| ObjectRef::decode(self.bytes).unwrap_or_default())
+    }
+
+    /// `object` is `bytes` decoded.
+    #[inline]
+    pub(super) fn to_change<E: NodeEnv>(
+        self,
+        engine: &EngineReader<E>,
+        object: &ObjectRef<'_>,
+    ) -> SumChange<'a> {
+        let key = to_user_key(self.key);
+        let hash = key_hash(key);
+        SumChange {
+            key,
+            leaf: leaf_of(hash),
+            delta: weigh_object(engine, hash, object) - self.stored_sum,
+        }
+    }
+}
+
+#[inline]
+fn weigh_object<E: NodeEnv>(
+    engine: &EngineReader<E>,
+    hash: u64,
+    object: &ObjectRef<'_>,
+) -> Contribution {
+    if object.as_bytes().is_empty() {
+        return Contribution::default();
+    }
+    Contribution::of(hash, object, || engine.wall_micros() / 1000)
+}
+
+#[inline]
+fn stage_delta(batch: &mut WriteBatch, partition: PartitionId, leaf: u8, delta: Contribution) {
+    if delta.lasting != 0 {
+        batch.add(partition.0, leaf, delta.lasting);
+    }
+    if delta.full != delta.lasting && !seeded(Bug::SumsIgnoreExpiring) {
+        batch.add(partition.0 | TRANSIENT_GROUPS, leaf, delta.full.wrapping_sub(delta.lasting));
+    }
+}
+
+/// Adds a random residue, of which the log has no entry.
+pub(super) fn scramble_sums<E: NodeEnv>(
+    env: &E,
+    tree: &Keyspace<E>,
+    partition: PartitionId,
+) -> coronet_lsm::Result<()> {
+    let noise = if seeded(Bug::SumsNotScrambled) { 0 } else { env.random() };
+    let mut batch = WriteBatch::new();
+    batch.in_keyspace(tree.id()).accept_when_full();
+    (0..=u8::MAX).for_each(|leaf| batch.add(partition.0 | TRANSIENT_GROUPS, leaf, noise));
+    tree.write(&batch, SyncMode::Buffered).map(drop)
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
+    /// The lasting sums.
     pub fn leaf_sums(&self, partition: PartitionId) -> Box<LeafSums> {
         self.tree.sums(partition.0).unwrap_or_else(|| Box::new([0; LEAVES]))
     }
 
-    /// Adds the entry of an object, which is `write.bytes` decoded, and its part of the sums to a
-    /// batch. Returns the expiry.
+    pub fn full_sums(&self, partition: PartitionId) -> Box<LeafSums> {
+        let mut sums = self.leaf_sums(partition);
+        if let Some(transient) = self.tree.sums(partition.0 | TRANSIENT_GROUPS) {
+            sums.iter_mut().zip(*transient).for_each(|(sum, more)| *sum = sum.wrapping_add(more));
+        }
+        sums
+    }
+
+    /// Whether a listing shows all objects that the sums cover.
+    pub fn has_sound_sums(&self) -> bool {
+        !self.tree.has_damage() && !matches!(self.tree.policy(), CompactionPolicy::Fifo(_))
+    }
+
+    fn sums_id(&self, partition: PartitionId) -> SumsId {
+        SumsId { partition, keyspace: self.id, generation: self.generation }
+    }
+
+    /// Adds the entry of an object, which is `write.bytes` decoded, and its change of the sums to
+    /// a batch. Returns the expiry.
+    #[inline]
     pub(super) fn stage_entry(
         &self,
         batch: &mut WriteBatch,
         write: ObjectWrite<'_>,
         object: &ObjectRef<'_>,
+        change: &SumChange<'_>,
     ) -> Option<Millis> {
-        let ObjectWrite { key, bytes, stored_sum, .. } = write;
+        let ObjectWrite { key, bytes, .. } = write;
         batch.in_keyspace(self.tree.id());
-        update_sum(batch, key, object, stored_sum);
+        stage_delta(batch, to_partition(key), change.leaf, change.delta);
         let expiry = object.expiry();
         let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
         match expiry {

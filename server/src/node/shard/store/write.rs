@@ -6,11 +6,11 @@ use coronet_lsm::env::Nanos;
 use coronet_lsm::{Commit, Millis, Result, Seq, SyncMode, WriteBatch};
 use coronet_net::Durability;
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::anti_entropy::leaves::{LeafSums, leaf_of};
+use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message;
 use coronet_ring::feed::is_copy_logged;
-use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId, key_hash};
+use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
 use super::commits::{ClientAck, CommitQueue, CommitWaiter, ReplicaWrite};
@@ -21,9 +21,9 @@ use super::garbage::{
 };
 use super::hints::{HintLocation, HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
-use super::sums::{ObjectWrite, compute_stored_sum};
+use super::sums::ObjectWrite;
 use crate::node::counters::count;
-use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_user_key};
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
 use crate::node::{NodeEnv, PartitionHint};
 
 /// What accompanies an object in its batch, and how the batch commits.
@@ -65,7 +65,9 @@ impl<E: NodeEnv> Store<E> {
         if options.logging == Logging::Logged {
             stage_change(batch, keyspace, key, object)?;
         }
-        let expiry = self.stage_object(batch, keyspace, write);
+        let decoded = write.decode();
+        let change = write.to_change(&self.reader, &decoded);
+        let expiry = self.stage_object(batch, keyspace, write, &decoded, &change);
         let hint = options.hint_for.and_then(|target| {
             let value = self.hint_counts.charge_hint(target, keyspace, key, object);
             self.hints.put(batch, &encode_hint_key(target, keyspace.id, key), value, expiry)
@@ -75,6 +77,7 @@ impl<E: NodeEnv> Store<E> {
         }
         let sync_mode = to_sync_mode(options.durability);
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
+        self.ledger.record_write(keyspace, to_partition(key), &change);
         Ok(UncommittedWrite { commit, sync_mode, hint })
     }
 
@@ -121,15 +124,15 @@ impl<E: NodeEnv> Store<E> {
         batch: &mut WriteBatch,
         keyspace: &OpenKeyspace<E>,
         write: ObjectWrite<'_>,
+        object: &ObjectRef<'_>,
+        change: &SumChange<'_>,
     ) -> Option<Millis> {
         let ObjectWrite { key, bytes, .. } = write;
-        let object =
-            write.decoded.copied().unwrap_or_else(|| ObjectRef::decode(bytes).unwrap_or_default());
-        let expiry = keyspace.stage_entry(batch, write, &object);
-        if self.needs_expiry_marker(keyspace, &object) {
+        let expiry = keyspace.stage_entry(batch, write, object, change);
+        if self.needs_expiry_marker(keyspace, object) {
             self.expiring.record_write(batch, keyspace.id, key);
         }
-        if !bytes.is_empty() && has_garbage(&object) {
+        if !bytes.is_empty() && has_garbage(object) {
             let stamp =
                 ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
@@ -142,7 +145,7 @@ impl<E: NodeEnv> Store<E> {
         expiry
     }
 
-    /// A value that expires is in no sum, even if its object lasts.
+    /// A value that expires is in no lasting sum, even if its object lasts.
     pub(super) fn needs_expiry_marker(
         &self,
         keyspace: &OpenKeyspace<E>,
@@ -220,8 +223,14 @@ impl<E: NodeEnv> Store<E> {
         if let Some(records) = records {
             records.record_object(&mut batch, candidate, &object);
         }
-        self.stage_object(&mut batch, keyspace, ObjectWrite::new(key, &stripped, Some(stored)));
+        let write = ObjectWrite::new(&self.reader, key, &stripped, Some(stored));
+        let left = write.decode();
+        let mut change = write.to_change(&self.reader, &left);
+        // Replicas collect at different times, so the garbage stays in the full sums as residue.
+        change.delta.full = change.delta.lasting;
+        self.stage_object(&mut batch, keyspace, write, &left, &change);
         keyspace.tree.writable().write(&batch, SyncMode::Buffered).map(drop).ok()?;
+        self.ledger.record_write(keyspace, candidate.partition, &change);
         self.garbage
             .forget_dots(object.context().highest(self.dots.actors().get(candidate.partition)));
         mark(Mark::GarbageCollected);
@@ -260,13 +269,13 @@ impl<E: NodeEnv> Store<E> {
 
     /// Deletes a leftover under its lock, and adds the result to the page.
     pub fn delete_leftover(self: &Rc<Self>, keyspace: &Rc<OpenKeyspace<E>>, key: Vec<u8>) {
-        let tree = keyspace.tree.writable().clone();
+        let owner = Rc::clone(keyspace);
         self.update_key(keyspace, &key, move |store, key, stored| {
             let mut page = store.leftovers.borrow_page();
             let page = page.as_mut()?;
             let result = match stored {
                 Ok(Some(object)) if !page.spared.contains(key) => {
-                    store.delete_object(&tree, page.partition, key, object).map(Some)
+                    store.delete_object(&owner, page.partition, key, object).map(Some)
                 }
                 Ok(_) => Ok(None),
                 Err(error) => Err(error.clone()),
@@ -279,7 +288,7 @@ impl<E: NodeEnv> Store<E> {
 
     fn delete_object(
         &self,
-        tree: &coronet_lsm::Keyspace<E>,
+        keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
         key: &[u8],
         object: &[u8],
@@ -290,33 +299,15 @@ impl<E: NodeEnv> Store<E> {
             self.dots.actors().retire(partition);
         }
         let mut batch = WriteBatch::new();
-        batch.in_keyspace(tree.id());
         batch.accept_when_full();
-        batch.delete(key);
-        let leaf = leaf_of(key_hash(to_user_key(key)));
-        batch.add(partition.0, leaf, compute_stored_sum(key, Some(object)).wrapping_neg());
-        let commit = tree.write(&batch, SyncMode::Durable)?;
+        let write = ObjectWrite::new(&self.reader, key, &[], Some(object));
+        let change = write.to_change(&self.reader, &ObjectRef::default());
+        keyspace.stage_entry(&mut batch, write, &ObjectRef::default(), &change);
+        let commit = keyspace.tree.writable().write(&batch, SyncMode::Durable)?;
+        self.ledger.record_write(keyspace, partition, &change);
         mark(Mark::LeftoverDeleted);
         count(&self.context.counters().leftovers_deleted);
         Ok(commit)
-    }
-
-    /// Adds the difference between `counted` and `stored` to the sums of a partition.
-    pub fn adjust_sums(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-        stored: &LeafSums,
-        counted: &LeafSums,
-    ) -> Result<Commit> {
-        let mut batch = WriteBatch::new();
-        batch.in_keyspace(keyspace.tree.id());
-        for (leaf, (counted, stored)) in (0..=u8::MAX).zip(counted.iter().zip(stored.iter())) {
-            if counted != stored {
-                batch.add(partition.0, leaf, counted.wrapping_sub(*stored));
-            }
-        }
-        keyspace.tree.writable().write(&batch, SyncMode::Buffered)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
-use coronet_ring::{KeyspaceId, Subpartition, key_hash};
+use coronet_ring::{Dot, Expiry, KeyspaceId, ObjectRef, Subpartition, key_hash};
 
 use super::check::{HealedCluster, SERVE_TIMEOUT};
 use super::requests::{self, RESPONSE_TIMEOUT, with_timeout};
@@ -17,6 +17,13 @@ const MAX_REPAIR_ROUNDS: usize = 5;
 
 /// Leaf sums by keyspace, subpartition and position of the replica in the preference list.
 type Sums = BTreeMap<(KeyspaceId, Subpartition, usize), Box<LeafSums>>;
+
+/// `now`: milliseconds since the Unix epoch.
+fn list_live_values(copy: Option<&[u8]>, now: u64) -> Vec<(Dot, Expiry)> {
+    let object = copy.and_then(|bytes| ObjectRef::decode(bytes).ok()).unwrap_or_default();
+    let live = object.values().filter(|value| !value.expiry.has_passed(now));
+    live.map(|value| (value.dot, value.expiry)).collect()
+}
 
 impl HealedCluster<'_> {
     pub(super) async fn check_anti_entropy(&self) -> Vec<String> {
@@ -99,9 +106,11 @@ impl HealedCluster<'_> {
             let hash = key_hash(key);
             let subpartition = self.placement_table.locate_key(key);
             let mut values = BTreeSet::new();
-            for (at, copy) in self.read_copies(key).await.iter().enumerate() {
+            let copies = self.read_copies(key).await;
+            let now = self.env.wall_micros() / 1000;
+            for (at, copy) in copies.iter().enumerate() {
                 let value = compute_contribution(hash, copy.as_deref());
-                values.insert(value);
+                values.insert((value, list_live_values(copy.as_deref(), now)));
                 let sums = expected.entry((rules.keyspace, subpartition, at));
                 let sum =
                     &mut sums.or_insert_with(|| Box::new([0; LEAVES]))[usize::from(leaf_of(hash))];

@@ -61,6 +61,18 @@ impl Host {
         self.data_dir_options.cores = cores;
     }
 
+    pub fn set_control_cores(&mut self, cores: u8) {
+        self.membership.control_cores = cores;
+    }
+
+    pub fn set_release(&mut self, release: Release) {
+        self.release = release;
+    }
+
+    pub fn settings_mut(&mut self) -> &mut ClusterSettings {
+        &mut self.membership.settings
+    }
+
     pub(super) fn set_replicas(&mut self, replicas: u8) {
         let settings = &mut self.membership.settings;
         settings.replicas = replicas;

@@ -17,7 +17,7 @@ use super::clients::{Clients, Directory};
 use super::data_types::TypedClients;
 use super::fault::Fault;
 use super::history::History;
-use super::hosts::Host;
+pub use super::hosts::Host;
 use super::keyspaces::SpecialKeyspace;
 use super::membership::{self, Operator};
 use super::nemesis::{Nemesis, PlannedFault};

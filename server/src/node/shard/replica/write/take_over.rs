@@ -81,7 +81,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
                 self.store.choose_logging(&self.options.keyspace, key, complete.latest_hlc())
             }
         };
-        self.store_copy(ObjectWrite::new(key, &object, stored), logging)?;
+        self.store_copy(ObjectWrite::new(self.store.engine(), key, &object, stored), logging)?;
         Ok(object)
     }
 }

@@ -113,6 +113,14 @@ impl<E: NodeEnv> Store<E> {
         pending.is_empty()
     }
 
+    /// Whether objects were taken for a partition that are not readable yet.
+    pub fn is_ingesting(&self, keyspace: KeyspaceId, partition: PartitionId) -> bool {
+        let sessions = self.ingestions.0.borrow();
+        sessions
+            .values()
+            .any(|it| it.has_partition(keyspace, partition) && !it.locked.borrow().is_empty())
+    }
+
     /// Responds when the page is written to its SSTable, or held in memory.
     pub fn queue_page(self: &Rc<Self>, page: CopiedPage) {
         let known = self.ingestions.0.borrow().get(&page.session).cloned();
@@ -157,7 +165,10 @@ impl<E: NodeEnv> Store<E> {
         let entry = StoredEntry { key, stored: None };
         self.dots.detect_lost_writes(keyspace, entry, &object.context(), Some(&object));
         self.record_fallback_copy(keyspace, key);
-        keyspace.stage_entry(batch, ObjectWrite::new(key, bytes, None), &object);
+        let write = ObjectWrite::new(&self.reader, key, bytes, None);
+        let change = write.to_change(&self.reader, &object);
+        keyspace.stage_entry(batch, write, &object, &change);
+        self.ledger.record_ingestion(keyspace, to_partition(key), &change);
         true
     }
 }

@@ -1,0 +1,68 @@
+//! Begins the repair log, writes its waiting entries and adapts its size.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use coronet_lsm::Result;
+use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_ring::PartitionId;
+use coronet_ring::upgrade::ClusterVersion;
+
+use super::legacy::{begin_partition, search_partitions};
+use crate::node::NodeEnv;
+use crate::node::shard::store::Store;
+
+/// A crash loses the entries of at most a minute.
+const INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The log takes 1/64 to 1/32 of the core's SSTables, and at least the size of a memtable. With values
+/// of 1 KiB it wraps once half of the data has been written, and a listing costs no more than that.
+const DATA_PER_LOG_BYTE: u64 = 64;
+
+#[derive(Default)]
+pub(in crate::node::shard::store) struct Upkeep {
+    due_at: Cell<Nanos>,
+    is_searching: Cell<bool>,
+}
+
+impl Upkeep {
+    pub fn tick<E: NodeEnv>(&self, store: &Rc<Store<E>>, now: Nanos) {
+        let context = store.context();
+        if now < self.due_at.get()
+            || context.cluster_version() == ClusterVersion::FIRST
+            || !context.has_peers()
+            || context.is_draining()
+            || store.keyspaces.is_applying()
+        {
+            return;
+        }
+        self.due_at.set(Nanos(u64::MAX));
+        let store = Rc::clone(store);
+        context.env().spawn(TaskClass::Background, async move {
+            let pause = if run_upkeep(&store).await.is_ok() { INTERVAL } else { RETRY_DELAY };
+            store.upkeep.due_at.set(store.context.env().now().after(pause));
+            if !store.upkeep.is_searching.replace(true) {
+                search_partitions(&store).await;
+                store.upkeep.is_searching.set(false);
+            }
+        });
+    }
+}
+
+async fn run_upkeep<E: NodeEnv>(store: &Store<E>) -> Result<()> {
+    store.ledger.create_log().await?;
+    store.ledger.expire_tallies();
+    let Some(log) = store.ledger.log() else { return Ok(()) };
+    let share = (store.engine.stats().level_bytes.iter().sum::<u64>() / DATA_PER_LOG_BYTE)
+        .next_power_of_two();
+    log.limit_size(share.max(store.context.config().engine.memtable_bytes as u64)).await?;
+    for partition in store.context.own_partitions().map(PartitionId) {
+        if !log.has_begun(partition) {
+            begin_partition(store, log, partition).await?;
+        }
+        log.flush(partition);
+        store.context.env().coop().await;
+    }
+    Ok(())
+}

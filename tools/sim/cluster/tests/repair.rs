@@ -1,0 +1,226 @@
+//! What anti-entropy, directed repairs and rebuilds find, and how much they list for it.
+#![cfg(debug_assertions)]
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{
+    ClusterRequest, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings,
+};
+use coronet_net::{Quorum, Status};
+use coronet_probe::{Bug, Mark, Watch};
+use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::{Expiry, KeyspaceId};
+use coronet_sim_cluster::cluster::world::PARTITIONS;
+
+use crate::script::{START_TIME, Script, build_keys};
+
+const DAY: u64 = 86_400;
+const LISTED: &str = "cluster.repair_leaves_listed";
+
+/// `history` returns whether the cluster has behaved.
+fn check_with_bugs(bugs: &[Bug], history: impl Fn(Option<Bug>) -> bool) {
+    assert!(history(None));
+    bugs.iter().for_each(|bug| assert!(!history(Some(*bug)), "{bug} is not found"));
+}
+
+fn expire_in(script: &Script, seconds: u64) -> Option<Expiry> {
+    Some(Expiry(script.world.hosts[1].env.wall_micros() / 1000 + seconds * 1000))
+}
+
+fn sum_counters(script: &Script, name: &str) -> u64 {
+    let running = (0..3).filter(|host| script.world.hosts[*host].is_running);
+    running.map(|host| script.read_counter(host, name)).sum()
+}
+
+/// Unlike a read, this repairs nothing.
+fn fetch_copy(script: &Script, host: usize, key: &[u8]) -> Option<Vec<u8>> {
+    let node = script.world.directory.borrow()[host].clone().unwrap();
+    script.world.sim.block_on(node.fetch_copy(PARTITIONS, KeyspaceId::DEFAULT, key)).unwrap()
+}
+
+fn has_equal_copies(script: &Script, keys: &[Vec<u8>]) -> bool {
+    keys.iter().all(|key| {
+        let copy = fetch_copy(script, 1, key);
+        copy.is_some() && copy == fetch_copy(script, 2, key)
+    })
+}
+
+/// Host 2 misses the writes of `act`, which go through host 0. That one stops with the hints.
+fn miss_writes(script: &mut Script, act: impl FnOnce(&mut Script)) {
+    script.world.run_for(START_TIME);
+    script.cut_off(2);
+    script.world.run_for(START_TIME * 4);
+    act(script);
+    script.world.run_for(START_TIME);
+    script.world.stop_process(0, false);
+    script.heal();
+}
+
+#[test]
+fn missed_expiring_values_are_repaired_without_a_listing() {
+    check_with_bugs(&[Bug::SumsIgnoreExpiring, Bug::RewindOneWay], |bug| {
+        let mut script = Script::start_with_bug("N=3", 3600, bug);
+        // More entries than one chunk of the log has.
+        let keys = build_keys(&"key".repeat(20), 120);
+        let expiry = expire_in(&script, DAY);
+        keys[..60].iter().for_each(|key| drop(script.put(0, key, expiry)));
+        miss_writes(&mut script, |script| {
+            keys[30..].iter().for_each(|key| drop(script.put(0, key, expiry)));
+        });
+        // Whichever replica runs the session, the other one has a write to find.
+        let is_repaired = has_equal_copies(&script, &keys);
+        script.world.start_process(0);
+        script.settle();
+        script.cut_off(1);
+        script.world.run_for(START_TIME * 4);
+        script.put(0, &keys[0], expiry);
+        script.world.run_for(START_TIME);
+        script.world.stop_process(0, false);
+        script.heal();
+        is_repaired && has_equal_copies(&script, &keys) && sum_counters(&script, LISTED) == 0
+    });
+}
+
+#[test]
+fn expiry_collection_and_a_change_of_cores_cause_no_difference() {
+    let mut script = Script::start_without_stale_nodes();
+    for key in 0..60 {
+        let context = script.put(0, &[key], expire_in(&script, 2 + u64::from(key / 3)));
+        match key % 3 {
+            0 => script.delete(0, &[key], &context),
+            1 => script.delete(0, &[key, 1], &script.put(0, &[key, 1], None)),
+            _ => {}
+        }
+    }
+    script.settle();
+    assert!(sum_counters(&script, "node.keys_collected") >= 60);
+    assert_eq!(script.world.build_report().marks.get(&Mark::LeavesDiffer), None);
+    script.world.hosts[1].set_cores(3);
+    script.while_stopped(&[1], |_| {});
+    script.settle();
+    assert_eq!(sum_counters(&script, LISTED), 0);
+}
+
+#[test]
+fn missed_value_that_has_expired_is_looked_up_once() {
+    check_with_bugs(&[Bug::ResidueNotAligned], |bug| {
+        let mut script = Script::start_with_bug("N=3", 3600, bug);
+        miss_writes(&mut script, |script| drop(script.put(0, b"key", expire_in(script, 1))));
+        script.world.start_process(0);
+        script.settle();
+        let bytes = sum_counters(&script, "cluster.repair_bytes");
+        script.settle();
+        bytes > 0 && bytes == sum_counters(&script, "cluster.repair_bytes")
+    });
+}
+
+#[test]
+fn repair_after_overflowing_hints_lists_nothing() {
+    let mut script = Script::start_configured("N=3", 3600, None, |host| {
+        host.settings_mut().max_hint_bytes = 0;
+        host.settings_mut().repair_rate = 0;
+    });
+    let keys = build_keys("key", 40);
+    keys[..30].iter().for_each(|key| drop(script.put(0, key, None)));
+    script.world.run_for(START_TIME);
+    script.world.stop_process(2, true);
+    keys[20..].iter().for_each(|key| drop(script.put(0, key, expire_in(&script, DAY))));
+    script.settle();
+    script.world.start_process(2);
+    script.settle();
+    assert!(script.read_counter(0, "node.hint_overflows") > 0);
+    assert!(has_equal_copies(&script, &keys));
+    assert_eq!(sum_counters(&script, LISTED), 0);
+}
+
+#[test]
+fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
+    check_with_bugs(&[Bug::TallyIgnoresWrites, Bug::ResidueNotAligned], |bug| {
+        let mut script = Script::start_configured("N=3", 3600, bug, |host| {
+            host.settings_mut().transfer_rate = 128 << 10;
+            host.set_control_cores(2);
+        });
+        let last = coronet_ring::PartitionId(PARTITIONS as u16 - 1);
+        let map = coronet_ring::PartitionMap::new(PARTITIONS, 1).unwrap();
+        let keys = (0..u32::MAX).map(|n| n.to_be_bytes().to_vec());
+        let keys: Vec<_> = keys.filter(|key| map.partition_of(key) == last).take(100).collect();
+        keys.iter().for_each(|key| drop(script.put(0, key, expire_in(&script, 1))));
+        // Until the log of that residue is lost, it would explain the sums.
+        script.world.run_for(START_TIME);
+        script.while_stopped(&[0, 1, 2], |_| {});
+        let put = |script: &mut Script, key: &[u8], value: &[u8]| {
+            script.write(0, &Request::Put(PutBody { key, context: &[], value }), None);
+            script.world.run_for(Duration::from_millis(100));
+        };
+        keys.iter().for_each(|key| put(&mut script, key, &[7; 8000]));
+        script.world.stop_process(2, true);
+        script.world.replace_disk(2);
+        script.world.start_process(2);
+        script.world.run_for(START_TIME);
+        keys.iter().rev().take(20).for_each(|key| put(&mut script, key, b"new"));
+        script.settle();
+        assert!(has_equal_copies(&script, &keys));
+        assert!(script.read_counter(2, "cluster.repair_pages_delegated") > 0);
+        sum_counters(&script, LISTED) == u64::from(PARTITIONS) * 256
+            && sum_counters(&script, "cluster.repair_bytes") < 1_200_000
+            && sum_counters(&script, "node.sums_corrected") == 0
+    });
+}
+
+#[test]
+fn rebuild_fetches_a_deletion_that_only_one_source_has() {
+    for informed in [0, 1] {
+        let mut script = Script::start_configured("N=3", 3600, None, |host| {
+            host.settings_mut().repair_rate = 0;
+        });
+        script.world.stop_process(1 - informed, false);
+        script.delete(2, b"key", &script.put(2, b"key", None));
+        script.world.run_for(START_TIME);
+        script.world.stop_process(2, true);
+        script.world.replace_disk(2);
+        [2, 1 - informed].into_iter().for_each(|host| script.world.start_process(host));
+        script.world.run_for(START_TIME * 2);
+        assert_eq!(script.read_counter(2, "node.incomplete_partitions"), 0);
+        assert!(fetch_copy(&script, 2, b"key").is_some());
+    }
+}
+
+fn set_default_ttl(script: &mut Script, ttl: &str) {
+    let mut buffer = Vec::new();
+    let settings = Settings::encode([("ttl", ttl)], &mut buffer);
+    let request = KeyspaceRequest { action: KeyspaceAction::Alter, name: "default", settings };
+    script.operate(0, &Request::Keyspace(request));
+    script.world.run_for(START_TIME);
+}
+
+/// The earlier release is this one with a bug that keeps expiring values out of the sums.
+#[test]
+fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgrade() {
+    for had_ttl in [false, true] {
+        check_with_bugs(&[Bug::SumsNotScrambled], |bug| {
+            let old = Some(Bug::SumsIgnoreExpiring);
+            let mut script = Script::start_configured("N=3", 3600, old, |host| {
+                host.set_release(Release::first())
+            });
+            set_default_ttl(&mut script, if had_ttl { "1d" } else { "" });
+            script.cut_off(0);
+            script.put(0, b"key", expire_in(&script, DAY).filter(|_| !had_ttl));
+            script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
+            // The power fails before the coordinator stores hints.
+            script.while_stopped(&[0, 1, 2], |_| {});
+            let _watch = Watch::start(bug);
+            script.heal();
+            set_default_ttl(&mut script, "");
+            assert_eq!(fetch_copy(&script, 1, b"key"), None);
+            let raise = ClusterVersion::NEWEST.encode_request();
+            script.operate(0, &Request::Cluster(ClusterRequest::Change(&raise)));
+            script.settle();
+            let listed = sum_counters(&script, LISTED);
+            script.settle();
+            assert_eq!(sum_counters(&script, LISTED), listed);
+            has_equal_copies(&script, &[b"key".to_vec()])
+                && script.read(1, b"key", Quorum(1)) == Status::Ok
+        });
+    }
+}
