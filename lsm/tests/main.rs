@@ -29,6 +29,7 @@ mod ingestion;
 mod inspect;
 mod keyspaces;
 mod late_writes;
+mod later_keys;
 mod leaf_scans;
 mod memory;
 mod multi_get;

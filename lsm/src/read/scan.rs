@@ -11,6 +11,7 @@ use crate::scrub::Scrubber;
 use crate::version::quarantine::Quarantine;
 use crate::version::{Run, Version};
 use crate::{BlockCache, EntryKind, LeafMask, Millis, Result, Seq};
+use coronet_probe::{Bug, seeded};
 use std::ops::{Bound, Range};
 use std::path::Path;
 use std::rc::Rc;
@@ -71,6 +72,8 @@ pub struct Scan<E: Env> {
     version: Rc<Version<E>>,
     dir: Rc<Path>,
     scrubber: Rc<Scrubber>,
+    /// The cursor sees all entries of the SSTables that overlap the range.
+    is_unfiltered: bool,
 }
 
 impl<E: Env> Scan<E> {
@@ -94,6 +97,7 @@ impl<E: Env> Scan<E> {
             version,
             dir: reader.dir.clone(),
             scrubber: Rc::default(),
+            is_unfiltered: false,
         };
         scan.seek_to_first(Direction::Forward).await?;
         Ok(scan)
@@ -115,6 +119,23 @@ impl<E: Env> Scan<E> {
     /// Size of the entries that were read so far, but belong to none of [`ScanOptions::leaves`].
     pub fn excluded_bytes(&self) -> u64 {
         self.cursor.excluded_bytes()
+    }
+
+    /// An inclusive lower bound of the keys that follow the range; `None` if there are none. Reads
+    /// nothing, and exceeds the end of the range only once a forward scan has reached it.
+    pub fn bound_later_keys(&self) -> Option<&[u8]> {
+        let end = self.range.end.as_deref()?;
+        let is_informed = self.is_unfiltered
+            && self.quarantine().len() == 0
+            && self.direction == Direction::Forward
+            && self.cursor.is_settled();
+        if !is_informed {
+            return Some(end);
+        }
+        let runs = self.version.runs().filter(|_| !seeded(Bug::LaterTablesIgnored));
+        let unopened = runs.filter_map(|run| run.tables().get(self.range.find_tables(run).end));
+        let reached = self.cursor.entry().map(|entry| entry.key);
+        unopened.map(|live| live.smallest()).chain(reached).min().map(|key| key.max(end))
     }
 
     /// The current entry, even if the limit is reached.
@@ -243,7 +264,7 @@ impl<E: Env> KeyspaceTree<E> {
             version = Rc::new(version.with_quarantine(Quarantine::default()));
         }
         let now = if options.include_expired { Millis(0) } else { self.engine.now() };
-        let sources = self.open_scan_sources(&version, &options).await;
+        let (sources, pruning) = self.open_scan_sources(&version, &options).await;
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
             .with_end(options.range.end.clone())
             .with_leaves(options.leaves);
@@ -258,6 +279,7 @@ impl<E: Env> KeyspaceTree<E> {
             version,
             dir: self.dir().into(),
             scrubber: self.scrubber.clone(),
+            is_unfiltered: pruning.skips == 0 && options.leaves.is_none(),
         };
         scan.seek_to_first(options.direction).await?;
         let micros = self.env.now().since(started_at).as_micros();
@@ -269,7 +291,11 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Takes the memtables before the first wait, so that they fit `version`.
-    async fn open_scan_sources(&self, version: &Version<E>, scan: &ScanOptions) -> Vec<Source<E>> {
+    async fn open_scan_sources(
+        &self,
+        version: &Version<E>,
+        scan: &ScanOptions,
+    ) -> (Vec<Source<E>>, FilterPruning) {
         let mut sources: Vec<_> = (self.memtables.borrow().newest_first())
             .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())))
             .collect();
@@ -290,7 +316,7 @@ impl<E: Env> KeyspaceTree<E> {
             stats.scan_filter_skips += pruning.skips;
             stats.scan_filter_probes += pruning.probes;
         });
-        sources
+        (sources, pruning)
     }
 }
 

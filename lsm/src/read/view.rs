@@ -112,6 +112,10 @@ impl<E: Env> VisibleCursor<E> {
         self
     }
 
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_settled
+    }
+
     pub(super) fn excluded_bytes(&self) -> u64 {
         self.leaf_filter.excluded_bytes
     }

@@ -4,6 +4,9 @@
 //! of the values, and the merged objects decide which keys are live. A replica whose chunk was cut
 //! at the limit says nothing about keys above its last one, so a chunk ends at the lowest such key.
 //!
+//! A replica with room in its chunk [looks ahead](super::lookahead). A partition for which R
+//! replicas have done so needs no request, so few keys cost one request per data core.
+//!
 //! A partition that is split needs R replicas of each subpartition. A node sends one chunk for all
 //! that it serves, so the order of the keys and the position do not depend on splits.
 //!
@@ -18,7 +21,8 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::message::{KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse};
+use super::lookahead::{Chunk, ChunkLimit, Lookaheads, PartitionKeys};
+use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use super::outcome::{ListPosition, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
@@ -45,14 +49,24 @@ pub trait ReplicaLookup {
     /// Each partition has 2^`splits` subpartitions.
     fn splits(&self) -> u8;
     fn replicas(&self, subpartition: Subpartition) -> ReplicaSet;
+
+    /// A page ends when this changes, because its lookaheads come from the earlier replicas.
+    fn topology_version(&self) -> u64 {
+        0
+    }
+
+    /// The number of nodes with partitions, if all of them can look ahead.
+    fn count_lookahead_nodes(&self) -> Option<usize> {
+        None
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListRequest {
     pub prefix: Vec<u8>,
     pub from: ListPosition,
-    /// A page has at least this many keys, unless the listing ends, replicas fail or the deadline
-    /// passes, and at most R + 1 times as many, where replicas differ.
+    /// A page has at least this many keys, unless the listing ends, replicas fail or change, or the
+    /// deadline passes, and at most R + 1 times as many, where replicas differ.
     pub limit: u32,
     /// Responses required for each partition (R).
     pub quorum: QuorumSize,
@@ -75,7 +89,7 @@ pub struct ChunkResponse {
 enum ReplicaState {
     Unsent,
     Pending,
-    Keys { entries: Vec<KeySummary>, complete: bool },
+    Keys(PartitionKeys),
     Failed,
 }
 
@@ -85,7 +99,7 @@ impl ReplicaState {
     }
 
     fn has_keys(&self) -> bool {
-        matches!(self, ReplicaState::Keys { .. })
+        matches!(self, ReplicaState::Keys(_))
     }
 
     fn is_usable(&self) -> bool {
@@ -97,7 +111,7 @@ impl ReplicaState {
     }
 
     fn is_requested(&self) -> bool {
-        matches!(self, ReplicaState::Pending | ReplicaState::Keys { .. })
+        matches!(self, ReplicaState::Pending | ReplicaState::Keys(_))
     }
 }
 
@@ -119,6 +133,9 @@ pub struct ListCoordinator {
     replicas: Vec<ListedReplica>,
     /// The distinct replica sets of its subpartitions, as positions in `replicas`, best first.
     sets: Vec<Vec<usize>>,
+    topology_version: u64,
+    lookahead_nodes: Option<usize>,
+    lookaheads: Lookaheads,
     /// When all replicas get the request for the current chunk.
     failover_at: Micros,
     /// A replica refused the current chunk because it was busy.
@@ -139,13 +156,17 @@ impl ListCoordinator {
             required: 0,
             replicas: Vec::new(),
             sets: Vec::new(),
+            topology_version: placement.topology_version(),
+            lookahead_nodes: placement.count_lookahead_nodes(),
+            lookaheads: Lookaheads::default(),
             failover_at: now,
             was_busy: false,
             keys: Vec::new(),
             done: false,
             request,
         };
-        list.read_chunk(placement, now, effects);
+        list.start_chunk(placement, now, effects);
+        list.merge_ready_chunks(placement, now, effects);
         list
     }
 
@@ -165,28 +186,39 @@ impl ListCoordinator {
             return;
         }
         let Some(at) = self.find_replica(from) else { return };
-        let state = &mut self.replicas[at].state;
-        match (body, &*state) {
-            (ReplicaResponse::Keys { entries, complete }, ReplicaState::Pending) => {
-                // A duplicate response to an earlier chunk starts at or before the position.
-                let is_stale = entries
-                    .first()
-                    .is_some_and(|first| Some(&first.key) <= self.position.after.as_ref());
-                // Accepting an empty, incomplete chunk would repeat the same request forever.
-                let is_stuck = entries.is_empty() && !complete;
-                if is_stale || is_stuck {
-                    return;
-                }
-                *state = ReplicaState::Keys { entries, complete };
-            }
-            (ReplicaResponse::Refused(error), ReplicaState::Pending) => {
-                self.was_busy |= error == ReplicaError::Busy;
-                return self.on_failed(from, effects);
-            }
-            _ => return,
+        if !matches!(self.replicas[at].state, ReplicaState::Pending) {
+            return;
         }
-        if self.count_in_worst_set(ReplicaState::has_keys) >= self.required {
-            self.merge_chunk(placement, now, effects);
+        if let ReplicaResponse::Refused(error) = body {
+            self.was_busy |= error == ReplicaError::Busy;
+            return self.on_failed(from, effects);
+        }
+        let Some(Chunk { requested, ahead }) = Chunk::from_response(body) else { return };
+        // A duplicate response to an earlier chunk starts at or before the position.
+        let first = requested.entries.first();
+        if first.is_some_and(|first| Some(&first.key) <= self.position.after.as_ref()) {
+            return;
+        }
+        self.replicas[at].state = ReplicaState::Keys(requested);
+        self.lookaheads.store_sections(from, ahead);
+        self.merge_ready_chunks(placement, now, effects);
+    }
+
+    /// Advances until the page ends or needs a response.
+    fn merge_ready_chunks(
+        &mut self,
+        placement: &dyn ReplicaLookup,
+        now: Micros,
+        effects: &mut Vec<Effect>,
+    ) {
+        while !self.done && self.count_in_worst_set(ReplicaState::has_keys) >= self.required {
+            self.merge_chunk();
+            let is_full = self.keys.len() as u64 >= u64::from(self.request.limit.max(1));
+            let is_outdated = placement.topology_version() != self.topology_version;
+            match (is_full || is_outdated) && self.position.partition < placement.partitions() {
+                true => self.reply_page(Some(self.position.clone()), effects),
+                false => self.start_chunk(placement, now, effects),
+            }
         }
     }
 
@@ -238,8 +270,9 @@ impl ListCoordinator {
         (!self.done).then_some(self.failover_at.min(self.request.deadline))
     }
 
-    /// Requests the keys after the position from R replicas of its partition.
-    fn read_chunk(
+    /// Requests the keys after the position from R replicas of its partition, counting those that
+    /// have sent them ahead.
+    fn start_chunk(
         &mut self,
         placement: &dyn ReplicaLookup,
         now: Micros,
@@ -251,6 +284,12 @@ impl ListCoordinator {
             return self.reply_page(None, effects);
         }
         self.look_up_replicas(placement);
+        let partition = self.partition();
+        for replica in &mut self.replicas {
+            if let Some(keys) = self.lookaheads.take_keys(replica.peer.node, partition) {
+                replica.state = ReplicaState::Keys(keys);
+            }
+        }
         let n = self.sets.first().map_or(0, Vec::len);
         let usable = self.count_in_worst_set(ReplicaState::is_usable);
         let Some(required) = self.request.quorum.count_awaited(n, usable) else {
@@ -305,27 +344,33 @@ impl ListCoordinator {
         // Twice the replica's share of a page, because the chunk ends with the shortest response.
         let share =
             u64::from(self.request.limit) * u64::from(replica.leaves.len()) * 2 / LEAVES as u64;
-        let limit = share.max(MIN_CHUNK_KEYS).min(self.request.limit.max(1).into());
+        let keys = share.max(MIN_CHUNK_KEYS).min(self.request.limit.max(1).into());
+        let to = replica.peer.node;
+        let keys = u16::try_from(keys).unwrap_or(u16::MAX);
         let request = ReplicaRequest::List {
             prefix: self.request.prefix.clone(),
             after: self.position.after.clone(),
-            limit: limit as u32, // at most that of the request
+            limit: ChunkLimit { keys, lookahead: self.choose_lookahead(to) }.encode(),
         };
-        effects.push(Effect::Send { to: replica.peer.node, request });
+        effects.push(Effect::Send { to, request });
+    }
+
+    /// The node's share of a page, so that all nodes together read about N pages ahead.
+    fn choose_lookahead(&self, node: NodeId) -> u16 {
+        let nodes = self.lookahead_nodes.filter(|_| !self.lookaheads.has_sections(node));
+        let copies = self.request.limit as usize * self.sets.first().map_or(0, Vec::len);
+        nodes.map_or(0, |nodes| u16::try_from(copies.div_ceil(nodes.max(1))).unwrap_or(u16::MAX))
     }
 
     /// Adds the live keys of a chunk, up to the last key that all R replicas have listed.
-    fn merge_chunk(
-        &mut self,
-        placement: &dyn ReplicaLookup,
-        now: Micros,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn merge_chunk(&mut self) {
         let mut copies: BTreeMap<Vec<u8>, Vec<Vec<u8>>> = BTreeMap::new();
         let mut bound: Option<Vec<u8>> = None;
-        for ListedReplica { leaves, state, .. } in std::mem::take(&mut self.replicas) {
-            let ReplicaState::Keys { entries, complete } = state else { continue };
-            if !complete
+        for ListedReplica { leaves, state, .. } in self.replicas.drain(..) {
+            let ReplicaState::Keys(PartitionKeys { entries, is_complete }) = state else {
+                continue;
+            };
+            if !is_complete
                 && let Some(last) = entries.last()
                 && bound.as_ref().is_none_or(|bound| *bound > last.key)
             {
@@ -353,11 +398,6 @@ impl ListCoordinator {
             }
             None => ListPosition { partition: self.position.partition + 1, after: None },
         };
-        let is_full = self.keys.len() as u64 >= u64::from(self.request.limit.max(1));
-        match is_full && self.position.partition < placement.partitions() {
-            true => self.reply_page(Some(self.position.clone()), effects),
-            false => self.read_chunk(placement, now, effects),
-        }
     }
 
     /// The last of `keys` that R replicas could have sent, if more follow: a split partition has

@@ -11,7 +11,8 @@
 //!   without a value.
 //! * [`get`]: merges the copies of R replicas, replies, and repairs the replicas that returned a
 //!   stale one. A slow replica is hedged once.
-//! * [`list`]: pages of live keys, partition by partition, each from R replicas.
+//! * [`list`]: pages of live keys, partition by partition, each from R replicas. With their
+//!   [`lookahead`], one request covers all partitions of a data core.
 //!
 //! In a *strict* quorum only the N replicas count. In a *sloppy* quorum reachable fallback replicas
 //! take the place of unreachable replicas and store hints for them.
@@ -25,6 +26,7 @@ pub mod budget;
 pub mod delta;
 pub mod get;
 pub mod list;
+pub mod lookahead;
 pub mod message;
 pub mod outcome;
 pub mod preface;

@@ -5,6 +5,7 @@ mod available;
 mod copies;
 mod lasting_copy;
 mod listing;
+mod lookahead;
 mod moving;
 mod steps;
 mod timing;

@@ -65,7 +65,9 @@ pub(super) fn describe_response(response: &ReplicaResponse) -> String {
         ReplicaResponse::Stored => "stored".to_owned(),
         ReplicaResponse::Copy(object) => describe_object(object.as_deref()),
         ReplicaResponse::Digest(digest) => format!("digest {digest:016x}"),
-        ReplicaResponse::Keys { entries, .. } => format_count(entries.len(), "key"),
+        ReplicaResponse::Keys { entries, .. } => {
+            format_count(entries.iter().filter(|entry| !entry.key.is_empty()).count(), "key")
+        }
         ReplicaResponse::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
         ReplicaResponse::Refused(error) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),

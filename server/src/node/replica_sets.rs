@@ -324,6 +324,15 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
     fn replicas(&self, subpartition: Subpartition) -> ReplicaSet {
         self.sets.get(subpartition, self.replication).as_ref().clone()
     }
+
+    fn topology_version(&self) -> u64 {
+        self.sets.version()
+    }
+
+    fn count_lookahead_nodes(&self) -> Option<usize> {
+        let nodes = self.sets.placement_table()?.nodes().len();
+        (self.sets.cluster_version() > ClusterVersion::FIRST).then_some(nodes)
+    }
 }
 
 /// Whether the absent replicas are a minority and all others are reachable. Fallbacks for absent

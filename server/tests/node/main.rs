@@ -15,6 +15,7 @@ mod hints;
 mod http;
 mod ingestion;
 mod keyspaces;
+mod listing;
 mod operations;
 mod records;
 mod relay;

@@ -45,7 +45,7 @@ fn send_record(node: &TestNode, record: &Record<'_>) -> Vec<ReplicaResponse> {
 }
 
 #[track_caller]
-fn assert_only_bug_breaks(bug: Bug, holds: impl Fn() -> bool) {
+pub fn assert_only_bug_breaks(bug: Bug, holds: impl Fn() -> bool) {
     assert!(holds());
     let _watch = Watch::start(Some(bug));
     assert_eq!(holds(), !coronet_probe::AVAILABLE, "{bug}");

@@ -42,6 +42,12 @@ crate::named_enum! {
         ListSkipsKey = "list-skips-key",
         /// A listing reads a split partition from the replicas of its first subpartition.
         ListIgnoresSplit = "list-ignores-split",
+        /// A listing takes a partition that a lookahead has left out for an empty one.
+        LookaheadGapIsEmpty = "lookahead-gap-is-empty",
+        /// A lookahead includes partitions for which the replica would refuse a request.
+        LookaheadNotAdmitted = "lookahead-not-admitted",
+        /// A listing skips partitions whose keys are in SSTables that its last scan did not open.
+        LaterTablesIgnored = "later-tables-ignored",
         /// A node that gives up a subpartition deletes the whole partition.
         CleanupIgnoresSplit = "cleanup-ignores-split",
         /// A write does not wait for the ingestion of its key.

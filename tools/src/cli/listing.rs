@@ -1,17 +1,25 @@
-//! `coronet ls`: prints keys as they arrive, and a cursor if a limit ends the listing.
+//! `coronet ls`: prints keys as they arrive or sorted, and a cursor if a limit ends the listing.
 
 use anstream::eprintln;
+use clap::{Arg, ArgAction, ArgMatches};
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
 use coronet_net::text::format_count;
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};
+use super::key_sort::KeySorter;
 use super::options::LsArgs;
 use super::print_json;
 use super::render::{JsonBytes, encode_token};
 use crate::common::exit::{CliError, Exit};
 use crate::legacy;
+
+const SORTED: &str = "sorted";
+/// Further keys are sorted in temporary files.
+const SORT_BUFFER_BYTES: usize = 32 << 20;
+/// Takes the place of the partition in the cursor of a sorted listing; no partition has this number.
+const SORTED_CURSOR_TAG: [u8; 2] = [0xfe, 0xff];
 
 #[derive(Serialize)]
 struct KeyJson {
@@ -27,10 +35,25 @@ struct CursorJson {
     cursor: String,
 }
 
+// The flag is no field of `LsArgs`, because that is released.
+pub(super) fn define_sorted() -> Arg {
+    Arg::new(SORTED).long(SORTED).action(ArgAction::SetTrue).help(
+        "Print the keys in the order of their bytes. Reads all keys with the prefix first; beyond \
+         32 MiB they are sorted in $TMPDIR",
+    )
+}
+
+pub(super) fn is_sorted(matches: &ArgMatches) -> bool {
+    matches.subcommand_matches("ls").is_some_and(|flags| flags.get_flag(SORTED))
+}
+
 pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
     let prefix = &parse_key(&args.prefix, args.escaped)?[..];
     let mut options = ListOptions::new().request(args.read.to_options());
     if let Some(cursor) = &args.cursor {
+        if cursor.0.starts_with(&SORTED_CURSOR_TAG) {
+            return Err(CliError::usage("the cursor belongs to a sorted listing: add --sorted"));
+        }
         let position = Position::from_bytes(&cursor.0)
             .filter(|_| is_complete_cursor(&cursor.0))
             .ok_or_else(|| {
@@ -52,22 +75,60 @@ pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError>
     while let Some(key) = listing.next().await? {
         if left == 0 {
             out.flush()?;
-            print_cursor(client, prefix, last.as_ref(), args)?;
+            print_cursor(&build_cursor(client, prefix, last.as_ref(), args), args)?;
             break;
         }
         left -= 1;
         out.print_key(&key)?;
         last = Some(key);
     }
-    out.flush()?;
-    if out.omitted > 0 {
-        let text = format!(
-            "left out {} with control characters: use --escaped",
-            format_count(out.omitted, "key")
-        );
-        return Err(CliError::new(Exit::Data, text));
+    out.finish()
+}
+
+pub(super) async fn list_sorted_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
+    let prefix = &parse_key(&args.prefix, args.escaped)?[..];
+    let mut last_key = match &args.cursor {
+        Some(cursor) => decode_sorted_cursor(client, prefix, &cursor.0)?,
+        None => Vec::new(),
+    };
+    let fail = |error| {
+        let dir = std::env::temp_dir();
+        CliError::local(format!("cannot sort the keys in {} ($TMPDIR)", dir.display()), &error)
+    };
+    let mut sorter = KeySorter::new(SORT_BUFFER_BYTES);
+    let mut listing = client.list_with(prefix, ListOptions::new().request(args.read.to_options()));
+    while let Some(listed) = listing.next().await? {
+        if listed.key > last_key {
+            sorter.push(listed).map_err(fail)?;
+        }
     }
-    Ok(Exit::Ok)
+    let mut out = Output::new(args);
+    for (printed, listed) in (0..).zip(sorter.finish().map_err(fail)?) {
+        let listed = listed.map_err(fail)?;
+        if args.limit == Some(printed) {
+            out.flush()?;
+            print_cursor(&encode_cursor(client, prefix, &last_key, Some(SORTED_CURSOR_TAG)), args)?;
+            break;
+        }
+        out.print_key(&listed)?;
+        last_key = listed.key;
+    }
+    out.finish()
+}
+
+/// Returns the last key that was printed.
+fn decode_sorted_cursor(
+    client: &Client,
+    prefix: &[u8],
+    cursor: &[u8],
+) -> Result<Vec<u8>, CliError> {
+    let Some(cursor) = cursor.strip_prefix(&SORTED_CURSOR_TAG) else {
+        let text = "the cursor belongs to no sorted listing: use one that `ls --sorted` printed";
+        return Err(CliError::usage(text));
+    };
+    Cursor::decode(cursor, client.keyspace_id(), prefix, client.layout().partitions())
+        .map(|cursor| cursor.last_key.to_vec())
+        .map_err(|error| CliError::usage(error.to_string()))
 }
 
 /// The node checks what follows the partition; only the cursor of the start ends there.
@@ -76,27 +137,32 @@ fn is_complete_cursor(cursor: &[u8]) -> bool {
 }
 
 /// The next listing continues after the last key printed.
-fn print_cursor(
+fn build_cursor(
     client: &Client,
     prefix: &[u8],
     last: Option<&ListedKey>,
     args: &LsArgs,
-) -> Result<(), CliError> {
-    let cursor = match last {
-        Some(last) => {
-            let layout = client.layout();
-            let (partition, _) = layout.locate(&last.key);
-            let mut bytes = partition.0.to_le_bytes().to_vec();
-            let position = Cursor { partition, last_key: &last.key };
-            position.encode(client.keyspace_id(), prefix, layout.partitions(), &mut bytes);
-            encode_token(&bytes)
-        }
+) -> Vec<u8> {
+    match (last, &args.cursor) {
+        (Some(last), _) => encode_cursor(client, prefix, &last.key, None),
         // No key was printed: the next listing starts where this one did.
-        None => match &args.cursor {
-            Some(cursor) => encode_token(&cursor.0),
-            None => encode_token(&Position::default().to_bytes()),
-        },
-    };
+        (None, Some(cursor)) => cursor.0.clone(),
+        (None, None) => Position::default().to_bytes(),
+    }
+}
+
+/// Without a tag the result is an encoded [`Position`].
+fn encode_cursor(client: &Client, prefix: &[u8], last_key: &[u8], tag: Option<[u8; 2]>) -> Vec<u8> {
+    let layout = client.layout();
+    let (partition, _) = layout.locate(last_key);
+    let mut bytes = tag.unwrap_or(partition.0.to_le_bytes()).to_vec();
+    let cursor = Cursor { partition, last_key };
+    cursor.encode(client.keyspace_id(), prefix, layout.partitions(), &mut bytes);
+    bytes
+}
+
+fn print_cursor(cursor: &[u8], args: &LsArgs) -> Result<(), CliError> {
+    let cursor = encode_token(cursor);
     if args.json {
         print_json(&CursorJson { cursor })?;
     } else {
@@ -150,6 +216,18 @@ impl Output {
         }
         self.buffer.push(b'\n');
         if self.buffer.len() >= OUTPUT_BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn finish(mut self) -> Result<Exit, CliError> {
+        self.flush()?;
+        if self.omitted > 0 {
+            let text = format!(
+                "left out {} with control characters: use --escaped",
+                format_count(self.omitted, "key")
+            );
+            return Err(CliError::new(Exit::Data, text));
+        }
+        Ok(Exit::Ok)
     }
 
     fn flush(&mut self) -> Result<(), CliError> {

@@ -22,6 +22,7 @@ pub mod doctor;
 mod health;
 mod identity;
 mod key;
+mod key_sort;
 pub mod keyspace;
 mod legacy;
 pub mod listing;
@@ -133,7 +134,7 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             .block_on(async {
                 match conditional::run(options, matches).await? {
                     Some(exit) => Ok(exit),
-                    None => run_client(options).await.map(ExitCode::from),
+                    None => run_client(options, matches).await.map(ExitCode::from),
                 }
             }),
     }
@@ -164,7 +165,7 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
 }
 
 /// Runs the subcommands that use the client library.
-async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
+async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, CliError> {
     check_consent(&options.command)?;
     let addr = &options.addr;
     let in_keyspace = async |request| {
@@ -180,6 +181,9 @@ async fn run_client(options: &CliArgs) -> Result<Exit, CliError> {
         }
         Command::Mutate(args) => {
             mutate::mutate_value(&in_keyspace(&args.write.request).await?, args).await
+        }
+        Command::Ls(args) if listing::is_sorted(matches) => {
+            listing::list_sorted_keys(&in_keyspace(&args.read.request).await?, args).await
         }
         Command::Ls(args) => {
             listing::list_keys(&in_keyspace(&args.read.request).await?, args).await

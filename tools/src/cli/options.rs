@@ -83,7 +83,7 @@ pub enum Command {
     /// Change a counter, set, register or map. Prints the new count, or how many members or fields
     /// were added or removed.
     Mutate(MutateArgs),
-    /// List keys, optionally those with a prefix. Keys are sorted within each core only.
+    /// List keys, optionally those with a prefix. They are in order only with --sorted.
     #[command(visible_alias = "list")]
     Ls(LsArgs),
     /// Print the changes of keys as they happen. Needs `keyspace set NAME --feed SIZE`.
@@ -272,6 +272,7 @@ pub struct DeleteArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = super::listing::define_sorted())]
 pub struct LsArgs {
     /// List only keys with this prefix.
     #[arg(default_value = "")]

@@ -62,11 +62,6 @@ impl EngineSettings {
         self.filter_prefix.map(|bytes| if bytes > 0 { PARTITION_BYTES + bytes } else { 0 })
     }
 
-    /// Whether the filters can rule out that a partition has keys with this prefix.
-    pub fn can_filter(&self, prefix: &[u8]) -> bool {
-        self.filter_prefix.is_some_and(|bytes| bytes > 0 && prefix.len() >= bytes as usize)
-    }
-
     /// The error names the invalid option and the valid values.
     pub fn parse(options: &[(String, String)]) -> Result<Self, String> {
         let mut settings = EngineSettings::default();
@@ -214,11 +209,9 @@ mod tests {
             let error = parse_option(name, value).unwrap_err();
             assert!(!error.is_empty(), "{name}={value}");
         }
-        for (text, engine, can_filter) in [("0", 0, false), ("4", 6, true), ("256", 258, false)] {
+        for (text, engine) in [("0", 0), ("4", 6), ("256", 258)] {
             let settings = parse_option("filter_prefix", text).unwrap();
             assert_eq!(settings.filter_prefix_bytes(), Some(engine));
-            assert_eq!(settings.can_filter(b"user/"), can_filter);
-            assert!(!settings.can_filter(b"usr"));
         }
         assert_eq!(EngineSettings::parse(&[]), Ok(EngineSettings::default()));
     }

@@ -147,11 +147,9 @@ impl<E: NodeEnv> Coordination<E> {
             Operation::Watch(watch) => watch.deadline,
         };
         let id = self.requests.next_request_id();
-        let is_listing = matches!(operation, Operation::List(_));
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (replicas, topology) = promoted.map_or_else(current, Slot::placement);
-        let topology = (!is_listing).then_some(topology);
         let info = RequestInfo {
             reply_to: Some(reply_to),
             keyspace,
@@ -160,7 +158,7 @@ impl<E: NodeEnv> Coordination<E> {
             key,
             deadline,
             cycle,
-            topology,
+            topology: Some(topology),
             leaf: None,
         };
         let now = to_micros(self.env.now());

@@ -55,8 +55,8 @@ pub(super) enum Coordinator {
 pub(super) struct RequestInfo {
     /// The cycle in which the request began.
     pub cycle: Cycle,
-    /// The version of the topology by which the replicas were chosen. `None` for listings, which
-    /// choose them per partition.
+    /// The version of the topology by which the replicas were chosen. `None` until a proposer has
+    /// chosen them.
     pub topology: Option<u64>,
     /// `None` once the outcome was sent.
     pub reply_to: Option<ReplyTo>,

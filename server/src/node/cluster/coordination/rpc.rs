@@ -7,6 +7,7 @@ use coronet_net::peer::record::{Answer, Record};
 use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
 use coronet_probe::Promotion;
 use coronet_ring::consensus::Forward;
+use coronet_ring::coordinate::lookahead::has_lookahead;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
@@ -299,10 +300,11 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
             RpcPurpose::Request { id, partition } => {
-                // A feed read scans and a leader queues, so their latency does not predict that of
-                // a GET.
+                // Feed reads and lookaheads scan and a leader queues, so their latency does not
+                // predict that of a GET.
                 if from != self.me
                     && !matches!(response, ReplicaResponse::FeedChunk(_))
+                    && !has_lookahead(&response)
                     && self.requests.find_proposer(id).is_none()
                 {
                     self.latencies.record_response(from, rpc.sent_at, self.env.now());

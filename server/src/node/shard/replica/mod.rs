@@ -15,6 +15,7 @@ mod acceptor;
 mod admission;
 mod feed;
 mod fence;
+mod key_listing;
 mod leaf_listing;
 mod read;
 mod records;
@@ -26,14 +27,12 @@ mod write;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_ring::anti_entropy::message::SumsRequest;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::HandoverRequest;
-use coronet_ring::coordinate::message::{
-    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{Durability, ReplicaError, ReplicaRequest};
 
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{to_leaf, write_engine_key};
@@ -43,8 +42,9 @@ use crate::node::shard::store::{
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 use acceptor::Acceptor;
 use feed::FeedReader;
+use key_listing::KeyListing;
 use leaf_listing::LeafListing;
-use read::{CopyRead, PrefixListing};
+use read::CopyRead;
 use recount::Recounts;
 use relay::RelayRequests;
 use sums::SumsHandler;
@@ -167,15 +167,8 @@ impl<E: NodeEnv> Replica<E> {
                 let listing = LeafListing { partition, leaves, after, known };
                 listing.start(&self.store, rpc_id, keyspace);
             }
-            ReplicaRequest::List { prefix, after, limit } => {
-                let replica = Rc::clone(self);
-                self.context.env().spawn(TaskClass::Foreground, async move {
-                    let listing = PrefixListing { partition, prefix, after, limit };
-                    let keys = replica.list_partition(&keyspace, &listing).await;
-                    replica
-                        .context
-                        .send_response(rpc_id, keys.unwrap_or_else(ReplicaResponse::Refused));
-                });
+            ReplicaRequest::List { .. } => {
+                KeyListing::start(&self.context, &self.store, keyspace, request);
             }
         }
     }

@@ -1,32 +1,20 @@
-//! Returns copies, listings, sums and candidates to coordinators.
+//! Returns copies, sums and candidates to coordinators.
 
 use std::rc::Rc;
 
+use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
-use coronet_lsm::{CachedRead, ScanRange};
 use coronet_net::peer::record::Answer;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::causality::object::{ObjectRef, hash_head};
-use coronet_ring::causality::resolve::summarize;
+use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::coordinate::list::MAX_CHUNK_BYTES;
-use coronet_ring::coordinate::message::{KeySummary, ReplicaError, ReplicaResponse, hash_object};
+use coronet_ring::coordinate::message::{ReplicaResponse, hash_object};
 use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
-use crate::node::shard::engine_key::{to_user_key, write_engine_key};
 use crate::node::shard::error::to_replica_error;
-use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, build_scan_options};
+use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlId, NodeEnv, ShardRequest, transit};
-
-/// Selects one page of the keys with a prefix.
-pub(super) struct PrefixListing {
-    pub partition: PartitionId,
-    pub prefix: Vec<u8>,
-    /// Exclusive lower bound of the keys.
-    pub after: Option<Vec<u8>>,
-    pub limit: u32,
-}
 
 /// A coordinator's request for the copy of a key.
 #[derive(Clone, Copy)]
@@ -129,51 +117,5 @@ impl<E: NodeEnv> Replica<E> {
             }
             Err(error) => self.context.refuse_rpc(rpc_id, to_replica_error(&error)),
         }
-    }
-
-    /// Summaries of up to `listing.limit` keys with a prefix, deleted ones included.
-    pub(super) async fn list_partition(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        listing: &PrefixListing,
-    ) -> Result<ReplicaResponse, ReplicaError> {
-        let partition = listing.partition;
-        let prefix = listing.prefix.as_slice();
-        let after = listing.after.as_deref();
-        let mut start = partition.0.to_be_bytes().to_vec();
-        start.extend_from_slice(after.unwrap_or(prefix));
-        if after.is_some() {
-            start.push(0); // the smallest greater key
-        }
-        // The range ends with the prefix: filters exclude SSTables only if all keys of the range
-        // share it.
-        let mut engine_prefix = Vec::new();
-        write_engine_key(partition, prefix, &mut engine_prefix);
-        let range = ScanRange { start, ..ScanRange::prefix(&engine_prefix) };
-        let scan = keyspace.tree.scan(build_scan_options(range)).await;
-        let mut scan = scan.map_err(|error| to_replica_error(&error))?;
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        let mut entries_read = 0_u32;
-        let complete = loop {
-            if entries.len() >= listing.limit as usize || bytes >= MAX_CHUNK_BYTES {
-                break false;
-            }
-            entries_read = entries_read.wrapping_add(1);
-            if entries_read.is_multiple_of(ENTRIES_PER_YIELD) {
-                self.context.env().coop().await;
-            }
-            let next = scan.next().await.map_err(|error| to_replica_error(&error))?;
-            let Some((engine_key, stored)) = next else { break true };
-            let key = to_user_key(&engine_key);
-            if !key.starts_with(prefix) {
-                break true;
-            }
-            let object = ObjectRef::decode(&stored).map_err(|_| ReplicaError::Corrupt)?;
-            let summary = summarize(&object).map_err(|_| ReplicaError::Corrupt)?;
-            bytes += key.len() + summary.len();
-            entries.push(KeySummary { key: key.to_vec(), object: summary });
-        };
-        Ok(ReplicaResponse::Keys { entries, complete })
     }
 }

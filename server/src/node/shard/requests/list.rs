@@ -24,9 +24,9 @@ use crate::node::message::Operation;
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, compute_deadline};
-use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::prefix_scan::{build_prefix_range, find_next_partition};
 use crate::node::shard::store::{
     ENTRIES_PER_YIELD, EngineReader, OpenKeyspace, TreeReader, build_scan_options,
 };
@@ -49,10 +49,8 @@ struct Listing<E: NodeEnv> {
     end_at: Nanos,
     /// Partitions of this core.
     partitions: Range<u16>,
-    /// One scan per partition. Prefix filters can exclude one partition, but not a range of them.
-    one_by_one: bool,
-    /// The partition of the current scan; with a single scan the first one.
-    partition: u16,
+    /// The version of the topology in which this node has the only copies.
+    topology: u64,
     /// Body of the current page.
     page: Vec<u8>,
     last_partition: PartitionId,
@@ -147,8 +145,7 @@ impl<E: NodeEnv> Lists<E> {
             // Only the core of the connection knows whether its output has room for more pages.
             credit: if reply.is_forwarded { 1 } else { list.credit },
             partitions: self.context.own_partitions(),
-            one_by_one: keyspace.settings.can_filter(list.prefix),
-            partition: start.partition.0,
+            topology: self.context.replica_sets().version(),
             page: Vec::new(),
             last_partition: start.partition,
             last_key: start.last_key.to_vec(),
@@ -222,28 +219,23 @@ impl<E: NodeEnv> Lists<E> {
                 self.context.env().coop().await;
             }
             let Some((engine_key, stored)) = scan.next().await? else {
-                if !listing.one_by_one || listing.partition + 1 >= listing.partitions.end {
+                let next = find_next_partition(scan, listing.last_partition.0);
+                if listing.prefix.is_empty() || next >= listing.partitions.end {
                     break PageEnd::CoreDone;
                 }
-                listing.partition += 1;
-                let range = build_partition_range(listing.partition, &listing.prefix);
+                listing.last_partition = PartitionId(next);
+                listing.last_key.clear();
+                let may_have_moved = self.context.replica_sets().version() != listing.topology;
+                if may_have_moved || self.context.env().now() >= listing.end_at {
+                    listing.credit = 1;
+                    break PageEnd::Full;
+                }
+                let range = build_prefix_range(next, &listing.prefix, &[]);
                 *scan = listing.tree.scan(build_scan_options(range)).await?;
                 continue;
             };
             let Some((partition, key)) = engine_key.split_first_chunk::<2>() else { continue };
             let partition = u16::from_be_bytes(*partition);
-            if !key.starts_with(&listing.prefix) {
-                // Seek to the prefix: in this partition, or past it in the next one.
-                let is_past = key > listing.prefix.as_slice();
-                let partition = partition.saturating_add(u16::from(is_past));
-                if partition >= listing.partitions.end {
-                    break PageEnd::CoreDone;
-                }
-                let mut target = Vec::new();
-                write_engine_key(PartitionId(partition), &listing.prefix, &mut target);
-                scan.seek(&target).await?;
-                continue;
-            }
             let object = ObjectRef::decode(&stored)
                 .map_err(|error| RequestError::from_damaged_object(&error))?;
             let now = self.context.env().now();
@@ -310,28 +302,15 @@ impl<E: NodeEnv> Lists<E> {
 }
 
 impl<E: NodeEnv> Listing<E> {
-    /// The keys after `last_key` to the end of the partition, or of all partitions of this core.
+    /// The keys after `last_key` in its partition. Without a prefix, one scan covers all partitions
+    /// of this core.
     fn build_remaining_range(&self) -> ScanRange {
-        let partition = self.last_partition;
-        let last_key = &self.last_key;
-        let mut start = partition.0.to_be_bytes().to_vec();
-        if last_key.is_empty() {
-            start.extend_from_slice(&self.prefix);
-        } else {
-            start.extend_from_slice(last_key);
-            start.push(0); // the smallest greater key
+        let mut range = build_prefix_range(self.last_partition.0, &self.prefix, &self.last_key);
+        if self.prefix.is_empty() {
+            range.end = Some(self.partitions.end.to_be_bytes().to_vec());
         }
-        let end = match self.one_by_one {
-            true => build_partition_range(partition.0, &self.prefix).end,
-            false => Some(self.partitions.end.to_be_bytes().to_vec()),
-        };
-        ScanRange { start, end }
+        range
     }
-}
-
-/// The keys of a partition that start with `prefix`.
-fn build_partition_range(partition: u16, prefix: &[u8]) -> ScanRange {
-    ScanRange::prefix(&[&partition.to_be_bytes(), prefix].concat())
 }
 
 /// `None` if a read of the key would find no value.

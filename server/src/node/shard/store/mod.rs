@@ -23,6 +23,7 @@ mod key_locks;
 mod keyspaces;
 mod leftovers;
 pub(crate) mod legacy;
+pub(super) mod prefix_scan;
 mod quarantine;
 mod reader;
 mod registers;
