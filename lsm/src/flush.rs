@@ -40,9 +40,26 @@ pub(crate) struct Flusher {
     pub health: Health,
     /// The SSTable that is being written, and so the number of its run.
     pub pending_table: Cell<Option<TableId>>,
+    /// The task waits without a timer.
+    is_idle: Cell<bool>,
 }
 
 impl Flusher {
+    /// Call when the memtables or the SSTables have changed.
+    #[inline]
+    pub fn end_idleness(&self) {
+        if self.is_idle.get() {
+            self.is_idle.set(false);
+            self.wake_task();
+        }
+    }
+
+    async fn wait_idle(&self, epoch: u64) {
+        self.is_idle.set(true);
+        self.wake.wait_changed(epoch).await;
+        self.is_idle.set(false);
+    }
+
     pub fn wake_task(&self) {
         self.wake.notify();
     }
@@ -81,11 +98,13 @@ impl<E: Env> KeyspaceTree<E> {
             wake.wait_changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
             if wake.epoch() == epoch && self.has_tombstones_to_flush() {
                 self.rotate_memtable_if_room();
+            } else {
+                self.flusher.wait_idle(epoch).await;
             }
             return;
         };
-        // An empty memtable counts as new: entries that arrive during the wait are younger.
-        let age = self.memtables.borrow().active_age(self.engine.now_micros()).unwrap_or_default();
+        let age = self.memtables.borrow().active_age(self.engine.now_micros());
+        let Some(age) = age else { return self.flusher.wait_idle(epoch).await };
         match max_age.saturating_sub(age) {
             Duration::ZERO => self.rotate_memtable_if_room(),
             wait => {

@@ -1,7 +1,7 @@
 //! Shared by all keyspaces of an engine: WAL, manifest, caches, clock and memory budget.
 
-use super::KeyspaceTree;
 use super::clock::ExpiryClock;
+use super::{Alerts, KeyspaceTree};
 use crate::cache::BlockCache;
 use crate::env::Env;
 use crate::memtable::ChunkPool;
@@ -45,6 +45,7 @@ pub(crate) struct EngineInner<E: Env> {
     /// Flushes and compactions drop nothing for its age before this moment.
     pub keep_expired_until: Cell<crate::env::Nanos>,
     pub scrub: ScrubSchedule,
+    pub alerts: Rc<Alerts>,
     /// Emptied when the engine stops, because the trees point back here.
     pub trees: RefCell<BTreeMap<KeyspaceId, Rc<KeyspaceTree<E>>>>,
     /// Serializes changes to the set of keyspaces.

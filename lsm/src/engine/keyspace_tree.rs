@@ -76,7 +76,7 @@ impl<E: Env> KeyspaceTree<E> {
             row_namespace: Cell::new(engine.cache.new_row_namespace()),
             flusher: Flusher::default(),
             compactor: Compactor::new(setup.policy),
-            scrubber: Rc::default(),
+            scrubber: Rc::new(Scrubber::new(&engine.alerts)),
             stats: Rc::default(),
             probes: ProbeCounters::default(),
             debt: Cell::default(),
@@ -164,6 +164,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// Makes a full memtable immutable, within [`Options::max_immutable_memtables`], and updates
     /// the pressure on writers.
     pub fn on_memtable_change(&self) {
+        self.flusher.end_idleness();
         self.report_active_bytes();
         let options = self.options();
         if self.reported_bytes.get() >= options.memtable_bytes {
@@ -178,6 +179,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Updates the debt after a flush or compaction changed the version.
     pub fn on_tree_change(&self) {
+        self.flusher.end_idleness();
         self.update_debt(DebtTracker::on_tree_change);
     }
 
@@ -248,6 +250,7 @@ impl<E: Env> KeyspaceTree<E> {
     pub fn record_failure(&self, health: &Health, error: Error) {
         if error.is_disk_full() {
             self.engine.release_wal_reserve();
+            self.engine.alerts.disk_full.raise();
         }
         self.stats.update(|stats| stats.background_errors += 1);
         self.scrubber.report_damage(&error);

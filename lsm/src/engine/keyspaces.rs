@@ -256,6 +256,12 @@ impl<E: Env> Keyspace<E> {
         self.tree.versions.with(|version| version.quarantine.list_key_ranges(max))
     }
 
+    /// A number that grows with every write, committed or not, every ingestion and every change of
+    /// the quarantine. Starts again when the engine opens.
+    pub fn count_changes(&self) -> u64 {
+        self.tree.memtables.borrow().count_changes() + self.quarantine_generation()
+    }
+
     /// A number that grows with every change of the quarantine. Starts again when the engine opens.
     pub fn quarantine_generation(&self) -> u64 {
         self.tree.versions.quarantine_generation()

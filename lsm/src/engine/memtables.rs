@@ -65,6 +65,8 @@ pub(crate) struct MemtableSet {
     immutable: VecDeque<ImmutableMemtable>,
     /// Includes every addition so far, committed or not.
     sums: Sums,
+    /// Records and ingestions since the start.
+    changes: u64,
 }
 
 impl MemtableSet {
@@ -77,6 +79,7 @@ impl MemtableSet {
             active_deltas: Sums::default(),
             immutable: VecDeque::new(),
             sums,
+            changes: 0,
         }
     }
 
@@ -101,6 +104,11 @@ impl MemtableSet {
     /// Changes the sums by deltas that are in the manifest already.
     pub fn add_durable(&mut self, deltas: &Sums) {
         self.sums.add_all(deltas);
+        self.changes += 1;
+    }
+
+    pub fn count_changes(&self) -> u64 {
+        self.changes
     }
 
     /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
@@ -118,6 +126,7 @@ impl MemtableSet {
     }
 
     fn extend_span(&mut self, seq: Seq, wall_micros: impl FnOnce() -> u64) {
+        self.changes += 1;
         let span = self.active_span.get_or_insert_with(|| {
             let now = wall_micros();
             let written = WriteTimes { oldest: now, newest: now };

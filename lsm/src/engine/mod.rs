@@ -19,6 +19,7 @@
 //! Invariants: readers see a prefix of the history, over all keyspaces. A WAL segment is released
 //! only when a durable manifest lists the SSTables that replace it.
 
+mod alerts;
 mod checkpoint;
 mod clock;
 mod health;
@@ -29,6 +30,7 @@ mod keyspaces;
 mod memtables;
 mod open;
 
+pub(crate) use alerts::Alerts;
 pub use checkpoint::Checkpoint;
 pub(crate) use health::Health;
 pub use ingestion::Ingestion;
@@ -282,9 +284,22 @@ impl<E: Env> Engine<E> {
     /// Damage found and quarantined since the last call, and failures of the WAL that need the
     /// operator, one line each, for the caller to log.
     pub fn take_incidents(&self) -> Vec<String> {
-        let trees = self.inner.all_trees();
-        let damage = trees.iter().flat_map(|tree| tree.scrubber.take_incidents());
-        damage.chain(self.inner.wal.take_incident()).collect()
+        let mut lines = Vec::new();
+        self.inner.alerts.incidents.confirm(|| {
+            let trees = self.inner.all_trees();
+            lines.extend(trees.iter().flat_map(|tree| tree.scrubber.take_incidents()));
+            !lines.is_empty()
+        });
+        lines.extend(self.inner.wal.take_incident());
+        lines
+    }
+
+    /// Whether any keyspace has [ranges in quarantine](Keyspace::quarantined_ranges).
+    pub fn has_quarantine(&self) -> bool {
+        self.inner.alerts.quarantine.confirm(|| {
+            let mut versions = self.inner.all_trees().into_iter().map(|it| it.versions.current());
+            versions.any(|version| !version.quarantine.list_key_ranges(1).is_empty())
+        })
     }
 
     /// Releases every key range of all keyspaces from quarantine, see [`Keyspace::accept_loss`].
@@ -330,10 +345,9 @@ impl<E: Env> Engine<E> {
     /// Fails while writes are refused for another reason than backpressure: the disk is full, the
     /// WAL has failed, or the engine is closed.
     pub fn check_writable(&self) -> Result<()> {
+        let has_full_tree = || self.inner.all_trees().iter().any(|tree| tree.is_disk_full());
         match self.inner.wal.admit_batch(0, false) {
-            _ if self.inner.all_trees().iter().any(|tree| tree.is_disk_full()) => {
-                Err(Error::DiskFull)
-            }
+            _ if self.inner.alerts.disk_full.confirm(has_full_tree) => Err(Error::DiskFull),
             Err(Error::Busy { .. }) => Ok(()),
             admitted => admitted,
         }

@@ -161,6 +161,7 @@ async fn recover_engine<E: Env>(
         blob_reads: std::array::from_fn(|_| Mutex::new(())),
         huge_reads: Default::default(),
         active_bytes: Cell::new(0),
+        alerts: Rc::default(),
         closing: Cell::new(false),
     });
     for (id, mut setup) in keyspaces {

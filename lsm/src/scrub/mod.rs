@@ -22,7 +22,7 @@ mod table;
 
 pub(crate) use table::{BlockRef, TableScrub};
 
-use crate::engine::{EngineInner, KeyspaceTree};
+use crate::engine::{Alerts, EngineInner, KeyspaceTree};
 use crate::env::Env;
 use crate::signal::Signal;
 use crate::table::Table;
@@ -46,11 +46,16 @@ pub(crate) struct Scrubber {
     damaged_files: RefCell<Vec<PathBuf>>,
     is_scrubbing_damage: Cell<bool>,
     incidents: RefCell<Vec<String>>,
+    alerts: Rc<Alerts>,
     pub wake: Signal,
     pub unreadable: UnreadableTables,
 }
 
 impl Scrubber {
+    pub fn new(alerts: &Rc<Alerts>) -> Self {
+        Scrubber { alerts: alerts.clone(), ..Scrubber::default() }
+    }
+
     pub fn wake_task(&self) {
         self.wake.notify();
     }
@@ -90,6 +95,7 @@ impl Scrubber {
         let mut incidents = self.incidents.borrow_mut();
         if incidents.len() < MAX_INCIDENTS {
             incidents.push(line);
+            self.alerts.incidents.raise();
         }
     }
 

@@ -71,7 +71,9 @@ impl<E: Env> KeyspaceTree<E> {
             self.scrubber.add_incident(describe(*offset));
         }
         let retry = async |error| self.wait_manifest_retry(self.compaction_health(), error).await;
-        self.versions.quarantine_ranges(damaged, self.wal.last_seq(), retry).await?;
+        let stored = self.versions.quarantine_ranges(damaged, self.wal.last_seq(), retry).await;
+        self.engine.alerts.quarantine.raise();
+        stored?;
         let added = offsets.len() as u64;
         // Compactions skip a block only once its quarantine is durable.
         table.mark_damaged(offsets.into_iter());

@@ -65,7 +65,6 @@ pub enum GossipTarget {
 impl Gossip {
     /// The messages of one round: a summary for a random member and one for a random unknown seed.
     pub fn start_round(&self, random: u64) -> Vec<(GossipTarget, Message)> {
-        let summary = self.build_summary();
         let others: Vec<NodeId> = self
             .members
             .values()
@@ -75,11 +74,12 @@ impl Gossip {
         let mut targets = Vec::new();
         if !others.is_empty() {
             let at = random as usize % others.len();
-            targets.push((GossipTarget::Node(others[at]), summary.clone()));
+            targets.push((GossipTarget::Node(others[at]), self.build_summary()));
         }
         if !self.missing_nodes.is_empty() {
             let at = (random >> 32) as usize % self.missing_nodes.len();
-            targets.push((GossipTarget::Seed(self.missing_nodes[at].clone()), summary));
+            targets
+                .push((GossipTarget::Seed(self.missing_nodes[at].clone()), self.build_summary()));
         }
         targets
     }
@@ -100,8 +100,9 @@ impl Gossip {
             Body::Heartbeat => None,
             Body::Probe { .. } => Some(self.new_message(Body::Heartbeat)),
             Body::Summary(hash) => {
-                let digest = self.build_digest();
-                (hash != hash_digest(&digest)).then(|| self.new_message(Body::Digest(digest)))
+                let hashes @ (_, own) = self.compute_digest_hashes();
+                self.digest_hashes = Some(hashes);
+                (hash != own).then(|| self.new_message(Body::Digest(self.build_digest())))
             }
             Body::Digest(digest) => {
                 self.check_topology_conflict(message.from, &digest, events);
@@ -140,7 +141,7 @@ impl Gossip {
 
     /// The message that starts an exchange.
     pub fn build_summary(&self) -> Message {
-        self.new_message(Body::Summary(hash_digest(&self.build_digest())))
+        self.new_message(Body::Summary(self.compute_digest_hashes().1))
     }
 
     pub(super) fn new_message(&self, body: Body) -> Message {
@@ -152,10 +153,25 @@ impl Gossip {
         self.members.values().skip(start).chain(self.members.values().take(start))
     }
 
+    /// Visits the keyspaces only after a change.
+    fn compute_digest_hashes(&self) -> (u64, u64) {
+        let partial = hash_digest(&self.build_digest_without_keyspaces());
+        match self.digest_hashes {
+            Some(hashes) if hashes.0 == partial => hashes,
+            _ if self.keyspaces.is_empty() => (partial, partial),
+            _ => (partial, hash_digest(&self.build_digest())),
+        }
+    }
+
     fn build_digest(&self) -> Digest {
+        let keyspaces = self.keyspaces.iter().map(|(id, k)| (*id, k.version, k.author)).collect();
+        Digest { keyspaces, ..self.build_digest_without_keyspaces() }
+    }
+
+    fn build_digest_without_keyspaces(&self) -> Digest {
         Digest {
             members: self.members.iter().map(|(id, member)| (*id, member.version)).collect(),
-            keyspaces: self.keyspaces.iter().map(|(id, k)| (*id, k.version, k.author)).collect(),
+            keyspaces: Vec::new(),
             topology_version: self.topology.as_ref().map_or(0, Topology::version),
             topology_hash: self.topology_hash,
         }
@@ -177,7 +193,8 @@ impl Gossip {
             }
         }
         for (id, keyspace) in &self.keyspaces {
-            let known = digest.keyspaces.iter().find(|(other, ..)| other == id);
+            let at = digest.keyspaces.binary_search_by_key(id, |(other, ..)| *other);
+            let known = at.ok().map(|at| &digest.keyspaces[at]);
             // An author never reuses a version, so equal pairs mean equal definitions.
             let is_newer = known.is_none_or(|(_, version, author)| {
                 (*version, *author) < (keyspace.version, keyspace.author)

@@ -81,6 +81,8 @@ pub struct Gossip {
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceDefinition>,
     pub(super) topology: Option<Topology>,
     pub(super) topology_hash: u64,
+    /// The hash of the last digest without and with its keyspaces; `None` once those change.
+    pub(super) digest_hashes: Option<(u64, u64)>,
     is_bypassed: bool,
     pub(super) is_replaced: bool,
     /// Initial nodes that are not known members yet. Cached, because every round needs them and
@@ -107,6 +109,7 @@ impl Gossip {
             keyspaces: BTreeMap::new(),
             topology: None,
             topology_hash: 0,
+            digest_hashes: None,
             is_bypassed: false,
             is_replaced: false,
             missing_nodes: Vec::new(),
@@ -206,6 +209,7 @@ impl Gossip {
         }
         keyspace.version += 1;
         self.keyspaces.insert(id, keyspace);
+        self.digest_hashes = None;
         Ok(id)
     }
 
@@ -228,6 +232,7 @@ impl Gossip {
             return None;
         }
         self.keyspaces.insert(id, keyspace);
+        self.digest_hashes = None;
         Some(id)
     }
 

@@ -2,6 +2,7 @@
 
 mod batch;
 mod ingestion;
+pub(super) mod inventory;
 mod secondary;
 
 pub use batch::{

@@ -149,6 +149,14 @@ crate::named_enum! {
         AbsentNodeIgnored = "absent-node-ignored",
         /// Tombstones are collected before all replicas have them.
         GarbageNotFetched = "garbage-not-fetched",
+        /// A cycle ends before the other replicas have said where their garbage is.
+        InventoryNotAwaited = "inventory-not-awaited",
+        /// An inventory repeats the total of a keyspace that has changed.
+        OldTotalsReported = "old-totals-reported",
+        /// A replica that has sent no inventory counts as equal.
+        MissingTotalsCountAsEqual = "missing-totals-count-as-equal",
+        /// A keyspace that once had no fallback copies is not searched again.
+        ChangedKeyspaceNotSearched = "changed-keyspace-not-searched",
         /// Tombstones are collected while fallback replicas still have copies.
         FallbackCopiesKept = "fallback-copies-kept",
         /// Tombstones are never collected.

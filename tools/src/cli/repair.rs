@@ -59,7 +59,9 @@ impl RepairingNode {
     async fn refresh_stats(&mut self) -> Result<(), String> {
         let now = self.client.stats().await.map_err(|error| error.to_string())?;
         let counters = ["cluster.repair_round", "cluster.repair_sessions"];
-        if counters.iter().any(|name| now.get(name) < self.now.get(name)) {
+        // Nodes of release 4d45d51d lack this counter.
+        let is_lost = now.get("cluster.repair_requested_round").is_some_and(|it| it < self.round);
+        if is_lost || counters.iter().any(|name| now.get(name) < self.now.get(name)) {
             return Err("it has restarted".to_owned());
         }
         self.now = now;
@@ -78,8 +80,7 @@ struct Summary {
     nodes_down: usize,
     keys_repaired: u64,
     keys_failed: u64,
-    /// Comparisons of a partition that did not end, or did not start because a replica was
-    /// unreachable.
+    /// Comparisons of a partition that did not start or did not end equal, except for failed keys.
     comparisons_failed: u64,
     bytes: u64,
 }
@@ -105,7 +106,7 @@ impl Summary {
         if *comparisons_failed > 0 {
             text.push_str(&format!(
                 "{} of a partition failed, because a replica was down \
-                 or overloaded, or is being rebuilt: repair again\n",
+                 or overloaded, is being rebuilt, or still differs: repair again\n",
                 format_count(comparisons_failed, "comparison")
             ));
         }
@@ -127,6 +128,13 @@ impl Summary {
             _ => Exit::Ok,
         }
     }
+}
+
+/// `sum` returns by how much a counter has grown on all nodes.
+fn count_failed_comparisons(sum: impl Fn(&str) -> u64) -> u64 {
+    let unfinished = sum("repair_sessions_aborted") + sum("repair_replicas_skipped");
+    // Each failed key explains at most one comparison, and is reported by itself.
+    unfinished.max(sum("repair_requested_unequal").saturating_sub(sum("repair_keys_failed")))
 }
 
 /// Runs a round on every live node, because only one replica of each pair starts their comparison.
@@ -174,7 +182,7 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
         nodes_down: down.len() + topology.missing.len(),
         keys_repaired: sum("repair_keys_repaired"),
         keys_failed: sum("repair_keys_failed"),
-        comparisons_failed: sum("repair_sessions_aborted") + sum("repair_replicas_skipped"),
+        comparisons_failed: count_failed_comparisons(sum),
         bytes: sum("repair_bytes"),
     };
     if args.json {
@@ -188,6 +196,16 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comparison_that_ends_unequal_without_an_error_fails_the_repair() {
+        let comparisons_failed =
+            count_failed_comparisons(|name| u64::from(name == "repair_requested_unequal"));
+        assert_eq!(
+            Summary { comparisons_failed, ..Summary::default() }.to_exit(),
+            Exit::Unavailable
+        );
+    }
 
     #[test]
     fn incomplete_repair_is_reported_in_summary() {

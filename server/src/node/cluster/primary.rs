@@ -210,6 +210,7 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             CoordinationEvent::RpcsFailed(node) => {
                 self.repair.abort_sessions_with(node, &mut self.coordination);
+                self.repair.abort_inventories_of(node);
                 self.regions.gateway_mut().fail_calls_to(&self.env, node);
             }
             CoordinationEvent::Contact(node) => self.membership.record_contact(node),
@@ -226,6 +227,10 @@ impl<E: NodeEnv> ClusterState<E> {
                 RpcPurpose::AntiEntropy(rpc) => {
                     self.repair.on_session_response(&rpc, from, response, &mut self.coordination);
                 }
+                RpcPurpose::Inventory(rpc) => {
+                    self.repair.on_inventory(rpc, Some(&response), self.membership.members());
+                    self.with_repair(Repair::start_sessions);
+                }
                 RpcPurpose::Relay(id) => {
                     self.regions.gateway_mut().finish_call(&self.env, id, response)
                 }
@@ -239,6 +244,9 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             CoordinationEvent::ResponseLost(RpcPurpose::Relay(id)) => {
                 self.regions.gateway_mut().fail_call(&self.env, id);
+            }
+            CoordinationEvent::ResponseLost(RpcPurpose::Inventory(rpc)) => {
+                self.repair.on_inventory(rpc, None, self.membership.members());
             }
             CoordinationEvent::ResponseLost(_) => {}
         }

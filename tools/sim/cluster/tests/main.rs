@@ -11,6 +11,7 @@ mod conditions;
 mod fast_path;
 mod gossip_only;
 mod identity;
+mod idle;
 mod linear_peer;
 mod links;
 mod losses;

@@ -49,7 +49,7 @@ use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
 use fast::{InboundRecords, OwnRequests};
 use latency::Latencies;
-pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, RpcPurpose, SessionRpc};
+pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, InventoryRpc, RpcPurpose, SessionRpc};
 use refused_hints::RefusedHints;
 use requests::{Input, Requests};
 pub(super) use rpc::{OutgoingRequest, build_merge_request};

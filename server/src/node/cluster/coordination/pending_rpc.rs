@@ -25,6 +25,13 @@ pub struct SessionRpc {
     pub cycle: Cycle,
 }
 
+/// The kind of an inventory, with the number that its planner has chosen.
+#[derive(Clone, Copy)]
+pub enum InventoryRpc {
+    Totals(u64),
+    Garbage(u64),
+}
+
 pub enum RpcPurpose {
     Request {
         id: u64,
@@ -39,6 +46,7 @@ pub enum RpcPurpose {
     Relay(u64),
     /// A request of a session that compares or repairs replicas.
     AntiEntropy(SessionRpc),
+    Inventory(InventoryRpc),
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {
         keyspace: KeyspaceId,
@@ -90,6 +98,7 @@ impl PendingRpc {
             | RpcPurpose::StoreHint(_)
             | RpcPurpose::Relay(_)
             | RpcPurpose::AntiEntropy(_)
+            | RpcPurpose::Inventory(_)
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {
                 let seconds = delivery.object.len() / SLOWEST_NETWORK_BYTES_PER_SECOND;

@@ -317,6 +317,7 @@ impl<E: NodeEnv> Coordination<E> {
             }
             purpose @ (RpcPurpose::Relay(_)
             | RpcPurpose::AntiEntropy(_)
+            | RpcPurpose::Inventory(_)
             | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }

@@ -13,6 +13,9 @@
 //! | [`collection`] | new cycle | the garbage of other replicas | cycle can end |
 //! | its `readmission` | return of a stale node | replicas that have collected | node resumes |
 //!
+//! Rounds and collection first take an [`inventory`] of each data core, so that idle keyspaces get
+//! no session.
+//!
 //! [`handoff`] delivers hints and [`cleanup`] deletes the partitions that this node gives up;
 //! neither needs a session. None of these parts calls another: [`Repair`] owns them, and passes
 //! plans to the runner ([`dispatch`]) and results back.
@@ -26,16 +29,17 @@ mod copies;
 mod directed;
 mod dispatch;
 mod handoff;
+mod inventory;
 mod rebuild;
 mod rounds;
 mod runner;
 mod session;
 mod transfer;
+mod walks;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_net::peer::PeerMessage;
-use coronet_ring::anti_entropy::session::SessionScope;
 use coronet_ring::collection::cycles::Progress;
 use coronet_ring::{CoreId, Horizon, NodeId, PartitionMap};
 
@@ -50,13 +54,12 @@ use collection::{Collection, CycleConditions};
 use directed::DirectedRepairs;
 use handoff::Handoff;
 use rebuild::Rebuild;
-use rounds::{Rounds, find_shared_leaves};
+use rounds::Rounds;
 use runner::Runner;
 use session::SessionPurpose;
 use transfer::Transfer;
 
-/// Partitions to check before other work of the control core gets a turn; most have no session to
-/// start on the node with the highest id.
+/// Partitions to check before other work of the control core gets a turn.
 const MAX_STEPS_PER_TURN: usize = 1000;
 
 /// The components below repair, borrowed for one call.
@@ -90,7 +93,7 @@ impl<E: NodeEnv> Repair<E> {
         let cores = partition_map.cores();
         Repair {
             runner: Runner::new(env.clone(), config, partition_map),
-            rounds: Rounds::new(partition_map.partitions(), config.repair_interval),
+            rounds: Rounds::new(partition_map, config.repair_interval),
             transfer: Transfer::default(),
             rebuild: Rebuild::new(env.clone(), partition_map),
             directed: DirectedRepairs::new(env.clone(), partition_map),
@@ -272,6 +275,8 @@ impl<E: NodeEnv> Repair<E> {
         };
         let batches = self.collection.continue_collection(members, conditions);
         self.copy_partitions(batches, context);
+        let inventories = self.collection.sources_mut().take_unsent();
+        self.request_inventories(inventories, context);
         if self.collection.progress() != before {
             for node in
                 self.collection.cycles().find_recipients(context.membership.members().gossip())
@@ -299,16 +304,17 @@ impl<E: NodeEnv> Repair<E> {
     fn continue_round(&mut self, context: &mut RepairContext<'_, E>) {
         let now = to_micros(self.env.now());
         let members = context.membership.members();
+        if !context.coordination.is_overloaded() {
+            let inventories = self.rounds.walks_mut().plan_due_inventories(now, members);
+            self.request_inventories(inventories, context);
+        }
         for _ in 0..MAX_STEPS_PER_TURN {
             if !self.runner.has_room() || context.coordination.is_overloaded() {
                 break;
             }
-            let Some(step) = self.rounds.next_step(now) else { break };
-            for (peer, leaves) in find_shared_leaves(members, &step) {
-                let scope = SessionScope { me: members.me(), peer, leaves };
-                if let Some(planned) = self.rounds.plan_session(&step, scope, members) {
-                    self.run_session(planned, context.coordination);
-                }
+            let Some((peer, step)) = self.rounds.walks_mut().next_step(now) else { break };
+            if let Some(planned) = self.rounds.plan_session(&step, peer, members) {
+                self.run_session(planned, context.coordination);
             }
         }
     }

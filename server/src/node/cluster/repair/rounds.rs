@@ -4,7 +4,7 @@
 //! while all replicas are equal, longer if repairs reach the configured rate. The logic of rounds
 //! and sessions is in `coronet_ring::anti_entropy`.
 
-use std::collections::BTreeMap;
+use std::ops::BitOr;
 use std::time::Duration;
 
 use coronet_net::ErrorCode;
@@ -12,9 +12,11 @@ use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::anti_entropy::session::{Session, SessionScope};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::{Hlc, KeyspaceId, NodeId, Replication};
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionMap, Replication};
 
 use super::session::{PlannedSession, SessionPurpose};
+use super::walks::Walks;
 use crate::node::cluster::membership::{Members, is_comparable};
 use crate::node::message::RepairCommand;
 
@@ -22,9 +24,12 @@ use crate::node::message::RepairCommand;
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;
 
 pub(super) struct Rounds {
-    partitions: u32,
     interval: Micros,
+    /// Counts time and sessions. Its scope has no partitions, because `walks` has the steps.
     round: Option<Round>,
+    walks: Walks,
+    /// See [`read_versions`].
+    planned_for: Option<(u64, ClusterVersion)>,
     /// Wall clock at the start of `round`, in seconds since the Unix epoch.
     round_started_at: u64,
     last_round: u64,
@@ -35,26 +40,35 @@ pub(super) struct Rounds {
 struct Counters {
     replicas_skipped: u64,
     finished_round: u64,
+    requested_round: u64,
+    /// Comparisons of requested rounds that did not end equal, for whatever reason.
+    requested_unequal: u64,
     equal_at: u64,
 }
 
 impl Rounds {
-    pub(super) fn new(partitions: u32, interval: Duration) -> Self {
+    pub(super) fn new(partition_map: PartitionMap, interval: Duration) -> Self {
         Rounds {
-            partitions,
             interval: interval.as_micros() as u64, // at most a day
             round: None,
+            walks: Walks::new(partition_map),
+            planned_for: None,
             round_started_at: 0,
             last_round: 0,
             counters: Counters::default(),
         }
     }
 
-    pub(super) fn counters(&self) -> [(&'static str, u64); 3] {
+    pub(super) fn counters(&self) -> [(&'static str, u64); 5] {
         let counters = &self.counters;
         [
             ("repair_round", counters.finished_round),
-            ("repair_progress_percent", self.round.as_ref().map_or(0, Round::progress_percent)),
+            (
+                "repair_progress_percent",
+                self.round.as_ref().map_or(0, |_| self.walks.progress_percent()),
+            ),
+            ("repair_requested_round", counters.requested_round),
+            ("repair_requested_unequal", counters.requested_unequal),
             ("replicas_equal_at", counters.equal_at),
         ]
     }
@@ -76,10 +90,19 @@ impl Rounds {
         Hlc::from_micros(self.equal_at().min(latest))
     }
 
-    /// Records that the round leaves out an unreachable replica.
-    fn skip_replica(&mut self) {
-        self.counters.replicas_skipped += 1;
-        self.round.iter_mut().for_each(Round::skip_replica);
+    /// Records that the round leaves out comparisons with a replica.
+    fn skip_comparisons(&mut self, count: u64) {
+        if count > 0 {
+            self.counters.replicas_skipped += count;
+            self.round.iter_mut().for_each(Round::skip_replica);
+            self.record_unequal(count);
+        }
+    }
+
+    fn record_unequal(&mut self, count: u64) {
+        if self.round.as_ref().is_some_and(Round::is_urgent) {
+            self.counters.requested_unequal += count;
+        }
     }
 
     /// Follows a step back of the cluster time. Otherwise past rounds would seem to cover the
@@ -94,6 +117,14 @@ impl Rounds {
         self.last_round += 1;
         self.round_started_at = wall_micros / 1_000_000;
         self.round = Some(Round::new(self.last_round, scope, now, duration));
+    }
+
+    fn plan_walks(&mut self, now: Micros, members: &Members) {
+        let Some(round) = &self.round else { return };
+        let duration = if round.is_urgent() { 0 } else { self.interval };
+        self.planned_for = read_versions(members);
+        let has_stale_peer = self.walks.plan(round.scope(), now, duration, members);
+        self.record_unequal(has_stale_peer.into());
     }
 
     fn finish_round(&mut self, is_equal: bool, all_keyspaces: &RoundScope) {
@@ -112,12 +143,18 @@ impl Rounds {
             keyspaces.push((KeyspaceId::DEFAULT, members.default_n()));
         }
         keyspaces.sort_unstable();
-        RoundScope { keyspaces, partitions: self.partitions, is_full: false }
+        RoundScope { keyspaces, partitions: 0, is_full: false }
     }
 
     /// Begins the next round if the current one has ended.
     pub(super) fn tick(&mut self, now: Micros, wall_micros: u64, members: &Members) {
+        let skipped = self.walks.take_skipped();
+        self.skip_comparisons(skipped);
+        if self.planned_for != read_versions(members) {
+            self.plan_walks(now, members);
+        }
         let result = match &self.round {
+            Some(_) if self.walks.count_unfinished() > 0 => None,
             Some(round) => round.result(now),
             None => Some(false), // the first round
         };
@@ -125,26 +162,25 @@ impl Rounds {
             let scope = self.build_repair_scope(members);
             self.finish_round(is_equal, &scope);
             self.start_round(scope, now, wall_micros, self.interval);
+            self.plan_walks(now, members);
         }
     }
 
-    pub(super) fn next_step(&mut self, now: Micros) -> Option<RoundStep> {
-        self.round.as_mut()?.next_step(now)
+    pub(super) fn walks_mut(&mut self) -> &mut Walks {
+        &mut self.walks
     }
 
     /// `None` if the round leaves out the peer.
     pub(super) fn plan_session(
         &mut self,
         step: &RoundStep,
-        scope: SessionScope,
+        peer: NodeId,
         members: &Members,
     ) -> Option<PlannedSession> {
-        // The stable point advances without a stale node.
-        if members.is_absent(scope.peer) {
-            return None;
-        }
+        let leaves = find_shared_leaves(members, step, peer)?;
+        let scope = SessionScope { me: members.me(), peer, leaves };
         if !members.is_reachable(scope.peer) {
-            self.skip_replica();
+            self.skip_comparisons(1);
             return None;
         }
         let round = self.round.as_mut()?;
@@ -168,6 +204,7 @@ impl Rounds {
     pub(super) fn finish_session(&mut self, number: u64, is_equal: bool) {
         if let Some(round) = self.round.as_mut().filter(|round| round.number == number) {
             round.end_session(is_equal);
+            self.record_unequal((!is_equal).into());
         }
     }
 
@@ -202,19 +239,20 @@ impl Rounds {
             scope.keyspaces.dedup();
         }
         self.start_round(scope, now, wall_micros, 0);
+        self.plan_walks(now, members);
+        self.counters.requested_round = self.last_round;
         Ok(self.last_round)
     }
 }
 
-/// The replicas with higher ids than this node, each with the leaves that both serve.
-pub(super) fn find_shared_leaves(members: &Members, step: &RoundStep) -> BTreeMap<NodeId, LeafSet> {
+/// When these versions change, the walks of a round begin again: it has other pairs of replicas.
+fn read_versions(members: &Members) -> Option<(u64, ClusterVersion)> {
+    members.topology().map(|known| (known.collection_version(), known.cluster_version()))
+}
+
+/// The leaves that both this node and `peer` serve, if any.
+fn find_shared_leaves(members: &Members, step: &RoundStep, peer: NodeId) -> Option<LeafSet> {
     let peers = members.list_peers(step.partition, Replication::new(step.keyspace, step.n));
-    let mut shared = BTreeMap::<NodeId, LeafSet>::new();
-    for (subpartition, peer) in peers {
-        if peer > members.me() {
-            let leaves = shared.entry(peer).or_default();
-            *leaves = *leaves | subpartition.leaves();
-        }
-    }
-    shared
+    let shared = peers.into_iter().filter(|(_, node)| *node == peer);
+    shared.map(|(subpartition, _)| subpartition.leaves()).reduce(LeafSet::bitor)
 }

@@ -1,10 +1,14 @@
 //! What passes between the planners and the runner.
 
 use coronet_ring::anti_entropy::session::{Session, SessionEffect};
-use coronet_ring::{KeyspaceId, PartitionId};
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::copies::CopyBatch;
 use crate::node::PartitionHint;
+use crate::node::cluster::coordination::InventoryRpc;
+use crate::node::cluster::membership::Members;
+use crate::node::message::inventory::InventoryRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionPurpose {
@@ -30,4 +34,16 @@ pub(super) struct SessionResult {
     pub is_undecided: bool,
     /// The session was aborted, and its source may have lost data.
     pub has_incomplete_source: bool,
+}
+
+pub(super) struct PlannedInventory {
+    pub to: NodeId,
+    pub rpc: InventoryRpc,
+    pub first: PartitionId,
+    pub request: InventoryRequest,
+}
+
+/// Without inventories, each partition of each keyspace gets its sessions.
+pub(super) fn has_inventories(members: &Members) -> bool {
+    members.topology().is_some_and(|known| known.cluster_version() > ClusterVersion::FIRST)
 }

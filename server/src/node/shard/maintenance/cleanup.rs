@@ -5,9 +5,10 @@
 //!
 //! In a split partition, leftovers lie between the keys that this node serves, and finding them
 //! reads all leaf maps. So a cycle of garbage collection searches such a partition only if a
-//! leftover may have been written since its last search.
+//! leftover may have been written since its last search. It skips a keyspace that has not changed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::BitOr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use coronet_lsm::env::TaskClass;
 use coronet_lsm::{ScanOptions, ScanRange};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::leaves::LeafSet;
-use coronet_ring::{NodeId, PartitionId, Replication, Subpartition, Topology};
+use coronet_ring::{KeyspaceId, NodeId, PartitionId, Replication, Subpartition, Topology};
 
 use super::handoff::Handoff;
 use crate::node::shard::context::Context;
 use crate::node::shard::store::{
-    OpenKeyspace, PartitionSet, Store, build_scan_options, to_leaf_mask,
+    KeyspaceStamp, OpenKeyspace, PartitionSet, Store, build_scan_options, to_leaf_mask,
 };
 use crate::node::{ControlMessage, NodeEnv};
 
@@ -40,6 +41,8 @@ pub(in crate::node::shard) struct Cleanup<E: NodeEnv> {
     is_running: Cell<bool>,
     /// The version of placement and stale nodes in which a cycle has searched all partitions.
     searched_in: Cell<u64>,
+    /// The keyspaces as they were when a search in that version left no leftover.
+    clean: RefCell<BTreeMap<KeyspaceId, KeyspaceStamp>>,
 }
 
 impl<E: NodeEnv> Cleanup<E> {
@@ -50,6 +53,7 @@ impl<E: NodeEnv> Cleanup<E> {
             handoff: Rc::clone(handoff),
             is_running: Cell::default(),
             searched_in: Cell::default(),
+            clean: RefCell::default(),
         }
     }
 
@@ -71,7 +75,10 @@ impl<E: NodeEnv> Cleanup<E> {
                     cleanup.store.incomplete().len() == 0
                 }
                 true => cleanup.store.wait_for_commits().await && cleanup.handoff.is_drained(),
-                false => cleanup.new_sweep(stage).delete_all(&topology, None).await,
+                false => {
+                    let keyspaces = cleanup.store.keyspaces().all();
+                    cleanup.new_sweep(stage).delete_all(&topology, keyspaces, None).await
+                }
             };
             cleanup.is_running.set(false);
             if is_done {
@@ -100,12 +107,23 @@ impl<E: NodeEnv> Cleanup<E> {
         // sweep.
         let written = leftovers.take_written();
         let selection = (self.searched_in.get() == version).then_some(&written);
-        let is_done =
-            self.store.wait_for_commits().await && sweep.delete_all(topology, selection).await;
+        let mut changed = self.store.keyspaces().stamp_all();
+        if selection.is_some() && !self.store.is_ingesting() {
+            let clean = self.clean.borrow();
+            changed.retain(|(keyspace, stamp)| {
+                clean.get(&keyspace.id) != Some(stamp) && !seeded(Bug::ChangedKeyspaceNotSearched)
+            });
+        }
+        let keyspaces = changed.iter().map(|(keyspace, _)| Rc::clone(keyspace)).collect();
+        let is_done = self.store.wait_for_commits().await
+            && sweep.delete_all(topology, keyspaces, selection).await;
         self.is_running.set(false);
         let is_clean = is_done && !sweep.has_spared.get();
         match is_clean {
-            true => self.searched_in.set(version),
+            true => {
+                self.searched_in.set(version);
+                self.clean.borrow_mut().extend(changed.iter().map(|(it, stamp)| (it.id, *stamp)));
+            }
             false => leftovers.restore_written(written),
         }
         is_clean
@@ -158,14 +176,27 @@ impl<E: NodeEnv> Sweep<'_, E> {
 
     /// Returns whether all leftovers are deleted durably. `selection`: which of the partitions that
     /// this node serves in part may have leftovers; `None` searches all.
-    async fn delete_all(&self, topology: &Topology, selection: Option<&PartitionSet>) -> bool {
+    async fn delete_all(
+        &self,
+        topology: &Topology,
+        keyspaces: Vec<Rc<OpenKeyspace<E>>>,
+        selection: Option<&PartitionSet>,
+    ) -> bool {
         let me = self.context.config().node_id;
-        for keyspace in self.store.keyspaces().all() {
-            for partition in self.context.own_partitions().map(PartitionId) {
-                let leaves = find_leftover_leaves(topology, me, partition, keyspace.replication());
+        let mut unserved_by_n = BTreeMap::<_, Vec<_>>::new();
+        for keyspace in keyspaces {
+            let replication = keyspace.replication();
+            let n = (topology.serving_n(replication), topology.other_n(replication));
+            let unserved = unserved_by_n.entry(n).or_insert_with(|| {
+                let partitions = self.context.own_partitions().map(PartitionId);
+                let all =
+                    partitions.map(|it| (it, find_leftover_leaves(topology, me, it, replication)));
+                all.filter(|(_, leaves)| !leaves.is_empty()).collect()
+            });
+            for &(partition, leaves) in &*unserved {
                 let is_selected = leaves == LeafSet::ALL
                     || selection.is_none_or(|set| set.contains(&(keyspace.id, partition)));
-                if leaves.is_empty() || !is_selected || seeded(Bug::LeftoversKept) {
+                if !is_selected || seeded(Bug::LeftoversKept) {
                     continue;
                 }
                 if let Err(error) = self.delete_leaves(&keyspace, partition, leaves).await {

@@ -16,6 +16,7 @@ mod admission;
 mod feed;
 mod fence;
 mod key_listing;
+mod inventory;
 mod leaf_listing;
 mod read;
 mod records;
@@ -34,6 +35,7 @@ use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::HandoverRequest;
 use coronet_ring::coordinate::message::{Durability, ReplicaError, ReplicaRequest};
 
+use crate::node::message::inventory::InventoryRequest;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{to_leaf, write_engine_key};
 use crate::node::shard::store::{
@@ -43,6 +45,7 @@ use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 use acceptor::Acceptor;
 use feed::FeedReader;
 use key_listing::KeyListing;
+use inventory::Inventories;
 use leaf_listing::LeafListing;
 use read::CopyRead;
 use recount::Recounts;
@@ -55,6 +58,7 @@ pub(super) struct Replica<E: NodeEnv> {
     store: Rc<Store<E>>,
     recounts: Rc<Recounts<E>>,
     feed: Rc<FeedReader<E>>,
+    inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
@@ -68,6 +72,7 @@ impl<E: NodeEnv> Replica<E> {
             store: Rc::clone(store),
             recounts: Rc::new(Recounts::new(context, store)),
             feed: Rc::new(FeedReader::new(context, store.engine())),
+            inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
@@ -144,6 +149,9 @@ impl<E: NodeEnv> Replica<E> {
                 if let Some(sums) = SumsRequest::from_request(&request.request) {
                     let store = Rc::clone(&self.store);
                     return SumsHandler { store, keyspace, partition }.start(rpc_id, sums);
+                }
+                if let Some(inventory) = InventoryRequest::from_request(&request.request) {
+                    return self.inventories.send_inventory(rpc_id, partition, inventory);
                 }
                 match CollectedDots::from_request(&request.request) {
                     Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),

@@ -59,6 +59,15 @@ impl<E: NodeEnv> OpenKeyspace<E> {
     }
 }
 
+/// Stays equal only while the entries, sums and N of a keyspace do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::node::shard) struct KeyspaceStamp {
+    /// A keyspace that is dropped and created again counts its changes from 0.
+    removals: u64,
+    changes: u64,
+    n: u8,
+}
+
 fn to_engine_id(id: KeyspaceId) -> coronet_lsm::KeyspaceId {
     coronet_lsm::KeyspaceId(id.0)
 }
@@ -170,6 +179,16 @@ impl<E: NodeEnv> Keyspaces<E> {
         let mut all = vec![Rc::clone(&self.default.borrow())];
         all.extend(self.others.borrow().values().map(Rc::clone));
         all
+    }
+
+    /// All keyspaces, for periodic work that skips those which have not changed.
+    pub fn stamp_all(&self) -> Vec<(Rc<OpenKeyspace<E>>, KeyspaceStamp)> {
+        let add_stamp = |keyspace: Rc<OpenKeyspace<E>>| {
+            let changes = keyspace.tree.writable().count_changes();
+            let stamp = KeyspaceStamp { removals: self.count_removals(), changes, n: keyspace.n };
+            (keyspace, stamp)
+        };
+        self.all().into_iter().map(add_stamp).collect()
     }
 
     /// A request carries only the id, so an unknown keyspace has no name.

@@ -38,7 +38,7 @@ pub(super) use garbage::{Candidate, FORGOTTEN_CYCLE, ForgottenRecords, build_cyc
 pub(super) use hints::{HintLocation, decode_hint, encode_hint_key};
 pub(super) use incomplete::{KeySuspects, Marker, SuspectScope};
 pub(super) use key_locks::KeyUpdate;
-pub(super) use keyspaces::{Keyspaces, OpenKeyspace};
+pub(super) use keyspaces::{KeyspaceStamp, Keyspaces, OpenKeyspace};
 pub(super) use leftovers::PartitionSet;
 pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,

@@ -60,6 +60,9 @@ impl<E: NodeEnv> Quarantine<E> {
     }
 
     pub fn has_damage(&self) -> bool {
+        if !self.engine.has_quarantine() {
+            return false;
+        }
         self.keyspaces.all().iter().any(|keyspace| keyspace.tree.has_damage())
             || !self.find_damaged_indexes().is_empty()
     }

@@ -8,7 +8,7 @@ use coronet_lsm::{
     CachedRead, Checkpoint, CompactionPolicy, Engine, EngineStats, Keyspace, LeafMask,
     PrefetchedGroup, Result, Scan, ScanOptions, ScanRange, Seq,
 };
-use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
+use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums, sum_leaves};
 
 use crate::node::NodeEnv;
 
@@ -151,6 +151,16 @@ impl<E: NodeEnv> TreeReader<E> {
 
     pub(super) fn sums(&self, group: u16) -> Option<Box<LeafSums>> {
         self.0.sums(group)
+    }
+
+    /// Adds up the sums of some leaves.
+    pub fn total_of(&self, group: u16, leaves: &LeafSet) -> u64 {
+        if *leaves == LeafSet::ALL {
+            return self.0.total(group);
+        }
+        let Some(mut sums) = self.0.sums(group) else { return 0 };
+        leaves.retain(&mut sums);
+        sum_leaves(&sums)
     }
 
     pub fn total(&self, group: u16) -> u64 {

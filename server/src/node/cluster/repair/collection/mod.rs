@@ -5,6 +5,7 @@
 //! unreachable and not yet stale, while a stale one returns, or while partitions move.
 
 mod readmission;
+mod sources;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -19,13 +20,14 @@ use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::collection::cycles::{Cycles, Progress};
 use coronet_ring::{CoreId, Cycle, Hlc, Horizon, NodeId, PartitionId};
 
-use super::copies::{Copies, CopyBatch, PartitionCopy};
+use super::copies::{Copies, CopyBatch};
 use crate::node::cluster::config::ClusterConfig;
 use crate::node::cluster::membership::Members;
 use crate::node::message::{CollectionReport, CollectionTask};
 use crate::node::state_file::{HORIZON, encode_horizon};
 use crate::node::{CoreMessage, NodeEnv};
 use readmission::{ReturnPlan, ReturnStep};
+use sources::GarbageSources;
 
 /// Garbage waits for 6 cycles and for up to 2 rounds of anti-entropy; with 3 cycles per round, both
 /// waits are equally long.
@@ -68,6 +70,7 @@ pub struct Collection<E: NodeEnv> {
     cycle_time: Duration,
     cycles: Cycles,
     copies: Copies,
+    sources: GarbageSources,
     phase: Phase,
     /// The version of placement and stale nodes for which the work of the cycle is done.
     placed_since: u64,
@@ -94,6 +97,7 @@ impl<E: NodeEnv> Collection<E> {
             cycle_time: config.repair_interval / CYCLES_PER_ROUND,
             cycles: Cycles::new(config.node_id(), horizon),
             copies: Copies::default(),
+            sources: GarbageSources::default(),
             phase: Phase::Finished,
             placed_since: 0,
             return_plan: None,
@@ -120,6 +124,10 @@ impl<E: NodeEnv> Collection<E> {
 
     pub(super) fn copies_mut(&mut self) -> &mut Copies {
         &mut self.copies
+    }
+
+    pub(super) fn sources_mut(&mut self) -> &mut GarbageSources {
+        &mut self.sources
     }
 
     /// The horizon of the cluster, which this node may not have entered yet.
@@ -169,6 +177,7 @@ impl<E: NodeEnv> Collection<E> {
         self.paused_until = self.env.now().after(pause);
         self.unfinished_cores = (0..self.cores).map(CoreId).collect();
         self.copies.cancel_all();
+        self.sources.reset();
     }
 
     fn is_paused(&self) -> bool {
@@ -314,31 +323,24 @@ impl<E: NodeEnv> Collection<E> {
     }
 
     fn fetch_garbage(&mut self, members: &Members) -> Vec<CopyBatch> {
-        let keyspaces = members.list_keyspace_replicas();
         let due = self.find_due_cycle();
-        let Collection { phase, copies, cycles, .. } = self;
+        let now = self.env.now();
+        let Collection { phase, copies, cycles, sources, .. } = self;
         let Phase::Fetching(unplanned) = phase else { return Vec::new() };
         copies.take_copied();
-        while copies.count_free_slots(|_| true) > 0
-            && let Some(partition) = unplanned.next()
-        {
-            let partition = PartitionId(partition as u16); // at most 2^15
-            let mut planned = Vec::new();
-            for &replication in &keyspaces {
-                let keyspace = replication.keyspace;
-                for (subpartition, source) in members.list_peers(partition, replication) {
-                    if due.is_some_and(|due| cycles.has_garbage_of(source, due))
-                        && !is_ignored_source(members, source)
-                    {
-                        planned.push(PartitionCopy::new(subpartition, keyspace, source));
-                    }
-                }
-            }
+        if !due.is_some_and(|due| sources.select_sources(due, cycles, members)) {
+            unplanned.start = unplanned.end;
+        }
+        while unplanned.start < unplanned.end && copies.count_free_slots(|_| true) > 0 {
+            let partition = PartitionId(unplanned.start as u16); // at most 2^15
+            let Some(planned) = sources.plan_copies(partition, now, members) else { break };
+            unplanned.start += 1;
             if !planned.is_empty() {
                 copies.insert(partition, planned);
             }
         }
-        let Some(cycle) = due.filter(|_| !copies.is_empty()) else {
+        let has_work = unplanned.start < unplanned.end || !copies.is_empty();
+        let Some(cycle) = due.filter(|_| has_work) else {
             if self.fetches_to_repeat > 0 {
                 self.fetches_to_repeat -= 1;
                 self.start_phase(Phase::Fetching(0..self.partitions), Duration::ZERO);
@@ -347,12 +349,6 @@ impl<E: NodeEnv> Collection<E> {
             self.start_phase(Phase::Collecting, Duration::ZERO);
             return Vec::new();
         };
-        copies.start_due_copies(self.env.now(), |_| true, |_, _| Pull::Garbage(cycle))
+        copies.start_due_copies(now, |_| true, |_, _| Pull::Garbage(cycle))
     }
-}
-
-fn is_ignored_source(members: &Members, node: NodeId) -> bool {
-    members.is_absent(node)
-        || seeded(Bug::GarbageNotFetched)
-        || (seeded(Bug::AbsentNodeIgnored) && !members.is_reachable(node))
 }

@@ -19,11 +19,15 @@ use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage};
 use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;
+use crate::node::message::inventory::GarbagePlaces;
 
 pub(in crate::node::shard::store) const CANDIDATES: coronet_lsm::KeyspaceId =
     coronet_lsm::KeyspaceId(3);
 /// A page of candidates ends once their keys and values reach 16 KiB: about 300 short keys.
 const MAX_PAGE_BYTES: usize = 16 << 10;
+/// An inventory ends with the partition in which it reaches 16 places: work for as many sessions
+/// as run at once.
+const MAX_PAGE_PLACES: usize = 16;
 
 /// An object that had garbage when it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +146,34 @@ impl<E: NodeEnv> GarbageIndex<E> {
             scan.seek(&next.to_be_bytes()).await?;
         }
         Ok(partitions)
+    }
+
+    /// The keyspaces with candidates of a cycle, in the first of `partitions`.
+    pub async fn list_places(&self, partitions: Range<u16>, cycle: Cycle) -> Result<GarbagePlaces> {
+        let start = encode_cycle_prefix(PartitionId(partitions.start), cycle);
+        let range = ScanRange { start, end: Some(partitions.end.to_be_bytes().to_vec()) };
+        let mut scan = self.tree.scan(range).await?;
+        let mut page = GarbagePlaces { end: partitions.end, places: Vec::new() };
+        while let Some((key, _)) = scan.entry()
+            && let Some(partition) =
+                key.first_chunk().map(|it| PartitionId(u16::from_be_bytes(*it)))
+            && partition.0 < page.end
+        {
+            let prefix = encode_cycle_prefix(partition, cycle);
+            let keyspace = key.strip_prefix(&prefix[..]).and_then(|rest| rest.first_chunk());
+            let keyspace = keyspace.map(|id| u32::from_be_bytes(*id));
+            page.places.extend(keyspace.map(|id| (partition, KeyspaceId(id))));
+            if page.places.len() >= MAX_PAGE_PLACES {
+                page.end = partition.0 + 1;
+            }
+            let next = match keyspace.and_then(|id| id.checked_add(1)) {
+                Some(id) => [&prefix[..], &id.to_be_bytes()].concat(),
+                None if key < &prefix[..] => prefix,
+                None => encode_cycle_prefix(PartitionId(partition.0 + 1), cycle),
+            };
+            scan.seek(&next).await?;
+        }
+        Ok(page)
     }
 
     pub fn horizon(&self) -> Horizon {

@@ -121,6 +121,11 @@ impl<E: NodeEnv> Store<E> {
             .any(|it| it.has_partition(keyspace, partition) && !it.locked.borrow().is_empty())
     }
 
+    /// Whether some objects may be taken, but not in the engine yet.
+    pub fn is_ingesting(&self) -> bool {
+        !self.ingestions.0.borrow().is_empty()
+    }
+
     /// Responds when the page is written to its SSTable, or held in memory.
     pub fn queue_page(self: &Rc<Self>, page: CopiedPage) {
         let known = self.ingestions.0.borrow().get(&page.session).cloned();
