@@ -17,6 +17,8 @@ fn delete_and_idle(keys: u64, deleted: u64) -> EngineStats {
             put_entry(&env, &engine, &make_key(n), &make_value(n, 100)).await;
         }
         engine.flush().await.unwrap();
+        // Long enough for the flush task to give up its timer.
+        env.sleep(Duration::from_secs(60)).await;
         for n in 0..deleted {
             delete_key(&env, &engine, &make_key(n)).await;
         }

@@ -8,8 +8,8 @@ from pathlib import Path
 from local_nodes import Nodes, start_empty_nodes
 
 SIZES = (100, 1000)
-# Rounds and cycles are 6 times as frequent as by default, and so is the work that grows with the keyspaces.
-ROUND_SECONDS = 10
+# Rounds and cycles are 10 times as frequent as by default, and so is the work that grows with the keyspaces.
+ROUND_SECONDS = 6
 
 
 def create_keyspace(nodes: Nodes, number: int) -> None:

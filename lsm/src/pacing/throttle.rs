@@ -49,6 +49,10 @@ impl WriteThrottle {
         let deep =
             (input.debt.level_ratio - SLOWDOWN_RATIO) / (MAX_SLOWDOWN_RATIO - SLOWDOWN_RATIO);
         let pressure = level0.max(memory).max(deep.min(MAX_DEEP_PRESSURE)).clamp(0.0, 1.0);
+        // Writes under pressure search all entries, so idle keyspaces have none.
+        if pressure == 0.0 && input.immutable_through == Seq(0) {
+            return self.remove(keyspace);
+        }
         self.keyspaces.borrow_mut().insert(keyspace, (pressure, input.immutable_through));
         self.update_maxima();
     }

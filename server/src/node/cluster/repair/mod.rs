@@ -13,7 +13,7 @@
 //! | [`collection`] | new cycle | the garbage of other replicas | cycle can end |
 //! | its `readmission` | return of a stale node | replicas that have collected | node resumes |
 //!
-//! Rounds and collection first take an [`inventory`] of each data core, so that idle keyspaces get
+//! Rounds and collection first take an inventory of each data core, so that idle keyspaces get
 //! no session.
 //!
 //! [`handoff`] delivers hints and [`cleanup`] deletes the partitions that this node gives up;
@@ -29,22 +29,23 @@ mod copies;
 mod directed;
 mod dispatch;
 mod handoff;
-mod inventory;
 mod rebuild;
 mod rounds;
 mod runner;
 mod session;
 mod transfer;
-mod walks;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::collection::cycles::Progress;
-use coronet_ring::{CoreId, Horizon, NodeId, PartitionMap};
+use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::{CoreId, Horizon, KeyspaceId, NodeId, PartitionMap};
 
 use crate::node::cluster::config::ClusterConfig;
-use crate::node::cluster::coordination::{Coordination, Secondaries};
+use crate::node::cluster::coordination::{
+    BACKGROUND_RPC_TIMEOUT, Coordination, InventoryRpc, OutgoingRequest, RpcPurpose, Secondaries,
+};
 use crate::node::cluster::membership::{Members, Membership};
 use crate::node::cluster::peers::PeerLinks;
 use crate::node::message::{CollectionReport, Loss, RepairCommand};
@@ -56,7 +57,7 @@ use handoff::Handoff;
 use rebuild::Rebuild;
 use rounds::Rounds;
 use runner::Runner;
-use session::SessionPurpose;
+use session::{PlannedInventory, SessionPurpose};
 use transfer::Transfer;
 
 /// Partitions to check before other work of the control core gets a turn.
@@ -258,6 +259,50 @@ impl<E: NodeEnv> Repair<E> {
         self.continue_collection(context);
         self.continue_directed_repairs(context);
         self.continue_round(context);
+    }
+
+    fn request_inventories(
+        &mut self,
+        planned: Vec<PlannedInventory>,
+        context: &mut RepairContext<'_, E>,
+    ) {
+        for PlannedInventory { to, rpc, first, request } in planned {
+            let request = OutgoingRequest {
+                keyspace: KeyspaceId::DEFAULT,
+                partition: first,
+                key: Vec::new(),
+                deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
+                cycle: self.collection.cycle(),
+                request: request.to_request(),
+            };
+            if context.coordination.send_request(to, request, RpcPurpose::Inventory(rpc)).is_err() {
+                self.on_inventory(rpc, None, context.membership.members());
+            }
+        }
+    }
+
+    /// `response` is `None` if the request will get none.
+    pub(super) fn on_inventory(
+        &mut self,
+        rpc: InventoryRpc,
+        response: Option<&ReplicaResponse>,
+        members: &Members,
+    ) {
+        let now = self.env.now();
+        match rpc {
+            InventoryRpc::Totals(id) => {
+                self.rounds.walks_mut().on_inventory(id, response, to_micros(now), members)
+            }
+            InventoryRpc::Garbage(id) => {
+                self.collection.sources_mut().on_inventory(id, response, now)
+            }
+        }
+    }
+
+    pub(super) fn abort_inventories_of(&mut self, node: NodeId) {
+        let now = self.env.now();
+        self.rounds.walks_mut().abort_inventories_of(node, to_micros(now));
+        self.collection.sources_mut().abort_inventory_of(node);
     }
 
     fn continue_rebuild(&mut self, context: &mut RepairContext<'_, E>) {

@@ -4,6 +4,8 @@
 //! while all replicas are equal, longer if repairs reach the configured rate. The logic of rounds
 //! and sessions is in `coronet_ring::anti_entropy`.
 
+mod walks;
+
 use std::ops::BitOr;
 use std::time::Duration;
 
@@ -16,9 +18,9 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionMap, Replication};
 
 use super::session::{PlannedSession, SessionPurpose};
-use super::walks::Walks;
 use crate::node::cluster::membership::{Members, is_comparable};
 use crate::node::message::RepairCommand;
+use walks::Walks;
 
 /// In every 8th round, sessions also list the leaves that are written all the time.
 const ROUNDS_PER_THOROUGH_ROUND: u64 = 8;

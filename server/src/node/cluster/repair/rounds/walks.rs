@@ -14,9 +14,9 @@ use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, PartitionMap, Replication, Topology};
 
-use super::session::{PlannedInventory, has_inventories};
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
+use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
 use crate::node::message::inventory::{InventoryRequest, Totals, TotalsRequest};
 
 /// An inventory waits for 1/8 of the round, in which the writes from before its start arrive, and
@@ -31,7 +31,7 @@ struct Share {
     partitions: Vec<PartitionId>,
 }
 
-pub(super) struct Walks {
+pub(in crate::node::cluster::repair) struct Walks {
     partition_map: PartitionMap,
     keyspaces: Vec<(KeyspaceId, u8)>,
     placed_since: u64,
