@@ -9,10 +9,11 @@ use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
 
 use crate::codec::{
     CheckpointFile, Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage,
-    MultiGetResults, PutReply, Request, RouteReply, StatsReply, TopologyReply, WatchPage,
+    MultiGetResults, PutReply, Request, RouteReply, SelectiveGet, StatsReply, TopologyReply,
+    WatchPage,
 };
 use crate::frame::{
-    FrameSource, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,
+    FrameSource, FrameWriter, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,
 };
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
@@ -53,7 +54,15 @@ pub fn check_request_stream(mut bytes: &[u8]) {
     {
         if let Ok(request) = Request::decode(&frame, &limits) {
             let mut reencoded = Vec::new();
-            request.encode(&frame.header, frame.token, &mut reencoded);
+            match SelectiveGet::decode(frame.body, &limits) {
+                Ok(get) if frame.header.op == Op::Get => {
+                    let mut writer =
+                        FrameWriter::request(&mut reencoded, &frame.header, frame.token);
+                    get.write(writer.body());
+                    writer.finish()
+                }
+                _ => request.encode(&frame.header, frame.token, &mut reencoded),
+            };
             // Encoding drops the id of the default keyspace, and fields of a later HELLO.
             let has_default_keyspace_id = frame.header.flags.contains(RequestFlags::KEYSPACE)
                 && frame.header.keyspace == KeyspaceId::DEFAULT;

@@ -7,7 +7,6 @@ use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -187,20 +186,36 @@ impl<E: Env> Blob<'_, E> {
     }
 
     /// All pieces, if the cache holds them and the value is not huge.
-    pub fn get_cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
+    fn get_cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
         let hint = Cell::new(u32::MAX);
         // Peeks first, so that a partly cached blob is counted only by the read that follows.
         let is_cached = !self.is_huge() && self.piece_keys().all(|key| cache.contains(key, &hint));
         is_cached.then(|| self.piece_keys().map(|key| cache.get(key, &hint)).collect())?
     }
 
-    /// Concatenates the pieces to the value; a single piece is not copied.
-    pub fn join_pieces<'b>(&self, pieces: &'b [Block]) -> Result<Cow<'b, [u8]>> {
-        if let [piece] = pieces {
-            return self.extract_value(piece).map(Cow::Borrowed);
+    /// No piece starts at this offset.
+    fn joined_key(&self) -> BlockKey {
+        BlockKey { uid: self.handle.uid, offset: self.handle.offset + 1 }
+    }
+
+    /// The value in one block, if the cache holds it. Only the first call copies several pieces.
+    pub fn get_cached(&self, cache: &BlockCache) -> Result<Option<Block>> {
+        if self.handle.frames.len() == 1 {
+            return Ok(self.get_cached_pieces(cache).and_then(|mut pieces| pieces.pop()));
         }
+        if let Some(joined) = cache.get_joined(self.joined_key()) {
+            return Ok(Some(joined));
+        }
+        let Some(pieces) = self.get_cached_pieces(cache) else { return Ok(None) };
         let parts: Result<Vec<_>> = pieces.iter().map(|piece| self.extract_value(piece)).collect();
-        Ok(parts?.concat().into())
+        let joined = Block::join(&parts?);
+        cache.insert_joined(self.joined_key(), &joined, self.piece_keys());
+        Ok(Some(joined))
+    }
+
+    /// The value in the result of [`Blob::get_cached`].
+    pub fn extract_cached<'b>(&self, block: &'b Block) -> Result<&'b [u8]> {
+        if self.handle.frames.len() == 1 { self.extract_value(block) } else { Ok(block.entries()) }
     }
 
     /// The part of the value that a piece holds.
@@ -217,6 +232,11 @@ impl<E: Env> Blob<'_, E> {
 
     /// Reads and verifies the value; yields after each piece.
     pub async fn read(&self, caching: Caching<'_>) -> Result<Vec<u8>> {
+        if let Caching::Fill(cache) | Caching::Peek(cache) = caching
+            && let Some(joined) = cache.get_joined(self.joined_key())
+        {
+            return Ok(joined.entries().to_vec());
+        }
         let reads = self.handle.pieces().map(|range| self.file.fetch_piece(range, caching));
         let mut pieces = stream::iter(reads).buffered(MAX_CONCURRENT_PIECES);
         let mut value = Vec::with_capacity(self.handle.value_bytes);

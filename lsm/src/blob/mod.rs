@@ -4,6 +4,7 @@
 //! and a [`BlobHandle`] to the SSTable. The value is cut into *pieces*. Each is a data block with
 //! one entry, so it is checksummed, compressed and cached like any block, and no step handles more
 //! than one of them. Blob files are immutable, named by a random uid, and opened when first read.
+//! A point read that finds all pieces in the cache joins them there, so later ones copy nothing.
 //!
 //! The manifest lists for each SSTable the blob files that it refers to, and how many of their
 //! bytes ([`BlobRef`]). Everything else follows from that: a file is deleted with the last SSTable

@@ -138,7 +138,15 @@ impl Block {
         Block { buf: Rc::new(copy), start: 0, ..self }
     }
 
-    fn entries(&self) -> &[u8] {
+    /// Holds the concatenated parts in place of entries, so that the cache can hold a whole blob.
+    pub fn join(parts: &[&[u8]]) -> Block {
+        let mut buf = AlignedBuf::with_capacity(parts.iter().map(|part| part.len()).sum());
+        parts.iter().for_each(|part| buf.extend_from_slice(part));
+        let entries_len = buf.len() as u32; // a value is below 4 GiB
+        Block { buf: Rc::new(buf), start: 0, entries_len, restart_count: 0, entry_count: 0 }
+    }
+
+    pub fn entries(&self) -> &[u8] {
         let start = self.start as usize;
         &self.buf[start..start + self.entries_len as usize]
     }

@@ -34,6 +34,8 @@ use std::cell::{Cell, OnceCell, Ref, RefCell};
 const MIN_ROWS_DIVISOR: usize = 4;
 /// Rows never take more than 1/2 of the budget.
 const MAX_ROWS_DIVISOR: usize = 2;
+/// A joined blob takes at most 1/16 of the budget.
+const MAX_JOINED_DIVISOR: usize = 16;
 
 /// Steps of a prefetch, each of which needs the memory that the one before it requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -188,6 +190,28 @@ impl BlockCache {
     /// Inserts a block that was just written from entries in memory.
     pub(crate) fn insert_warm(&self, key: BlockKey, block: &Block) {
         self.insert_with(key, block, S3Fifo::insert_warm);
+    }
+
+    /// Replaces the pieces of a blob by their [concatenation](Block::join), unless that is too
+    /// large. It counts as used, like the pieces.
+    pub(crate) fn insert_joined(
+        &self,
+        key: BlockKey,
+        joined: &Block,
+        pieces: impl Iterator<Item = BlockKey>,
+    ) {
+        if joined.memory_bytes() <= self.budget.get() / MAX_JOINED_DIVISOR {
+            pieces.for_each(|piece| self.remove_block(piece));
+            self.insert_with(key, joined, S3Fifo::insert);
+            self.blocks.borrow().get(key, &Cell::new(u32::MAX));
+        }
+    }
+
+    /// Counts no miss, because the reader looks for the pieces next.
+    pub(crate) fn get_joined(&self, key: BlockKey) -> Option<Block> {
+        let joined = self.blocks.borrow().get(key, &Cell::new(u32::MAX))?.0.block.clone();
+        self.hits.set(self.hits.get() + 1);
+        Some(joined)
     }
 
     /// Removes a block of a deleted SSTable.

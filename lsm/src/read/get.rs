@@ -180,9 +180,9 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(None)));
         }
         if let Some(blob) = table.find_blob(&hit.entry(&[]))?
-            && let Some(pieces) = blob.get_cached_pieces(&self.cache)
+            && let Some(block) = blob.get_cached(&self.cache)?
         {
-            return Ok(Attempt::Done(f(Some(&blob.join_pieces(&pieces)?))));
+            return Ok(Attempt::Done(f(Some(blob.extract_cached(&block)?))));
         }
         Ok(Attempt::NeedsIo(f, DiskRead::Blob(table, hit)))
     }

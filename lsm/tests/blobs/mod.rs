@@ -2,6 +2,7 @@
 
 mod change_of_cores;
 mod damage;
+mod joined;
 mod space;
 
 use crate::engine_support::{

@@ -23,6 +23,7 @@ mod multi;
 mod object;
 mod reply;
 mod request;
+mod selection;
 mod topology;
 mod trace;
 mod watch;
@@ -43,6 +44,7 @@ pub use multi::{KeyList, KeyListBuf, Keys, MultiGetResult, MultiGetResults, Mult
 pub use object::{GetReply, GetReplyWriter, MutateReply, PutReply, ReplySibling, ReplySiblings};
 pub use reply::{RouteReply, StatsReply};
 pub use request::{DeleteBody, PutBody, Request};
+pub use selection::SelectiveGet;
 pub use topology::{TopologyNode, TopologyReply};
 pub use trace::{TraceAction, TraceBatch, TraceRecord, TraceRequest, TracedOp};
 pub use watch::{ChangeFormat, ChangedKey, WatchBody, WatchPage};

@@ -12,6 +12,7 @@ use super::hello::Hello;
 use super::keyspace::KeyspaceRequest;
 use super::list::ListBody;
 use super::multi::KeyList;
+use super::selection::SelectiveGet;
 use super::trace::TraceRequest;
 use super::watch::WatchBody;
 use super::{DecodeError, check_key_len, expect_end, read_key};
@@ -79,6 +80,9 @@ impl<'a> Request<'a> {
     pub fn decode(frame: &RequestFrame<'a>, limits: &Limits) -> Result<Self, DecodeError> {
         let body = frame.body;
         match frame.header.op {
+            Op::Get if frame.header.flags.contains(RequestFlags::SELECTION) => {
+                Ok(Request::Get { key: SelectiveGet::decode(body, limits)?.key })
+            }
             Op::Get => Ok(Request::Get { key: decode_key(body, limits)? }),
             Op::Put if frame.header.flags.contains(RequestFlags::LINEARIZABLE) => {
                 Ok(Request::Put(decode_conditional(body, limits)?))
@@ -252,7 +256,7 @@ fn decode_write<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, Deco
     Ok(PutBody { key, context, value: reader.rest() })
 }
 
-fn write_key(body: &mut Vec<u8>, key: &[u8]) {
+pub(super) fn write_key(body: &mut Vec<u8>, key: &[u8]) {
     body.extend_from_slice(&(key.len() as u32).to_le_bytes()); // a frame is below 4 GiB
     body.extend_from_slice(key);
 }

@@ -114,6 +114,22 @@ fn read_state<'a>(
     Some(state)
 }
 
+/// The number of entries in a state, and a reader at the first one.
+pub(super) fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
+    let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
+    let seen = reader.u32()? as usize;
+    reader.take(seen.checked_mul(DOT_BYTES)?)?;
+    Some((reader.u32()?, reader))
+}
+
+/// Returns the path of the entry.
+#[inline]
+pub(super) fn skip_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let path = read_bytes(reader)?;
+    reader.take(DOT_BYTES)?;
+    read_content(reader).map(|_| path)
+}
+
 fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
     match content {
         Content::Member => into.push(KIND_MEMBER),
@@ -136,6 +152,7 @@ fn write_content(content: &Content<'_>, into: &mut Vec<u8>) {
     }
 }
 
+#[inline]
 fn read_content<'a>(reader: &mut Reader<'a>) -> Option<Content<'a>> {
     Some(match reader.u8()? {
         KIND_MEMBER => Content::Member,

@@ -10,7 +10,8 @@
 //! * **Replicate**: objects merge as always, without decoding the states. Concurrent mutations
 //!   leave one sibling per issuing replica.
 //! * **Read** ([`read_value`]): merges the states. An entry survives unless another state has seen
-//!   its dot and lacks it: the rule for siblings, one level down.
+//!   its dot and lacks it: the rule for siblings, one level down. A read of some members merges only
+//!   their entries ([`ExcerptCutter`]).
 //!
 //! A state has *receipts* of recent mutations. By them a replica recognizes a retry, and a merge
 //! recognizes *twins*: one mutation that two replicas have applied. Increments without a receipt
@@ -23,12 +24,14 @@
 
 mod codec;
 mod consolidation;
+mod excerpt;
 mod lifetime;
 mod mutation;
 mod notes;
 mod path;
 mod receipts;
 mod removal;
+mod selection;
 mod shares;
 mod state;
 mod value;
@@ -37,9 +40,11 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
+pub use selection::Selection;
 pub use value::{DataType, TypedValue};
 pub(crate) use write::apply_parts;
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};

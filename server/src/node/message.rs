@@ -322,7 +322,7 @@ pub struct ClientReply {
     /// Hash of key and keyspace, to which causal contexts are bound.
     pub hash: u64,
     pub conflicts: Conflicts,
-    /// Prefix of a listing, to which its cursor is bound.
+    /// Prefix of a listing, to which its cursor is bound; or the encoded selection of a GET.
     pub prefix: Vec<u8>,
 }
 

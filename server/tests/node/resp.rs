@@ -96,6 +96,31 @@ fn check_pipeline(node: &TestNode, script: &[(&str, &str)]) {
 }
 
 #[test]
+fn members_of_large_values_reply_as_in_redis() {
+    let names: String = (0..200).map(|number| format!(" m{number}")).collect();
+    let script = [
+        (&*format!("SADD s{names}"), ":200"),
+        (&*format!("HSET h{names}"), ":100"),
+        ("SISMEMBER s m77", ":1"),
+        ("SREM s m77", ":1"),
+        ("SISMEMBER s m77", ":0"),
+        ("SMISMEMBER s m199 m m0 m199", "*4 :1 :0 :1 :1"),
+        (&*format!("SMISMEMBER s m1 {}", "x".repeat(16_000)), "*2 :1 :0"),
+        ("SCARD s", ":199"),
+        ("HGET h m10", "$3 m11"),
+        ("HINCRBY h n 5", ":5"),
+        ("HMGET h n m1 m0", "*3 $1 5 $-1 $2 m1"),
+        ("HEXISTS h m1", ":0"),
+        ("HSTRLEN h m198", ":4"),
+        ("HGET s m0", "-WRONGTYPE"),
+        ("SISMEMBER h absent", "-WRONGTYPE"),
+        (&*format!("SET p {}", "x".repeat(2000)), "+OK"),
+        ("HGET p m0", "-WRONGTYPE"),
+    ];
+    check_pipeline(&TestNode::new(2), &script);
+}
+
+#[test]
 fn counters_sets_and_hashes_reply_as_in_redis() {
     let script = [
         ("INCR n", ":1"),

@@ -215,6 +215,10 @@ crate::named_enum! {
         ManifestInParts = "manifest-in-parts",
         /// The version edit of a flush lacks what the memtable adds to the sums.
         FlushLosesSums = "flush-loses-sums",
+        /// A read searches a typed value with the index of its predecessor.
+        EntryIndexOutdated = "entry-index-outdated",
+        /// A read that leaves the fast path takes its excerpt for the whole copy.
+        ExcerptRepairsReplica = "excerpt-repairs-replica",
         /// A flush writes the oldest version of a key instead of the newest.
         FlushKeepsOldest = "flush-keeps-oldest",
         /// Reads search the sorted runs of a level from oldest to newest.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_ring::consensus::{Action, Condition};
+use coronet_ring::data_types::{DataType, Selection};
 
 use super::atomic::WriteReply;
 use super::command::{Arguments, Command, build_conditional, decode_scan_options};
@@ -107,6 +108,19 @@ pub(super) fn decode_typed<'a>(
 }
 
 impl Query {
+    /// Empty if the reply depends on the whole value.
+    pub(super) fn encode_selection(&self) -> Vec<u8> {
+        match self {
+            Self::Set(SetQuery::Contains(name)) => Selection::encode(DataType::Set, [name]),
+            Self::Set(SetQuery::ContainsEach(names)) => Selection::encode(DataType::Set, names),
+            Self::Hash(
+                HashQuery::Contains(name) | HashQuery::Field(name) | HashQuery::Length(name),
+            ) => Selection::encode(DataType::Map, [name]),
+            Self::Hash(HashQuery::EachField(names)) => Selection::encode(DataType::Map, names),
+            Self::Set(_) | Self::Hash(_) => Vec::new(),
+        }
+    }
+
     pub(super) fn write_found(&self, found: &GetReply<'_>, encoder: &mut Encoder<'_>) {
         match find_newest_sibling(found).map(|newest| newest.decode_typed_value()) {
             Some(None) => encoder.write_error(WRONG_TYPE_ERROR),

@@ -408,7 +408,7 @@ impl RespConnection {
             }
             Command::Typed { key, command } => match *command {
                 TypedCommand::Query(query) => {
-                    requests.send_get(first_id, key, crate::Quorum::DEFAULT);
+                    requests.send_selective_get(first_id, key, &query.encode_selection());
                     Task::Query(Box::new(query))
                 }
                 TypedCommand::Mutate(mutate) => {

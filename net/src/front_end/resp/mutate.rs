@@ -5,13 +5,15 @@
 
 use std::collections::VecDeque;
 
+use coronet_ring::data_types::{DataType, Selection};
+
 use super::atomic::{AtomicWrite, WriteReply};
 use super::reply::Encoder;
 use super::requests::{Requests, WriteOptions};
 use super::task::Progress;
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::front_end::queue::KeyUse;
-use crate::{ErrorCode, Mutation, MutationOp, Op, Quorum, ReplyFrame, Status, TypedValue};
+use crate::{ErrorCode, Mutation, MutationOp, Op, ReplyFrame, Status, TypedValue};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -63,7 +65,8 @@ impl MutateTask {
     pub(super) fn send_first_request(&self, id: u64, has_peers: bool, requests: &mut Requests<'_>) {
         let can_change_type = matches!(self.kind, Kind::Increment | Kind::Assignment);
         if self.kind == Kind::Removal || (can_change_type && has_peers) {
-            requests.send_get(id, &self.key, Quorum::DEFAULT);
+            let selection = Selection::encode(DataType::Map, self.list_assigned_fields());
+            requests.send_selective_get(id, &self.key, &selection);
         } else {
             self.send_mutation(id, &[], requests);
         }
@@ -74,13 +77,18 @@ impl MutateTask {
         requests.send_mutation(id, body, WriteOptions::default());
     }
 
+    fn list_assigned_fields(&self) -> Vec<Vec<u8>> {
+        let mutation = (self.kind == Kind::Assignment).then(|| Mutation::decode(&self.mutation));
+        let Some(Ok(Mutation { op: MutationOp::AssignFields(fields), .. })) = mutation else {
+            return Vec::new();
+        };
+        fields.into_iter().map(|(name, _)| name).collect()
+    }
+
     fn is_assigning_counter(&self, found: GetReply<'_>) -> bool {
-        let op = Mutation::decode(&self.mutation).map(|mutation| mutation.op);
-        let Ok(MutationOp::AssignFields(fields)) = op else { return false };
+        let names = self.list_assigned_fields();
         found.iter().filter_map(|sibling| sibling.decode_typed_value()).any(|map| {
-            fields
-                .iter()
-                .any(|(name, _)| matches!(map.get_field(name), Some(TypedValue::Counter(_))))
+            names.iter().any(|name| matches!(map.get_field(name), Some(TypedValue::Counter(_))))
         })
     }
 

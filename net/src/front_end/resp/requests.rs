@@ -2,7 +2,7 @@
 
 use coronet_ring::{Expiry, KeyspaceId, Token};
 
-use crate::codec::{DeleteBody, PutBody, Request};
+use crate::codec::{DeleteBody, PutBody, Request, SelectiveGet};
 use crate::front_end::TokenSource;
 use crate::{Op, Quorum, RequestFlags, RequestHeader};
 
@@ -32,6 +32,16 @@ impl Requests<'_> {
         let request = Request::Get { key };
         let header = RequestHeader { r, ..self.build_header(request.op(), id) };
         request.encode_without_checksum(&header, None, self.frames);
+    }
+
+    /// Reads at least the selected members or fields; with an empty selection, all.
+    pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
+        let get = SelectiveGet { key, selection };
+        if get.has_valid_size() {
+            get.start_frame(&self.build_header(Op::Get, id), self.frames).finish_without_checksum();
+        } else {
+            self.send_get(id, key, Quorum::DEFAULT);
+        }
     }
 
     /// Reads a key, and waits until enough replicas have the result.

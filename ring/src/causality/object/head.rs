@@ -6,17 +6,27 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::ObjectRef;
 
 impl ObjectRef<'_> {
-    /// Objects with several siblings or a typed one are hashed whole: a typed value can change
-    /// under its dot.
+    /// An object with several siblings is hashed whole, except for typed values.
     #[inline]
     pub fn hash_head(&self) -> u64 {
-        match self.find_only_sibling().filter(|only| !only.typed) {
+        match self.find_only_sibling() {
             Some(only) => {
                 let before = self.bytes.len() - self.extensions.len() - only.value.len();
                 xxh3_64_with_seed(self.extensions, xxh3_64(&self.bytes[..before]))
             }
-            None => xxh3_64(self.bytes),
+            None => self.hash_without_states(),
         }
+    }
+
+    fn hash_without_states(&self) -> u64 {
+        let mut siblings = self.siblings();
+        let (mut hash, mut start) = (0, 0);
+        while let Some(typed) = siblings.find(|sibling| sibling.typed) {
+            let end = self.bytes.len() - siblings.reader.len();
+            hash = xxh3_64_with_seed(&self.bytes[start..end - typed.value.len()], hash);
+            start = end;
+        }
+        xxh3_64_with_seed(&self.bytes[start..], hash)
     }
 }
 

@@ -3,6 +3,7 @@
 mod apart;
 mod cases;
 mod exactness;
+mod excerpts;
 mod histories;
 mod lifetimes;
 mod wear;
@@ -130,6 +131,7 @@ impl Replica {
     }
 
     fn value(&self) -> Option<TypedValue> {
+        excerpts::check_excerpts(&self.object(), self.clock.get() / 1000);
         read_value(&self.object(), self.clock.get() / 1000).unwrap()
     }
 }

@@ -90,8 +90,10 @@ pub enum FastOperation {
 pub struct FastGet {
     pub request: GetRequest,
     pub copy: Option<Span>,
-    /// Hash of the head of the copy.
+    /// Hash of the head of the whole copy.
     pub head: u64,
+    /// Set if `copy` is only the excerpt for this selection.
+    pub selection: Option<Span>,
 }
 
 #[derive(Debug)]
@@ -134,7 +136,7 @@ impl Ticket {
         self.batch.arena.get(span)
     }
 
-    /// The own copy, if the request is a read.
+    /// The own copy or its excerpt, if the request is a read.
     #[inline]
     pub fn find_copy(&self) -> Option<&[u8]> {
         let FastOperation::Get(get) = &self.request().operation else { return None };

@@ -1,8 +1,8 @@
 //! A request of a client, as the components pass it on.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::RequestHeader;
-use coronet_net::codec::Request;
+use coronet_net::codec::{Request, SelectiveGet};
+use coronet_net::{FrameSource, Limits, ParseOutcome, RequestFlags, RequestFrame, RequestHeader};
 use coronet_ring::Token;
 
 /// Bounds the time for which copying one reply delays the other requests of the core.
@@ -17,6 +17,24 @@ pub(super) struct DecodedRequest<'a> {
     pub frame: &'a [u8],
     /// When execution started.
     pub now: Nanos,
+}
+
+impl<'a> DecodedRequest<'a> {
+    /// The encoded selection of a GET; empty if it asks for the whole value.
+    #[inline]
+    pub fn selection(&self) -> &'a [u8] {
+        match self.header.flags.contains(RequestFlags::SELECTION) {
+            true => find_selection(self.frame).unwrap_or_default(),
+            false => &[],
+        }
+    }
+}
+
+/// The frame has passed the limits of the node, and [`Request::Get`] has only its key.
+fn find_selection(frame: &[u8]) -> Option<&[u8]> {
+    let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, frame, u32::MAX);
+    let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return None };
+    Some(SelectiveGet::decode(frame.body, &Limits::default()).ok()?.selection)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -92,8 +92,17 @@ impl Client {
         header: &RequestHeader,
         token: Option<&[u8; TOKEN_BYTES]>,
     ) -> Replies {
+        self.send_encoded(header, |header, out| request.encode(header, token, out))
+    }
+
+    /// Like [`Client::send`], for a frame that `encode` appends.
+    pub fn send_encoded(
+        &self,
+        header: &RequestHeader,
+        encode: impl FnOnce(&RequestHeader, &mut Vec<u8>) -> usize,
+    ) -> Replies {
         let (sender, replies) = mpsc::unbounded_channel();
-        self.send_with_handler(request, header, token, move |reply| {
+        self.send_frame(header, encode, move |reply| {
             if let Some(reply) = reply {
                 // A receiver that timed out has dropped its channel.
                 let _ = sender.send(reply);
@@ -110,10 +119,19 @@ impl Client {
         token: Option<&[u8; TOKEN_BYTES]>,
         handler: impl FnMut(Option<Reply>) + 'static,
     ) {
+        self.send_frame(header, |header, out| request.encode(header, token, out), handler);
+    }
+
+    fn send_frame(
+        &self,
+        header: &RequestHeader,
+        encode: impl FnOnce(&RequestHeader, &mut Vec<u8>) -> usize,
+        handler: impl FnMut(Option<Reply>) + 'static,
+    ) {
         let request_id = self.next_request_id.replace(self.next_request_id.get() + 1);
         if let Some(conn) = self.conn.get() {
             let mut bytes = Vec::new();
-            request.encode(&RequestHeader { request_id, ..*header }, token, &mut bytes);
+            encode(&RequestHeader { request_id, ..*header }, &mut bytes);
             self.pending.borrow_mut().insert(request_id, Box::new(handler));
             self.network.send_to_node(conn, bytes);
         }

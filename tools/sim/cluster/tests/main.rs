@@ -12,6 +12,7 @@ mod fast_path;
 mod gossip_only;
 mod identity;
 mod idle;
+mod large_sets;
 mod linear_peer;
 mod links;
 mod losses;

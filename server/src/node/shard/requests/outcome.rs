@@ -85,7 +85,9 @@ impl<E: NodeEnv> Requests<E> {
                 let ClientReply { reply, hash, conflicts, .. } = client;
                 let header = build_header(Status::Ok, acks);
                 let view = self.reads.build_object_view(reply, *hash, *conflicts, now);
-                if let Err(error) = write_reply(reply, &header, view, object.as_deref(), out) {
+                let excerpt = self.reads.cut_excerpt(*hash, object.as_deref(), &client.prefix);
+                let object = excerpt.as_deref().or(object.as_deref());
+                if let Err(error) = write_reply(reply, &header, view, object, out) {
                     write_failure(&error, acks, out);
                 }
             }

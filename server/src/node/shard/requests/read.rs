@@ -10,6 +10,7 @@ use coronet_net::{FrameWriter, ReplyHeader, Status};
 use coronet_ring::Conflicts;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::data_types::{ExcerptCutter, Selection};
 use futures_util::future::{Either, select};
 
 use super::router::{HashedKey, RoutedRequest, Router};
@@ -23,6 +24,13 @@ use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos, transit};
+
+/// Per data core: the indexes of about 15 million members.
+const MAX_ENTRY_INDEX_BYTES: usize = 4 << 20;
+/// A smaller object is decoded whole.
+const MIN_CUT_BYTES: usize = 1 << 10;
+/// On the fast path. An excerpt has the receipts of all concurrent siblings.
+const MAX_EXCERPT_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
 /// A read that this core can serve alone, once the disk has delivered the object.
 struct DiskRead<E: NodeEnv> {
@@ -40,6 +48,7 @@ pub(super) struct Reads<E: NodeEnv> {
     router: Rc<Router<E>>,
     /// Reused, so that a read from memory does not allocate.
     engine_key: RefCell<Vec<u8>>,
+    cutter: RefCell<ExcerptCutter>,
 }
 
 impl<E: NodeEnv> Reads<E> {
@@ -55,6 +64,7 @@ impl<E: NodeEnv> Reads<E> {
             connections: Rc::clone(connections),
             router: Rc::clone(router),
             engine_key: RefCell::default(),
+            cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
         }
     }
 
@@ -75,6 +85,18 @@ impl<E: NodeEnv> Reads<E> {
             has_expiry: !reply.to.tag.is_old_client,
             has_peers: self.context.has_peers(),
         }
+    }
+
+    /// `None` if the reply is made from the whole object. `hash` covers key and keyspace.
+    #[inline]
+    pub(super) fn cut_excerpt(
+        &self,
+        hash: u64,
+        stored: Option<&[u8]>,
+        selection: &[u8],
+    ) -> Option<Vec<u8>> {
+        let stored = stored.filter(|it| !selection.is_empty() && it.len() >= MIN_CUT_BYTES)?;
+        self.cutter.borrow_mut().cut(hash, stored, &Selection::decode(selection)?)
     }
 
     pub(super) fn execute_get(
@@ -106,6 +128,8 @@ impl<E: NodeEnv> Reads<E> {
         engine_key.clear();
         write_engine_key(key.leaf.partition, key.key, engine_key);
         let read = keyspace.tree.get_cached(engine_key, |stored| {
+            let excerpt = self.cut_excerpt(key.hash, stored, request.selection());
+            let stored = excerpt.as_deref().or(stored);
             let has_room = !reply.is_forwarded
                 || transit::has_room(self.context.env(), stored, || reply.to.core);
             has_room.then(|| write_reply(reply, &reply.build_header(Status::Ok), view, stored, out))
@@ -146,15 +170,22 @@ impl<E: NodeEnv> Reads<E> {
             self.router.start_coordinator(client.into(), keyspace, key, operation);
         };
         let start_with_copy = |copy: Option<&[u8]>| {
-            let is_large = copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES);
+            let selection = request.selection();
+            let excerpt = self.cut_excerpt(key.hash, copy, selection);
+            let is_large = match &excerpt {
+                Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
+                None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
+            };
             if get.monotonic || is_large || !self.context.has_fast_path(reply) {
                 return start_coordinator(Some(copy.map(<[u8]>::to_vec)));
             }
             self.router.start_fast_request(&routed.to_target(reply), |batch| {
-                batch.transit_bytes += transit::count_value(copy);
                 let head = hash_head(copy);
+                let selection = excerpt.is_some().then(|| batch.arena.push(selection));
+                let copy = excerpt.as_deref().or(copy);
+                batch.transit_bytes += transit::count_value(copy);
                 let copy = copy.map(|copy| batch.arena.push(copy));
-                FastOperation::Get(FastGet { request: get.clone(), copy, head })
+                FastOperation::Get(FastGet { request: get.clone(), copy, head, selection })
             });
         };
         let to = || self.router.find_coordinator(key);
@@ -236,6 +267,8 @@ impl<E: NodeEnv> Reads<E> {
             self.build_object_view(reply, client.hash, client.conflicts, self.context.env().now());
         self.connections.send_reply(reply, |out| {
             let written = stored.map_err(RequestError::from).and_then(|stored| {
+                let stored =
+                    self.cut_excerpt(client.hash, stored.as_deref(), &client.prefix).or(stored);
                 write_reply(reply, &reply.build_header(Status::Ok), view, stored.as_deref(), out)
             });
             if let Err(error) = written {

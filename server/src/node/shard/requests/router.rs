@@ -215,6 +215,7 @@ impl DecodedRequest<'_> {
             change_format: ChangeFormat::default(),
             prefix: match &self.body {
                 Request::List(list) => list.prefix.to_vec(),
+                Request::Get { .. } => self.selection().to_vec(),
                 _ => Vec::new(),
             },
         }

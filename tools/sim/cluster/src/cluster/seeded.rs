@@ -32,6 +32,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::OldTotalsReported,
         Bug::MissingTotalsCountAsEqual,
         Bug::ChangedKeyspaceNotSearched,
+        Bug::EntryIndexOutdated,
+        Bug::ExcerptRepairsReplica,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,

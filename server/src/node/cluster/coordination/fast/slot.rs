@@ -189,11 +189,21 @@ impl Slot {
         Some(self.ticket.request().rpc_id + position as u64)
     }
 
+    /// Set if the slot has only an excerpt. A coordinator would merge that and send it to replicas,
+    /// so it reads the own copy again.
+    fn find_selection(&self) -> Option<&[u8]> {
+        let FastOperation::Get(get) = &self.ticket.request().operation else { return None };
+        Some(self.ticket.bytes(get.selection.filter(|_| !seeded(Bug::ExcerptRepairsReplica))?))
+    }
+
     /// The responses so far, each with its sender and RPC id.
     pub fn list_responses(&self) -> impl Iterator<Item = (NodeId, u64, ReplicaResponse)> {
         let request = self.ticket.request();
         let (mask, answer) = match &request.operation {
             FastOperation::Put(_) => (self.agreed, Answer::Stored),
+            FastOperation::Get(get) if self.find_selection().is_some() => {
+                (self.agreed & !OWN, Answer::Digest(get.head))
+            }
             FastOperation::Get(_) => (self.agreed & !OWN, Answer::Copy(self.ticket.find_copy())),
         };
         self.select(mask)
@@ -203,10 +213,11 @@ impl Slot {
     /// The request as its data core would have sent it on the general path.
     pub fn to_general_request(&self) -> CoordinatedRequest {
         let request = self.ticket.request();
+        let selection = self.find_selection();
         let operation = match &request.operation {
             FastOperation::Get(get) => Operation::Get {
                 request: get.request.clone(),
-                own_copy: Some(self.ticket.find_copy().map(<[u8]>::to_vec)),
+                own_copy: selection.is_none().then(|| self.ticket.find_copy().map(<[u8]>::to_vec)),
             },
             FastOperation::Put(put) => Operation::PutApplied {
                 options: PutOptions { deadline: self.due, ..put.options },
@@ -227,7 +238,7 @@ impl Slot {
             keyspace: request.keyspace,
             hash: request.hash,
             conflicts: request.conflicts,
-            prefix: Vec::new(),
+            prefix: selection.unwrap_or_default().to_vec(),
         };
         CoordinatedRequest {
             reply_to: client.into(),
