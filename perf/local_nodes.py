@@ -56,10 +56,10 @@ class Nodes:
 
 
 @contextlib.contextmanager
-def start_empty_nodes(build, count, cores=1, settings=None, port=PORT):
+def start_empty_nodes(build, count, cores=1, settings=None, port=PORT, options=()):
     """Yields nodes that serve. `settings` maps environment variables to their values."""
     nodes = Nodes(build, port)
-    command = [build / "coronetd", "dev", "--nodes", str(count), "--cores", str(cores), "--port", str(port)]
+    command = [build / "coronetd", "dev", "--nodes", str(count), "--cores", str(cores), "--port", str(port), *options]
     environment = os.environ | (settings or {})
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as parent:
         try:

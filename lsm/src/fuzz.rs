@@ -5,7 +5,7 @@
 //! with a valid one, because random bytes never pass the check.
 
 use crate::env::PAGE_BYTES;
-use crate::inspect::{check_blob_file, check_manifest, check_segment, check_table};
+use crate::inspect::{check_blob_file, check_manifest, check_segment_contents, check_table};
 use crate::sums::Addition;
 use crate::table::raw;
 use crate::version::edit::VersionEdit;
@@ -54,7 +54,7 @@ pub fn fuzz_blob_file(bytes: &[u8]) {
 
 pub fn fuzz_wal_segment(bytes: &[u8]) {
     let mut records = 0;
-    let report = check_segment(bytes, |_| records += 1);
+    let report = check_segment_contents(bytes, |_| records += 1);
     assert_eq!(report.batches + report.records, records);
 }
 
@@ -66,6 +66,10 @@ pub fn fuzz_wal_records(bytes: &[u8]) {
             Ok(record) => {
                 batch.in_keyspace(record.keyspace);
                 match record.change {
+                    RecordChange::Patch { key, patch } => {
+                        crate::patch::apply_patch(key, patch);
+                        batch.push_record(record);
+                    }
                     RecordChange::Addition(Addition { group, slot, delta }) => {
                         batch.add(group, slot, delta);
                     }

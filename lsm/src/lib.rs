@@ -33,6 +33,7 @@ mod memtable;
 mod options;
 mod output;
 mod pacing;
+mod patch;
 mod prefetch;
 mod prefix;
 pub mod read;

@@ -210,6 +210,7 @@ async fn check_flushed<E: Env>(
     let context = WalContext { env, dir: source, options: &options, stats: &stats };
     let replayed = replay_wal(&context, wal_floor, flushed, |seq, record, _| {
         pending += u64::from(state.is_unflushed(record.keyspace, seq));
+        Ok(())
     })
     .await?;
     if pending > 0 {

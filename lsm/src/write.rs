@@ -9,8 +9,9 @@ const MAX_RECORD_HEADER_BYTES: usize = 1 + 5 + 5 + 5 + EXPIRY_BYTES;
 /// Flag in the first byte of a record: a keyspace id follows. Without it the record belongs to the
 /// default keyspace.
 const HAS_KEYSPACE: u8 = 0x80;
-/// Kind of a record that changes a sum; all other records have an [`EntryKind`].
+/// The kinds of records that have no [`EntryKind`].
 const KIND_ADDITION: u8 = 4;
+const KIND_PATCH: u8 = 6;
 
 /// Puts, deletes and additions that are applied atomically, in one or several keyspaces.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +24,7 @@ pub struct WriteBatch {
     max_value_len: usize,
     has_puts: bool,
     is_accepted_when_full: bool,
+    has_revisions: bool,
     /// Keyspace of the records that are added next.
     keyspace: KeyspaceId,
     /// Keyspaces with records, without duplicates.
@@ -30,6 +32,9 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
+    /// A shorter value is never a [revision](Self::mark_revisions).
+    pub const MIN_REVISION_BYTES: usize = 1 << 10;
+
     /// Creates an empty batch for the default keyspace.
     pub fn new() -> Self {
         Self::default()
@@ -80,6 +85,33 @@ impl WriteBatch {
         self.is_accepted_when_full = true;
     }
 
+    /// Says that the values of the batch are *revisions*: each resembles the one that it replaces.
+    /// The WAL then gets only the difference, if the active memtable has that one as a revision.
+    /// Has no effect in a keyspace with a FIFO policy. Release 4d45d51d cannot replay such a WAL.
+    pub fn mark_revisions(&mut self) {
+        self.has_revisions = true;
+    }
+
+    pub(crate) fn has_revisions(&self) -> bool {
+        self.has_revisions
+    }
+
+    /// A batch without records that is treated like this one.
+    pub(crate) fn copy_flags(&self) -> Self {
+        let WriteBatch { is_accepted_when_full, has_revisions, .. } = *self;
+        WriteBatch { is_accepted_when_full, has_revisions, ..Self::default() }
+    }
+
+    /// A batch with a patch goes only to the WAL.
+    pub(crate) fn push_record(&mut self, record: Record<'_>) {
+        self.in_keyspace(record.keyspace);
+        match record.change {
+            RecordChange::Entry { kind, key, value } => self.push_entry(kind, key, [&[], value]),
+            RecordChange::Addition(Addition { group, slot, delta }) => self.add(group, slot, delta),
+            RecordChange::Patch { key, patch } => self.push_pair(KIND_PATCH, key, [&[], patch]),
+        }
+    }
+
     /// Whether a full disk accepts the batch.
     pub(crate) fn can_free_space(&self) -> bool {
         self.is_accepted_when_full || !self.has_puts
@@ -117,6 +149,7 @@ impl WriteBatch {
         self.max_value_len = 0;
         self.has_puts = false;
         self.is_accepted_when_full = false;
+        self.has_revisions = false;
     }
 
     /// Total length of keys and values.
@@ -140,8 +173,7 @@ impl WriteBatch {
         now: Millis,
         ttl_of: impl Fn(KeyspaceId) -> Option<Duration>,
     ) -> Self {
-        let mut batch = WriteBatch::new();
-        batch.is_accepted_when_full = self.is_accepted_when_full;
+        let mut batch = self.copy_flags();
         // The batch encoded these records itself, so decoding cannot fail.
         for record in Records::new(&self.encoded).flatten() {
             batch.in_keyspace(record.keyspace);
@@ -151,12 +183,7 @@ impl WriteBatch {
                     let millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
                     batch.put_until(key, value, Millis(now.0.saturating_add(millis)));
                 }
-                (RecordChange::Entry { kind, key, value }, _) => {
-                    batch.push_entry(kind, key, [&[], value])
-                }
-                (RecordChange::Addition(Addition { group, slot, delta }), _) => {
-                    batch.add(group, slot, delta);
-                }
+                _ => batch.push_record(record),
             }
         }
         batch
@@ -177,15 +204,19 @@ impl WriteBatch {
 
     /// `value` consists of the encoded expiry, if any, and the value.
     fn push_entry(&mut self, kind: EntryKind, key: &[u8], value: [&[u8]; 2]) {
+        self.push_pair(kind as u8, key, value);
+    }
+
+    fn push_pair(&mut self, kind: u8, key: &[u8], value: [&[u8]; 2]) {
         let stored = value[0].len() + value[1].len();
         self.encoded.reserve(MAX_RECORD_HEADER_BYTES + key.len() + value[1].len());
-        self.put_kind(kind as u8);
+        self.put_kind(kind);
         put_varint(&mut self.encoded, key.len());
         put_varint(&mut self.encoded, stored);
         self.encoded.extend_from_slice(key);
         value.iter().for_each(|part| self.encoded.extend_from_slice(part));
         self.len += 1;
-        self.has_puts |= kind != EntryKind::Delete;
+        self.has_puts |= kind != EntryKind::Delete as u8;
         self.user_bytes += key.len() + value[1].len();
         self.max_key_len = self.max_key_len.max(key.len());
         self.max_value_len = self.max_value_len.max(stored);
@@ -222,6 +253,11 @@ pub(crate) enum RecordChange<'a> {
         value: &'a [u8],
     },
     Addition(Addition),
+    /// A revision, as the WAL stores it.
+    Patch {
+        key: &'a [u8],
+        patch: &'a [u8],
+    },
 }
 
 /// Decodes records; ends with `Err(offset)` at an invalid one.
@@ -245,6 +281,10 @@ impl<'a> Records<'a> {
         }
         let change = match first & !HAS_KEYSPACE {
             KIND_ADDITION => RecordChange::Addition(get_addition(self.bytes, &mut at)?),
+            KIND_PATCH => {
+                let (key, patch) = get_pair(self.bytes, &mut at)?;
+                RecordChange::Patch { key, patch }
+            }
             kind => {
                 let kind = EntryKind::from_byte(kind).filter(|kind| *kind != EntryKind::Blob)?;
                 get_entry(kind, self.bytes, &mut at)?
@@ -276,6 +316,12 @@ impl<'a> Iterator for Records<'a> {
 
 #[inline]
 fn get_entry<'a>(kind: EntryKind, bytes: &'a [u8], at: &mut usize) -> Option<RecordChange<'a>> {
+    let (key, value) = get_pair(bytes, at)?;
+    kind.is_valid_len(value.len()).then_some(RecordChange::Entry { kind, key, value })
+}
+
+#[inline(always)] // part of each write
+fn get_pair<'a>(bytes: &'a [u8], at: &mut usize) -> Option<(&'a [u8], &'a [u8])> {
     let key_len = get_varint(bytes, at)?;
     let value_len = get_varint(bytes, at)?;
     let key_end = at.checked_add(key_len)?;
@@ -283,7 +329,7 @@ fn get_entry<'a>(kind: EntryKind, bytes: &'a [u8], at: &mut usize) -> Option<Rec
     let key = bytes.get(*at..key_end)?;
     let value = bytes.get(key_end..value_end)?;
     *at = value_end;
-    kind.is_valid_len(value.len()).then_some(RecordChange::Entry { kind, key, value })
+    Some((key, value))
 }
 
 #[inline]
@@ -298,7 +344,7 @@ fn get_addition(bytes: &[u8], at: &mut usize) -> Option<Addition> {
 }
 
 /// Appends a length as LEB128 (at most five bytes).
-fn put_varint(into: &mut Vec<u8>, mut value: usize) {
+pub(crate) fn put_varint(into: &mut Vec<u8>, mut value: usize) {
     debug_assert!(u32::try_from(value).is_ok(), "lengths are checked against 32-bit limits");
     while value >= 0x80 {
         into.push((value as u8) | 0x80);
@@ -309,7 +355,7 @@ fn put_varint(into: &mut Vec<u8>, mut value: usize) {
 
 /// Reads a LEB128 length of at most 32 bits.
 #[inline]
-fn get_varint(bytes: &[u8], at: &mut usize) -> Option<usize> {
+pub(crate) fn get_varint(bytes: &[u8], at: &mut usize) -> Option<usize> {
     let mut value = 0u64;
     for shift in (0..35).step_by(7) {
         let byte = *bytes.get(*at)?;

@@ -29,6 +29,7 @@ struct World {
     is_faulty: bool,
     /// The workload uses several keyspaces, and entries that expire.
     is_wide: bool,
+    has_revisions: bool,
 }
 
 impl World {
@@ -38,7 +39,16 @@ impl World {
         let mut rng = sim.rng();
         let options = draw_options(&mut rng);
         sim.block_on(create_parent_dirs(&env));
-        World { sim, env, rng, options, model: Rc::default(), is_faulty, is_wide }
+        World {
+            sim,
+            env,
+            rng,
+            options,
+            model: Rc::default(),
+            is_faulty,
+            is_wide,
+            has_revisions: false,
+        }
     }
 
     fn open_engine(&self) -> Engine<SimEnv> {
@@ -82,6 +92,11 @@ impl World {
         if self.is_faulty {
             workload.can_reads_fail.set(true);
             self.env.disk().set_faults(Faults::io_errors(&mut self.rng));
+        }
+        if self.has_revisions {
+            workload.use_revisions();
+            // The replay fills its memtables at other places than the writes did.
+            self.options.memtable_bytes = 8 << (10 + self.rng.below(5));
         }
         workload.start();
         let max_events = [300, 2_000, 12_000][self.rng.index(3)];
@@ -178,6 +193,15 @@ fn keyspaces_and_expiries_survive_crashes() {
 fn keyspaces_and_expiries_survive_crashes_on_a_failing_disk() {
     for_each_seed(4000..4100, |seed| {
         run_history_with(seed, true, true);
+    });
+}
+
+#[test]
+fn revisions_survive_crashes() {
+    for_each_seed(5000..5100, |seed| {
+        let mut world =
+            World { has_revisions: true, ..World::new(seed, seed % 3 == 0, seed % 2 == 0) };
+        (0..3).for_each(|_| world.run_cycle());
     });
 }
 

@@ -7,7 +7,8 @@ use crate::engine_support;
 use coronet_lsm::{Options, ScanOptions, ScanRange, WriteBatch};
 use coronet_sim::{Rng, Sim, SimEnv, for_each_seed};
 use engine_support::{
-    TestEngine, collect_entries, draw_policy, make_key, make_value, open_engine, write_batch,
+    TestEngine, collect_entries, draw_policy, make_key, make_revision, make_value, open_engine,
+    write_batch,
 };
 use std::collections::BTreeMap;
 
@@ -49,7 +50,18 @@ async fn run_step(
     model: &mut BTreeMap<Vec<u8>, Vec<u8>>,
 ) {
     match rng.below(100) {
-        0..60 => {
+        0..15 => {
+            let mut batch = WriteBatch::new();
+            batch.mark_revisions();
+            for _ in 0..rng.range(1, 4) {
+                let k = make_key(100 * rng.below(3));
+                let v = make_revision(&make_value(rng.next_u64(), rng.index(100)));
+                batch.put(&k, &v);
+                model.insert(k, v);
+            }
+            write_batch(env, engine, &batch).await;
+        }
+        15..60 => {
             let mut batch = WriteBatch::new();
             for _ in 0..rng.range(1, 8) {
                 let k = make_key(rng.below(300));

@@ -37,6 +37,7 @@ mod policy_support;
 mod prefix_filter;
 mod quarantine;
 mod restored_ranges;
+mod revisions;
 mod stats;
 mod sums;
 mod sums_crash;

@@ -195,6 +195,7 @@ impl<E: Env> IngestedTable<E> {
         for record in Records::new(batch.encoded()).flatten() {
             debug_assert_eq!(record.keyspace, self.file.tree.keyspace);
             match record.change {
+                RecordChange::Patch { .. } => unreachable!("only the WAL has patches"),
                 RecordChange::Addition(addition) => self.deltas.add(addition),
                 RecordChange::Entry { kind, key, value } => {
                     self.add_entry(EntryRef { key, seq, kind, value }).await?;

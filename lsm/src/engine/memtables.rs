@@ -1,12 +1,15 @@
 //! The memtables of one keyspace: the active one, and immutable ones that wait for their flush.
 
+use crate::block::Damage;
 use crate::leaves::leaf_of_key;
 use crate::memtable::ChunkPool;
+use crate::patch::apply_patch;
 use crate::sums::{Addition, GroupSums, Sums};
 use crate::version::WriteTimes;
 use crate::write::RecordChange;
 use crate::{EntryRef, Memtable, Options, Seq, key_hash};
-use std::cell::RefCell;
+use coronet_probe::{Bug, seeded};
+use std::cell::{Ref, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -90,6 +93,21 @@ impl MemtableSet {
         self.extend_span(entry.seq, wall_micros);
     }
 
+    /// Like [`Self::insert`]; see [`Memtable::insert_revision`].
+    pub fn insert_revision(
+        &mut self,
+        entry: &EntryRef<'_>,
+        committed: Seq,
+        wall_micros: impl FnOnce() -> u64,
+    ) {
+        self.active.borrow_mut().insert_revision(*entry, committed);
+        self.extend_span(entry.seq, wall_micros);
+    }
+
+    pub fn active(&self) -> Ref<'_, Memtable> {
+        self.active.borrow()
+    }
+
     /// Changes a sum. `seq` is higher than all before; `wall_micros` reads the wall clock.
     pub fn add(&mut self, seq: Seq, addition: Addition, wall_micros: impl FnOnce() -> u64) {
         self.apply_addition(addition);
@@ -144,13 +162,19 @@ impl MemtableSet {
         change: &RecordChange<'_>,
         written_at: u64,
         limits: ReplayLimits,
-    ) {
-        if self.immutable.len() < limits.max_immutable {
+    ) -> Result<(), Damage> {
+        if self.immutable.len() < limits.max_immutable && self.can_rotate_in_replay() {
             self.rotate_if_aged(limits.max_age, written_at);
         }
         match *change {
             RecordChange::Entry { kind, key, value } => {
                 self.active.borrow_mut().insert(EntryRef { key, seq, kind, value }, key_hash(key));
+            }
+            RecordChange::Patch { key, patch } => {
+                let mut active = self.active.borrow_mut();
+                let (kind, value) = apply_patch(active.find_base(key), patch)
+                    .ok_or("is a patch that does not fit the previous value of its key")?;
+                active.insert_revision(EntryRef { key, seq, kind, value: &value }, seq);
             }
             RecordChange::Addition(addition) => self.apply_addition(addition),
         }
@@ -159,9 +183,16 @@ impl MemtableSet {
             self.active_span.get_or_insert(Span { first: seq, last: seq, written, is_live: false });
         span.last = seq;
         span.written = span.written.cover(written);
-        if self.active_bytes() >= limits.max_bytes {
+        if self.active_bytes() >= limits.max_bytes && self.can_rotate_in_replay() {
             self.rotate_memtable(written_at);
         }
+        Ok(())
+    }
+
+    /// The WAL does not say where the memtables ended, so any revision may be the base of a later
+    /// patch.
+    fn can_rotate_in_replay(&self) -> bool {
+        !self.active().has_revisions() || seeded(Bug::ReplaySeparatesPatch)
     }
 
     /// Makes the active memtable immutable unless it is empty. `now` is the wall clock in
@@ -267,7 +298,7 @@ mod tests {
             MemtableSet::new(ChunkPool::new(options.memtable_bytes), Sums::default());
         for (n, second) in seconds.iter().enumerate() {
             let limits = ReplayLimits::new(&options, max_age);
-            memtables.replay_record(Seq(n as u64 + 1), &PUT, second * SECOND, limits);
+            memtables.replay_record(Seq(n as u64 + 1), &PUT, second * SECOND, limits).unwrap();
         }
         memtables
     }

@@ -29,6 +29,7 @@ mod keyspace_tree;
 mod keyspaces;
 mod memtables;
 mod open;
+mod revisions;
 
 pub(crate) use alerts::Alerts;
 pub use checkpoint::Checkpoint;
@@ -145,13 +146,20 @@ impl<E: Env> Engine<E> {
         let expiring = inner.with_default_expiry(batch, trees);
         let batch = expiring.as_ref().unwrap_or(batch);
         batch.check_limits(&inner.options)?;
-        self.admit_batch(trees, batch)?;
+        let patched;
+        let logged = if batch.has_revisions() {
+            patched = revisions::encode_patches(trees, batch);
+            &patched
+        } else {
+            batch
+        };
+        self.admit_batch(trees, logged)?;
         if batch.is_empty() {
             let completion = Rc::new(Completion::default());
             completion.complete(Ok(()));
             return Ok(Commit::new(self.visible_seq(), completion));
         }
-        let (first, commit) = inner.wal.append(batch, sync_mode);
+        let (first, commit) = inner.wal.append(logged, sync_mode);
         insert_batch(trees, first, batch);
         inner.stats.update(|stats| stats.writes += 1);
         count_written_entries(trees, batch);
@@ -428,9 +436,15 @@ fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &Write
         match record.change {
             RecordChange::Entry { kind, key, value } => {
                 let hash = key_hash(key);
-                memtables.insert(&EntryRef { key, seq, kind, value }, hash, wall_micros);
+                let entry = EntryRef { key, seq, kind, value };
+                if revisions::is_revision(tree, batch, value) {
+                    memtables.insert_revision(&entry, tree.wal.visible_seq(), wall_micros);
+                } else {
+                    memtables.insert(&entry, hash, wall_micros);
+                }
                 tree.cache.remove_row(tree.row_namespace.get(), key, hash);
             }
+            RecordChange::Patch { .. } => unreachable!("only the WAL has patches"),
             RecordChange::Addition(addition) => memtables.add(seq, addition, wall_micros),
         }
     }

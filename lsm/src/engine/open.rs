@@ -111,8 +111,9 @@ async fn recover_engine<E: Env>(
             let limits = ReplayLimits::new(&keyspace.options, keyspace.policy.max_memtable_age());
             // The wall clock may have been ahead when the batch was written.
             let written_at = written_at.min(opened_at);
-            keyspace.memtables.replay_record(seq, &record.change, written_at, limits);
+            keyspace.memtables.replay_record(seq, &record.change, written_at, limits)?;
         }
+        Ok(())
     };
     let floor = state.counters.wal_floor;
     let flushed = state.min_flushed();
@@ -167,6 +168,9 @@ async fn recover_engine<E: Env>(
     for (id, mut setup) in keyspaces {
         // New writes must not share a memtable with entries that are due for a flush.
         setup.memtables.rotate_if_aged(setup.policy.max_memtable_age(), engine.now_micros());
+        if setup.memtables.active_bytes() >= setup.options.memtable_bytes {
+            setup.memtables.rotate_memtable(engine.now_micros());
+        }
         let tables = opened.tables.remove(&id).unwrap_or_default();
         let quarantine = Quarantine::new(&loaded.state.damaged, id);
         let versions = VersionSet::new(id, engine.manifest.clone(), tables, quarantine);

@@ -16,7 +16,7 @@ pub use engine_dir::{EngineFile, check_segment_order};
 pub use manifest::{ManifestItem, ManifestReport, check_manifest, check_manifest_version};
 pub use table::{BlockReport, TableReport, check_table};
 pub use version::check_file_version;
-pub use wal::{WalItem, WalReport, check_segment};
+pub use wal::{WalContent, WalItem, WalReport, check_segment, check_segment_contents};
 
 pub use crate::legacy::paths::inspect::*;
 

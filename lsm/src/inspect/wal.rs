@@ -31,6 +31,18 @@ pub enum WalItem<'a> {
     Addition { keyspace: KeyspaceId, seq: Seq, group: u16, slot: u8, delta: u64 },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WalContent<'a> {
+    Item(WalItem<'a>),
+    /// A put as its difference from the key's previous value, which may be in another segment.
+    Patch {
+        keyspace: KeyspaceId,
+        seq: Seq,
+        key: &'a [u8],
+        patch: &'a [u8],
+    },
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WalReport {
     /// Random id of this use of the file; `None` if the segment is free.
@@ -50,9 +62,18 @@ pub struct WalReport {
     pub findings: Vec<Finding>,
 }
 
+/// Like [`check_segment_contents`], but `visit` does not receive patches.
+pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalReport {
+    check_segment_contents(bytes, |content| {
+        if let WalContent::Item(item) = content {
+            visit(item);
+        }
+    })
+}
+
 /// Checks a whole WAL segment. `visit` receives its batches and records. Ignores what a previous
 /// use of the file left behind.
-pub fn check_segment(bytes: &[u8], mut visit: impl FnMut(WalItem<'_>)) -> WalReport {
+pub fn check_segment_contents(bytes: &[u8], mut visit: impl FnMut(WalContent<'_>)) -> WalReport {
     let mut report = WalReport::default();
     let header =
         match SegmentHeader::decode(bytes.get(..PAGE_BYTES).unwrap_or(bytes), Path::new("")) {
@@ -115,14 +136,14 @@ fn read_batch(
     batch: &BatchHeader,
     whole: &[u8],
     report: &mut WalReport,
-    visit: &mut impl FnMut(WalItem<'_>),
+    visit: &mut impl FnMut(WalContent<'_>),
 ) {
-    visit(WalItem::Batch {
+    visit(WalContent::Item(WalItem::Batch {
         offset: at,
         first: batch.first,
         count: batch.count,
         synced_to: batch.synced_to,
-    });
+    }));
     let mut found = 0;
     for record in Records::new(&whole[BATCH_HEADER_BYTES..]) {
         match record {
@@ -130,10 +151,13 @@ fn read_batch(
                 let seq = Seq(batch.first.0 + found);
                 visit(match change {
                     RecordChange::Entry { kind, key, value } => {
-                        WalItem::Record { keyspace, seq, kind, key, value }
+                        WalContent::Item(WalItem::Record { keyspace, seq, kind, key, value })
                     }
                     RecordChange::Addition(Addition { group, slot, delta }) => {
-                        WalItem::Addition { keyspace, seq, group, slot, delta }
+                        WalContent::Item(WalItem::Addition { keyspace, seq, group, slot, delta })
+                    }
+                    RecordChange::Patch { key, patch } => {
+                        WalContent::Patch { keyspace, seq, key, patch }
                     }
                 });
             }

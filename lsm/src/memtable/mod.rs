@@ -6,12 +6,14 @@
 //! tree. Records refer to each other by 32-bit index, without pointers or `unsafe`.
 //!
 //! Invariants: nothing is moved or removed, so a [`Pos`] stays valid while more is inserted.
-//! Sequence numbers are opaque here; the engine decides which of them a reader may see.
+//! The engine decides which sequence numbers a reader may see. A [revision](revisions) that none can
+//! see stays as a version with an empty value.
 
 mod arena;
 mod hash_index;
 mod ordered_index;
 mod reverse;
+mod revisions;
 
 use crate::prefetch::{prefetch, prefetch_bytes};
 use crate::prefix::{InfixLearner, KeyAbbreviator};
@@ -20,6 +22,8 @@ pub(crate) use arena::ChunkPool;
 use arena::{Arena, Segments, Span};
 use hash_index::HashIndex;
 use ordered_index::OrderedIndex;
+use revisions::Revisions;
+pub(crate) use revisions::SnapshotPin;
 use std::rc::Rc;
 
 const NO_RECORD: u32 = u32::MAX;
@@ -38,11 +42,19 @@ struct Version {
     key: u32,
     older: u32,
     kind: EntryKind,
+    is_revision: bool,
 }
 
 impl Version {
     fn new(entry: &EntryRef<'_>, key: u32, value: Span) -> Self {
-        Version { seq: entry.seq, value, key, older: NO_RECORD, kind: entry.kind }
+        Version {
+            seq: entry.seq,
+            value,
+            key,
+            older: NO_RECORD,
+            kind: entry.kind,
+            is_revision: false,
+        }
     }
 }
 
@@ -63,6 +75,7 @@ pub struct Memtable {
     learner: InfixLearner,
     first_key: u32,
     deletes: u64,
+    revisions: Revisions,
 }
 
 impl Default for Memtable {
@@ -77,6 +90,7 @@ impl Default for Memtable {
             learner: InfixLearner::default(),
             first_key: NO_RECORD,
             deletes: 0,
+            revisions: Revisions::default(),
         }
     }
 }
@@ -193,7 +207,7 @@ impl Memtable {
         prefetch_bytes(self.arena.get(self.versions[self.keys[id].newest].value));
     }
 
-    /// Allocated memory in bytes.
+    /// Allocated memory in bytes, plus a small share of the values that were freed.
     pub fn bytes(&self) -> usize {
         self.arena.memory_bytes()
             + self.keys.memory_bytes()
@@ -202,6 +216,7 @@ impl Memtable {
             + self.order.memory_bytes()
             + self.abbreviator.memory_bytes()
             + self.learner.memory_bytes()
+            + self.revisions.charged_bytes
     }
 
     /// Number of versions.

@@ -92,8 +92,9 @@ async fn load_memtables<E: Env>(
                         &record.change,
                         written_at,
                         ReplayLimits::new(&options, None),
-                    );
+                    )?;
             }
+            Ok(())
         },
     )
     .await?;

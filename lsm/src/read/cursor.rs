@@ -2,6 +2,7 @@
 
 use super::{CursorOptions, Direction, Seek, TableCursor};
 use crate::env::Env;
+use crate::memtable::SnapshotPin;
 use crate::table::{RunTables, Table, VirtualTable};
 use crate::{EntryKind, EntryRef, Memtable, Pos, Result, Seq};
 use std::cell::RefCell;
@@ -12,6 +13,7 @@ use std::rc::Rc;
 /// the cursor exists.
 pub struct MemtableCursor {
     memtable: Rc<RefCell<Memtable>>,
+    _pin: Option<SnapshotPin>,
     direction: Direction,
     pos: Option<Pos>,
     /// Versions of the current key that a backward cursor has yet to return, newest first.
@@ -27,6 +29,7 @@ impl MemtableCursor {
     pub fn new(memtable: Rc<RefCell<Memtable>>) -> Self {
         MemtableCursor {
             memtable,
+            _pin: None,
             direction: Direction::Forward,
             pos: None,
             newer: Vec::new(),
@@ -35,6 +38,12 @@ impl MemtableCursor {
             key: Vec::new(),
             value: Vec::new(),
         }
+    }
+
+    /// Like [`MemtableCursor::new`], and retains the values that a reader sees at `at`.
+    pub(super) fn pinned(memtable: Rc<RefCell<Memtable>>, at: Seq) -> Self {
+        let pin = memtable.borrow_mut().pin_snapshot(at);
+        MemtableCursor { _pin: Some(pin), ..Self::new(memtable) }
     }
 
     /// Positions the cursor and sets the direction of the following steps.

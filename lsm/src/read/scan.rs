@@ -255,7 +255,7 @@ impl<E: Env> Scan<E> {
 }
 
 impl<E: Env> KeyspaceTree<E> {
-    /// Starts a scan as of `at`.
+    /// Starts a scan as of `at`, which must be the newest committed number at the first poll.
     pub async fn scan(&self, options: ScanOptions, at: Seq) -> Result<Scan<E>> {
         self.check_readable()?;
         let started_at = self.env.now();
@@ -264,7 +264,7 @@ impl<E: Env> KeyspaceTree<E> {
             version = Rc::new(version.with_quarantine(Quarantine::default()));
         }
         let now = if options.include_expired { Millis(0) } else { self.engine.now() };
-        let (sources, pruning) = self.open_scan_sources(&version, &options).await;
+        let (sources, pruning) = self.open_scan_sources(&version, &options, at).await;
         let cursor = VisibleCursor::new(self.env.clone(), MergeCursor::new(sources), at, now)
             .with_end(options.range.end.clone())
             .with_leaves(options.leaves);
@@ -295,9 +295,10 @@ impl<E: Env> KeyspaceTree<E> {
         &self,
         version: &Version<E>,
         scan: &ScanOptions,
+        at: Seq,
     ) -> (Vec<Source<E>>, FilterPruning) {
         let mut sources: Vec<_> = (self.memtables.borrow().newest_first())
-            .map(|memtable| Source::Memtable(MemtableCursor::new(memtable.clone())))
+            .map(|memtable| Source::Memtable(MemtableCursor::pinned(memtable.clone(), at)))
             .collect();
         let mut options = CursorOptions::scan(self.cache.clone());
         options.leaves = scan.leaves;

@@ -49,6 +49,9 @@ struct RecordSink<'a, A> {
     apply: A,
 }
 
+/// The error says what is wrong with the record.
+type Applied = std::result::Result<(), crate::block::Damage>;
+
 /// Replays the segments from generation `floor` on. `apply` receives every record newer
 /// than `flushed`, in order, with the time its batch was written (wall clock, microseconds since
 /// the Unix epoch).
@@ -56,7 +59,7 @@ pub(crate) async fn replay_wal<E: Env>(
     context: &WalContext<'_, E>,
     floor: u64,
     flushed: Seq,
-    apply: impl FnMut(Seq, Record<'_>, u64),
+    apply: impl FnMut(Seq, Record<'_>, u64) -> Applied,
 ) -> Result<RecoveredWal<E::File>> {
     let WalContext { env, dir, options, stats } = *context;
     let mut found = find_segments(env, dir).await?;
@@ -264,7 +267,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         &mut self,
         env: &E,
         header: &SegmentHeader,
-        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64)>,
+        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64) -> Applied>,
     ) -> Result<SegmentEnd> {
         let mut at = PAGE_BYTES as u64;
         let mut chain = header.compute_chain_seed();
@@ -337,7 +340,7 @@ impl<'a, F: File> SegmentReader<'a, F> {
         &mut self,
         at: u64,
         batch: &BatchHeader,
-        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64)>,
+        sink: &mut RecordSink<'_, impl FnMut(Seq, Record<'_>, u64) -> Applied>,
     ) -> Result<()> {
         let segment = self.segment;
         let bytes = self.read_bytes(at, BATCH_HEADER_BYTES + batch.len as usize).await?;
@@ -351,7 +354,9 @@ impl<'a, F: File> SegmentReader<'a, F> {
             let seq = Seq(batch.first.0 + count);
             count += 1;
             if seq > sink.flushed {
-                (sink.apply)(seq, record, batch.written_at);
+                (sink.apply)(seq, record, batch.written_at).map_err(|what| {
+                    Error::corruption(&segment.path, at, format!("WAL record {count} {what}"))
+                })?;
             }
         }
         if count != u64::from(batch.count) {

@@ -64,6 +64,7 @@ proptest! {
                     };
                     prop_assert_eq!(seen, is_visible.then_some(&written_value[..]));
                 }
+                RecordChange::Patch { .. } => prop_assert!(false, "only the engine adds patches"),
                 RecordChange::Addition(Addition { group, slot, delta }) => {
                     prop_assert_eq!(OpKind::Add(group, slot), *written);
                     prop_assert_eq!(delta, *number);

@@ -15,6 +15,7 @@ use super::recreated::RECREATED;
 use super::{
     DEFAULT_TTL, KEYSPACES, draw_policy, read_clock, scan_keyspace, scan_keyspaces, to_model_key,
 };
+use crate::engine_support::make_revision;
 
 /// An engine under load.
 pub struct Workload {
@@ -28,6 +29,8 @@ pub struct Workload {
     window: Option<Cell<u64>>,
     /// Writes to several keyspaces, with and without an expiry.
     is_wide: bool,
+    /// Values resemble each other, and most batches say so.
+    has_revisions: Cell<bool>,
     is_stopping: Cell<bool>,
     running: Cell<usize>,
     uncommitted: Cell<usize>,
@@ -73,11 +76,16 @@ impl Workload {
             keys,
             window: is_clustered.then(Cell::default),
             is_wide,
+            has_revisions: Cell::new(false),
             is_stopping: Cell::new(false),
             running: Cell::new(0),
             uncommitted: Cell::new(0),
             can_reads_fail: Cell::new(false),
         })
+    }
+
+    pub fn use_revisions(&self) {
+        self.has_revisions.set(true);
     }
 
     pub fn start(self: &Rc<Self>) {
@@ -122,6 +130,7 @@ impl Workload {
 
     fn draw_key(&self) -> Vec<u8> {
         let number = match &self.window {
+            _ if self.has_revisions.get() && self.draw_below(8) > 0 => self.draw_below(3),
             Some(window) => {
                 if self.draw_below(60) == 0 {
                     window.set(self.draw_below(self.keys));
@@ -186,7 +195,10 @@ impl Workload {
                 continue;
             }
             let max = if self.draw_below(8) == 0 { 6000 } else { 300 };
-            let value = make_value(number, op, self.draw_below(max) as usize);
+            let mut value = make_value(number, op, self.draw_below(max) as usize);
+            if self.has_revisions.get() && self.draw_below(10) > 0 {
+                value.extend(make_revision(&make_value(number, op, value.len() % 50)));
+            }
             let now = read_clock(&self.env);
             let mut expires_at = Millis(u64::MAX);
             if self.is_wide && self.draw_below(3) == 0 {
@@ -199,6 +211,9 @@ impl Workload {
                 batch.put(&key, &value);
             }
             ops.push((name, Some(StoredValue { value, expires_at })));
+        }
+        if self.has_revisions.get() && self.draw_below(10) > 0 {
+            batch.mark_revisions();
         }
         let durability =
             if self.draw_below(2) == 0 { SyncMode::Durable } else { SyncMode::Buffered };

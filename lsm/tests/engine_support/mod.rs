@@ -71,6 +71,13 @@ pub fn make_value(n: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
+/// `change` at some place in 1200 bytes that all revisions share.
+pub fn make_revision(change: &[u8]) -> Vec<u8> {
+    let shared = make_value(0, 1200);
+    let (before, after) = shared.split_at(change.len() * 37 % shared.len());
+    [before, change, after].concat()
+}
+
 pub fn list_files(env: &SimEnv, extension: &str) -> Vec<PathBuf> {
     let mut files = env.disk().files();
     files.retain(|path| path.extension().is_some_and(|ext| ext == extension));

@@ -219,6 +219,10 @@ crate::named_enum! {
         EntryIndexOutdated = "entry-index-outdated",
         /// A read that leaves the fast path takes its excerpt for the whole copy.
         ExcerptRepairsReplica = "excerpt-repairs-replica",
+        /// A replay starts a memtable between a patch and its base.
+        ReplaySeparatesPatch = "replay-separates-patch",
+        /// A memtable frees a revision that a scan has yet to read.
+        PinnedRevisionFreed = "pinned-revision-freed",
         /// A flush writes the oldest version of a key instead of the newest.
         FlushKeepsOldest = "flush-keeps-oldest",
         /// Reads search the sorted runs of a level from oldest to newest.

@@ -1,7 +1,7 @@
 //! `coronet wal`.
 
 use coronet_lsm::EntryKind;
-use coronet_lsm::inspect::{WalItem, check_segment};
+use coronet_lsm::inspect::{WalContent, WalItem, check_segment_contents};
 use coronet_net::text::format_count;
 use serde::Serialize;
 
@@ -48,8 +48,8 @@ enum Item {
 
 pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
     check_files(args, |file, bytes, out| {
-        let report = check_segment(bytes, |item| match item {
-            WalItem::Batch { offset, first, count, synced_to } => {
+        let report = check_segment_contents(bytes, |item| match item {
+            WalContent::Item(WalItem::Batch { offset, first, count, synced_to }) => {
                 let item = Item::Batch { batch: offset, first: first.0, records: count, synced_to };
                 out.print(&item, || {
                     format!(
@@ -59,7 +59,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                     )
                 });
             }
-            WalItem::Record { keyspace, seq, kind, key, value } => {
+            WalContent::Item(WalItem::Record { keyspace, seq, kind, key, value }) => {
                 let item = Item::Record {
                     keyspace: keyspace.0,
                     seq: seq.0,
@@ -77,7 +77,15 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                     )
                 });
             }
-            WalItem::Addition { keyspace, seq, group, slot, delta } => {
+            WalContent::Patch { keyspace, seq, key, patch } => {
+                let (keyspace, seq, kind) = (keyspace.0, seq.0, "patch");
+                let value = Some(JsonBytes::of(patch));
+                let item = Item::Record { keyspace, seq, kind, key: JsonBytes::of(key), value };
+                out.print(&item, || {
+                    format!("{}\t{seq}\t{kind}\t{}", key.escape_ascii(), patch.escape_ascii())
+                });
+            }
+            WalContent::Item(WalItem::Addition { keyspace, seq, group, slot, delta }) => {
                 let keyspace = keyspace.0;
                 let seq = seq.0;
                 let kind = "add";

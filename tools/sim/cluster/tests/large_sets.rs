@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use coronet_lsm::inspect::{WalContent, check_segment_contents};
 use coronet_net::codec::{GetReply, PutBody, Request, SelectiveGet};
 use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status, TypedValue};
 use coronet_probe::{Bug, Mark, Watch};
@@ -72,4 +73,27 @@ fn read_that_meets_an_older_copy_repairs_it_with_the_whole_set() {
         assert!(watch.marks().contains_key(&Mark::Promoted));
         assert_eq!(count_stored_members(&script, 2) == 256, bug.is_none());
     }
+}
+
+#[test]
+fn each_replica_logs_patches_and_replays_them() {
+    let mut script = Script::start_without_stale_nodes();
+    add_members(&script, 0..60, Quorum::ALL);
+    (60..70).for_each(|member| add_members(&script, member..=member, Quorum::ALL));
+    for host in 0..3 {
+        let disk = script.world.hosts[host].env.disk();
+        let mut short_patches = 0;
+        for path in
+            disk.files().iter().filter(|path| path.extension().is_some_and(|it| it == "wal"))
+        {
+            check_segment_contents(&disk.read_raw(path).unwrap(), |content| {
+                short_patches += u32::from(
+                    matches!(content, WalContent::Patch { patch, .. } if patch.len() < 400),
+                );
+            });
+        }
+        assert!(short_patches >= 5, "{short_patches} on host {host}");
+    }
+    script.while_stopped(&[0, 1, 2], |_| ());
+    assert_eq!([0, 1, 2].map(|host| count_stored_members(&script, host)), [70; 3]);
 }

@@ -10,6 +10,7 @@ use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message;
 use coronet_ring::feed::is_copy_logged;
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
@@ -139,6 +140,12 @@ impl<E: NodeEnv> Store<E> {
         }
         self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
         self.record_fallback_copy(keyspace, key);
+        if bytes.len() >= WriteBatch::MIN_REVISION_BYTES
+            && object.siblings().any(|sibling| sibling.typed)
+            && self.context.cluster_version() > ClusterVersion::FIRST
+        {
+            batch.mark_revisions();
+        }
         if object.is_deleted() {
             batch.accept_when_full();
         }

@@ -34,6 +34,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ChangedKeyspaceNotSearched,
         Bug::EntryIndexOutdated,
         Bug::ExcerptRepairsReplica,
+        Bug::ReplaySeparatesPatch,
+        Bug::PinnedRevisionFreed,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,

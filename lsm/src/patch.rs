@@ -1,0 +1,132 @@
+//! Patches: a value as its difference from a *base* (`docs/internals/FORMATS.md`, "Patch").
+
+use crate::write::{get_varint, put_varint};
+use crate::{EntryKind, EntryRef};
+use std::ops::Range;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The base is indexed in blocks of this size; a match that includes none is not found.
+const BLOCK_BYTES: usize = 32;
+
+/// A patch with an empty base holds the whole value, and applies to any base.
+pub(crate) fn encode_patch(base: &[u8], entry: &EntryRef<'_>) -> Vec<u8> {
+    let mut patch = vec![entry.kind as u8];
+    patch.extend_from_slice(&xxh3_64(entry.value).to_le_bytes());
+    put_varint(&mut patch, entry.value.len());
+    let index = (entry.value.len() <= 2 * base.len()).then(|| BlockIndex::new(base));
+    let mut rest = entry.value;
+    while !rest.is_empty() {
+        let found = index.as_ref().and_then(|index| index.find_match(rest));
+        let (literal_len, copied) = found.unwrap_or((rest.len(), 0..0));
+        put_varint(&mut patch, literal_len);
+        patch.extend_from_slice(&rest[..literal_len]);
+        put_varint(&mut patch, copied.start);
+        put_varint(&mut patch, copied.len());
+        rest = &rest[literal_len + copied.len()..];
+    }
+    debug_assert!(apply_patch(base, &patch).is_some_and(|(_, value)| value == entry.value));
+    patch
+}
+
+/// The kind and the stored value; `None` if the patch is malformed or belongs to another base.
+pub(crate) fn apply_patch(base: &[u8], patch: &[u8]) -> Option<(EntryKind, Vec<u8>)> {
+    let (kind, rest) = patch.split_first()?;
+    let kind = EntryKind::from_byte(*kind).filter(|kind| *kind != EntryKind::Blob)?;
+    let (checksum, runs) = rest.split_first_chunk()?;
+    let at = &mut 0;
+    let len = get_varint(runs, at).filter(|len| *len <= 2 * base.len() + runs.len())?;
+    let mut value = Vec::with_capacity(len);
+    while value.len() < len {
+        let literal_len = get_varint(runs, at)?;
+        value.extend_from_slice(runs.get(*at..)?.get(..literal_len)?);
+        *at += literal_len;
+        let tail = base.get(get_varint(runs, at)?..)?;
+        value.extend_from_slice(tail.get(..get_varint(runs, at)?)?);
+    }
+    let is_valid =
+        kind.is_valid_len(value.len()) && xxh3_64(&value) == u64::from_le_bytes(*checksum);
+    is_valid.then_some((kind, value))
+}
+
+struct BlockIndex<'a> {
+    base: &'a [u8],
+    /// Offsets of blocks by their hash. Of equal blocks the first stays, which begins the longest
+    /// match in a run of them.
+    offsets: Vec<u32>,
+}
+
+impl<'a> BlockIndex<'a> {
+    fn new(base: &'a [u8]) -> Self {
+        let slots = (2 * base.len() / BLOCK_BYTES).next_power_of_two();
+        let mut index = BlockIndex { base, offsets: vec![0; slots] };
+        for (number, block) in base.chunks_exact(BLOCK_BYTES).enumerate().rev() {
+            let slot = index.find_slot(block);
+            index.offsets[slot] = (number * BLOCK_BYTES) as u32; // a value is below 4 GiB
+        }
+        index
+    }
+
+    fn find_slot(&self, block: &[u8]) -> usize {
+        xxh3_64(block) as usize & (self.offsets.len() - 1)
+    }
+
+    /// The offset in `bytes` of the first match, and its range in the base.
+    fn find_match(&self, bytes: &[u8]) -> Option<(usize, Range<usize>)> {
+        let (at, start) = bytes.windows(BLOCK_BYTES).enumerate().find_map(|(at, block)| {
+            let start = self.offsets[self.find_slot(block)] as usize;
+            self.base[start..].starts_with(block).then_some((at, start))
+        })?;
+        let before = count_equal(self.base[..start].iter().rev(), bytes[..at].iter().rev());
+        let (old, new) = (&self.base[start..], &bytes[at..]);
+        let whole = BLOCK_BYTES * count_equal(old.as_chunks::<BLOCK_BYTES>().0, new.as_chunks().0);
+        let len = whole + count_equal(&old[whole..], &new[whole..]);
+        Some((at - before, start - before..start + len))
+    }
+}
+
+fn count_equal<I: IntoIterator<Item: PartialEq>>(one: I, other: I) -> usize {
+    one.into_iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Seq;
+    use proptest::prelude::*;
+
+    fn encode_put(base: &[u8], value: &[u8]) -> Vec<u8> {
+        encode_patch(base, &EntryRef { key: b"", seq: Seq(0), kind: EntryKind::Put, value })
+    }
+
+    #[test]
+    fn patch_has_fixed_bytes() {
+        let base: Vec<u8> = (0..200).collect();
+        let value = [b"ab", &base[3..], b"c"].concat();
+        let runs = b"\xc8\x01\x02ab\x03\xc5\x01\x01c\0\0";
+        assert_eq!(
+            encode_put(&base, &value),
+            [&[1][..], &xxh3_64(&value).to_le_bytes(), runs].concat()
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn patch_is_as_short_as_the_change_and_yields_the_value_or_nothing(
+            inserted in prop::collection::vec(any::<u8>(), 0..100),
+            at in 0_usize..3900,
+            removed in 0_usize..100,
+            factor in 0..2_u32,
+            damaged: prop::sample::Index,
+        ) {
+            let mut base: Vec<u8> = (0..1000).flat_map(|n: u32| (n * factor).to_le_bytes()).collect();
+            let value = [&base[..at], &inserted, &base[at + removed..]].concat();
+            let mut patch = encode_put(&base, &value);
+            prop_assert!(patch.len() < inserted.len() + 300);
+            prop_assert_eq!(&apply_patch(&base, &patch).unwrap().1, &value);
+            *damaged.get_mut(&mut base) ^= 1;
+            prop_assert!(apply_patch(&base, &patch).is_none_or(|built| built.1 == value));
+            *damaged.get_mut(&mut patch) ^= 0x80;
+            prop_assert!(apply_patch(&base, &patch).is_none_or(|built| built.1 == value));
+        }
+    }
+}
