@@ -103,7 +103,7 @@ flag_set! {
         LINEARIZABLE = 10,
         /// A [`Selection`](coronet_ring::data_types::Selection) follows the key of a GET. The reply
         /// may lack all other members or fields.
-        SELECTION = 11,
+        SELECTION = 12,
     }
 }
 
