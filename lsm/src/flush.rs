@@ -211,7 +211,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.memtables.borrow_mut().remove_flushed();
         self.engine.release_wal(floor);
         mark(Mark::Flush);
-        self.compactor.record_flush(self.env.now(), self.options().memtable_bytes);
+        self.compactor.extend_burst(self.env.now(), self.options().memtable_bytes);
         self.on_memtable_change();
         self.on_tree_change();
         self.compactor.wake_task();

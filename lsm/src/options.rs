@@ -49,9 +49,10 @@ pub struct Options {
     /// Average latency of commits and disk reads above which compactions are slowed, as far as the
     /// compaction debt allows.
     pub latency_target: Duration,
-    /// Sorted runs in level 0 above which commits are delayed.
+    /// Sorted runs in level 0 above which commits are delayed. Memtables count by their fill.
     pub l0_slowdown: usize,
     /// Sorted runs in level 0 at which commits are stalled: they run at the minimum rate.
+    /// At least [`Options::l0_slowdown`] + 1 applies.
     pub l0_stop: usize,
     /// Memory for cached blocks and rows, and for indexes and filters of open SSTables, bytes.
     pub cache_bytes: usize,
@@ -68,7 +69,7 @@ pub struct Options {
     /// Pause before each pass of the scrub.
     pub scrub_pause: Duration,
     /// How long a compaction retries an unreadable block before its keys are quarantined. Only 1/5
-    /// of it while level 0 is so full that commits are delayed.
+    /// of it while compaction debt delays commits.
     pub unreadable_timeout: Duration,
     /// Pause before a failed write to the disk is retried. After a `StorageFull` error the engine
     /// accepts only deletes until a retry succeeds.
@@ -99,8 +100,8 @@ impl Default for Options {
             filter_prefix_bytes: 0,
             compaction: CompactionPolicy::leveled(),
             latency_target: Duration::from_millis(5),
-            l0_slowdown: 20,
-            l0_stop: 36,
+            l0_slowdown: 10,
+            l0_stop: 12,
             cache_bytes: 256 << 20,
             max_open_tables: 768,
             max_key_bytes: (64 << 10) + 64,
@@ -158,11 +159,8 @@ impl Options {
             ));
         }
         self.compaction.validate()?;
-        if self.l0_slowdown == 0 || self.l0_stop <= self.l0_slowdown {
-            return Err(format!(
-                "l0_slowdown is {} and l0_stop is {}, use at least 1 and a larger l0_stop",
-                self.l0_slowdown, self.l0_stop
-            ));
+        if self.l0_slowdown == 0 {
+            return Err("l0_slowdown is 0, use at least 1".into());
         }
         if self.max_wal_bytes / 4 < self.wal_segment_bytes {
             return Err(format!(

@@ -21,7 +21,7 @@ use std::time::Duration;
 const MIN_READ_ATTEMPTS: u32 = 4;
 /// The backoff between retries is at most 1/8 of the timeout.
 const MAX_BACKOFF_DIVISOR: u32 = 8;
-/// While writers are slowed down by level 0, only 1/5 of the timeout applies.
+/// While writers are slowed down by a full level, only 1/5 of the timeout applies.
 const SLOWDOWN_TIMEOUT_DIVISOR: u32 = 5;
 
 #[derive(Debug)]
@@ -205,8 +205,9 @@ impl<E: Env> KeyspaceTree<E> {
         self.compactor.wake_task();
     }
 
-    /// Whether level 0 is so full that writes are delayed.
+    /// Whether a level is so full that writes are delayed.
     fn has_write_delay(&self) -> bool {
         self.versions.with(|version| version.levels[0].len()) >= self.options().l0_slowdown
+            || !self.has_room_for_runs(0)
     }
 }

@@ -38,6 +38,7 @@ mod prefix_filter;
 mod quarantine;
 mod restored_ranges;
 mod revisions;
+mod saturation;
 mod stats;
 mod sums;
 mod sums_crash;

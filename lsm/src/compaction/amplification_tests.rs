@@ -1,6 +1,7 @@
 //! Write amplification of the policies, on a deterministic model of the tree that stores only keys:
 //! a change of the picker shows in these numbers.
 
+use super::backlog::Load;
 use super::picker::{Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick_job};
 use super::policy::CompactionPolicy;
 use super::shape::{RunShape, Shape, TableShape};
@@ -62,13 +63,18 @@ impl Tree {
     }
 
     /// Compacts until the policy is satisfied.
-    fn compact_levels(&mut self, policy: &CompactionPolicy, level0_trigger: u32) {
+    fn compact_levels(&mut self, policy: &CompactionPolicy, burst_runs: usize) {
         loop {
             let positions = &self.positions;
             let context = PickContext {
                 positions,
                 has_filter: false,
-                level0_trigger: (level0_trigger > 0).then_some(level0_trigger),
+                level0_trigger: None,
+                load: (burst_runs > 0).then_some(Load {
+                    level0_runs: burst_runs,
+                    is_burst: true,
+                    suspended_level: None,
+                }),
                 wall_micros: 0,
                 unreadable: ALL_READABLE,
                 now: Millis(0),
@@ -134,7 +140,7 @@ fn measure_amplification(
     policy: &CompactionPolicy,
     keys: u32,
     rounds: u32,
-    level0_trigger: u32,
+    burst_runs: usize,
 ) -> [f64; 2] {
     let mut tree = Tree::default();
     // Linear congruential generator with the constants of Numerical Recipes.
@@ -151,7 +157,7 @@ fn measure_amplification(
         let written_before = tree.written;
         for keys in written.chunks(FLUSH_ENTRIES) {
             tree.flush_keys(keys.to_vec());
-            tree.compact_levels(policy, level0_trigger);
+            tree.compact_levels(policy, burst_runs);
         }
         tree.compact_levels(policy, 0);
         (tree.written - written_before) as f64 / (tree.flushed - flushed_before) as f64
@@ -197,6 +203,7 @@ fn hundreds_of_runs_are_compacted_in_bounded_steps() {
                 positions,
                 has_filter: false,
                 level0_trigger: None,
+                load: None,
                 wall_micros: 0,
                 unreadable: ALL_READABLE,
                 now: Millis(0),

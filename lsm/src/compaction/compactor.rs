@@ -123,9 +123,8 @@ impl Compactor {
         *self.policy.borrow_mut() = Rc::new(policy);
     }
 
-    /// A memtable was flushed: in a burst, the next one follows before it could fill at
-    /// [`BURST_RATE`].
-    pub fn record_flush(&self, now: Nanos, memtable_bytes: usize) {
+    /// Lets the burst last until a memtable could fill at [`BURST_RATE`].
+    pub fn extend_burst(&self, now: Nanos, memtable_bytes: usize) {
         let next = Duration::from_secs_f64(memtable_bytes as f64 / BURST_RATE);
         self.burst_until.set(now.after(next));
     }

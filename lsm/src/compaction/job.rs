@@ -149,6 +149,14 @@ impl<E: Env> CompactionJob<E> {
             && self.inputs.iter().all(|input| input.is_current(version))
     }
 
+    /// Whether the job compacts level 0, but has more left to read in other levels.
+    pub fn is_holding_up_level0(&self) -> bool {
+        let inputs = self.inputs.iter();
+        let total: u64 = inputs.clone().map(JobInput::bytes).sum();
+        let own: u64 = inputs.filter(|input| input.id.level == 0).map(JobInput::bytes).sum();
+        self.level == 0 && total - own > own
+    }
+
     /// Whether the job reads none of the unreadable tables.
     pub fn can_read(&self, versions: &VersionSet<E>, unreadable: &BTreeSet<TableId>) -> bool {
         self.action != Action::Compact || !unreadable.iter().any(|id| self.has_input(versions, *id))

@@ -9,12 +9,13 @@
 //! output holds. Hence a job needs free space for one SSTable only, and it can be suspended for a
 //! more urgent one, discarded when the policy changes, or interrupted by a crash. The picker
 //! continues from the tree it finds. One job runs at a time; [`crate::pacing`] slows it down while
-//! commits and disk reads are slow.
+//! commits and disk reads are slow. While writers are ahead, the [`backlog`] decides the order.
 //!
 //! Invariant: for each key, data stays ordered by age across levels and runs.
 
 #[cfg(test)]
 mod amplification_tests;
+mod backlog;
 mod blobs;
 mod compactor;
 mod expired;
@@ -40,6 +41,7 @@ use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
+use backlog::Load;
 use job::{CompactionJob, JobInput, JobPurpose};
 use picker::{Action, CompactionPick, PickContext, pick_job};
 use std::collections::BTreeSet;
@@ -51,11 +53,6 @@ const MIN_EXPIRY_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait between two checks for expired SSTables: the wall clock may be set forward.
 const MAX_EXPIRY_WAIT: Duration = Duration::from_secs(60);
 
-/// In a burst of flushes, level 0 collects 4 times the runs of its policy before it is
-/// compacted, unless that would slow writers down. One large compaction rewrites the levels below
-/// once, several small ones would do so repeatedly.
-const BURST_RUNS_FACTOR: u32 = 4;
-
 /// Time at which the task checked for a job.
 #[derive(Debug, Clone, Copy)]
 struct CheckTime {
@@ -63,11 +60,6 @@ struct CheckTime {
     now: Millis,
     /// Wall clock, microseconds since the Unix epoch.
     wall_micros: u64,
-}
-
-/// Whether level 0 has at least twice the runs that start a compaction.
-fn has_level0_backlog(runs: usize, policy: &CompactionPolicy) -> bool {
-    policy.tree().is_some_and(|tree| runs >= 2 * tree.level0_runs as usize)
 }
 
 /// Compacts a keyspace until the engine closes.
@@ -111,6 +103,10 @@ pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             }
         }
         tree.compaction_health().record_success();
+        if !tree.has_room_for_runs(1) {
+            // The next flush may be late only because writers were delayed.
+            tree.compactor.extend_burst(tree.env.now(), tree.options().memtable_bytes);
+        }
         tree.on_tree_change();
         tree.progress.notify();
     }
@@ -188,20 +184,23 @@ impl<E: Env> KeyspaceTree<E> {
         CheckTime { now: self.engine.purge_time(), wall_micros: self.engine.purge_micros() }
     }
 
-    /// Runs in level 0 that start a compaction now.
+    /// Runs in level 0 that start a compaction outside a burst.
     fn choose_level0_trigger(&self, policy: &CompactionPolicy) -> u32 {
         let level0_runs = policy.tree().map_or(1, |tree| tree.level0_runs);
-        if self.compactor.burst_left(self.env.now()).is_none() {
-            let has_many_tombstones =
-                level0_runs > 1 && self.versions.with(TombstoneShare::of).is_worth_compacting();
-            return if has_many_tombstones { 1 } else { level0_runs };
-        }
-        // Stays 1/5 below the number of runs that slows writers down.
-        let slowdown = u32::try_from(self.options().l0_slowdown).unwrap_or(u32::MAX);
-        (level0_runs * BURST_RUNS_FACTOR).min(slowdown - slowdown / 5).max(level0_runs)
+        let has_many_tombstones =
+            level0_runs > 1 && self.versions.with(TombstoneShare::of).is_worth_compacting();
+        if has_many_tombstones { 1 } else { level0_runs }
     }
 
     pub fn pick_job(&self, unreadable: &BTreeSet<TableId>) -> Option<CompactionPick> {
+        self.pick_job_above(None, unreadable)
+    }
+
+    fn pick_job_above(
+        &self,
+        suspended_level: Option<usize>,
+        unreadable: &BTreeSet<TableId>,
+    ) -> Option<CompactionPick> {
         let mut shape = self.versions.with(Shape::of);
         // An ingestion may overtake a flush. Its run must not take in older runs, which would put
         // their entries above those of the flush.
@@ -213,6 +212,11 @@ impl<E: Env> KeyspaceTree<E> {
         let context = PickContext {
             positions: &positions,
             level0_trigger: Some(self.choose_level0_trigger(&policy)),
+            load: Some(Load {
+                level0_runs: self.level0_backlog(),
+                is_burst: self.compactor.burst_left(self.env.now()).is_some(),
+                suspended_level,
+            }),
             unreadable,
             has_filter: self.compactor.has_filter(),
             wall_micros: self.engine.purge_micros(),
@@ -226,6 +230,10 @@ impl<E: Env> KeyspaceTree<E> {
         let version = self.versions.current();
         let policy = self.compactor.policy();
         let unreadable = self.unreadable_ids();
+        if version.levels[0].len() >= self.level0_backlog() {
+            // A backlog has a shorter way out of level 0.
+            suspended.retain(|job| !job.is_holding_up_level0());
+        }
         suspended.retain(|job| {
             let is_valid =
                 job.is_current(&version, &policy) && job.can_read(&self.versions, &unreadable);
@@ -239,23 +247,14 @@ impl<E: Env> KeyspaceTree<E> {
         if let Some(job) = self.pick_rewrite_job(&policy, suspended, &unreadable) {
             return Some(job);
         }
-        let is_level0_urgent = has_level0_backlog(version.levels[0].len(), &policy)
-            && suspended.iter().all(|job| job.level > 0);
+        let suspended_level = suspended.iter().map(|job| job.level).min();
         // Dropping SSTables writes only an edit. It goes first on a full disk, because it frees
         // space, and under FIFO, where data must not outlive its time because a compaction takes
         // long.
         let drops_first = self.compaction_health().is_disk_full() || policy.is_fifo();
-        if !is_level0_urgent
-            && !drops_first
-            && let Some(job) = suspended.pop()
-        {
-            return Some(job);
-        }
-        // Any other pick could be a suspended job again. If a level deeper than 0 has the highest
-        // score, the suspended job continues as well.
-        let pick = self.pick_job(&unreadable).filter(|pick| {
-            suspended.is_empty()
-                || (is_level0_urgent && pick.level == 0)
+        // Any other pick could be a suspended job again.
+        let pick = self.pick_job_above(suspended_level, &unreadable).filter(|pick| {
+            suspended_level.is_none_or(|level| pick.level < level && !policy.is_fifo())
                 || (drops_first && pick.action == Action::Drop)
         });
         let is_idle = suspended.is_empty() && pick.is_none();

@@ -5,6 +5,7 @@
 //! above that one, or, within its own level, joins the next newer run. Everything between input and
 //! output in age is part of the compaction.
 
+use super::backlog::{Load, pick_backlog};
 use super::policy::{CompactionPolicy, TreePolicy};
 use super::shape::{RunShape, Shape, TableSpan, find_covering_range};
 use super::{expired, fifo};
@@ -51,6 +52,8 @@ pub(crate) struct PickContext<'a> {
     pub has_filter: bool,
     /// Runs in level 0 that start a compaction; `None` follows the policy.
     pub level0_trigger: Option<u32>,
+    /// `None`: only the policy decides.
+    pub load: Option<Load>,
     /// Wall clock, microseconds since the Unix epoch.
     pub wall_micros: u64,
     /// Decides which entries have expired.
@@ -90,33 +93,71 @@ fn pick_tree(
     policy: &TreePolicy,
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
+    if let Some(load) = context.load {
+        let pick = pick_backlog(shape, policy, context, load);
+        if pick.is_some() || load.suspended_level.is_some() {
+            return pick;
+        }
+    }
     let score = |level| match level {
+        _ if context.load.is_some_and(|load| load.is_burst) => 0.0,
         0 => {
             let trigger = context.level0_trigger.unwrap_or(policy.level0_runs);
             shape.levels[0].len() as f64 / f64::from(trigger)
         }
         _ => shape.compute_score(level, policy),
     };
+    sort_due_levels(score)
+        .find_map(|level| pick_for_level(shape, policy, level, context))
+        .or_else(|| pick_mostly_deletes(shape, policy, context))
+        .or_else(|| expired::pick_rewrite(shape, context))
+}
+
+/// The levels with a score of at least 1, highest first.
+pub(super) fn sort_due_levels(score: impl Fn(usize) -> f64) -> impl Iterator<Item = usize> {
     let scores = (0..LEVELS).map(|level| (level, score(level))).filter(|(_, score)| *score >= 1.0);
     let mut scores: Vec<(usize, f64)> = scores.collect();
     // The sort is stable: among equal scores the upper level goes first.
     scores.sort_by(|a, b| b.1.total_cmp(&a.1));
-    let pick = scores.into_iter().find_map(|(level, _)| {
-        let pick = match level {
-            0 => pick_level0(shape, policy, context),
-            _ if shape.can_compact_in_place(policy, level) => {
-                pick_in_place(shape, level, select_oldest(&shape.levels[level]), context)
-            }
-            _ => pick_level(shape, policy, level, context),
-        };
-        pick.filter(|pick| context.can_run(pick))
-    });
-    let pick = pick.or_else(|| pick_mostly_deletes(shape, policy, context));
-    pick.or_else(|| expired::pick_rewrite(shape, context))
+    scores.into_iter().map(|(level, _)| level)
+}
+
+/// Brings a level closer to the policy; `None` if that needs an unreadable table.
+pub(super) fn pick_for_level(
+    shape: &Shape,
+    policy: &TreePolicy,
+    level: usize,
+    context: &PickContext<'_>,
+) -> Option<CompactionPick> {
+    let pick = match level {
+        0 => pick_level0(shape, policy, context),
+        _ if shape.can_compact_in_place(policy, level) => {
+            pick_in_place(shape, level, select_oldest(&shape.levels[level]), context)
+        }
+        _ => pick_level(shape, policy, level, context),
+    };
+    pick.filter(|pick| context.can_run(pick))
+}
+
+/// Compacts the oldest runs of a level into a new run of the next one.
+pub(super) fn pick_into_new_run(
+    shape: &Shape,
+    level: usize,
+    context: &PickContext<'_>,
+) -> Option<CompactionPick> {
+    let upper = select_all(select_readable(&shape.levels[level], context));
+    build_pick(shape, level, &upper, Output { level: level + 1, run: None }, context)
+}
+
+/// Like [`select_oldest`]. The age order makes everything newer than an unreadable table wait.
+fn select_readable<'a>(runs: &'a [RunShape], context: &PickContext<'_>) -> &'a [RunShape] {
+    let runs = select_oldest(runs);
+    let unreadable = runs.iter().rposition(|run| !context.can_read(&run.all()));
+    &runs[unreadable.map_or(0, |at| at + 1)..]
 }
 
 /// The oldest runs of a level that fit one compaction, newest first.
-fn select_oldest(runs: &[RunShape]) -> &[RunShape] {
+pub(super) fn select_oldest(runs: &[RunShape]) -> &[RunShape] {
     &runs[runs.len().saturating_sub(MAX_INPUT_RUNS)..]
 }
 
@@ -125,10 +166,7 @@ fn pick_level0(
     policy: &TreePolicy,
     context: &PickContext<'_>,
 ) -> Option<CompactionPick> {
-    let runs = select_oldest(&shape.levels[0]);
-    // The age order makes everything newer than an unreadable table wait for it.
-    let unreadable = runs.iter().rposition(|run| !context.can_read(&run.all()));
-    let runs = &runs[unreadable.map_or(0, |at| at + 1)..];
+    let runs = select_readable(&shape.levels[0], context);
     let all = pick_into_next_level(shape, policy, 0, &select_all(runs), context)?;
     if all.action == Action::Move {
         return Some(all);

@@ -2,6 +2,9 @@
 //! compactions and policy changes, reads find the newest version, data is ordered by age, and the
 //! debt reaches zero.
 
+mod examples;
+
+use super::backlog::Load;
 use super::picker::{Action, CompactionPick, PickContext, pick_job};
 use super::policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 use super::shape::{RunShape, Shape, TableShape};
@@ -241,6 +244,7 @@ enum Op {
         /// Stops the job after this key.
         cut: Option<u16>,
         level0_trigger: u32,
+        load: Option<Load>,
         /// Tables whose id has this remainder modulo 5 cannot be read.
         unreadable: Option<u64>,
     },
@@ -266,6 +270,15 @@ fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
     ]
 }
 
+fn generate_loads() -> impl Strategy<Value = Option<Load>> {
+    let fields = (1..5usize, any::<bool>(), proptest::option::of(0..4usize));
+    proptest::option::of(fields.prop_map(|(level0_runs, is_burst, suspended_level)| Load {
+        level0_runs,
+        is_burst,
+        suspended_level,
+    }))
+}
+
 fn generate_ops() -> impl Strategy<Value = Vec<Op>> {
     let key = || prop_oneof![0..400u16, 0..30u16];
     let until = prop_oneof![2 => Just(TOMBSTONE_EXPIRY), 4 => Just(NEVER), 4 => 1..500u64];
@@ -274,9 +287,9 @@ fn generate_ops() -> impl Strategy<Value = Vec<Op>> {
     let op = prop_oneof![
         6 => flush,
         1 => (1..60u64).prop_map(Op::AdvanceTime),
-        6 => (proptest::option::of(key()), 0..12u32, proptest::option::of(0..5u64))
-            .prop_map(|(cut, level0_trigger, unreadable)| {
-                Op::Compact { cut, level0_trigger, unreadable }
+        6 => (proptest::option::of(key()), 0..12u32, generate_loads(), proptest::option::of(0..5u64))
+            .prop_map(|(cut, level0_trigger, load, unreadable)| {
+                Op::Compact { cut, level0_trigger, load, unreadable }
             }),
         1 => generate_policies().prop_map(Op::SetPolicy),
         1 => Just(Op::CompactAll),
@@ -289,6 +302,7 @@ fn build_context(positions: &[Vec<u8>; LEVELS], has_filter: bool) -> PickContext
         positions,
         has_filter,
         level0_trigger: None,
+        load: None,
         wall_micros: 0,
         now: Millis(0),
         unreadable: ALL_READABLE,
@@ -346,11 +360,12 @@ proptest! {
                 Op::AdvanceTime(time) => tree.now += time,
                 Op::SetPolicy(next) => policy = next,
                 Op::CompactAll => compact_all(&mut tree, &policy, &mut positions),
-                Op::Compact { cut, level0_trigger, unreadable } => {
+                Op::Compact { cut, level0_trigger, load, unreadable } => {
                     let ids = tree.runs.values().flatten().map(|table| table.id);
                     let unreadable = ids.filter(|id| Some(id.0 % 5) == unreadable).collect();
                     let context = PickContext {
                         level0_trigger: (level0_trigger > 0).then_some(level0_trigger),
+                        load,
                         now: Millis(tree.now),
                         unreadable: &unreadable,
                         ..build_context(&positions, false)
@@ -418,81 +433,4 @@ proptest! {
         let first = pick_job(&shape, &policy, &context);
         prop_assert_eq!(first, pick_job(&shape, &policy, &context));
     }
-}
-
-fn build_tree(policy: &CompactionPolicy, flushes: impl Iterator<Item = Vec<(u16, bool)>>) -> Tree {
-    let mut tree = Tree::default();
-    let mut positions = [const { Vec::new() }; LEVELS];
-    for keys in flushes {
-        tree.flush_keys(&keys);
-        compact_all(&mut tree, policy, &mut positions);
-    }
-    tree
-}
-
-/// Flushes whose keys are spread over the whole range.
-fn generate_spread_flushes(count: u16) -> impl Iterator<Item = Vec<(u16, bool)>> {
-    (0..count).map(|n| (0..6).map(|k| ((n * 31 + k * 67) % 400, false)).collect())
-}
-
-#[test]
-fn presets_build_their_shapes() {
-    let sized = |policy: CompactionPolicy| policy.sized(240, 60);
-    let runs = |policy: &CompactionPolicy| -> Vec<usize> {
-        let shape = build_tree(policy, generate_spread_flushes(200)).to_shape();
-        shape.levels.iter().map(Vec::len).collect()
-    };
-    let leveled = runs(&sized(CompactionPolicy::leveled()));
-    assert!(leveled[1..].iter().all(|runs| *runs <= 1), "{leveled:?}");
-    let tiered = runs(&sized(CompactionPolicy::tiered()));
-    assert!(tiered[1..].iter().any(|runs| *runs > 1), "{tiered:?}");
-    assert!(tiered[1..].iter().all(|runs| *runs <= 3), "{tiered:?}");
-    let lazy = sized(CompactionPolicy::lazy_leveled());
-    let shape = build_tree(&lazy, generate_spread_flushes(200)).to_shape();
-    assert!(shape.last_level() > 1);
-    assert_eq!(shape.levels[shape.last_level()].len(), 1);
-}
-
-#[test]
-fn ascending_keys_are_moved_not_rewritten() {
-    for policy in [CompactionPolicy::leveled(), CompactionPolicy::tiered()] {
-        let policy = policy.sized(240, 60);
-        let mut tree = Tree::default();
-        let positions = [const { Vec::new() }; LEVELS];
-        for n in 0..60u16 {
-            tree.flush_keys(&(0..6).map(|k| (n * 6 + k, false)).collect::<Vec<_>>());
-            while let Some(job) =
-                pick_job(&tree.to_shape(), &policy, &build_context(&positions, false))
-            {
-                assert_eq!(job.action, Action::Move, "{policy}: {job:?}");
-                tree.run_compaction(&job, &policy, None);
-            }
-        }
-    }
-}
-
-#[test]
-fn table_that_hides_older_versions_survives_its_fifo_ttl() {
-    let mut tree = Tree::default();
-    tree.flush_keys(&[(1, false), (9, false)]);
-    tree.flush_keys(&[(1, false)]);
-    tree.flush_keys(&[(50, false)]);
-    // The oldest data has a later write time than the table that hides it, as after compactions.
-    let mut tables: Vec<Table> = std::mem::take(&mut tree.runs).into_values().flatten().collect();
-    tables[0].flushed = 1_000_000_000;
-    let third = tables[2].id;
-    tree.runs.insert(RunId { level: 1, run: 2 }, tables.split_off(1));
-    tree.runs.insert(RunId { level: 2, run: 1 }, tables);
-    let positions = [const { Vec::new() }; LEVELS];
-    let at = |wall_micros| PickContext { wall_micros, ..build_context(&positions, false) };
-    let by_age = CompactionPolicy::fifo(Some(Duration::from_secs(100)), None);
-    assert_eq!(pick_job(&tree.to_shape(), &by_age, &at(5)), None);
-    let expired = pick_job(&tree.to_shape(), &by_age, &at(200_000_000)).unwrap();
-    assert_eq!(expired.action, Action::Drop);
-    assert_eq!(expired.upper, [(2, vec![third])]);
-    let by_size = CompactionPolicy::fifo(None, Some(3 * ENTRY_BYTES));
-    let first = pick_job(&tree.to_shape(), &by_size, &at(0)).unwrap();
-    assert_eq!(first.upper, [(1, vec![TableId(1)])]);
-    tree.run_compaction(&first, &by_size, None);
-    assert_eq!(pick_job(&tree.to_shape(), &by_size, &at(0)), None);
 }

@@ -9,6 +9,9 @@ use crate::{Millis, TableId};
 use std::ops::Range;
 use std::rc::Rc;
 
+/// Two runs that a backlog brings to level 1 have up to 4 times its capacity, in the presets.
+const LEVEL1_BATCH_SLACK: f64 = 4.0;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TableShape {
     pub id: TableId,
@@ -326,8 +329,18 @@ impl Shape {
         !is_leveled || self.levels[level].len() != 1
     }
 
+    /// Like [`Shape::compute_score`], for levels from 1 on. A leveled level 1 collects the batches
+    /// of a [backlog](super::backlog), so its bytes count less.
+    pub fn compute_debt_ratio(&self, level: usize, policy: &TreePolicy) -> f64 {
+        let score = self.compute_score(level, policy);
+        if level > 1 || policy.runs(level, self.last_level()) > 1 {
+            return score;
+        }
+        (self.levels[level].len() as f64 / 2.0).max(score / LEVEL1_BATCH_SLACK)
+    }
+
     pub fn compute_debt(&self, policy: &TreePolicy) -> CompactionDebt {
-        let scores = (1..self.levels.len()).map(|level| self.compute_score(level, policy));
+        let scores = (1..self.levels.len()).map(|level| self.compute_debt_ratio(level, policy));
         CompactionDebt {
             level0_runs: self.levels[0].len(),
             level0_trigger: policy.level0_runs as usize,

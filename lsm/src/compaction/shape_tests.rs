@@ -96,6 +96,7 @@ fn pick_in_a_large_tree_visits_few_chunks() {
         positions: &positions,
         has_filter: false,
         level0_trigger: None,
+        load: None,
         // The oldest table of each level has just expired by its age.
         wall_micros: 1_000_000,
         now: Millis(1),

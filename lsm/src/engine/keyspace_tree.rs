@@ -17,6 +17,9 @@ use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 
+/// The pressure on writers follows the fill of the active memtable in 32 steps.
+const PRESSURE_STEPS: usize = 32;
+
 /// Each keyspace runs a flush, a compaction and a scrub task.
 const TASKS_PER_KEYSPACE: usize = 3;
 
@@ -165,6 +168,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// the pressure on writers.
     pub fn on_memtable_change(&self) {
         self.flusher.end_idleness();
+        let previous_bytes = self.reported_bytes.get();
         self.report_active_bytes();
         let options = self.options();
         if self.reported_bytes.get() >= options.memtable_bytes {
@@ -172,7 +176,11 @@ impl<E: Env> KeyspaceTree<E> {
         } else if self.engine.is_memory_full() {
             self.engine.rotate_largest_memtable();
         } else if self.memtables.borrow().immutable_count() < options.max_immutable_memtables {
-            return;
+            let step = |bytes: usize| bytes / options.memtable_bytes.div_ceil(PRESSURE_STEPS);
+            let bytes = self.reported_bytes.get();
+            if bytes == previous_bytes || step(bytes) == step(previous_bytes) {
+                return;
+            }
         }
         self.update_pressure();
     }
@@ -200,6 +208,11 @@ impl<E: Env> KeyspaceTree<E> {
         self.wal.pacer().set_debt(self.keyspace, tracker.current(), l0_slowdown);
         self.env.set_compaction_urgency(self.wal.pacer().urgency());
         self.update_pressure();
+    }
+
+    /// See [`CompactionDebt::level0_backlog`].
+    pub fn level0_backlog(&self) -> usize {
+        self.debt.get().current().level0_backlog(self.options().l0_slowdown)
     }
 
     /// Whether `runs` more runs in level 0 would leave writers at full speed.

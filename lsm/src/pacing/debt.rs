@@ -22,6 +22,13 @@ impl CompactionDebt {
         l0_slowdown.max(self.level0_trigger * 2)
     }
 
+    /// Runs with which level 0 goes before all other levels, and which it collects in a burst: 4
+    /// times the trigger, but 1/5 below the number that slows writers.
+    pub fn level0_backlog(&self, l0_slowdown: usize) -> usize {
+        let slowdown = self.level0_slowdown(l0_slowdown);
+        (self.level0_trigger * 4).min(slowdown - slowdown / 5)
+    }
+
     /// Whether writers are not slowed, even with `runs` more runs in level 0.
     pub fn has_room(&self, runs: usize, l0_slowdown: usize) -> bool {
         self.level0_runs + runs <= self.level0_slowdown(l0_slowdown)

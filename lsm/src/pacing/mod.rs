@@ -2,8 +2,9 @@
 //!
 //! Two controls read the same measure, the [`CompactionDebt`] of each keyspace:
 //!
-//! * [`WriteThrottle`] slows commits. Its pressure rises from 0 to 1 with the runs in level 0, the
-//!   size of deeper levels, and the fill of the active memtable while no further one may become
+//! * [`WriteThrottle`] slows commits. Its pressure rises from 0 to 1 with the runs in level 0 and
+//!   the memtables that will join them, the runs and size of deeper levels,
+//!   and the fill of the active memtable while no further one may become
 //!   immutable. Below 1 each commit group is followed by a pause that grows with its bytes (*write
 //!   delay*); at 1 commits run at 256 KiB/s (*write stall*). They never stop: waiting writers would
 //!   reach their deadlines together, and a WAL that cannot be synced would go unnoticed.

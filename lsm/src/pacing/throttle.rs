@@ -6,13 +6,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Commit rate at the lowest pressure, bytes per second.
-const MAX_RATE: f64 = 256.0 * 1024.0 * 1024.0;
+/// Scale of the commit rate, bytes per second: half of it applies at a pressure of 1/2.
+const BASE_RATE: f64 = 256.0 * 1024.0 * 1024.0;
 /// Commit rate of a write stall, bytes per second.
 const MIN_RATE: f64 = 256.0 * 1024.0;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Ratio of a level to its capacity at which deep levels slow writers the most.
-const MAX_SLOWDOWN_RATIO: f64 = 12.0;
+const MAX_SLOWDOWN_RATIO: f64 = 7.0;
 /// Deep levels alone never stall writes.
 const MAX_DEEP_PRESSURE: f64 = 0.9;
 
@@ -42,8 +42,11 @@ pub(crate) struct WriteThrottle {
 impl WriteThrottle {
     pub fn update(&self, keyspace: KeyspaceId, input: &WritePressure, options: &Options) {
         let slowdown = input.debt.level0_slowdown(options.l0_slowdown);
-        let excess_runs = input.debt.level0_runs.saturating_sub(slowdown) as f64;
-        let level0 = excess_runs / (options.l0_stop - options.l0_slowdown) as f64;
+        // Memtables count as the runs they will be, so the delay grows smoothly and in time.
+        let runs = (input.debt.level0_runs + input.immutable_memtables) as f64
+            + input.active_fill.min(1.0);
+        let range = options.l0_stop.saturating_sub(options.l0_slowdown).max(1);
+        let level0 = (runs - slowdown as f64) / range as f64;
         let can_rotate = input.immutable_memtables < options.max_immutable_memtables;
         let memory = if can_rotate { 0.0 } else { input.active_fill };
         let deep =
@@ -86,7 +89,7 @@ impl WriteThrottle {
             return Duration::ZERO;
         }
         let headroom = 1.0 - pressure;
-        let pause = bytes as f64 / (MAX_RATE * headroom * headroom).max(MIN_RATE);
+        let pause = bytes as f64 / (BASE_RATE * headroom * headroom / pressure).max(MIN_RATE);
         Duration::from_secs_f64(pause).min(MAX_PAUSE)
     }
 }
@@ -122,6 +125,16 @@ mod tests {
         let full = build_throttle(build_level0_pressure(options.l0_stop));
         assert!(full.is_stalled());
         assert!(full.compute_pause(1 << 20) >= last);
+    }
+
+    #[test]
+    fn writes_stall_before_memtables_can_fill_level0() {
+        let input = build_level0_pressure(Options::default().l0_stop - 2);
+        let throttles = [0.0, 0.5, 1.0].map(|active_fill| {
+            build_throttle(WritePressure { immutable_memtables: 1, active_fill, ..input })
+        });
+        assert!(throttles[0].compute_pause(1 << 20) < throttles[1].compute_pause(1 << 20));
+        assert_eq!(throttles.map(|throttle| throttle.is_stalled()), [false, false, true]);
     }
 
     #[test]

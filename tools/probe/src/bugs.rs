@@ -233,6 +233,10 @@ crate::named_enum! {
         FilterDeniesPrefix = "filter-denies-prefix",
         /// A compaction retains the older of two versions.
         CompactionKeepsOlder = "compaction-keeps-older",
+        /// A backlog in level 0 waits for the end of a deeper compaction.
+        Level0AwaitsLongJob = "level0-awaits-long-job",
+        /// A backlog in level 0 is merged with level 1 instead of becoming a run of its own.
+        BacklogRewritesLevel1 = "backlog-rewrites-level1",
         /// A replica stores a record unchanged, although its copy is not the record's base.
         BaseNotCompared = "base-not-compared",
         /// A replica acknowledges a record before its commit.

@@ -36,6 +36,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ExcerptRepairsReplica,
         Bug::ReplaySeparatesPatch,
         Bug::PinnedRevisionFreed,
+        Bug::Level0AwaitsLongJob,
+        Bug::BacklogRewritesLevel1,
         Bug::OutageEndsBackup,
         Bug::FullDiskUnreported,
         Bug::IngestionLosesSums,

@@ -1,0 +1,110 @@
+//! The shape of a tree under saturating writes. Sizes and times are 1/800 of a node's, rates the same.
+#![allow(clippy::unwrap_used)] // a failed step fails the test
+
+mod shared_core;
+
+use crate::engine_support::DIR;
+use coronet_lsm::env::{Env, TaskClass};
+use coronet_lsm::{CompactionPolicy, Engine, Error, Options, SyncMode, WriteBatch};
+use coronet_sim::{Latency, Sim};
+use shared_core::{Costs, SharedCore};
+use std::path::Path;
+use std::time::Duration;
+
+const SCALE: u64 = 800;
+const PARTITIONS: u64 = 1024;
+const VALUE: [u8; 960] = [1; 960];
+const BATCH_ENTRIES: u64 = 4;
+/// Writers alone would reach 67 MB/s and compactions 200 MB/s, about as with values of 100 bytes.
+const COSTS: Costs = [15.0, 3.0, 5.0];
+
+#[derive(Debug, Default)]
+struct Outcome {
+    max_level0_runs: u64,
+    max_runs: u64,
+    /// Bytes that compactions wrote per byte flushed. With the costs it determines the rate.
+    amplification: f64,
+    has_stalled: bool,
+}
+
+fn build_options(policy: CompactionPolicy) -> Options {
+    let table_bytes = (64 << 20) / SCALE;
+    Options {
+        // The arena of a small memtable doubles, so a flush has half of this.
+        memtable_bytes: 128 << 10,
+        compaction: policy.sized(4 * table_bytes, table_bytes),
+        wal_segment_bytes: 256 << 10,
+        max_wal_bytes: 8 << 20,
+        block_bytes: 8 << 10,
+        cache_bytes: 4 << 20,
+        latency_target: Duration::from_micros(120),
+        ..Options::tiny()
+    }
+}
+
+/// Writes new keys, in order within each partition, as fast as the engine commits them.
+fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
+    let sim = Sim::new(1);
+    sim.make_polls_instant();
+    let env = sim.node_env("a");
+    let time = Duration::from_nanos(100);
+    let latency =
+        Latency { read: time, write: time, sync: time, directory: time, slow: 0, slow_factor: 1 };
+    env.disk().set_latency(latency);
+    let core = SharedCore::new(env, COSTS);
+    let mut rng = sim.rng();
+    sim.block_on(async {
+        let engine =
+            Engine::open(core.clone(), Path::new(DIR), build_options(policy)).await.unwrap();
+        let mut outcome = Outcome::default();
+        let entries = gigabytes * 1_000_000_000 / SCALE / VALUE.len() as u64;
+        for first in (0..entries).step_by(BATCH_ENTRIES as usize) {
+            let mut batch = WriteBatch::new();
+            for number in first..first + BATCH_ENTRIES {
+                batch.put(&(rng.below(PARTITIONS) << 48 | number).to_be_bytes(), &VALUE);
+            }
+            core.process_bytes(TaskClass::Foreground, batch.len() * VALUE.len()).await;
+            let commit = loop {
+                match engine.write(&batch, SyncMode::Buffered) {
+                    Err(Error::Busy { .. }) => core.sleep(Duration::from_micros(10)).await,
+                    result => break result.unwrap(),
+                }
+            };
+            commit.await.unwrap();
+            let runs = engine.stats().level_runs;
+            outcome.max_level0_runs = outcome.max_level0_runs.max(runs[0]);
+            outcome.max_runs = outcome.max_runs.max(runs.iter().sum());
+        }
+        let stats = engine.stats();
+        outcome.amplification = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
+        outcome.has_stalled = stats.write_stall_micros > 0;
+        outcome
+    })
+}
+
+/// Batches of 32 runs from level 0 would need 38 runs in all and an amplification of 4.6.
+#[test]
+fn saturated_leveled_tree_has_few_runs_and_large_batches() {
+    let outcome = fill_tree(CompactionPolicy::leveled(), 20);
+    assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 25, "{outcome:?}");
+    assert!(outcome.amplification < 3.6 && !outcome.has_stalled, "{outcome:?}");
+}
+
+/// Batches of 32 runs from level 0 would need an amplification of 2.3.
+#[test]
+fn saturated_tiered_tree_has_few_runs_and_large_batches() {
+    let outcome = fill_tree(CompactionPolicy::tiered(), 20);
+    assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 32, "{outcome:?}");
+    assert!(outcome.amplification < 2.2 && !outcome.has_stalled, "{outcome:?}");
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn level_0_that_depends_on_long_jobs_stalls_writers() {
+    use coronet_probe::{Bug, Watch};
+    for bug in [Bug::Level0AwaitsLongJob, Bug::BacklogRewritesLevel1] {
+        let _watch = Watch::start(Some(bug));
+        let outcome = fill_tree(CompactionPolicy::leveled(), 6);
+        assert!(outcome.has_stalled, "{bug}: {outcome:?}");
+    }
+}
