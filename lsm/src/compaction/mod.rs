@@ -192,6 +192,13 @@ impl<E: Env> KeyspaceTree<E> {
         if has_many_tombstones { 1 } else { level0_runs }
     }
 
+    /// Whether a burst is going on, and the policy leaves room for it below the write delay.
+    fn can_postpone_jobs(&self, policy: &CompactionPolicy) -> bool {
+        let slowdown = self.options().l0_slowdown;
+        self.compactor.burst_left(self.env.now()).is_some()
+            && policy.tree().is_some_and(|tree| tree.level0_runs as usize + 1 < slowdown)
+    }
+
     pub fn pick_job(&self, unreadable: &BTreeSet<TableId>) -> Option<CompactionPick> {
         self.pick_job_above(None, unreadable)
     }
@@ -214,7 +221,7 @@ impl<E: Env> KeyspaceTree<E> {
             level0_trigger: Some(self.choose_level0_trigger(&policy)),
             load: Some(Load {
                 level0_runs: self.level0_backlog(),
-                is_burst: self.compactor.burst_left(self.env.now()).is_some(),
+                is_burst: self.can_postpone_jobs(&policy),
                 suspended_level,
             }),
             unreadable,

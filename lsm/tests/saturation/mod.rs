@@ -17,6 +17,9 @@ const VALUE: [u8; 960] = [1; 960];
 const BATCH_ENTRIES: u64 = 4;
 /// Writers alone would reach 67 MB/s and compactions 200 MB/s, about as with values of 100 bytes.
 const COSTS: Costs = [15.0, 3.0, 5.0];
+/// The second backlog joins the first, which takes twice as long. Memtables this small seem half
+/// full at most, so the delay for that job comes late, as a stall.
+const WARMUP_FLUSHES: u64 = 24;
 
 #[derive(Debug, Default)]
 struct Outcome {
@@ -24,6 +27,7 @@ struct Outcome {
     max_runs: u64,
     /// Bytes that compactions wrote per byte flushed. With the costs it determines the rate.
     amplification: f64,
+    /// Whether writes stalled after [`WARMUP_FLUSHES`].
     has_stalled: bool,
 }
 
@@ -57,6 +61,7 @@ fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
         let engine =
             Engine::open(core.clone(), Path::new(DIR), build_options(policy)).await.unwrap();
         let mut outcome = Outcome::default();
+        let mut warmup_stall_micros = 0;
         let entries = gigabytes * 1_000_000_000 / SCALE / VALUE.len() as u64;
         for first in (0..entries).step_by(BATCH_ENTRIES as usize) {
             let mut batch = WriteBatch::new();
@@ -71,13 +76,17 @@ fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
                 }
             };
             commit.await.unwrap();
-            let runs = engine.stats().level_runs;
+            let stats = engine.stats();
+            if stats.flushes <= WARMUP_FLUSHES {
+                warmup_stall_micros = stats.write_stall_micros;
+            }
+            let runs = stats.level_runs;
             outcome.max_level0_runs = outcome.max_level0_runs.max(runs[0]);
             outcome.max_runs = outcome.max_runs.max(runs.iter().sum());
         }
         let stats = engine.stats();
         outcome.amplification = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
-        outcome.has_stalled = stats.write_stall_micros > 0;
+        outcome.has_stalled = stats.write_stall_micros > warmup_stall_micros;
         outcome
     })
 }
