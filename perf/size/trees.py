@@ -70,7 +70,7 @@ def add_keys(nodes: Nodes, prefix: str, gigabytes: float) -> list[float] | None:
         return after[f"engine.{name}_bytes"] - before[f"engine.{name}_bytes"]
 
     amplification = sum(map(count_bytes, ("wal", "flush", "compaction_write"))) / count_bytes("user")
-    return [level0_runs, all_runs, amplification, report["throughput"], report["put"]["response_us"]["p99"] / 1000]
+    return [level0_runs, all_runs, amplification, report["throughput"], report["put"]["service_us"]["p99"] / 1000]
 
 
 def measure(binaries: Path, port: int) -> list[tuple[str, str, float, float]]:
