@@ -32,6 +32,9 @@ const MAX_AGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A memtable is flushed for its tombstones at most twice a minute.
 const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// A flush that waits for room in level 0 starts at most 5 ms late.
+const LEVEL0_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
 /// State of a keyspace's flush task, as the rest of the engine sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Flusher {
@@ -74,6 +77,10 @@ pub(crate) async fn run_flushes<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             tree.wait_for_immutable(epoch).await;
             continue;
         };
+        if tree.can_wait_for_level0() {
+            flusher.wake.wait_changed_within(&tree.env, epoch, LEVEL0_CHECK_INTERVAL).await;
+            continue;
+        }
         let flushed = tree.flush_memtable(&memtable).await;
         flusher.pending_table.set(None);
         match flushed {
@@ -111,6 +118,14 @@ impl<E: Env> KeyspaceTree<E> {
                 wake.wait_changed_within(&self.env, epoch, wait.min(MAX_AGE_CHECK_INTERVAL)).await;
             }
         }
+    }
+
+    /// Whether a flush would fill level 0, while a compaction makes room and memory is left.
+    fn can_wait_for_level0(&self) -> bool {
+        self.is_last_level0_run()
+            && self.compactor.is_running()
+            && self.compaction_health().error_since(0).is_none()
+            && self.memtables.borrow().immutable_count() < self.options().max_immutable_memtables
     }
 
     fn has_tombstones_to_flush(&self) -> bool {

@@ -150,6 +150,11 @@ impl Options {
         (self.max_key_bytes + self.max_value_bytes) * 4
     }
 
+    /// Runs in level 0 from the first write delay to the write stall.
+    pub(crate) fn l0_delay_runs(&self) -> usize {
+        self.l0_stop.saturating_sub(self.l0_slowdown).max(1)
+    }
+
     /// Checks all ranges. The error names the field and its valid range.
     pub fn validate(&self) -> Result<(), String> {
         if !self.wal_segment_bytes.is_multiple_of(4096) || self.wal_segment_bytes < 16 << 10 {

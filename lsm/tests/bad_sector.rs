@@ -172,6 +172,7 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         let incidents = engine.take_incidents();
         assert!(incidents[0].contains(&*path.to_string_lossy()), "{incidents:?}");
         // Only the unreadable SSTable is left to compact, so a second attempt fails too.
+        engine.flush().await.unwrap();
         let retried = engine.compact().await;
         assert!(matches!(retried, Err(Error::Io { op: "read", .. })), "{retried:?}");
         // The engine retries the read fewer than 20 times in 1 s.

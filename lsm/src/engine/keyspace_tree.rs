@@ -215,6 +215,13 @@ impl<E: Env> KeyspaceTree<E> {
         self.debt.get().current().level0_backlog(self.options().l0_slowdown)
     }
 
+    /// Whether one more run brings level 0 to the number that stalls writers.
+    pub fn is_last_level0_run(&self) -> bool {
+        let options = self.options();
+        let debt = self.debt.get().without_inherited();
+        debt.level0_runs + 1 == debt.level0_slowdown(options.l0_slowdown) + options.l0_delay_runs()
+    }
+
     /// Whether `runs` more runs in level 0 would leave writers at full speed.
     pub fn has_room_for_runs(&self, runs: usize) -> bool {
         self.debt.get().without_inherited().has_room(runs, self.options().l0_slowdown)

@@ -19,6 +19,7 @@
 //! slows reads.
 //!
 //! Invariants: flushes are never paced, since stalled writers wait for the memory that they free.
+//! Only the flush that would fill level 0 waits for compaction, while another memtable has room.
 //! Entries that a flush waits for are never delayed, since the flush would then wait for itself.
 //! All keyspaces share one WAL and one disk, so the keyspace with the most debt decides for all.
 

@@ -45,7 +45,7 @@ impl WriteThrottle {
         // Memtables count as the runs they will be, so the delay grows smoothly and in time.
         let runs = (input.debt.level0_runs + input.immutable_memtables) as f64
             + input.active_fill.min(1.0);
-        let range = options.l0_stop.saturating_sub(options.l0_slowdown).max(1);
+        let range = options.l0_delay_runs();
         let level0 = (runs - slowdown as f64) / range as f64;
         let can_rotate = input.immutable_memtables < options.max_immutable_memtables;
         let memory = if can_rotate { 0.0 } else { input.active_fill };

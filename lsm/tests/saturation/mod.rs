@@ -117,3 +117,21 @@ fn level_0_that_depends_on_long_jobs_stalls_writers() {
         assert!(outcome.has_stalled, "{bug}: {outcome:?}");
     }
 }
+
+#[test]
+fn forced_flushes_wait_for_room_in_level_0() {
+    let sim = Sim::new(1);
+    let core = SharedCore::new(sim.node_env("a"), [0.0, 0.0, 100_000.0]);
+    sim.block_on(async {
+        let engine = Engine::open(core, Path::new(DIR), Options::tiny()).await.unwrap();
+        let mut batch = WriteBatch::new();
+        batch.put(b"key", &VALUE);
+        let mut max_runs = 0;
+        for _ in 0..30 {
+            engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
+            engine.flush().await.unwrap();
+            max_runs = max_runs.max(engine.stats().level_runs[0]);
+        }
+        assert_eq!(max_runs, 11);
+    });
+}
