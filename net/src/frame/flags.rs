@@ -101,6 +101,9 @@ flag_set! {
         /// [`ConditionalReply`](crate::codec::ConditionalReply). Only for nodes that announce
         /// [`HelloReply::CONDITIONS`](crate::codec::HelloReply::CONDITIONS).
         LINEARIZABLE = 10,
+        /// A GET decides how its client writes, so it must find what that write will overlap. Only
+        /// for nodes that understand `LINEARIZABLE`.
+        BEFORE_WRITE = 11,
         /// A [`Selection`](coronet_ring::data_types::Selection) follows the key of a GET. The reply
         /// may lack all other members or fields.
         SELECTION = 12,

@@ -204,6 +204,11 @@ impl FrontEnd {
         self.has_partial_request
     }
 
+    #[inline]
+    pub fn is_redis(&self) -> bool {
+        matches!(self.connection, Connection::Resp(_))
+    }
+
     /// Whether the next request waits for the reply to an earlier one. Until then, further input
     /// would only be buffered.
     pub fn is_blocked(&self) -> bool {

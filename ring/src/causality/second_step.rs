@@ -12,6 +12,7 @@ use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token
 use super::update::{
     AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, issue_dot,
 };
+use crate::data_types::numbers::{is_stamped_as_default, stamp_value};
 use crate::data_types::{self, Mutation};
 
 /// What the first step of a blind write, deletion or removal has done.
@@ -134,6 +135,7 @@ impl<'a> SecondStep<'a> {
         siblings.iter_mut().filter(|it| it.dot == own.dot).for_each(|it| it.token = token);
         let (context, dot) = issue_dot(stored.context(), &Change::default(), last_dot)?;
         let hlc = own.hlc.max(Hlc(newest.0.saturating_add(1)));
+        let hlc = stamp_value(hlc, own.value, is_stamped_as_default(own.hlc));
         let twin =
             SiblingRef { dot, hlc, token, repeated: current.is_none(), ..current.unwrap_or(own) };
         siblings.push(twin);

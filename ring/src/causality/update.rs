@@ -24,6 +24,7 @@ use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef, Token};
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
+use crate::data_types::numbers::stamp_value;
 
 pub use crate::legacy::paths::causality_update::*;
 
@@ -317,7 +318,10 @@ pub fn apply_at(
     superseded.mark_repeated(&mut siblings);
     siblings.iter().filter(|old| old.repeated).for_each(|old| superseded.add(old, true));
     siblings.retain(|old| !old.repeated);
-    let hlc = change.choose_timestamp(&stored, time.hlc);
+    let mut hlc = change.choose_timestamp(&stored, time.hlc);
+    if let (Some(_), Some(value)) = (change.ttl, change.value) {
+        hlc = stamp_value(hlc, value, change.expiry.is_none());
+    }
     siblings.push(SiblingRef {
         dot,
         hlc,

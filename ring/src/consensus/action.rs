@@ -8,6 +8,7 @@ use super::operation::Write;
 use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::touch;
 use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
+use crate::data_types::numbers::{add_later_increments, has_default_expiry};
 use crate::data_types::{
     self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
 };
@@ -163,7 +164,7 @@ impl<'a> Subject<'a> {
             Action::Touch if expiry.has_passed(self.now_millis()) => {
                 self.apply_change(deletion, into)
             }
-            Action::Touch if self.find_typed().is_some() => {
+            Action::Touch if self.find_newest().is_some_and(|(_, typed)| typed.is_some()) => {
                 let bytes = Mutation { path: Vec::new(), op: MutationOp::Touch }.encode();
                 self.apply_change(Change { value: Some(&bytes), ..touch }, into)
             }
@@ -171,16 +172,24 @@ impl<'a> Subject<'a> {
         }
     }
 
+    fn find_newest(&self) -> Option<&(SiblingRef<'a>, Option<TypedValue>)> {
+        self.values.iter().max_by_key(|(sibling, typed)| {
+            (!matches!(typed, Some(TypedValue::Counter(_))), sibling.hlc)
+        })
+    }
+
     /// The client starts with the same draft, from the values in its reply.
     fn start_draft(&self) -> Draft {
-        let newest = self.values.iter().max_by_key(|(sibling, typed)| {
-            (!matches!(typed, Some(TypedValue::Counter(_))), sibling.hlc)
-        });
-        let Some((sibling, typed)) = newest else { return Draft::default() };
+        let Some((sibling, typed)) = self.find_newest() else { return Draft::default() };
         let chosen = typed
             .as_ref()
             .and_then(|_| data_types::find_concurrent_expiry(&self.object, self.now_millis()));
-        let value = typed.clone().unwrap_or_else(|| TypedValue::Register(sibling.value.to_vec()));
+        let value = typed.clone().unwrap_or_else(|| {
+            let sum = self
+                .find_typed()
+                .and_then(|_| add_later_increments(&self.object, sibling, self.now_millis()));
+            TypedValue::Register(sum.unwrap_or_else(|| sibling.value.to_vec()))
+        });
         let has_plain_value = self.values.iter().any(|(sibling, _)| !sibling.typed);
         Draft::new(value, chosen.unwrap_or(sibling.expiry), has_plain_value)
     }
@@ -197,7 +206,11 @@ impl<'a> Subject<'a> {
             None => Ok(self.skip_write()),
             Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
             Some(DraftWrite::Typed(parts)) => {
-                let change = self.build_change(expiry);
+                let is_default = batch.steps.iter().all(|step| step.expiry.is_none())
+                    && self.find_newest().is_some_and(|(number, _)| {
+                        has_default_expiry(&self.object, number, self.write.ttl)
+                    });
+                let change = self.build_change(expiry.filter(|_| !is_default));
                 data_types::apply_parts(self.object, &change, &parts, self.describe_issuer(), into)
             }
         }

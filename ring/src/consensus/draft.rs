@@ -49,6 +49,8 @@ pub struct Draft {
     /// Nothing of the stored value remains.
     is_replaced: bool,
     is_touched: bool,
+    /// The stored number that has become a counter.
+    converted: Option<i64>,
     edits: BTreeMap<Vec<u8>, Edit>,
 }
 
@@ -151,10 +153,12 @@ impl Draft {
     fn increment_key(&mut self, amount: i64) -> Result<i64, StepError> {
         let count = add_amount(self.value.as_ref(), amount)?;
         if self.has_plain_value || matches!(self.value, Some(TypedValue::Register(_))) {
+            let stored = self.value.as_ref().filter(|_| !self.is_replaced);
+            let converted = stored.and_then(TypedValue::to_integer);
             self.replace_value(None, self.expiry);
+            self.converted = converted;
         }
-        let added = if self.value.is_some() { amount } else { count };
-        *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(added);
+        *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(amount);
         self.value = Some(TypedValue::Counter(count));
         Ok(count)
     }
@@ -183,6 +187,12 @@ impl Draft {
     }
 
     fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {
+        // The start is a register, so that no concurrent number takes it for a later increment.
+        if let (true, Some(TypedValue::Counter(count))) = (self.is_replaced, &self.value) {
+            let amount = self.converted.and_then(|start| count.checked_sub(start)).unwrap_or(0);
+            let start = Mutation::assign((count - amount).to_string());
+            return Ok(vec![start, Mutation::increment(amount)]);
+        }
         let select_names = |is_selected: fn(&Edit) -> bool| {
             let selected = self.edits.iter().filter(|(_, edit)| is_selected(edit));
             let names: Vec<_> = selected.map(|(name, _)| name.as_slice()).collect();

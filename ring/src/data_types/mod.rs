@@ -28,6 +28,7 @@ mod excerpt;
 mod lifetime;
 mod mutation;
 mod notes;
+pub(crate) mod numbers;
 mod path;
 mod receipts;
 mod removal;
@@ -42,6 +43,7 @@ mod tests;
 
 pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+pub use numbers::{add_later_increments, is_number};
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
 pub use selection::Selection;

@@ -4,7 +4,7 @@
 use coronet_net::codec::{GetReplyWriter, MultiGetWriter, ReplySibling};
 use coronet_net::{ErrorCode, RequestHeader, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::data_types::{find_concurrent_expiry, read_value};
+use coronet_ring::data_types::{add_later_increments, find_concurrent_expiry, read_value};
 use coronet_ring::{Conflicts, Expiry, ObjectError, ObjectRef, SiblingRef, select_visible};
 
 /// The keyspace's conflict policy applies, unless the request chooses last write wins.
@@ -25,6 +25,8 @@ pub(super) struct ObjectView {
     pub has_expiry: bool,
     /// Another node may get the context, and lack the value that would tell it the type.
     pub has_peers: bool,
+    /// The client sees one value, so a number includes the later increments of a counter beside it.
+    pub is_redis: bool,
 }
 
 /// The result of merging the typed siblings of an object.
@@ -52,9 +54,17 @@ impl ObjectView {
         for sibling in select_visible(&object, self.conflicts, self.now) {
             is_typed |= sibling.typed;
             let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
-            if let Some(sibling) = to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry) {
+            if let Some(shown) = to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry) {
                 status = Status::Ok;
-                reply.push(sibling);
+                // The typed sibling comes first.
+                if is_typed
+                    && self.is_redis
+                    && let Some(sum) = add_later_increments(&object, &sibling, self.now)
+                {
+                    reply.push(ReplySibling { value: &sum, ..shown });
+                } else {
+                    reply.push(shown);
+                }
             }
         }
         reply.finish(|into| self.write_context(&object, is_typed, into));

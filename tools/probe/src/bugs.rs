@@ -201,6 +201,12 @@ crate::named_enum! {
         OlderMembersIgnored = "older-members-ignored",
         /// A replaced node on its old disk is accepted while its replacement is down.
         ReplacementsNotCounted = "replacements-not-counted",
+        /// A counter that was a string never renews the keyspace's time to live.
+        DefaultExpiryFrozen = "default-expiry-frozen",
+        /// A string hides the later increments that have missed it.
+        LaterIncrementsHidden = "later-increments-hidden",
+        /// The read before INCR or HSET misses what their write overlaps.
+        ReadBeforeWriteTooSmall = "read-before-write-too-small",
         /// A durable write is acknowledged before the WAL is synced.
         AckBeforeSync = "ack-before-sync",
         /// WAL replay does not verify checksums.

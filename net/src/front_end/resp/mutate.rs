@@ -66,7 +66,7 @@ impl MutateTask {
         let can_change_type = matches!(self.kind, Kind::Increment | Kind::Assignment);
         if self.kind == Kind::Removal || (can_change_type && has_peers) {
             let selection = Selection::encode(DataType::Map, self.list_assigned_fields());
-            requests.send_selective_get(id, &self.key, &selection);
+            requests.send_get_before_write(id, &self.key, &selection);
         } else {
             self.send_mutation(id, &[], requests);
         }
@@ -114,6 +114,8 @@ impl MutateTask {
             (Kind::Assignment, _, Some(found)) if self.is_assigning_counter(found) => {
                 return Progress::NeedsBatch;
             }
+            // Busy replicas may have increments, which the assignment would leave.
+            (Kind::Assignment, Status::Error(ErrorCode::Busy), _) => return Progress::Done,
             // A value stays writable where it cannot be read.
             (Kind::Increment | Kind::Assignment, ..) if is_read => {
                 self.send_mutation(id, &[], requests)

@@ -36,11 +36,20 @@ impl Requests<'_> {
 
     /// Reads at least the selected members or fields; with an empty selection, all.
     pub(super) fn send_selective_get(&mut self, id: u64, key: &[u8], selection: &[u8]) {
-        let get = SelectiveGet { key, selection };
+        self.send_selection(&self.build_header(Op::Get, id), SelectiveGet { key, selection });
+    }
+
+    pub(super) fn send_get_before_write(&mut self, id: u64, key: &[u8], selection: &[u8]) {
+        let mut header = self.build_header(Op::Get, id);
+        header.flags.set(RequestFlags::BEFORE_WRITE, true);
+        self.send_selection(&header, SelectiveGet { key, selection });
+    }
+
+    fn send_selection(&mut self, header: &RequestHeader, get: SelectiveGet<'_>) {
         if get.has_valid_size() {
-            get.start_frame(&self.build_header(Op::Get, id), self.frames).finish_without_checksum();
+            get.start_frame(header, self.frames).finish_without_checksum();
         } else {
-            self.send_get(id, key, Quorum::DEFAULT);
+            Request::Get { key: get.key }.encode_without_checksum(header, None, self.frames);
         }
     }
 

@@ -366,12 +366,13 @@ pub(super) fn format_error(code: ErrorCode, body: &[u8]) -> String {
 }
 
 /// The sibling for commands that return one value. Siblings are sorted by dot, so ties are
-/// broken as under last write wins. A counter has missed the plain value beside it, so its increments
-/// count as earlier.
+/// broken as under last write wins. A counter has missed the plain value beside it, to which the
+/// node has added its later increments.
 pub(super) fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibling<'a>> {
-    let rank = |it: &ReplySibling<'_>| {
-        let is_counter = it.typed && it.value.first() == Some(&(DataType::Counter as u8));
-        (!is_counter, it.hlc)
-    };
+    let rank = |it: &ReplySibling<'_>| (!is_counter(it), it.hlc);
     found.iter().max_by(|a, b| rank(a).cmp(&rank(b)))
+}
+
+pub(super) fn is_counter(sibling: &ReplySibling<'_>) -> bool {
+    sibling.typed && sibling.value.first() == Some(&(DataType::Counter as u8))
 }

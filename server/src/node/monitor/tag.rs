@@ -22,6 +22,8 @@ pub struct RequestTag {
     pub(crate) is_linearizable: bool,
     /// A front end reads the reply.
     pub(crate) is_translated: bool,
+    /// That front end serves a Redis client.
+    pub(crate) is_redis: bool,
     /// A client of release 57a38a05 reads the reply.
     pub(crate) is_old_client: bool,
     /// Identifies the key among the hot keys, if the request is in their sample.

@@ -30,6 +30,7 @@ impl ClientEnd for Inbox {
 }
 
 /// Breaks connections after a send, so that the node has the request and the client gets no reply.
+#[derive(Default)]
 pub(super) struct Breaks {
     pub per_million_sends: u32,
     pub count: Cell<u64>,

@@ -14,7 +14,7 @@ use coronet_sim_cluster::cluster::conditions::run;
 use coronet_sim_cluster::cluster::requests::connect;
 
 use crate::parallel::map_seeds;
-use crate::script::{Keys, START_TIME, Script, build_keys};
+use crate::script::{Keys, START_TIME, Script, build_keys, check_trap};
 
 /// The cluster time follows a step after a minute.
 const CLOCK_STEP_TIME: Duration = Duration::from_secs(90);
@@ -50,14 +50,6 @@ fn random_runs_find_seeded_bugs() {
         let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
         println!("{bug}: seed {seed}");
         assert_eq!(run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
-    }
-}
-
-/// The history must end well, but not with the bug.
-fn check_trap(bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
-    assert!(ends_well(&mut Script::start_world("N=3", 3600)));
-    if cfg!(debug_assertions) {
-        assert!(!ends_well(&mut Script::start_with_bug("N=3", 3600, Some(bug))), "{bug}");
     }
 }
 

@@ -19,6 +19,7 @@ mod losses;
 mod node;
 mod operator;
 mod parallel;
+mod redis_numbers;
 mod regions;
 mod removals;
 mod repair;

@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{ClusterRequest, DeleteBody, PutBody, PutReply, Request, StatsReply};
+use coronet_net::codec::{
+    ClusterRequest, DeleteBody, KeyspaceAction, KeyspaceRequest, PutBody, PutReply, Request,
+    Settings, StatsReply,
+};
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::gossip::snapshot;
@@ -12,7 +15,7 @@ use coronet_ring::{Expiry, NodeId, PartitionId, PartitionMap, Token, Topology};
 use coronet_sim::{DiskImage, Rng};
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::Options;
-use coronet_sim_cluster::cluster::requests::connect;
+use coronet_sim_cluster::cluster::requests::{call_redis, connect};
 use coronet_sim_cluster::cluster::world::{Host, PARTITIONS, World};
 
 /// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
@@ -26,6 +29,14 @@ pub fn build_keys(prefix: &str, count: usize) -> Keys {
     let map = PartitionMap::new(PARTITIONS, 1).unwrap();
     let keys = (0..u32::MAX).map(|n| format!("{prefix}/{n}").into_bytes());
     keys.filter(|key| map.partition_of(key) == PartitionId(0)).take(count).collect()
+}
+
+/// The history must end well, but not with the bug.
+pub fn check_trap(bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+    assert!(ends_well(&mut Script::start_world("N=3", 3600)));
+    if cfg!(debug_assertions) {
+        assert!(!ends_well(&mut Script::start_with_bug("N=3", 3600, Some(bug))), "{bug}");
+    }
 }
 
 /// Three nodes. Clients write with W = 1.
@@ -100,14 +111,54 @@ impl Script {
         header: &RequestHeader,
         token: Option<&Token>,
     ) -> Reply {
+        self.world.sim.block_on(self.send(host, request, header, token))
+    }
+
+    async fn send(
+        &self,
+        host: usize,
+        request: &Request<'_>,
+        header: &RequestHeader,
+        token: Option<&Token>,
+    ) -> Reply {
         let env = self.world.sim.node_env("clients");
         let node = self.world.directory.borrow()[host].clone().unwrap();
-        self.world.sim.block_on(async {
-            let client = connect(&env, &node).await.unwrap();
-            let reply = client.call(request, header, token).await.unwrap();
-            client.disconnect();
-            reply
-        })
+        let client = connect(&env, &node).await.unwrap();
+        let reply = client.call(request, header, token).await.unwrap();
+        client.disconnect();
+        reply
+    }
+
+    /// Returns the value in the reply, which must be no error.
+    pub async fn send_redis(&self, host: usize, command: &str) -> String {
+        let env = self.world.sim.node_env("clients");
+        let node = self.world.directory.borrow()[host].clone().unwrap();
+        let reply = call_redis(&env, node, command).await.unwrap();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        reply.lines().last().unwrap().trim_start_matches([':', '+']).to_owned()
+    }
+
+    pub fn redis(&self, host: usize, command: &str) -> String {
+        self.world.sim.block_on(self.send_redis(host, command))
+    }
+
+    pub async fn send_keyspace(
+        &self,
+        host: usize,
+        action: KeyspaceAction,
+        name: &str,
+        settings: &[(&str, &str)],
+    ) -> Reply {
+        let mut buffer = Vec::new();
+        let settings = Settings::encode(settings.iter().copied(), &mut buffer);
+        let request = Request::Keyspace(KeyspaceRequest { action, name, settings });
+        self.send(host, &request, &RequestHeader::new(request.op(), 0), None).await
+    }
+
+    pub fn alter_default_keyspace(&mut self, settings: &[(&str, &str)]) {
+        let alter = self.send_keyspace(0, KeyspaceAction::Alter, "default", settings);
+        assert_eq!(self.world.sim.block_on(alter).header.status, Status::Ok);
+        self.world.run_for(START_TIME);
     }
 
     /// Returns the body of the reply.

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::{ErrorCode, Quorum, RequestHeader};
+use coronet_net::{ErrorCode, Quorum, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
@@ -55,6 +55,16 @@ pub(in crate::node::shard) struct QuorumDefaults {
     pub quorums: Option<(u8, u8)>,
 }
 
+impl QuorumDefaults {
+    /// Whether two writes overlap, while a read can miss them.
+    fn can_write_overlap_more(self) -> bool {
+        let Some((r, w)) = self.quorums else { return false };
+        let majority = self.n / 2 + 1;
+        let [r, w] = [r, w].map(|it| if it == Quorum::AVAILABLE.0 { majority } else { it });
+        w >= majority && r.saturating_add(w) <= self.n
+    }
+}
+
 /// `default` is R or W of the keyspace, `n` its N.
 fn to_quorum_size(quorum: Quorum, default: Option<u8>, n: u8) -> QuorumSize {
     match quorum {
@@ -90,6 +100,13 @@ impl<E: NodeEnv> Context<E> {
         header: &RequestHeader,
         defaults: QuorumDefaults,
     ) -> QuorumSize {
+        if header.flags.contains(RequestFlags::BEFORE_WRITE)
+            && header.r == Quorum::DEFAULT
+            && defaults.can_write_overlap_more()
+            && !seeded(Bug::ReadBeforeWriteTooSmall)
+        {
+            return QuorumSize::AVAILABLE;
+        }
         to_quorum_size(header.r, defaults.quorums.map(|(r, _)| r), defaults.n)
     }
 

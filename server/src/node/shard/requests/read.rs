@@ -82,6 +82,7 @@ impl<E: NodeEnv> Reads<E> {
             context_secret: self.context.config().context_secret,
             conflicts,
             now,
+            is_redis: reply.to.tag.is_redis,
             has_expiry: !reply.to.tag.is_old_client,
             has_peers: self.context.has_peers(),
         }

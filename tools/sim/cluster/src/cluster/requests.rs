@@ -9,14 +9,18 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{
     AdminRequest, GetReply, ListBody, ListPage, Request, StatsReply, TopologyReply,
 };
+use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Consistency, Op, Quorum, QuorumMode, ReplyFlags, RequestHeader, Status};
 
 use coronet_ring::{CoreId, KeyspaceId};
+use coronet_server::node::ConnKind;
 use coronet_sim::SimEnv;
 use futures_util::future::{Either, select};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::applications::resp;
 use super::availability::Ending;
-use crate::{Client, NodeTransport, Reply};
+use crate::{Client, NodeTransport, Reply, socket};
 
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 const GET_TIMEOUT_MICROS: u32 = 2_000_000;
@@ -31,6 +35,18 @@ pub async fn with_timeout<T>(
         Either::Left((value, _)) => Some(value),
         Either::Right(_) => None,
     }
+}
+
+/// Sends a command on a connection of its own. The reply must be no array.
+pub async fn call_redis(env: &SimEnv, node: Rc<NodeTransport>, command: &str) -> Option<String> {
+    let kind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
+    let mut stream = socket::connect(env, node, kind, Rc::default())?;
+    stream.write_all(resp::encode_line(command).as_bytes()).await.ok()?;
+    let mut input = Vec::new();
+    while !resp::is_complete(str::from_utf8(&input).ok()?) {
+        stream.read_buf(&mut input).await.ok().filter(|len| *len > 0)?;
+    }
+    String::from_utf8(input).ok()
 }
 
 /// Only replicas of the preference list count toward a strict quorum.

@@ -18,7 +18,7 @@ mod judge;
 mod ledger;
 mod library;
 mod machine;
-mod resp;
+pub(super) mod resp;
 mod service;
 
 use std::cell::Cell;

@@ -19,9 +19,17 @@ pub(super) fn encode_request(command: &Command) -> String {
         Action::GetEx(_) => format!("GETEX {key} PX {millis}"),
         Action::Persist => format!("PERSIST {key}"),
     };
+    encode_line(&line)
+}
+
+pub fn encode_line(line: &str) -> String {
     let words: Vec<_> =
         line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
     format!("*{}\r\n{}", words.len(), words.concat())
+}
+
+pub fn is_complete(input: &str) -> bool {
+    decode_response(input).is_some()
 }
 
 /// Returns `None` until the reply is complete.

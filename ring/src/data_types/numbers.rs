@@ -1,0 +1,69 @@
+//! Plain values that are integers, which the INCR of Redis turns into counters (decision 0077).
+
+use std::time::Duration;
+
+use coronet_probe::{Bug, seeded};
+
+use super::state::{Content, TypedState, clamp_count, sum_amounts};
+use super::value::{DataType, parse_integer};
+use crate::{Expiry, Hlc, ObjectRef, SiblingRef};
+
+/// How far a timestamp may be ahead of the wall clock, from which a time to live counts.
+const MAX_CLOCK_LEAD_MILLIS: u64 = 1000;
+
+/// Whether the bytes are the digits that a counter would have.
+pub fn is_number(value: &[u8]) -> bool {
+    parse_integer(value).is_some()
+}
+
+/// The timestamp of a value, at most one tick after `hlc`. That of a number is odd if its expiry
+/// is the keyspace's, because a sibling has no flag left that every release reads.
+pub(crate) fn stamp_value(hlc: Hlc, value: &[u8], has_default_expiry: bool) -> Hlc {
+    let needs_tick = is_stamped_as_default(hlc) != has_default_expiry && is_number(value);
+    Hlc(hlc.0.saturating_add(needs_tick.into()))
+}
+
+pub(crate) fn is_stamped_as_default(hlc: Hlc) -> bool {
+    hlc.0 % 2 == 1
+}
+
+/// Whether a number expires by the keyspace's present time to live. In doubt a client has chosen
+/// the expiry.
+pub(crate) fn has_default_expiry(
+    object: &ObjectRef<'_>,
+    number: &SiblingRef<'_>,
+    ttl: Option<Duration>,
+) -> bool {
+    ttl.is_some()
+        && !number.typed
+        && is_stamped_as_default(number.hlc)
+        && Expiry::after(number.hlc, ttl).0.abs_diff(number.expiry.0) <= MAX_CLOCK_LEAD_MILLIS
+        && !object.siblings().any(|sibling| sibling.is_touch_marker())
+        && !seeded(Bug::DefaultExpiryFrozen)
+}
+
+/// The digits of a plain number plus the later increments of a counter that has missed it; `None`
+/// if that changes nothing. Only increments with a receipt have a time. `now`: milliseconds since
+/// the Unix epoch.
+#[cold]
+pub fn add_later_increments(
+    object: &ObjectRef<'_>,
+    number: &SiblingRef<'_>,
+    now: u64,
+) -> Option<Vec<u8>> {
+    if number.typed || seeded(Bug::LaterIncrementsHidden) {
+        return None;
+    }
+    let start = parse_integer(number.value)?;
+    let state = TypedState::load(object, now).ok()?;
+    // Of twins, the first attempt may be one that the number has replaced.
+    let receipts = &state.receipts.by_dot;
+    let is_later =
+        |token_hash| receipts.values().all(|it| it.token_hash != token_hash || it.hlc > number.hlc);
+    let later = state.list_entries(&[DataType::Counter as u8]).filter(|(key, content)| {
+        matches!(content, Content::Increment(_))
+            && receipts.get(&key.dot).is_some_and(|receipt| is_later(receipt.token_hash))
+    });
+    let count = clamp_count(sum_amounts(later).saturating_add(start.into()));
+    (count != start).then(|| count.to_string().into_bytes())
+}

@@ -1,0 +1,110 @@
+//! Numbers that SET or HSET has written, beside increments and changes of expiry on other nodes.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_probe::Bug;
+use futures_util::future::join;
+
+use crate::script::{START_TIME, Script, check_trap};
+
+#[test]
+fn first_increment_retains_a_simultaneous_change_of_expiry() {
+    let script = Script::start_without_stale_nodes();
+    let env = script.world.sim.node_env("clients");
+    script.redis(0, "SET probe 1");
+    let start = env.now();
+    script.redis(0, "INCR probe");
+    let span = env.now().since(start);
+    for round in 0..60_u32 {
+        let (change, expected) = match round % 3 {
+            0 => (format!("PERSIST {round}"), "-1"),
+            1 => (format!("EXPIREAT {round} 3000000000"), "3000000000"),
+            _ => (format!("GETEX {round} EXAT 4000000000"), "4000000000"),
+        };
+        script.redis(0, &format!("SET {round} 10 EXAT 3500000000"));
+        let change = async {
+            env.sleep(span * round / 100).await;
+            script.send_redis(1, &change).await
+        };
+        let increment = format!("INCR {round}");
+        let replies = script.world.sim.block_on(join(script.send_redis(0, &increment), change));
+        assert_eq!(replies.0, "11");
+        assert_eq!(script.redis(2, &format!("EXPIRETIME {round}")), expected, "round {round}");
+    }
+}
+
+#[test]
+fn last_node_changes_the_expiry_of_a_number() {
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    script.redis(0, "SET k 10");
+    isolate(&mut script, 0);
+    assert_eq!(script.redis(0, "EXPIREAT k 3000000000"), "1");
+    assert_eq!(script.redis(0, "EXPIRETIME k"), "3000000000");
+}
+
+fn isolate(script: &mut Script, host: usize) {
+    script.world.run_for(Duration::from_secs(1));
+    script.cut_off(host);
+    script.world.run_for(START_TIME * 3);
+}
+
+#[test]
+fn converted_counter_renews_only_the_time_to_live_of_its_keyspace() {
+    check_trap(Bug::DefaultExpiryFrozen, |script| {
+        script.alter_default_keyspace(&[("ttl", "100s")]);
+        for command in ["SET default 1", "SET own 1 EX 100", "SET later 1", "EXPIRE later 100"] {
+            script.redis(0, command);
+        }
+        (0..2).all(|_| {
+            script.world.run_for(START_TIME);
+            let is_renewed = |key| {
+                let before = script.redis(1, &format!("PEXPIRETIME {key}"));
+                script.redis(1, &format!("INCR {key}"));
+                script.redis(1, &format!("PEXPIRETIME {key}")) > before
+            };
+            ["default", "own", "later"].map(is_renewed) == [true, false, false]
+        })
+    });
+}
+
+#[test]
+fn increments_that_have_missed_an_earlier_set_count() {
+    check_trap(Bug::LaterIncrementsHidden, |script| {
+        script.alter_default_keyspace(&[("r", "1"), ("w", "1")]);
+        script.redis(0, "INCRBY counter 500");
+        script.redis(0, "SET string 500");
+        isolate(script, 0);
+        let keys = ["absent", "counter", "string"];
+        script.redis(1, "INCRBY counter 70");
+        for (host, command, number) in [(0, "SET", 10), (1, "INCRBY", 3), (2, "DECRBY", 1)] {
+            script.world.run_for(Duration::from_secs(1));
+            for key in keys {
+                script.redis(host, &format!("{command} {key} {number}"));
+            }
+        }
+        script.heal();
+        keys.iter().all(|key| {
+            let replies = ["GET", "INCR", "GET"].map(|command| {
+                script.world.run_for(Duration::from_millis(200));
+                script.redis(0, &format!("{command} {key}"))
+            });
+            replies == ["12", "13", "13"]
+        })
+    });
+}
+
+#[test]
+fn assignment_removes_the_increments_that_only_its_write_overlaps() {
+    check_trap(Bug::ReadBeforeWriteTooSmall, |script| {
+        script.alter_default_keyspace(&[("r", "1"), ("w", "2")]);
+        script.world.peer_network.cut(1, 0);
+        script.world.peer_network.cut(0, 1);
+        script.world.run_for(START_TIME * 3);
+        script.redis(1, "HINCRBY k f 5");
+        script.redis(0, "HSET k f 100");
+        script.heal();
+        script.redis(2, "HGET k f") == "100"
+    });
+}
