@@ -246,7 +246,7 @@ fn read_member(reader: &mut Reader<'_>) -> Option<Member> {
     })
 }
 
-fn write_keyspace(keyspace: &KeyspaceDefinition, into: &mut Vec<u8>) {
+pub(crate) fn write_keyspace(keyspace: &KeyspaceDefinition, into: &mut Vec<u8>) {
     write_text(&keyspace.name, into);
     into.extend_from_slice(&keyspace.version.to_le_bytes());
     into.extend_from_slice(&keyspace.author.0.to_le_bytes());

@@ -189,8 +189,20 @@ impl Gossip {
     /// content, even if a crash made it forget the last definition.
     pub fn define_keyspace(
         &mut self,
-        mut keyspace: KeyspaceDefinition,
+        keyspace: KeyspaceDefinition,
     ) -> Result<KeyspaceId, KeyspaceError> {
+        let keyspace = self.prepare_keyspace(keyspace)?;
+        let id = keyspace.id();
+        self.keyspaces.insert(id, keyspace);
+        self.digest_hashes = None;
+        Ok(id)
+    }
+
+    /// The definition that [`Self::define_keyspace`] would store.
+    pub fn prepare_keyspace(
+        &self,
+        mut keyspace: KeyspaceDefinition,
+    ) -> Result<KeyspaceDefinition, KeyspaceError> {
         keyspace.author = self.me;
         keyspace.validate()?;
         let id = keyspace.id();
@@ -208,9 +220,7 @@ impl Gossip {
             return Err(KeyspaceError::TooMany(self.keyspaces.len()));
         }
         keyspace.version += 1;
-        self.keyspaces.insert(id, keyspace);
-        self.digest_hashes = None;
-        Ok(id)
+        Ok(keyspace)
     }
 
     /// One entry is reserved for the default keyspace, which exists before it is defined.

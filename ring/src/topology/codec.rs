@@ -26,7 +26,8 @@ use crate::bytes::Reader;
 use crate::causality::hlc::Hlc;
 use crate::collection::cycles::{Cycle, Horizon};
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
-use crate::gossip::keyspace::KeyspaceId;
+use crate::gossip::codec::{read_keyspace, write_keyspace};
+use crate::gossip::keyspace::{KeyspaceDefinition, KeyspaceId};
 use crate::ids::{Epoch, NodeId};
 use crate::placement::subpartition::{MAX_SPLITS, Subpartition};
 use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
@@ -41,6 +42,8 @@ const EXTENSION_CLUSTER_VERSION: u8 = 1;
 const EXTENSION_MARKS: u8 = 2;
 /// The last version 8 of each earlier log.
 const EXTENSION_LOG_ENDS: u8 = 3;
+/// The first definitions of keyspaces, each as in gossip.
+const EXTENSION_CREATIONS: u8 = 4;
 /// `sized_since` 8, the serving values of N and, during a change, the other ones.
 const EXTENSION_COUNTS: u8 = extensions::MIN_REQUIRED_TYPE;
 /// `stale_version` 8, a count 2, and for each node its id 16, cycle 8 and `returning_since` 8 or 0.
@@ -51,6 +54,8 @@ const EXTENSION_REGIONS: u8 = extensions::MIN_REQUIRED_TYPE + 2;
 const COMMAND_REGION: u8 = 16;
 /// A [`StaleMark`]: node 16, cycle 8 and stable point 8 follow.
 const ENTRY_MARK: u8 = 34;
+/// The first definition of a keyspace follows.
+const ENTRY_CREATION: u8 = 37;
 
 /// Longest encoded document: two placement tables of 2^15 partitions with 16 replicas, 4096 nodes,
 /// and the filled partitions.
@@ -156,6 +161,11 @@ fn write_extensions(topology: &Topology, into: &mut Vec<u8>) {
         let ends = topology.log_ends.iter().flat_map(|end| end.to_le_bytes());
         writer.push(EXTENSION_LOG_ENDS, |into| into.extend(ends));
     }
+    if !topology.creations.is_empty() {
+        writer.push(EXTENSION_CREATIONS, |into| {
+            topology.creations().for_each(|it| write_keyspace(it, into))
+        });
+    }
     if topology.sized_since > 0 || topology.is_resizing() {
         writer.push(EXTENSION_COUNTS, |into| {
             into.extend_from_slice(&topology.sized_since.to_le_bytes());
@@ -187,6 +197,7 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
                 topology.log_ends.extend(std::iter::from_fn(|| body.u64()));
                 Some(())
             }
+            EXTENSION_CREATIONS => read_creations(&mut body, topology),
             EXTENSION_COUNTS => read_all_counts(&mut body, topology),
             EXTENSION_STALE => read_stale_nodes(&mut body, topology),
             EXTENSION_REGIONS => Regions::read(&mut body).map(|regions| topology.regions = regions),
@@ -194,6 +205,25 @@ fn read_extensions(reader: &mut Reader<'_>, topology: &mut Topology) -> Result<(
         };
         read.filter(|()| body.is_empty()).map(|()| true).ok_or(ExtensionError::Malformed(kind))
     })
+}
+
+fn read_creations(reader: &mut Reader<'_>, topology: &mut Topology) -> Option<()> {
+    while !reader.is_empty() {
+        let definition = read_keyspace(reader)?;
+        topology.creations.insert(definition.id(), definition);
+    }
+    Some(())
+}
+
+pub(super) fn encode_creation(definition: &KeyspaceDefinition) -> Vec<u8> {
+    let mut bytes = vec![ENTRY_CREATION];
+    write_keyspace(definition, &mut bytes);
+    bytes
+}
+
+pub(super) fn decode_creation(bytes: &[u8]) -> Option<KeyspaceDefinition> {
+    let mut reader = Reader::new(bytes.strip_prefix(&[ENTRY_CREATION])?);
+    read_keyspace(&mut reader).filter(|it| reader.is_empty() && it.validate().is_ok())
 }
 
 fn write_marks(topology: &Topology, into: &mut Vec<u8>) {

@@ -19,7 +19,8 @@
 //! A node deletes its copies that the cluster does not [need](Topology::is_copy_needed) before it
 //! fetches any data, and again after the change.
 //!
-//! The document also lists the [stale nodes](StaleNode), without which garbage is collected.
+//! The document also lists the [stale nodes](StaleNode), without which garbage is collected,
+//! and the [first definition](Topology::creations) of each keyspace.
 //!
 //! Invariants: a removed id never returns; an epoch is used for one placement table only; the first
 //! version is a function of the bootstrap settings, so all initial nodes begin with the same one.

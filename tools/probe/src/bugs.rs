@@ -201,6 +201,8 @@ crate::named_enum! {
         OlderMembersIgnored = "older-members-ignored",
         /// A replaced node on its old disk is accepted while its replacement is down.
         ReplacementsNotCounted = "replacements-not-counted",
+        /// A node creates a keyspace without the voters.
+        CreationNotAgreed = "creation-not-agreed",
         /// A counter that was a string never renews the keyspace's time to live.
         DefaultExpiryFrozen = "default-expiry-frozen",
         /// A string hides the later increments that have missed it.

@@ -6,6 +6,7 @@
 //! node, and `stale` tracks the nodes without which garbage is collected.
 
 mod cluster_version;
+mod creations;
 mod founding;
 mod replicas;
 mod roles;
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 use crate::causality::hlc::Hlc;
+use crate::gossip::keyspace::{KeyspaceDefinition, KeyspaceId};
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
@@ -58,6 +60,7 @@ pub struct Topology {
     pub(super) cluster_version: ClusterVersion,
     /// The last versions of earlier logs, ascending; from cluster version 2.
     pub(super) log_ends: Vec<u64>,
+    pub(super) creations: BTreeMap<KeyspaceId, KeyspaceDefinition>,
 }
 
 /// While the placement changes, writes go to the replicas of two placement tables.
@@ -166,6 +169,7 @@ impl Topology {
             regions: Regions::default(),
             cluster_version: ClusterVersion::FIRST,
             log_ends: Vec::new(),
+            creations: BTreeMap::new(),
         }
     }
 

@@ -23,6 +23,7 @@
 //!   shows its effect; applied twice it changes nothing.
 
 mod codec;
+mod creations;
 #[cfg(test)]
 mod format_tests;
 mod lost_log;
@@ -291,6 +292,10 @@ impl TopologyLog {
             self.append_command(command, bytes);
             return Ok(self.take_output());
         }
+        Ok(self.forward_proposal(bytes, known))
+    }
+
+    fn forward_proposal(&self, bytes: Vec<u8>, known: &Topology) -> Output {
         let message = WireMessage::Propose(bytes).encode();
         let leader = self.leader.and_then(|leader| self.node_ids.get(&leader).copied());
         let targets = match leader {
@@ -298,7 +303,7 @@ impl TopologyLog {
             None => known.nodes().into_iter().filter(|node| *node != self.me).collect(),
         };
         let send = targets.into_iter().map(|node| (node, message.clone())).collect();
-        Ok(Output { send, ..Output::default() })
+        Output { send, ..Output::default() }
     }
 
     /// Adds the raise to the log if this node leads and has nothing uncommitted. Every node sees
@@ -408,7 +413,7 @@ impl TopologyLog {
     }
 
     fn on_proposal(&mut self, command: Vec<u8>) {
-        let Some(decoded) = Command::decode(&command) else { return };
+        let Some(decoded) = Command::decode(&command) else { return self.append_creation(command) };
         let is_effective = self.topology().is_some_and(|known| known.apply(&decoded).is_ok());
         if self.is_leader() && is_effective {
             self.append_command(&decoded, command);

@@ -5,6 +5,7 @@ use noraft::{LogEntries, LogIndex};
 use super::codec::{self, Payloads, WireMessage};
 use super::{Output, TopologyLog};
 use crate::topology::StaleMark;
+use crate::topology::codec::decode_creation;
 use crate::topology::document::{Command, Topology};
 use crate::upgrade::VersionRaise;
 
@@ -120,6 +121,9 @@ pub(super) fn apply_commands(topology: &mut Topology, commands: &Payloads, from:
             *topology = next;
         } else if let Some(raise) = VersionRaise::decode(bytes) {
             *topology = topology.apply_raise(raise);
+        } else if let Some(next) = decode_creation(bytes).and_then(|it| topology.apply_creation(it))
+        {
+            *topology = next;
         }
     }
 }

@@ -97,7 +97,7 @@ impl<E: NodeEnv> ClusterState<E> {
             self.membership.save_view(self.coordination.admission());
         }
         let cycle = self.repair.collection().cycle();
-        self.schema.tick(&self.membership, &mut self.coordination, cycle);
+        self.schema.tick(&mut self.membership, &mut self.coordination, cycle);
         self.membership.publish_health(is_healthy, self.coordination.links_mut());
         self.membership.run_gossip_round(now, self.coordination.links_mut());
         if is_member {
@@ -316,6 +316,9 @@ impl<E: NodeEnv> ClusterState<E> {
     }
 
     fn on_topology_adopted(&mut self) {
+        for id in self.membership.adopt_creations(self.coordination.links_mut()) {
+            self.schema.deploy_keyspace(id, self.membership.members());
+        }
         self.schema.publish_default_keyspace(&mut self.membership);
         self.membership.request_save();
         if let Some(topology) = self.membership.members().topology() {

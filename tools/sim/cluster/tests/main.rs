@@ -13,6 +13,7 @@ mod gossip_only;
 mod identity;
 mod idle;
 mod large_sets;
+mod keyspaces;
 mod linear_peer;
 mod links;
 mod losses;

@@ -3,10 +3,11 @@
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::report::{Concern, VoterStatus};
+use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::Output;
 use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Cycle, Horizon, NodeId, Topology};
+use coronet_ring::{Cycle, Horizon, KeyspaceId, NodeId, Topology};
 
 use super::pending_changes::ChangeRequest;
 use super::{Membership, voters};
@@ -77,6 +78,24 @@ impl<E: NodeEnv> Membership<E> {
     /// See [`super::topology_log::TopologyDriver::propose_command`].
     pub fn propose_command(&mut self, command: &Command) -> Result<(), CommandError> {
         self.topology.propose_command(command, &self.members)
+    }
+
+    /// The proposal may be lost, so callers repeat it.
+    pub fn propose_creation(&mut self, definition: &KeyspaceDefinition) {
+        self.topology.propose_creation(definition, &self.members);
+    }
+
+    /// Returns the keyspaces that are new in the topology. The leader knows them first, and tells
+    /// the other nodes.
+    pub fn adopt_creations(&mut self, links: &mut PeerLinks) -> Vec<KeyspaceId> {
+        let created: Vec<_> =
+            self.members.topology().into_iter().flat_map(Topology::creations).cloned().collect();
+        let gossip = self.members.gossip_mut();
+        let new: Vec<_> = created.into_iter().filter_map(|it| gossip.adopt_keyspace(it)).collect();
+        if self.topology.is_leader() {
+            new.iter().for_each(|id| self.announce_keyspace(*id, links));
+        }
+        new
     }
 
     /// Ends the second stage of a change once the old replicas and all reachable nodes read from

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
+use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::{LogError, Output, Survey, TopologyLog};
 use coronet_ring::topology::{Command, CommandError, StaleMark};
 use coronet_ring::upgrade::{ClusterVersion, VersionRaise};
@@ -164,6 +165,15 @@ impl TopologyDriver {
             && self.outputs.is_empty()
         {
             let output = log.propose_raise(raise);
+            self.push(output);
+        }
+    }
+
+    pub(super) fn propose_creation(&mut self, definition: &KeyspaceDefinition, members: &Members) {
+        if let (Some(log), Some(known)) = (&mut self.log, members.topology())
+            && self.outputs.len() < MAX_PENDING_OUTPUTS / 2
+        {
+            let output = log.propose_creation(definition, known);
             self.push(output);
         }
     }

@@ -5,16 +5,18 @@
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
 //! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). A new name needs
-//! a majority of the nodes. The name of a dropped keyspace is used again only on request, once all
-//! nodes have deleted it ([`reuse`]).
+//! a majority of the nodes, and the voters choose its definition ([`creations`]). The name of a
+//! dropped keyspace is used again only on request, once all nodes have deleted it ([`reuse`]).
 
 mod agreement;
+mod creations;
 mod reuse;
 
 use std::rc::Rc;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
+use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
 use coronet_ring::upgrade::ClusterVersion;
@@ -31,6 +33,7 @@ use crate::node::keyspaces::{
 };
 use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
 use agreement::Agreements;
+use creations::{Creation, Creations, can_vote};
 use reuse::{DropChecks, list_cores};
 
 /// Returns the request without [`REUSE_NAME`], and whether it is a CREATE that had that setting.
@@ -77,11 +80,18 @@ fn require_majority(members: &Members) -> Result<(), (ErrorCode, String)> {
     Err((ErrorCode::NotEnoughReplicas, text))
 }
 
+enum Decision {
+    /// The view has the result of the command.
+    Defined(KeyspaceId),
+    NeedsVote(KeyspaceDefinition),
+}
+
 pub(super) struct Schema<E: NodeEnv> {
     env: E,
     config: Rc<ClusterConfig>,
     rollout: Rollout<E>,
     agreements: Agreements<E>,
+    creations: Creations,
     drop_checks: DropChecks,
 }
 
@@ -90,6 +100,7 @@ impl<E: NodeEnv> Schema<E> {
         Schema {
             rollout: Rollout::new(env.clone(), partition_map.cores()),
             agreements: Agreements::new(env.clone(), partition_map.partitions()),
+            creations: Creations::default(),
             drop_checks: DropChecks::default(),
             env,
             config,
@@ -99,10 +110,15 @@ impl<E: NodeEnv> Schema<E> {
     /// Called about every 50 ms. `cycle`: this node's cycle of garbage collection.
     pub(super) fn tick(
         &mut self,
-        membership: &Membership<E>,
+        membership: &mut Membership<E>,
         coordination: &mut Coordination<E>,
         cycle: Cycle,
     ) {
+        for Creation { reply_to, request, .. } in self.creations.tick(&self.env, membership) {
+            // A CREATE drops no keyspace.
+            let _ =
+                self.on_keyspace_command(reply_to, &request, membership, coordination.links_mut());
+        }
         self.agreements.tick(&mut self.rollout, membership.members(), coordination, cycle);
         for keyspace in self.drop_checks.take_due_keyspaces(self.env.now()) {
             for (member, core) in list_cores(membership.members()) {
@@ -161,13 +177,22 @@ impl<E: NodeEnv> Schema<E> {
             reply_keyspaces(&self.env, reply_to, keyspaces);
             return false;
         }
-        match self.define_keyspace(request, membership) {
+        let has_voters = !self.config.is_standalone()
+            && can_vote(membership, reply_to.arrived, self.env.now())
+            && !seeded(Bug::CreationNotAgreed);
+        match self.define_keyspace(request, has_voters, membership) {
+            Ok(Decision::NeedsVote(definition)) => {
+                let creation = Creation { reply_to, request: request.clone(), definition };
+                self.creations.add(&self.env, creation);
+            }
             // A CREATE of the default keyspace with its default settings defines nothing.
-            Ok(id) if !membership.members().gossip().definitions().contains_key(&id) => {
+            Ok(Decision::Defined(id))
+                if !membership.members().gossip().definitions().contains_key(&id) =>
+            {
                 let keyspaces = vec![to_keyspace_info(&self.default_keyspace())];
                 reply_keyspaces(&self.env, reply_to, keyspaces);
             }
-            Ok(id) => {
+            Ok(Decision::Defined(id)) => {
                 let is_dropped = self.deploy_keyspace(id, membership.members());
                 let save = membership.request_save();
                 membership.announce_keyspace(id, links);
@@ -227,8 +252,9 @@ impl<E: NodeEnv> Schema<E> {
     fn define_keyspace(
         &mut self,
         request: &KeyspaceCommand,
+        has_voters: bool,
         membership: &mut Membership<E>,
-    ) -> Result<KeyspaceId, (ErrorCode, String)> {
+    ) -> Result<Decision, (ErrorCode, String)> {
         let (request, can_reuse) = &split_off_reuse(request);
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
@@ -251,7 +277,9 @@ impl<E: NodeEnv> Schema<E> {
                     "the default keyspace cannot be dropped: delete its keys".into(),
                 ));
             }
-            (KeyspaceAction::Drop, Some(present)) if present.dropped => return Ok(id),
+            (KeyspaceAction::Drop, Some(present)) if present.dropped => {
+                return Ok(Decision::Defined(id));
+            }
             (KeyspaceAction::Drop, Some(present)) => KeyspaceDefinition {
                 dropped: true,
                 version: present.next_range_version(),
@@ -283,7 +311,9 @@ impl<E: NodeEnv> Schema<E> {
                 let definition = create_definition(request, n, max_n).map_err(invalid)?;
                 match present {
                     // A repeated request, perhaps because the reply was lost.
-                    Some(present) if has_same_settings(&present, &definition) => return Ok(id),
+                    Some(present) if has_same_settings(&present, &definition) => {
+                        return Ok(Decision::Defined(id));
+                    }
                     Some(_) => {
                         let text =
                             format!("keyspace {} already exists: alter it instead", request.name);
@@ -305,6 +335,10 @@ impl<E: NodeEnv> Schema<E> {
         // The wall clock is the minimum version, see `Gossip::define_keyspace`.
         let version = definition.version.max(membership.clock().now_micros());
         let definition = KeyspaceDefinition { version, ..definition };
-        membership.define_keyspace(definition).map_err(invalid)
+        if has_voters && request.action == KeyspaceAction::Create {
+            let prepared = membership.members().gossip().prepare_keyspace(definition);
+            return prepared.map(Decision::NeedsVote).map_err(|error| invalid(error.to_string()));
+        }
+        membership.define_keyspace(definition).map(Decision::Defined).map_err(invalid)
     }
 }

@@ -22,6 +22,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::LookaheadGapIsEmpty,
         Bug::LookaheadNotAdmitted,
         Bug::LaterTablesIgnored,
+        Bug::CreationNotAgreed,
         Bug::DefaultExpiryFrozen,
         Bug::LaterIncrementsHidden,
         Bug::ReadBeforeWriteTooSmall,
