@@ -108,7 +108,7 @@ impl<E: NodeEnv> Cleanup<E> {
         let written = leftovers.take_written();
         let selection = (self.searched_in.get() == version).then_some(&written);
         let mut changed = self.store.keyspaces().stamp_all();
-        if selection.is_some() && !self.store.is_ingesting() {
+        if selection.is_some() && !self.store.has_ingestions() {
             let clean = self.clean.borrow();
             changed.retain(|(keyspace, stamp)| {
                 clean.get(&keyspace.id) != Some(stamp) && !seeded(Bug::ChangedKeyspaceNotSearched)

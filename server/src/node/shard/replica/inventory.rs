@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::anti_entropy::leaves::{LeafSet, TRANSIENT_GROUPS};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition, Topology};
 
@@ -15,9 +15,6 @@ use crate::node::NodeEnv;
 use crate::node::message::inventory::{InventoryRequest, KeyspaceTotal, Totals, TotalsRequest};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{KeyspaceStamp, OpenKeyspace, Store};
-
-/// Added to a partition, selects the sums of its values that expire.
-const EXPIRING_GROUP: u16 = 0x8000;
 
 type SharedLeaves = Vec<(PartitionId, LeafSet)>;
 
@@ -77,6 +74,10 @@ impl<E: NodeEnv> Inventories<E> {
         let topology = topology.ok_or(ReplicaError::NotReplica)?;
         let nodes = [context.config().node_id, request.other];
         let partitions = first.0..request.end;
+        let log = self.store.ledger().log().ok_or(ReplicaError::Busy)?;
+        if !partitions.clone().all(|it| log.has_begun(PartitionId(it))) {
+            return Err(ReplicaError::Busy);
+        }
         let has_losses =
             || partitions.clone().any(|it| self.store.incomplete().contains(PartitionId(it)));
         let was_incomplete = has_losses();
@@ -132,7 +133,7 @@ fn find_shared_leaves(
 fn compute_total<E: NodeEnv>(keyspace: &OpenKeyspace<E>, shared: &SharedLeaves) -> u64 {
     let mut total = 0_u64;
     for (partition, leaves) in shared {
-        for group in [partition.0, partition.0 | EXPIRING_GROUP] {
+        for group in [partition.0, partition.0 | TRANSIENT_GROUPS] {
             total = total.wrapping_add(keyspace.tree.total_of(group, leaves));
         }
     }

@@ -122,7 +122,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Whether some objects may be taken, but not in the engine yet.
-    pub fn is_ingesting(&self) -> bool {
+    pub fn has_ingestions(&self) -> bool {
         !self.ingestions.0.borrow().is_empty()
     }
 
