@@ -5,7 +5,7 @@
 use crate::engine_support;
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{CompactionPolicy, Error, Options, ScanRange};
+use coronet_lsm::{CompactionPolicy, Error, KeyspaceId, KeyspaceOptions, Options, ScanRange};
 use coronet_sim::{Faults, Sim, SimEnv};
 use engine_support::{
     TestEngine, collect_entries, list_files, make_key, make_value, open_engine, put_entry,
@@ -339,6 +339,22 @@ fn scrub_finds_unread_damage_at_the_configured_rate() {
         let stats = engine.stats();
         assert_eq!(stats.scrub_passes, 2, "reported once");
         assert_eq!(stats.damaged_blocks, 1, "reported once");
+    });
+}
+
+#[test]
+fn empty_keyspaces_take_none_of_the_scrub_rate() {
+    let sim = Sim::new(2);
+    let env = sim.node_env("node");
+    sim.block_on(async {
+        build_engine(&env).await;
+        let engine = open_engine(&env, build_options(16 << 10)).await;
+        for id in 1..20 {
+            engine.create_keyspace(KeyspaceId(id), KeyspaceOptions::default()).await.unwrap();
+        }
+        let total = engine.stats().block_disk_bytes;
+        env.sleep(Duration::from_secs(64 + total / (16 << 10))).await;
+        assert_eq!(engine.stats().scrub_bytes, total);
     });
 }
 

@@ -76,11 +76,6 @@ impl<E: Env> EngineInner<E> {
             .ok_or(Error::Keyspace { id, what: "does not exist: create it first" })
     }
 
-    /// Includes keyspaces that are being dropped.
-    pub fn keyspace_count(&self) -> usize {
-        self.trees.borrow().len()
-    }
-
     /// Queues the file of an SSTable that no version lists for deletion.
     pub fn discard_table(&self, id: TableId) {
         self.trash.discard(build_table_path(&self.dir, id));

@@ -23,7 +23,7 @@ mod table;
 pub(crate) use table::{BlockRef, TableScrub};
 
 use crate::engine::{Alerts, EngineInner, KeyspaceTree};
-use crate::env::Env;
+use crate::env::{Env, Nanos};
 use crate::signal::Signal;
 use crate::table::Table;
 use crate::unreadable::UnreadableTables;
@@ -112,11 +112,17 @@ pub(crate) struct ScrubSchedule {
     rate: Cell<u64>,
     /// Passes requested by the operator so far.
     requested_passes: Cell<u64>,
+    /// When the reads of all keyspaces so far are within the rate.
+    paid_at: Cell<Nanos>,
 }
 
 impl ScrubSchedule {
     pub fn new(rate: u64) -> Self {
-        ScrubSchedule { rate: Cell::new(rate), requested_passes: Cell::new(0) }
+        ScrubSchedule {
+            rate: Cell::new(rate),
+            requested_passes: Cell::new(0),
+            paid_at: Cell::default(),
+        }
     }
 
     fn rate(&self) -> u64 {
@@ -125,6 +131,14 @@ impl ScrubSchedule {
 
     fn set_rate(&self, bytes_per_second: u64) {
         self.rate.set(bytes_per_second);
+        self.paid_at.take();
+    }
+
+    /// Returns the pause that follows a read. The keyspaces with something to read take turns.
+    fn charge_read(&self, bytes: u64, now: Nanos) -> Duration {
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate().max(1) as f64);
+        self.paid_at.set(self.paid_at.get().max(now).after(cost));
+        self.paid_at.get().since(now)
     }
 
     fn request_pass(&self) {
@@ -299,10 +313,7 @@ impl<E: Env> KeyspaceTree<E> {
             stats.scrub_bytes += read;
             stats.scrub_remaining_bytes = stats.scrub_remaining_bytes.saturating_sub(read);
         });
-        // All keyspaces share the rate.
-        let keyspaces = self.engine.keyspace_count().max(1) as f64;
-        let rate = self.engine.scrub_rate().max(1) as f64 / keyspaces;
-        Duration::from_secs_f64(read as f64 / rate)
+        self.engine.scrub.charge_read(read, self.env.now())
     }
 
     /// Lists the tables, the oldest last.
