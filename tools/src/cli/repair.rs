@@ -147,8 +147,17 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
     };
     let (alive, down): (Vec<_>, Vec<_>) = topology.nodes.iter().partition(|node| node.alive);
     let mut nodes = Vec::new();
+    let mut nodes_down = down.len() + topology.missing.len();
     for node in alive {
-        nodes.push(RepairingNode::start(&node.address, args).await?);
+        match RepairingNode::start(&node.address, args).await {
+            Ok(node) => nodes.push(node),
+            // The cluster takes some seconds to notice that a node is down.
+            Err(error) if error.exit == Exit::Unavailable => {
+                eprintln!("{} runs no round: {}", node.address, error.message);
+                nodes_down += 1;
+            }
+            Err(error) => return Err(error),
+        }
     }
     let shows_progress = std::io::stderr().is_terminal();
     while !nodes.iter().all(RepairingNode::has_finished) {
@@ -179,7 +188,7 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
     let sum = |name: &str| nodes.iter().map(|node| node.compute_growth(name)).sum::<u64>();
     let summary = Summary {
         nodes: nodes.len(),
-        nodes_down: down.len() + topology.missing.len(),
+        nodes_down,
         keys_repaired: sum("repair_keys_repaired"),
         keys_failed: sum("repair_keys_failed"),
         comparisons_failed: count_failed_comparisons(sum),

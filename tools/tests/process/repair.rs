@@ -85,6 +85,12 @@ fn replicas_without_data_or_hints_are_repaired() {
     let status = expect_success(&cluster.addresses()[1], &["status"]);
     let status = String::from_utf8(status).unwrap();
     assert!(status.contains("replicas: all equal as of"), "{status}");
+
+    cluster.kill_node(0);
+    let partial = run_coronet(&cluster.addresses()[1], &["repair", "--json"]);
+    assert!(!partial.status.success());
+    let summary: serde_json::Value = serde_json::from_slice(&partial.stdout).unwrap();
+    assert_eq!((&summary["nodes"], &summary["nodes_down"]), (&2.into(), &1.into()));
 }
 
 fn read_counter(cluster: &Cluster, index: usize, name: &str) -> u64 {
