@@ -3,8 +3,8 @@
 
     perf/size/run.py DIR [PART...]
 
-DIR has coronet and coronetd. Parts: repair; with parts the table is only
-printed. Environment variables: PORT (16020), REPAIR_MB (200), TMPDIR.
+DIR has coronet and coronetd. Parts: repair, listings, idle, sets, trees; with parts the table is only
+printed. Environment variables: PORT (16020), REPAIR_MB (200), TMPDIR, and those of trees.py.
 """
 
 import contextlib
@@ -18,7 +18,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 from local_nodes import PORT  # noqa: E402
 from record import record_output  # noqa: E402
 
-PARTS = ["repair"]
+PARTS = ["repair", "listings", "idle", "sets", "trees"]
 
 
 def format_value(value: float) -> str:

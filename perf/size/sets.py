@@ -10,7 +10,7 @@ from local_nodes import Nodes, start_empty_nodes
 SIZES = (1_000, 10_000)
 WRITES = 400
 READS = 20_000
-READ_DEPTH = 10
+READ_DEPTH = 50
 # Name, number of keys, size of the memtable. The cold keys are flushed between their mutations.
 WORKLOADS = (("hot key", 1, "64 MiB"), ("cold keys", 40, "1 MiB"))
 CLUSTERS = ((1, "one node"), (3, "three nodes"))
