@@ -23,7 +23,10 @@ fn build_value(number: usize) -> Vec<u8> {
 fn build_batch(key: &[u8], number: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.mark_revisions();
-    batch.put(key, &build_value(number));
+    match number % 3 {
+        0 => batch.put_until(key, &build_value(number), coronet_lsm::Millis(1 << 60)),
+        _ => batch.put(key, &build_value(number)),
+    }
     batch
 }
 

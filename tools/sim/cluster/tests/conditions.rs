@@ -101,26 +101,38 @@ fn interrupt_writes(script: &mut Script, keys: &Keys, value: &[u8]) {
     script.world.peer_network.heal(script.world.normal_conditions);
 }
 
+/// Few cuts leave a proposal on host 0 alone. So the history runs with ever more writes, until the
+/// bug spoils it; without the bug each of those runs must end well.
+fn check_interruptions(bug: Bug, ends_well: impl Fn(&mut Script, &Keys) -> bool) {
+    let is_found = (150..190).any(|count| {
+        let keys = build_keys("key", count);
+        let run_with = |bug| {
+            let script = &mut Script::start_with_bug("N=3", 3600, bug);
+            interrupt_writes(script, &keys, &encode_put(Condition::Absent));
+            ends_well(script, &keys)
+        };
+        assert!(run_with(None), "{count} writes");
+        !cfg!(debug_assertions) || !run_with(Some(bug))
+    });
+    assert!(is_found, "{bug}");
+}
+
 #[test]
 fn read_buries_the_proposal_that_it_has_not_seen() {
-    check_trap(Bug::ReadIgnoresProposal, |script| {
-        let keys = build_keys("key", 150);
-        interrupt_writes(script, &keys, &encode_put(Condition::Absent));
-        let before = count_values(script, 1, &keys);
+    check_interruptions(Bug::ReadIgnoresProposal, |script, keys| {
+        let before = count_values(script, 1, keys);
         script.world.start_process(0);
         script.world.run_for(Duration::from_millis(300));
         script.cut_off(2);
         script.settle();
-        count_values(script, 0, &keys) == before
+        count_values(script, 0, keys) == before
     });
 }
 
 #[test]
 fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
-    check_trap(Bug::RegistersNotMoved, |script| {
-        let keys = build_keys("key", 150);
-        interrupt_writes(script, &keys, &encode_put(Condition::Absent));
-        let before = count_values(script, 1, &keys);
+    check_interruptions(Bug::RegistersNotMoved, |script, keys| {
+        let before = count_values(script, 1, keys);
         script.world.stop_process(1, true);
         script.world.run_for(START_TIME);
         script.world.replace_disk(1);
@@ -128,7 +140,7 @@ fn buried_proposal_stays_buried_after_the_loss_of_a_disk() {
         script.world.peer_network.cut(2, 0);
         (0..2).for_each(|host| script.world.start_process(host));
         script.settle();
-        count_values(script, 1, &keys) == before
+        count_values(script, 1, keys) == before
     });
 }
 

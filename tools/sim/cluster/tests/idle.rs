@@ -6,6 +6,7 @@ use coronet_net::codec::{
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::KeyspaceId;
+use coronet_sim_cluster::cluster::world::PARTITIONS;
 
 use crate::script::{START_TIME, Script, put_scattered_keys};
 
@@ -90,18 +91,41 @@ fn missed_write_in_a_long_idle_keyspace_is_repaired_once() {
     });
 }
 
+fn miss_tombstones(script: &mut Script) -> Vec<KeyspaceId> {
+    let keyspaces = create_keyspaces(script, 6);
+    write_without_hints(script, |script| {
+        for keyspace in &keyspaces {
+            (0..16).for_each(|key| leave_tombstone(script, *keyspace, &[key]));
+        }
+    });
+    keyspaces
+}
+
+#[test]
+fn missed_tombstones_are_collected_everywhere() {
+    let mut script = start(None);
+    miss_tombstones(&mut script);
+    assert_eq!(sum_counters(&script, "node.keys_collected"), 3 * 6 * 16);
+}
+
 #[test]
 fn missed_tombstones_are_fetched_over_several_pages() {
-    assert_holds_only_without(Bug::InventoryNotAwaited, |bug| {
-        let mut script = start(bug);
-        let keyspaces = create_keyspaces(&script, 6);
-        write_without_hints(&mut script, |script| {
-            for keyspace in &keyspaces {
-                (0..16).for_each(|key| leave_tombstone(script, *keyspace, &[key]));
-            }
+    for bug in [Bug::InventoryNotAwaited, Bug::GarbageNotFetched] {
+        assert_holds_only_without(bug, |bug| {
+            // Rounds would spread the tombstones, too.
+            let mut script = Script::start_configured("N=3", 3600, bug, |host| {
+                host.settings_mut().repair_rate = 0;
+            });
+            let keyspaces = miss_tombstones(&mut script);
+            let has_copy = |host: usize, keyspace, key| {
+                let node = script.world.directory.borrow()[host].clone().unwrap();
+                let copy = script.world.sim.block_on(node.fetch_copy(PARTITIONS, keyspace, &[key]));
+                copy.unwrap().is_some()
+            };
+            (0..3)
+                .all(|host| keyspaces.iter().all(|id| (0..16).all(|key| has_copy(host, *id, key))))
         });
-        sum_counters(&script, "node.keys_collected") == 3 * 6 * 16
-    });
+    }
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ResidueNotAligned,
         Bug::TallyIgnoresWrites,
         Bug::SumsNotScrambled,
+        Bug::GarbageNotFetched,
         Bug::InventoryNotAwaited,
         Bug::OldTotalsReported,
         Bug::MissingTotalsCountAsEqual,
@@ -157,7 +158,6 @@ fn choose_options(bug: Bug) -> Options {
             ..with_faults(&[Fault::Join, Fault::Leave])
         },
         Bug::AbsentNodeIgnored
-        | Bug::GarbageNotFetched
         | Bug::FallbackCopiesKept
         | Bug::GarbageKept
         | Bug::RewrittenKeyCollected
