@@ -36,7 +36,7 @@ COSTS = (
 
 
 def read_counters(nodes: Nodes) -> dict[str, float]:
-    return json.loads(nodes.run_command("stats --json").stdout)
+    return dict(json.loads(nodes.run_command("stats --json").stdout))
 
 
 def add_keys(nodes: Nodes, prefix: str, gigabytes: float) -> list[float] | None:
