@@ -40,8 +40,7 @@ struct RepairingNode {
 }
 
 impl RepairingNode {
-    async fn start(address: &str, args: &RepairArgs) -> Result<Self, CliError> {
-        let client = connect_pinned(address).await?;
+    async fn start(address: &str, client: Client, args: &RepairArgs) -> Result<Self, CliError> {
         let before = client.stats().await?;
         let keyspace = args.name.as_deref().unwrap_or_default();
         let command = AdminRequest::Repair { keyspace, is_full: args.full };
@@ -149,8 +148,8 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
     let mut nodes = Vec::new();
     let mut nodes_down = down.len() + topology.missing.len();
     for node in alive {
-        match RepairingNode::start(&node.address, args).await {
-            Ok(node) => nodes.push(node),
+        match connect_pinned(&node.address).await {
+            Ok(client) => nodes.push(RepairingNode::start(&node.address, client, args).await?),
             // The cluster takes some seconds to notice that a node is down.
             Err(error) if error.exit == Exit::Unavailable => {
                 eprintln!("{} runs no round: {}", node.address, error.message);

@@ -86,6 +86,9 @@ fn replicas_without_data_or_hints_are_repaired() {
     let status = String::from_utf8(status).unwrap();
     assert!(status.contains("replicas: all equal as of"), "{status}");
 
+    let unknown = run_coronet(&addr, &["repair", "unknown"]);
+    assert!(!unknown.status.success() && unknown.stdout.is_empty(), "{unknown:?}");
+
     cluster.kill_node(0);
     let partial = run_coronet(&cluster.addresses()[1], &["repair", "--json"]);
     assert!(!partial.status.success());
