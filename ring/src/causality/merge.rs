@@ -13,6 +13,9 @@
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
+use super::superseded::SupersededWrites;
+use crate::CausalContext;
+use crate::data_types::conversion::revise_counter;
 
 pub use crate::legacy::paths::causality_merge::*;
 
@@ -143,8 +146,30 @@ fn merge_objects(
     let mut context = our_context;
     context.merge(&their_context);
     superseded.mark_repeated(&mut siblings);
+    if siblings.iter().any(|it| it.typed) && siblings.iter().any(SiblingRef::is_touch_marker) {
+        return encode_touched_counters(&context, &siblings, superseded, into);
+    }
     superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)
+}
+
+#[cold]
+fn encode_touched_counters(
+    context: &CausalContext,
+    siblings: &[SiblingRef<'_>],
+    mut superseded: SupersededWrites,
+    into: &mut Vec<u8>,
+) -> Result<(), ObjectError> {
+    let revisions: Vec<_> = siblings.iter().map(|it| revise_counter(it, siblings)).collect();
+    let mut siblings = siblings.to_vec();
+    for (sibling, revision) in siblings.iter_mut().zip(&revisions) {
+        if let Some((expiry, state)) = revision {
+            superseded.outlast(sibling.expiry);
+            (sibling.expiry, sibling.value) = (*expiry, state);
+        }
+    }
+    superseded.prune_tokens(&siblings);
+    object::encode(context, &siblings, &superseded, into)
 }
 
 /// Both copies hold a sibling with this dot. The two differ after a [touch](super::touch); then
@@ -158,7 +183,6 @@ fn resolve_same_dot<'a>(a: SiblingRef<'a>, b: SiblingRef<'a>) -> SiblingRef<'a> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::causality::context::CausalContext;
     use crate::causality::dot::Dot;
     use crate::causality::expiry::Expiry;
     use crate::causality::hlc::Hlc;

@@ -9,6 +9,7 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
+use crate::data_types::conversion::{encode_touch, is_converted};
 use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
@@ -46,9 +47,10 @@ pub fn can_cover_extension(
 /// context nothing changes. `now`: the wall clock in microseconds.
 ///
 /// # Errors
-/// [`ChangeError::Changed`] if this replica lacks what was read, or if that has expired.
-pub fn apply(
-    stored_bytes: Option<&[u8]>,
+/// [`ChangeError::Changed`] if this replica lacks what was read, or if that has expired or may have
+/// become a counter.
+pub fn apply<'a>(
+    stored_bytes: Option<&'a [u8]>,
     change: &Change<'_>,
     last_dot: Dot,
     now: u64,
@@ -60,7 +62,10 @@ pub fn apply(
     let is_read = |old: &SiblingRef<'_>| !old.tombstone && !old.typed && seen.contains(old.dot);
     let is_live = |old: &SiblingRef<'_>| !old.expiry.has_passed(now / 1000);
     let last_expiry = stored.values().filter(is_read).map(|value| value.expiry).max();
-    if !stored.context().covers(&seen) {
+    let is_counter_now = change.expiry.is_some()
+        && last_expiry.is_none()
+        && stored.values().any(|it| is_converted(&it));
+    if !stored.context().covers(&seen) || is_counter_now {
         return Err(ChangeError::Changed);
     }
     let mut applied = AppliedChange {
@@ -82,18 +87,26 @@ pub fn apply(
         return Err(ChangeError::Changed);
     }
     let mut superseded = stored.superseded();
+    let touch =
+        |old: SiblingRef<'a>| SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old };
+    let newest = stored.values().filter(is_read).filter(is_live).max_by_key(|old| old.hlc);
+    let note = newest.map(|old| encode_touch(&touch(old))).unwrap_or_default();
     let mut siblings = SiblingList::new();
     for old in stored.siblings() {
         superseded.outlast(old.expiry);
         if is_read(&old) && is_live(&old) {
-            siblings.push(SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old });
+            siblings.push(touch(old));
         } else if !old.is_touch_marker() {
             siblings.push(old);
         }
     }
     let (context, dot) = issue_dot(stored.context(), change, last_dot)?;
     // A lasting marker would keep the object alive if an expiring value replaced the touched one.
-    siblings.push(build_marker(dot, if expiry == Expiry::NEVER { last_expiry } else { expiry }));
+    siblings.push(build_marker(
+        dot,
+        if expiry == Expiry::NEVER { last_expiry } else { expiry },
+        &note,
+    ));
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
     superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)?;
@@ -101,7 +114,7 @@ pub fn apply(
     Ok(applied)
 }
 
-fn build_marker(dot: Dot, expiry: Expiry) -> SiblingRef<'static> {
+fn build_marker(dot: Dot, expiry: Expiry, value: &[u8]) -> SiblingRef<'_> {
     SiblingRef {
         dot,
         hlc: Hlc(0),
@@ -110,6 +123,6 @@ fn build_marker(dot: Dot, expiry: Expiry) -> SiblingRef<'static> {
         typed: false,
         token: None,
         expiry,
-        value: &[],
+        value,
     }
 }

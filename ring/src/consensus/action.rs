@@ -8,6 +8,7 @@ use super::operation::Write;
 use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::touch;
 use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
+use crate::data_types::conversion::Origin;
 use crate::data_types::numbers::{add_later_increments, has_default_expiry};
 use crate::data_types::{
     self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
@@ -211,7 +212,9 @@ impl<'a> Subject<'a> {
                         has_default_expiry(&self.object, number, self.write.ttl)
                     });
                 let change = self.build_change(expiry.filter(|_| !is_default));
-                data_types::apply_parts(self.object, &change, &parts, self.describe_issuer(), into)
+                let number = self.find_newest().filter(|_| draft.has_inherited_expiry());
+                let parts = (&parts[..], number.and_then(|(number, _)| Origin::of(number)));
+                data_types::apply_parts(self.object, &change, parts, self.describe_issuer(), into)
             }
         }
     }

@@ -155,8 +155,9 @@ impl Draft {
         if self.has_plain_value || matches!(self.value, Some(TypedValue::Register(_))) {
             let stored = self.value.as_ref().filter(|_| !self.is_replaced);
             let converted = stored.and_then(TypedValue::to_integer);
+            let is_touched = self.is_touched;
             self.replace_value(None, self.expiry);
-            self.converted = converted;
+            (self.converted, self.is_touched) = (converted, is_touched);
         }
         *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(amount);
         self.value = Some(TypedValue::Counter(count));
@@ -184,6 +185,11 @@ impl Draft {
     /// The expiry of the write. Choosing an unchanged one again would undo a concurrent touch.
     pub(super) fn find_new_expiry(&self) -> Option<Expiry> {
         self.expiry.filter(|_| self.is_touched || self.is_replaced)
+    }
+
+    /// Whether the stored number has become a counter, and no step has set its expiry.
+    pub(super) fn has_inherited_expiry(&self) -> bool {
+        self.converted.is_some() && !self.is_touched
     }
 
     fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {

@@ -39,6 +39,7 @@ impl TypedState<'_> {
         self.lifetime.born = u64::MAX;
         self.entries.clear();
         self.expiry = None;
+        self.origin = None;
     }
 
     fn find_latest_choice(&self) -> Hlc {

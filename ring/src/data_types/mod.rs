@@ -18,12 +18,13 @@
 //! are folded into one *share* per actor. A *consolidation* moves the entries of many actors under
 //! one dot.
 //!
-//! Invariants: a sibling never changes, so copies that have seen the same writes have the same
-//! bytes. The vector of an object retains every actor that has an entry. Of twin increments, all
-//! replicas count the same one.
+//! Invariants: only a [`conversion`] revises a sibling, and copies that have seen the same writes
+//! have the same bytes. The vector of an object retains every actor that has an entry. Of twin
+//! increments, all replicas count the same one.
 
 mod codec;
 mod consolidation;
+pub(crate) mod conversion;
 mod excerpt;
 mod lifetime;
 mod mutation;
@@ -43,7 +44,7 @@ mod tests;
 
 pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
-pub use numbers::{add_later_increments, is_number};
+pub use numbers::add_later_increments;
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
 pub use selection::Selection;

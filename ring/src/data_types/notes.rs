@@ -12,8 +12,10 @@
 //! | 4 consolidation | sealed writes | round u64, phase u8 |
 //! | 5, 6, 7 | its anchor, its step, the last combined anchor | |
 //! | 8 confirmation | that of its deduction | counter u64, path |
+//! | 9 origin | | timestamp u64, hash u64 |
 
 use super::consolidation::{Consolidation, Phase};
+use super::conversion::Origin;
 use super::lifetime::Lifetime;
 use super::shares::Deduction;
 use super::state::{EntryKey, Removal, TypedState};
@@ -28,6 +30,7 @@ const KIND_ANCHOR: u8 = 5;
 const KIND_STEP: u8 = 6;
 const KIND_COMBINED_AT: u8 = 7;
 const KIND_CONFIRMATION: u8 = 8;
+const KIND_ORIGIN: u8 = 9;
 
 pub(super) struct Note {
     pub dots: VersionVector,
@@ -63,6 +66,9 @@ pub(super) fn list_notes(state: &TypedState<'_>) -> Vec<Note> {
         push(KIND_STEP, &[it.step], &[]);
         push(KIND_COMBINED_AT, it.combined_at.as_slice(), &[]);
     }
+    if let Some(Origin { hlc, hash }) = state.origin {
+        push(KIND_ORIGIN, &[], &[&hlc.0.to_le_bytes(), &hash.to_le_bytes()]);
+    }
     notes
 }
 
@@ -96,6 +102,9 @@ pub(super) fn read_notes<'a>(notes: Vec<Removal<'a>>, state: &mut TypedState<'a>
             KIND_ANCHOR => anchor = dot,
             KIND_STEP => step = dot,
             KIND_COMBINED_AT => combined_at = dot,
+            KIND_ORIGIN => {
+                state.origin = Some(Origin { hlc: Hlc(fields.u64()?), hash: fields.u64()? })
+            }
             _ => {}
         }
     }

@@ -12,7 +12,7 @@ use crate::{Expiry, Hlc, ObjectRef, SiblingRef};
 const MAX_CLOCK_LEAD_MILLIS: u64 = 1000;
 
 /// Whether the bytes are the digits that a counter would have.
-pub fn is_number(value: &[u8]) -> bool {
+pub(super) fn is_number(value: &[u8]) -> bool {
     parse_integer(value).is_some()
 }
 

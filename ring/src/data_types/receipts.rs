@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::causality::superseded::TOKEN_AGE_MICROS;
-use crate::{Dot, Hlc, VersionVector};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::{Dot, Hlc, Token, VersionVector};
 
 /// Most receipts of one actor's first attempts, and of all retries. A crashed replica returns under
 /// a new actor, so its receipts outlast the crash.
@@ -93,4 +95,12 @@ impl Receipts {
 pub(super) fn collect_seen_twins(twins: &[Vec<Dot>], seen: &VersionVector) -> BTreeSet<Dot> {
     let groups = twins.iter().filter(|dots| dots.iter().any(|dot| seen.contains(*dot)));
     groups.flatten().copied().collect()
+}
+
+/// Equal for the twins of a write.
+pub(super) fn hash_write(token: Option<&Token>, dot: Dot) -> u64 {
+    match token {
+        Some(token) => xxh3_64(token),
+        None => xxh3_64_with_seed(&dot.counter.to_le_bytes(), dot.actor.0),
+    }
 }

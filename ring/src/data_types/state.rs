@@ -7,6 +7,7 @@ use coronet_probe::{Bug, seeded};
 
 use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
 use super::consolidation::Consolidation;
+use super::conversion::Origin;
 use super::lifetime::Lifetime;
 use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
@@ -99,6 +100,7 @@ pub(super) struct TypedState<'a> {
     pub lifetime: Lifetime,
     pub shares: Shares<'a>,
     pub consolidation: Option<Consolidation>,
+    pub origin: Option<Origin>,
 }
 
 impl<'a> TypedState<'a> {
@@ -165,6 +167,7 @@ impl<'a> TypedState<'a> {
         self.removals.extend(other.removals);
         self.receipts.merge(other.receipts);
         self.expiry = self.expiry.max(other.expiry);
+        self.origin = self.origin.max(other.origin);
     }
 
     fn cancel_twins(&mut self) {

@@ -2,13 +2,14 @@
 
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::encode_state;
+use super::conversion::Origin;
 use super::lifetime::Lifetime;
 use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 use super::path::{Targets, list_targets};
-use super::receipts::Receipt;
+use super::receipts::{Receipt, hash_write};
 use super::removal::find_read_writes;
 use super::shares::{MAX_DEDUCTION_BYTES, Shares};
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
@@ -125,11 +126,11 @@ pub fn apply_in(
 
 /// Applies the parts in their order, under one dot. `None` deletes, also plain values. Only the
 /// first part may remove anything, and no two may write one path. The caller has checked the types,
-/// and that this is no repetition.
+/// and that this is no repetition. `origin`: the number whose expiry the value inherits.
 pub(crate) fn apply_parts(
     stored: ObjectRef<'_>,
     change: &Change<'_>,
-    parts: &[Option<Mutation>],
+    (parts, origin): (&[Option<Mutation>], Option<Origin>),
     (issuer, surroundings): (Issuer, Surroundings),
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
@@ -148,10 +149,14 @@ pub(crate) fn apply_parts(
         if mutation.is_none() {
             write.update_lifetime();
             write.state.expiry = None;
+            write.state.origin = origin;
         }
     }
     write.consolidate_actors();
     let expiry = write.update_expiry();
+    if let (Some(inherited), Some(origin)) = (&mut write.state.expiry, origin) {
+        inherited.chosen_at = origin.hlc;
+    }
     write.record_receipt(0);
     write.trim_history(expiry);
     write.check_limits(old_size)?;
@@ -420,12 +425,8 @@ impl<'a> TypedWrite<'a> {
     }
 
     fn record_receipt(&mut self, result: i64) {
-        let token_hash = match self.change.token {
-            Some(token) => xxh3_64(token),
-            None => xxh3_64_with_seed(&self.dot.counter.to_le_bytes(), self.dot.actor.0),
-        };
         let receipt = Receipt {
-            token_hash,
+            token_hash: hash_write(self.change.token, self.dot),
             hlc: self.hlc,
             first_attempt: self.first_attempt(),
             result,
@@ -460,6 +461,7 @@ impl<'a> TypedWrite<'a> {
         let requested =
             self.change.expiry.map(|expiry| ChosenExpiry { chosen_at: self.hlc, expiry });
         self.state.expiry = requested.or(self.state.expiry).filter(|_| self.state.has_value(&[]));
+        self.state.origin = self.state.origin.filter(|_| self.state.has_value(&[]));
         let now = if self.surroundings.can_write_notes { self.wall } else { self.hlc };
         self.state.expiry.map_or(Expiry::after(now, self.change.ttl), |chosen| chosen.expiry)
     }

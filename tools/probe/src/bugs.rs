@@ -207,6 +207,10 @@ crate::named_enum! {
         DefaultExpiryFrozen = "default-expiry-frozen",
         /// A string hides the later increments that have missed it.
         LaterIncrementsHidden = "later-increments-hidden",
+        /// The first INCR of a string undoes a change of expiry that it has missed.
+        ConversionDropsTouch = "conversion-drops-touch",
+        /// A data directory that has missed a run of its node counts as complete.
+        MissedRunIgnored = "missed-run-ignored",
         /// The read before INCR or HSET misses what their write overlaps.
         ReadBeforeWriteTooSmall = "read-before-write-too-small",
         /// A durable write is acknowledged before the WAL is synced.

@@ -373,6 +373,6 @@ pub(super) fn find_newest_sibling<'a>(found: &GetReply<'a>) -> Option<ReplySibli
     found.iter().max_by(|a, b| rank(a).cmp(&rank(b)))
 }
 
-pub(super) fn is_counter(sibling: &ReplySibling<'_>) -> bool {
+fn is_counter(sibling: &ReplySibling<'_>) -> bool {
     sibling.typed && sibling.value.first() == Some(&(DataType::Counter as u8))
 }

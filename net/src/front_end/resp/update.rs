@@ -5,14 +5,13 @@ use std::borrow::Cow;
 
 use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Condition};
-use coronet_ring::data_types::is_number;
 
 use super::atomic::{AtomicWrite, WriteReply};
 use super::command::{NewExpiry, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
 use super::requests::{Requests, SentWrite, WriteOptions};
-use super::task::{find_newest_sibling, format_error, is_counter};
+use super::task::{find_newest_sibling, format_error};
 use crate::codec::{GetReply, MutateReply, PutBody};
 use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
@@ -28,11 +27,6 @@ enum Step {
     /// A read that also repairs the replicas, because none had all that the last one found.
     RepairingRead,
     Touch,
-    /// A linearizable read after the touch of a number. An INCR that has missed the touch shows
-    /// its counter here, or never writes it.
-    Confirm,
-    /// The same as a plain read, because no majority is in reach.
-    ConfirmInMinority,
     TypedTouch,
     /// Writes a value if the key has not changed since the read.
     Write,
@@ -149,31 +143,7 @@ impl UpdateTask {
             (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
                 self.repair_key(id, requests);
             }
-            // Under cluster version 1 no number becomes a counter.
-            (Step::Confirm, Status::Error(ErrorCode::Unsupported))
-            | (Step::ConfirmInMinority, Status::Error(ErrorCode::NotEnoughReplicas)) => {
-                self.result = Some(Ok(true))
-            }
-            (Step::Confirm, Status::Error(ErrorCode::NotEnoughReplicas)) => {
-                self.step = Step::ConfirmInMinority;
-                requests.send_get(id, &self.key, Quorum::DEFAULT);
-            }
-            (Step::Confirm | Step::ConfirmInMinority, Status::Error(code)) => {
-                let cause = "the expiry is set, unless a simultaneous INCR has missed it";
-                self.result =
-                    Some(Err(format!("ERR {}: {cause} ({code}): retry", ErrorCode::InDoubt)));
-            }
             (_, Status::Error(code)) => self.result = Some(Err(format_error(code, reply.body))),
-            (Step::Touch, _) if self.old.as_deref().is_some_and(is_number) => {
-                self.step = Step::Confirm;
-                requests.send_linearizable_get(id, &self.key);
-            }
-            (Step::Confirm | Step::ConfirmInMinority, _) => match GetReply::decode(reply.body) {
-                Ok(found) if self.has_untouched_counter(&found) => {
-                    self.on_read(id, &found, requests)
-                }
-                _ => self.result = Some(Ok(true)),
-            },
             (Step::Read | Step::RepairingRead, _) => match GetReply::decode(reply.body) {
                 Ok(found) => self.on_read(id, &found, requests),
                 Err(error) => {
@@ -193,11 +163,6 @@ impl UpdateTask {
             self.result = self.doubt.take().map(Err);
         }
         self.result.is_some()
-    }
-
-    fn has_untouched_counter(&self, found: &GetReply<'_>) -> bool {
-        find_newest_sibling(found)
-            .is_some_and(|it| is_counter(&it) && self.update.expiry != NewExpiry::At(it.expiry))
     }
 
     fn repeat_set(&mut self, id: u64, requests: &mut Requests<'_>) {

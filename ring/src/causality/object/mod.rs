@@ -115,7 +115,7 @@ pub struct SiblingRef<'a> {
     pub typed: bool,
     pub token: Option<&'a Token>,
     pub expiry: Expiry,
-    /// Empty for a tombstone, unless it is typed.
+    /// Empty for a tombstone, unless it is typed or marks the touch of a number.
     pub value: &'a [u8],
 }
 

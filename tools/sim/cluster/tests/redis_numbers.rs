@@ -44,6 +44,47 @@ fn last_node_changes_the_expiry_of_a_number() {
     assert_eq!(script.redis(0, "EXPIRETIME k"), "3000000000");
 }
 
+#[test]
+fn change_of_expiry_in_a_minority_follows_its_number_into_a_counter() {
+    const LONGER: &str = "EXPIREAT # 4000000000";
+    // On all nodes, in the minority, in the majority; then the value and its expiry.
+    let cases = [
+        ["SET # 10 EX 40", LONGER, "INCR #;INCR #", "12 4000000000"],
+        ["SET # 10 EX 40", "PERSIST #", "INCR #", "11 -1"],
+        ["SET # 10", "EXPIREAT # 4100000000;EXPIREAT # 3000000000", "INCR #", "11 3000000000"],
+        ["SET # 10", "EXPIRE # 40", "INCR #", "$-1 -2"],
+        ["SET # 10", LONGER, "INCR #;EXPIREAT # 3000000000", "11 3000000000"],
+        ["SET # 10", LONGER, "SET # 10;INCR #", "11 -1"],
+        ["SET # 10", LONGER, "INCR #;DEL #", "$-1 -2"],
+        ["SET # 10", LONGER, "INCR #;DEL #;INCR #", "1 -1"],
+    ];
+    let run_column = |script: &Script, host: usize, column: usize| {
+        for (key, case) in cases.iter().enumerate() {
+            for command in case[column].split(';') {
+                script.redis(host, &command.replace('#', &key.to_string()));
+            }
+        }
+    };
+    check_trap(Bug::ConversionDropsTouch, |script| {
+        script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+        run_column(script, 0, 0);
+        isolate(script, 0);
+        run_column(script, 0, 1);
+        run_column(script, 1, 2);
+        script.heal();
+        script.settle();
+        (0..3).for_each(|host| isolate(script, host));
+        (0..3).all(|host| {
+            cases.iter().enumerate().all(|(key, case)| {
+                let read = |command| script.redis(host, &format!("{command} {key}"));
+                let found = ["GET", "EXPIRETIME"].map(read).join(" ");
+                println!("host {host}, {case:?}: {found}");
+                found == case[3]
+            })
+        })
+    });
+}
+
 fn isolate(script: &mut Script, host: usize) {
     script.world.run_for(Duration::from_secs(1));
     script.cut_off(host);

@@ -25,6 +25,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::CreationNotAgreed,
         Bug::DefaultExpiryFrozen,
         Bug::LaterIncrementsHidden,
+        Bug::ConversionDropsTouch,
+        Bug::MissedRunIgnored,
         Bug::ReadBeforeWriteTooSmall,
         Bug::FlushLosesSums,
         Bug::SumsIgnoreExpiring,
