@@ -1,6 +1,7 @@
 //! What follows the fields of a handshake. Release 4d45d51d omits and skips it.
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::gossip::runs::Runs;
 
 /// The bytes of an encoded [`PeerHandshake`](super::PeerHandshake).
 const HANDSHAKE_BYTES: usize = 61;
@@ -15,17 +16,20 @@ pub struct SettingsDigest {
     pub secret_hash: u32,
     /// See [`MemberVersion::replacements`](coronet_ring::gossip::member::MemberVersion::replacements).
     pub replacements: u8,
+    pub runs: Runs,
 }
 
 impl SettingsDigest {
     pub fn new(cluster_id: u128, secret_hash: u32) -> Self {
-        SettingsDigest { cluster_id, secret_hash, replacements: 0 }
+        SettingsDigest { cluster_id, secret_hash, replacements: 0, runs: Runs::default() }
     }
 
     pub fn write(&self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.cluster_id.to_le_bytes());
         into.extend_from_slice(&self.secret_hash.to_le_bytes());
         into.push(self.replacements);
+        into.extend_from_slice(&self.runs.previous.to_le_bytes());
+        into.extend_from_slice(&self.runs.current.to_le_bytes());
     }
 
     /// `body` is the whole body of a handshake frame.
@@ -35,6 +39,7 @@ impl SettingsDigest {
             cluster_id: reader.u128()?,
             secret_hash: reader.u32()?,
             replacements: reader.u8()?,
+            runs: Runs { previous: reader.u32()?, current: reader.u32()? },
         })
     }
 }

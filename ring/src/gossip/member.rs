@@ -42,7 +42,7 @@ pub struct MemberVersion {
     /// Start time of the node in seconds since the Unix epoch, plus 2^32 for each of its
     /// [replacements](Self::replacements); rises with every start.
     pub generation: u64,
-    /// Rises when the node changes its entry.
+    /// Rises when the node changes its entry. Includes the number of its [run](Self::run).
     pub revision: u64,
 }
 

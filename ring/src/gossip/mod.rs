@@ -36,6 +36,7 @@ pub mod keyspace;
 pub mod liveness;
 pub mod member;
 pub mod message;
+pub mod runs;
 pub mod snapshot;
 pub mod state;
 

@@ -40,6 +40,10 @@ impl Gossip {
 
     /// Appends a snapshot that only releases with support for this version read.
     pub fn encode_pledged_snapshot(&self, pledge: ClusterVersion, into: &mut Vec<u8>) {
+        self.to_snapshot().encode_pledged(pledge, into);
+    }
+
+    pub fn to_snapshot(&self) -> Snapshot {
         let topology = self.topology.as_ref().map(|topology| {
             let mut bytes = Vec::new();
             topology.encode(&mut bytes);
@@ -51,7 +55,7 @@ impl Gossip {
             topology,
             ..Delta::default()
         };
-        Snapshot { cluster: self.cluster, from: self.me, delta }.encode_pledged(pledge, into);
+        Snapshot { cluster: self.cluster, from: self.me, delta }
     }
 
     /// Restarts a node from its snapshot. `me` replaces the node's own stored entry, except

@@ -92,6 +92,10 @@ impl<E: NodeEnv> ClusterState<E> {
         // A node that must not found a cluster stores none, so its next start listens again.
         let links = self.coordination.links();
         let is_member = !links.is_listening() && links.find_bar().is_none();
+        if links.has_missed_run() && self.repair.mark_for_rebuild() {
+            self.coordination.links_mut().on_marked_for_rebuild();
+        }
+        self.membership.publish_run(self.coordination.links_mut());
         // The view of a new cluster must not be stored beside the horizon of the previous one.
         if is_member && !self.repair.collection().is_saving() {
             self.membership.save_view(self.coordination.admission());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{AdminRequest, GetReply, PutBody, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
+use coronet_probe::Bug;
 use coronet_ring::Expiry;
 use coronet_sim::DiskImage;
 
@@ -419,14 +420,43 @@ fn node_on_an_unnoticed_copy_fetches_the_tombstones_of_its_last_cycle_again() {
     script.while_stopped(&[0, 1], |_| {});
     script.world.peer_network.heal(script.world.normal_conditions);
     wait_for_cycle(&mut script, 0, deleted_in + 2);
-    let copy = script.while_stopped(&[0], |world| {
-        world.peer_network.cut(0, 1);
-        world.peer_network.cut(0, 2);
-        world.hosts[0].env.disk().image()
-    });
-    script.world.peer_network.heal(script.world.normal_conditions);
+    // A copy from an earlier run would be noticed.
+    let copy = script.world.hosts[0].env.disk().image();
     wait_for_cycle(&mut script, 1, deleted_in + 3);
     script.restore_disk(0, &copy);
     script.settle();
     assert!(!script.has_value(b"key"));
+}
+
+#[test]
+fn copy_and_original_that_run_in_turns_hide_no_write_of_each_other() {
+    let ends_well = |bug| {
+        // No cycle ends, so none reveals the copy.
+        let mut script = Script::start_configured("N=3", 3600, bug, |host| {
+            host.settings_mut().repair_interval = Duration::from_secs(3600);
+        });
+        let mut spare = script.copy_disk(0);
+        (0..3).all(|turn| {
+            script.cut_off(2);
+            script.world.run_for(START_TIME);
+            let request = Request::Put(PutBody { key: &[turn], context: &[], value: b"v" });
+            let header = RequestHeader { w: Quorum(2), ..RequestHeader::new(Op::Put, 0) };
+            assert_eq!(script.call(0, &request, &header).header.status, Status::Ok);
+            script.while_stopped(&[0, 2], |world| {
+                let disk = world.hosts[0].env.disk();
+                disk.restore(&std::mem::replace(&mut spare, disk.image()));
+                world.peer_network.heal(world.normal_conditions);
+                for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
+                    world.peer_network.cut(from, to);
+                }
+            });
+            script.world.run_for(START_TIME);
+            let is_hidden = script.read(2, &[turn], Quorum(2)) == Status::NotFound;
+            script.world.peer_network.heal(script.world.normal_conditions);
+            script.world.run_for(START_TIME * 2);
+            !is_hidden && script.has_value(&[turn])
+        })
+    };
+    assert!(ends_well(None));
+    assert!(!cfg!(debug_assertions) || !ends_well(Some(Bug::MissedRunIgnored)));
 }

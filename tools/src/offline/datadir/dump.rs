@@ -294,7 +294,7 @@ impl Item {
             weight: member.weight,
             cores: member.cores,
             generation: member.version.generation,
-            version: member.version.revision,
+            version: member.version.with_run(0).revision,
         })
     }
 

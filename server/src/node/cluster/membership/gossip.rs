@@ -7,6 +7,7 @@ use coronet_net::peer::PeerMessage;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
 use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::message::Message;
+use coronet_ring::gossip::runs::Runs;
 use coronet_ring::upgrade::Announcement;
 use coronet_ring::{KeyspaceId, NodeId};
 
@@ -121,10 +122,32 @@ impl<E: NodeEnv> Membership<E> {
     /// A change goes to all nodes at once, so that on every link it precedes the next heartbeat.
     pub fn publish_health(&mut self, is_healthy: bool, links: &mut PeerLinks) {
         if self.members.gossip_mut().publish_stuck_status(!is_healthy) {
-            let announcement = self.members.gossip().announce_self();
-            let nodes: Vec<_> = self.members.gossip().other_nodes().collect();
-            nodes.into_iter().for_each(|node| send_gossip(node, &announcement, links));
+            self.announce_self(links);
         }
+    }
+
+    /// Stores the number of this run, and then publishes it. That waits for a link, or an old copy
+    /// would hide its age by restarting while it is cut off.
+    pub fn publish_run(&mut self, links: &mut PeerLinks) {
+        let Some(save) = self.run_save else {
+            let is_accepted = links.connected_nodes().next().is_some() && !links.has_missed_run();
+            self.run_save = is_accepted.then(|| self.request_save());
+            return;
+        };
+        let run = Runs::new(self.config.me.version).current;
+        let me = self.members.member(self.config.node_id());
+        if self.saves.last_durable() >= save && me.is_some_and(|me| me.version.run() != run) {
+            self.members.gossip_mut().update_self(|me| me.version = me.version.with_run(run));
+            self.announce_self(links);
+        }
+    }
+
+    fn announce_self(&self, links: &mut PeerLinks) {
+        let announcement = self.members.gossip().announce_self();
+        self.members
+            .gossip()
+            .other_nodes()
+            .for_each(|node| send_gossip(node, &announcement, links));
     }
 
     /// Sends a definition to all linked nodes at once; the others receive it by gossip.

@@ -27,6 +27,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::gossip::runs::Runs;
 use coronet_ring::upgrade::Upgrade;
 use coronet_ring::{Epoch, KeyspaceId};
 
@@ -54,6 +55,8 @@ pub(super) struct Membership<E: NodeEnv> {
     members: Members,
     /// Replies to keyspace changes wait until their save of the cluster view is durable.
     saves: SaveTracker,
+    /// The first save with the number of this run.
+    run_save: Option<u64>,
     topology: TopologyDriver,
     pending_changes: PendingChanges<E>,
     absences: Absences,
@@ -84,6 +87,7 @@ impl<E: NodeEnv> Membership<E> {
             members,
             clock: ClockDriver::new(env.clone(), me, data_cores),
             saves: SaveTracker::default(),
+            run_save: None,
             topology: TopologyDriver::new(me, config.stored.topology_log.as_deref())?,
             pending_changes: PendingChanges::new(env.clone()),
             absences: Absences::new(&config),
@@ -163,7 +167,11 @@ impl<E: NodeEnv> Membership<E> {
         let env = self.env.clone();
         let dir = self.config.data_dir.clone();
         let mut view = Vec::new();
-        self.members.gossip().encode_pledged_snapshot(self.upgrade.pledge(), &mut view);
+        let mut snapshot = self.members.gossip().to_snapshot();
+        if self.run_save.is_some() {
+            snapshot.record_run(Runs::new(self.config.me.version).current);
+        }
+        snapshot.encode_pledged(self.upgrade.pledge(), &mut view);
         let version = self.members.topology_version();
         let stored_topology = admission.share_stored_topology();
         self.env.spawn(TaskClass::Background, async move {

@@ -7,6 +7,7 @@ use coronet_lsm::env::Env;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::gossip::runs::Runs;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::key_hash;
@@ -94,7 +95,10 @@ impl StoredView {
         if let Some(view) = view.as_ref().filter(|_| !seeded(Bug::ReplacementsNotCounted)) {
             identity.replacements = view.count_replacements(config.node_id());
         }
-        config.me.version = config.me.version.with_replacements(identity.replacements);
+        let run = view.as_ref().map_or(0, |view| view.find_run(config.node_id()));
+        config.me.version =
+            config.me.version.with_replacements(identity.replacements).with_run(run);
+        identity.runs = Runs::new(config.me.version);
         match view {
             // Release 4d45d51d left the log behind when it made a member standalone.
             Some(view) if view.cluster.is_standalone() => config.stored.topology_log = None,

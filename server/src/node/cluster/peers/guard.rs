@@ -6,7 +6,8 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{HandshakeError, PeerHandshake, SettingsDigest};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::gossip::member::Member;
+use coronet_ring::gossip::member::{Member, MemberVersion};
+use coronet_ring::gossip::runs::Runs;
 use coronet_ring::{Epoch, NodeId, Topology};
 
 use crate::node::access::compute_sha256;
@@ -44,6 +45,7 @@ pub struct StoredIdentity {
     pub has_peers: bool,
     pub has_moved: bool,
     pub replacements: u8,
+    pub runs: Runs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,8 +69,10 @@ pub struct IdentityGuard {
     standing: Standing,
     /// The nodes of the topology; empty before there is one.
     placed: BTreeSet<NodeId>,
-    /// How often each member was replaced, as far as gossip has told.
-    replacements: BTreeMap<NodeId, u8>,
+    /// Of each member's entry, as far as gossip has told.
+    versions: BTreeMap<NodeId, MemberVersion>,
+    /// A peer has said so, and the data is not marked for a rebuild yet.
+    has_missed_run: bool,
     /// The origins of nodes that had a topology before this one had.
     early_origins: BTreeMap<u64, NodeId>,
     /// Placed nodes whose last handshake showed another context key.
@@ -90,9 +94,11 @@ impl IdentityGuard {
         };
         let mut digest = SettingsDigest::new(stored.cluster_id, 0);
         digest.replacements = stored.replacements;
+        digest.runs = stored.runs;
         IdentityGuard {
             digest,
-            replacements: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            has_missed_run: false,
             stored_addresses: stored.addresses,
             standing,
             placed: BTreeSet::new(),
@@ -149,11 +155,29 @@ impl IdentityGuard {
     }
 
     pub(super) fn follow_member(&mut self, member: &Member) {
-        self.replacements.insert(member.id, member.version.replacements());
+        self.versions.insert(member.id, member.version);
     }
 
     pub(super) fn is_replaced(&self, peer: NodeId, digest: SettingsDigest) -> bool {
-        self.replacements.get(&peer).is_some_and(|known| *known > digest.replacements)
+        self.versions.get(&peer).is_some_and(|known| known.replacements() > digest.replacements)
+    }
+
+    pub(super) fn is_old_copy(&self, peer: NodeId, digest: SettingsDigest) -> bool {
+        let known = self.versions.get(&peer).filter(|it| it.replacements() == digest.replacements);
+        known.is_some_and(|it| digest.runs.has_missed(it.run())) && !seeded(Bug::MissedRunIgnored)
+    }
+
+    pub(super) fn has_missed_run(&self) -> bool {
+        self.has_missed_run
+    }
+
+    pub(super) fn on_refused_as_old_copy(&mut self) {
+        self.has_missed_run = true;
+    }
+
+    pub(super) fn on_marked_for_rebuild(&mut self) {
+        self.has_missed_run = false;
+        self.digest.runs.previous = 0;
     }
 
     /// `digest` is that of the peer; release 4d45d51d sends none.

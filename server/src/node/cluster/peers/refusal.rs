@@ -8,6 +8,7 @@ use thiserror::Error;
 use super::removals::Remover;
 
 const REPLACED: [u8; 2] = [HandshakeError::Duplicate as u8, 1];
+const OLD_COPY: [u8; 2] = [HandshakeError::Duplicate as u8, 2];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum Refusal {
@@ -15,6 +16,8 @@ pub(super) enum Refusal {
     Handshake(#[from] HandshakeError),
     #[error("it runs on the data directory of a node that was replaced, and is refused: stop it")]
     Replaced,
+    #[error("it runs on an old copy of its data directory, and links once it has begun a rebuild")]
+    OldCopy,
     #[error("it was removed from the cluster, and is refused: stop it")]
     Removed(Option<Remover>),
 }
@@ -24,6 +27,7 @@ impl Refusal {
         match self {
             Refusal::Handshake(error) => into.push(error as u8),
             Refusal::Replaced => into.extend_from_slice(&REPLACED),
+            Refusal::OldCopy => into.extend_from_slice(&OLD_COPY),
             Refusal::Removed(remover) => {
                 into.push(HandshakeError::Removed as u8);
                 if let Some(remover) = remover {
@@ -37,6 +41,9 @@ impl Refusal {
     pub(super) fn decode(body: &[u8]) -> Self {
         if body.starts_with(&REPLACED) {
             return Refusal::Replaced;
+        }
+        if body.starts_with(&OLD_COPY) {
+            return Refusal::OldCopy;
         }
         let mut reader = Reader::new(body);
         match reader.u8().and_then(HandshakeError::from_u8) {

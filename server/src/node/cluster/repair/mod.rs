@@ -135,6 +135,11 @@ impl<E: NodeEnv> Repair<E> {
         self.rounds.move_rounds_back(micros);
     }
 
+    /// See [`Collection::mark_for_rebuild`].
+    pub(super) fn mark_for_rebuild(&mut self) -> bool {
+        self.collection.mark_for_rebuild()
+    }
+
     pub(super) fn start_rebuild(&mut self, losses: &[Loss]) {
         self.rebuild.start_rebuild(losses);
     }

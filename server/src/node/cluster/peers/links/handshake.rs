@@ -70,6 +70,15 @@ impl PeerLinks {
         self.guard.iter_mut().for_each(|guard| guard.on_replaced());
     }
 
+    /// Whether peers refuse this node until [`Self::on_marked_for_rebuild`].
+    pub fn has_missed_run(&self) -> bool {
+        self.guard.as_deref().is_some_and(IdentityGuard::has_missed_run)
+    }
+
+    pub fn on_marked_for_rebuild(&mut self) {
+        self.guard.iter_mut().for_each(|guard| guard.on_marked_for_rebuild());
+    }
+
     /// From now on refuses the data directories that this member has replaced.
     pub fn follow_member(&mut self, member: &Member) {
         self.guard.iter_mut().for_each(|guard| guard.follow_member(member));
@@ -208,6 +217,11 @@ impl PeerLinks {
         if linked.is_some_and(|link| link.address_hash != peer.address_hash) {
             return Err(HandshakeError::Duplicate.into());
         }
+        if let (Some(guard), Some(digest)) = (&self.guard, digest)
+            && guard.is_old_copy(peer.node, digest)
+        {
+            return Err(Refusal::OldCopy);
+        }
         Ok(peer)
     }
 
@@ -236,6 +250,7 @@ impl PeerLinks {
     pub(super) fn on_refused(&mut self, address: &str, refusal: Refusal) {
         match refusal {
             Refusal::Replaced => self.on_replaced(),
+            Refusal::OldCopy => self.guard.iter_mut().for_each(|it| it.on_refused_as_old_copy()),
             Refusal::Removed(remover) => match self.removals.record_refusal(remover) {
                 true => self.report_failure(address, HandshakeError::Removed),
                 false => self.report_failure(address, refusal),

@@ -83,6 +83,8 @@ pub struct Collection<E: NodeEnv> {
     running_tasks: usize,
     /// The number of earlier cycles whose fetch comes before that of this cycle.
     fetches_to_repeat: u64,
+    /// This process has marked all its data for a rebuild.
+    has_caught_up: bool,
 }
 
 impl<E: NodeEnv> Collection<E> {
@@ -106,6 +108,7 @@ impl<E: NodeEnv> Collection<E> {
             unfinished_cores: BTreeSet::new(),
             running_tasks: 0,
             fetches_to_repeat: 0,
+            has_caught_up: false,
         };
         collection.enter_cycle(horizon);
         if horizon != config.stored.horizon {
@@ -156,6 +159,21 @@ impl<E: NodeEnv> Collection<E> {
     pub(super) fn plan_again(&mut self) {
         self.placed_since = 0;
         self.return_plan = None;
+    }
+
+    /// Treats the data as restored, although no cycle shows that. Call until it returns true.
+    pub(super) fn mark_for_rebuild(&mut self) -> bool {
+        if self.has_caught_up || self.running_tasks > 0 {
+            return self.has_caught_up;
+        }
+        let horizon = match self.phase {
+            Phase::CatchingUp(_) | Phase::Saving(..) => return false,
+            Phase::Returning(goal, _) => goal,
+            Phase::Fetching(_) | Phase::Collecting | Phase::Finished => self.progress().horizon,
+        };
+        self.plan_again();
+        self.start_phase(Phase::CatchingUp(horizon), Duration::ZERO);
+        false
     }
 
     fn enter_cycle(&mut self, horizon: Horizon) {
@@ -246,6 +264,7 @@ impl<E: NodeEnv> Collection<E> {
             },
             (&Phase::CatchingUp(horizon), _) => {
                 if self.run_on_cores(CollectionTask::CatchUp(horizon)) {
+                    self.has_caught_up = true;
                     self.save_horizon(horizon);
                 }
             }
