@@ -16,6 +16,10 @@ use crate::{Actor, Cycle, Dot, NodeId, ObjectError, ObjectRef};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;
+/// A narrow accept gets that delay, and 4 times the duration of the prepare, which grows with load.
+const PREPARES_PER_ACCEPT: u64 = 4;
+/// A larger object could be sent twice only because it takes long to arrive.
+const MAX_NARROW_BYTES: usize = 64 << 10;
 
 /// Shared by the proposers of a core. A write's dot has this actor, and its ballot as the counter.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
@@ -61,13 +65,24 @@ pub(super) enum Progress {
 }
 
 enum Stage {
-    Prepare { stragglers_until: Option<Micros> },
-    Accept,
-    Commit { object: Option<Vec<u8>> },
+    Prepare {
+        stragglers_until: Option<Micros>,
+    },
+    /// Only the majority that has promised first gets the object, until it fails or is late.
+    NarrowAccept {
+        until: Micros,
+    },
+    Accept {
+        was_stored: bool,
+    },
+    Commit {
+        object: Option<Vec<u8>>,
+    },
 }
 
 pub(super) struct Round {
     stage: Stage,
+    started_at: Micros,
     votes: Votes,
     cycle: Cycle,
     /// What the replicas are to store.
@@ -83,7 +98,14 @@ impl Round {
         let mut votes = Votes::new(world.replicas);
         votes.ask_all(&Step::encode_prepare(register.ballot, &register.key), effects);
         let stage = Stage::Prepare { stragglers_until: None };
-        Round { stage, votes, cycle: world.cycle, register, result: Progress::Waiting }
+        Round {
+            stage,
+            started_at: world.now,
+            votes,
+            cycle: world.cycle,
+            register,
+            result: Progress::Waiting,
+        }
     }
 
     pub(super) fn votes(&self) -> &Votes {
@@ -91,7 +113,11 @@ impl Round {
     }
 
     pub(super) fn next_tick(&self) -> Option<Micros> {
-        if let Stage::Prepare { stragglers_until } = self.stage { stragglers_until } else { None }
+        match self.stage {
+            Stage::Prepare { stragglers_until } => stragglers_until,
+            Stage::NarrowAccept { until } => Some(until),
+            Stage::Accept { .. } | Stage::Commit { .. } => None,
+        }
     }
 
     /// The object that the round has asked the replicas to merge.
@@ -133,10 +159,20 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Progress {
+        if let Stage::NarrowAccept { until } = self.stage
+            && !self.votes.has_majority(Vote::is_granted)
+        {
+            if world.now >= until || !self.votes.has_pending() {
+                let was_stored = self.votes.can_have_stored();
+                self.stage = Stage::Accept { was_stored };
+                self.votes.ask_all(&Step::encode_store(&self.register, None), effects);
+            }
+            return Progress::Waiting;
+        }
         if !self.votes.has_majority(Vote::is_hopeful) {
-            let is_first_store = matches!(self.stage, Stage::Accept) || self.is_alone();
-            let can_have_stored = |vote: &Vote| vote.is_hopeful() || *vote == Vote::Lost;
-            if is_first_store && !self.votes.iter().any(can_have_stored) {
+            let is_first_store =
+                matches!(self.stage, Stage::Accept { was_stored: false }) || self.is_alone();
+            if is_first_store && !self.votes.can_have_stored() {
                 task.proposed.retain(|(ballot, _)| *ballot != self.register.ballot);
             }
             return Progress::Failed;
@@ -149,10 +185,12 @@ impl Round {
                 Progress::Waiting
             }
             Stage::Prepare { .. } => self.propose(task, world, effects).unwrap_or(Progress::Failed),
-            Stage::Accept => match std::mem::take(&mut self.register.content) {
-                Content::Proposed { object, .. } => self.commit(Some(object), effects),
-                Content::Committed | Content::Inherited => Progress::Failed,
-            },
+            Stage::NarrowAccept { .. } | Stage::Accept { .. } => {
+                match std::mem::take(&mut self.register.content) {
+                    Content::Proposed { object, .. } => self.commit(Some(object), effects),
+                    Content::Committed | Content::Inherited => Progress::Failed,
+                }
+            }
             Stage::Commit { .. } => std::mem::replace(&mut self.result, Progress::Waiting),
         }
     }
@@ -208,11 +246,22 @@ impl Round {
         match changed.or(current) {
             Some(object) if !skips_accept => {
                 self.register.content = Content::Proposed { object, cycle };
-                self.votes.ask_all(&Step::encode_store(&self.register, None), effects);
-                self.stage = Stage::Accept;
+                self.start_accept(world.now, effects);
                 Ok(Progress::Waiting)
             }
             object => Ok(self.commit(object, effects)),
+        }
+    }
+
+    fn start_accept(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        let request = Step::encode_store(&self.register, None);
+        if self.votes.has_pending() && self.register.estimate_bytes() <= MAX_NARROW_BYTES {
+            let delay = STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at);
+            self.stage = Stage::NarrowAccept { until: now + delay };
+            self.votes.ask_granted(&request, effects);
+        } else {
+            self.stage = Stage::Accept { was_stored: false };
+            self.votes.ask_all(&request, effects);
         }
     }
 

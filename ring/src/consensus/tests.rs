@@ -7,8 +7,8 @@ use crate::coordinate::message::ReplicaResponse;
 use crate::coordinate::quorum::{Peer, ReplicaSet};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
-/// Reads a key in cycle 9. Returns the step that each response, or lost link, has begun.
-fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
+/// Reads a key in cycle 9.
+fn with_proposer<T>(run: impl FnOnce(&mut Proposer, &mut World<'_>) -> T) -> T {
     let replicas = (0..3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
     let world = &mut World {
         me: NodeId(0),
@@ -22,16 +22,23 @@ fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
     let mut proposer = Proposer::new(b"key".to_vec(), Operation::default(), true, 1_000_000);
     // The second round has ballot 2.
     (0..2).for_each(|_| proposer.take_turn(world, &mut Vec::new()));
-    let respond = |(from, response): &(u128, Option<ReplicaResponse>)| {
-        let mut effects = Vec::new();
-        proposer.on_response(NodeId(*from), response.clone(), world, &mut effects);
-        match effects.first() {
-            Some(Effect::Send { request, .. }) => Step::from_request(request).unwrap().name(),
-            Some(_) => "reply",
-            None => "",
-        }
-    };
-    inputs.iter().map(respond).collect()
+    run(&mut proposer, world)
+}
+
+/// Returns the step that each response, or lost link, has begun.
+fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
+    with_proposer(|proposer, world| {
+        let respond = |(from, response): &(u128, Option<ReplicaResponse>)| {
+            let mut effects = Vec::new();
+            proposer.on_response(NodeId(*from), response.clone(), world, &mut effects);
+            match effects.first() {
+                Some(Effect::Send { request, .. }) => Step::from_request(request).unwrap().name(),
+                Some(_) => "reply",
+                None => "",
+            }
+        };
+        inputs.iter().map(respond).collect()
+    })
 }
 
 /// With a proposal of this cycle.
@@ -65,7 +72,24 @@ fn old_proposal_is_dropped_once_all_replicas_have_promised() {
 #[test]
 fn vote_ends_with_its_link() {
     let stored = |from| (from, Some(ReplicaResponse::Stored));
-    let inputs =
-        [(0, promise(Some(8))), (1, promise(None)), stored(1), (1, None), stored(2), stored(0)];
-    assert_eq!(list_steps(&inputs), ["", "accept", "", "", "", "commit"]);
+    let promises = [(0, promise(Some(8))), (1, promise(None))];
+    let inputs = [&promises[..], &[stored(1), (1, None), stored(0), stored(2), stored(0)]].concat();
+    assert_eq!(list_steps(&inputs), ["", "accept", "", "", "accept", "", "commit"]);
+}
+
+#[test]
+fn third_replica_is_asked_to_accept_only_once_another_is_late() {
+    with_proposer(|proposer, world| {
+        let mut effects = Vec::new();
+        proposer.on_response(NodeId(0), promise(Some(8)), world, &mut effects);
+        proposer.on_response(NodeId(2), promise(None), world, &mut effects);
+        proposer.on_response(NodeId(0), Some(ReplicaResponse::Stored), world, &mut effects);
+        world.now = 10_000;
+        proposer.tick(world, &mut effects);
+        let asked = effects.iter().filter_map(|effect| match effect {
+            Effect::Send { to, .. } => Some(to.0),
+            _ => None,
+        });
+        assert_eq!(asked.collect::<Vec<_>>(), [0, 2, 0, 1, 2]);
+    });
 }

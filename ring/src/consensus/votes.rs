@@ -57,6 +57,16 @@ impl Votes {
         }
     }
 
+    /// Begins a step with the replicas that have granted the last one.
+    pub(super) fn ask_granted(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+        for voter in &mut self.0 {
+            if std::mem::replace(&mut voter.vote, Vote::Unasked).is_granted() {
+                voter.vote = Vote::Pending;
+                effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
+            }
+        }
+    }
+
     /// A replica whose link is lost may return without its disk, so its vote ends, too.
     pub(super) fn record(&mut self, from: NodeId, vote: Vote) {
         if let Some(voter) = self.0.iter_mut().find(|voter| voter.peer.node == from)
@@ -72,6 +82,10 @@ impl Votes {
 
     pub(super) fn has_pending(&self) -> bool {
         self.iter().any(|vote| *vote == Vote::Pending)
+    }
+
+    pub(super) fn can_have_stored(&self) -> bool {
+        self.iter().any(|vote| vote.is_hopeful() || *vote == Vote::Lost)
     }
 
     pub(super) fn has_majority(&self, counts: impl Fn(&Vote) -> bool) -> bool {
