@@ -2,6 +2,7 @@
 
 use crate::env::Env;
 use crate::{Result, Seq};
+use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -63,7 +64,7 @@ impl Signal {
 #[derive(Debug, Default)]
 pub(crate) struct Completion {
     outcome: RefCell<Option<Result<()>>>,
-    wakers: RefCell<Vec<Waker>>,
+    wakers: RefCell<SmallVec<[Waker; 1]>>,
 }
 
 impl Completion {

@@ -78,7 +78,7 @@ pub fn check_request_stream(mut bytes: &[u8]) {
 
 /// One request without its length and checksum, which a fuzzer rarely gets right.
 pub fn check_request_frame(bytes: &[u8]) {
-    let checksum = crc32c::crc32c(bytes).to_le_bytes();
+    let checksum = coronet_crc::crc32c(bytes).to_le_bytes();
     let len = u32::try_from(checksum.len() + bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
     check_request_stream(&[&len[..], &checksum, bytes].concat());
 }

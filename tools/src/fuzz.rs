@@ -112,7 +112,7 @@ fn build_checksummed_page(bytes: &[u8], body_len: usize) -> Vec<u8> {
     let mut page = vec![0; PAGE_BYTES];
     let used = bytes.len().min(body_len);
     page[..used].copy_from_slice(&bytes[..used]);
-    let sum = crc32c::crc32c(&page[..body_len]);
+    let sum = coronet_crc::crc32c(&page[..body_len]);
     page[body_len..body_len + 4].copy_from_slice(&sum.to_le_bytes());
     page
 }
@@ -128,7 +128,7 @@ fn fuzz_cluster_view(bytes: &[u8]) {
 /// The format is described under "View of the cluster" in `docs/internals/FORMATS.md`.
 fn build_checksummed_file(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
     let len = u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes();
-    let sum = crc32c::crc32c(content).to_le_bytes();
+    let sum = coronet_crc::crc32c(content).to_le_bytes();
     let mut file = [magic, &len[..], &sum, content].concat();
     file.resize(file.len().next_multiple_of(PAGE_BYTES), 0);
     file

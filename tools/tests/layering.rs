@@ -13,8 +13,8 @@ const TOP_DIRS: [&str; 10] =
     ["ring/", "lsm/", "net/", "server/", "tools/", "benches/", "perf/", "docs/", "fuzz/", ".ci/"];
 
 /// Each after those that it may depend on.
-const LIBRARIES: [&str; 9] =
-    ["probe", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
+const LIBRARIES: [&str; 10] =
+    ["probe", "crc", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
 
 /// Each module of `tools/src` except `cli`, and the other modules that it may import.
 const TOOL_IMPORTS: [(&str, &[&str]); 9] = [
@@ -98,10 +98,11 @@ fn parse_dependencies(manifest: &str) -> Vec<String> {
 fn crates_depend_only_on_the_layers_below() {
     let allowed: BTreeMap<&str, (&str, &[&str])> = BTreeMap::from([
         ("probe", ("tools/probe", &[] as &[&str])),
+        ("crc", ("lsm/crc", &[])),
         ("ring", ("ring", &["probe"])),
-        ("lsm", ("lsm", &["probe"])),
-        ("net", ("net", &["ring"])),
-        ("server", ("server", &["probe", "ring", "lsm", "net"])),
+        ("lsm", ("lsm", &["probe", "crc"])),
+        ("net", ("net", &["crc", "ring"])),
+        ("server", ("server", &["probe", "crc", "ring", "lsm", "net"])),
         ("backup", ("tools/backup", &["probe", "ring", "lsm", "net"])),
         ("relay", ("tools/relay", &["probe", "ring", "net"])),
         ("sim", ("tools/sim/env", &["lsm"])),

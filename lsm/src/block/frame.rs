@@ -56,9 +56,9 @@ pub(crate) fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// CRC-32C of the key and `parts`: a frame that the device misplaced fails its check.
 pub(crate) fn compute_checksum(key: BlockKey, parts: &[&[u8]]) -> u32 {
-    let uid = crc32c::crc32c(&key.uid.0.to_le_bytes());
-    let seed = crc32c::crc32c_append(uid, &key.offset.to_le_bytes());
-    parts.iter().fold(seed, |crc, part| crc32c::crc32c_append(crc, part))
+    let uid = coronet_crc::crc32c(&key.uid.0.to_le_bytes());
+    let seed = coronet_crc::crc32c_append(uid, &key.offset.to_le_bytes());
+    parts.iter().fold(seed, |crc, part| coronet_crc::crc32c_append(crc, part))
 }
 
 /// Writes the header of `frame`, whose payload is complete and compressed with `codec`.

@@ -49,10 +49,10 @@ impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
     pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
         let group = self.versions.with(|version| {
-            let mut chains: Chains<'_, E> = std::array::from_fn(|n| {
-                let key = *keys.get(n).filter(|key| !key.is_empty())?;
-                Some(ReadChain { key, hash: key_hash(key), record: None, table: None })
-            });
+            let mut chains: Chains<'_, E> = [const { None }; MAX_GROUP_READS];
+            for (chain, key) in chains.iter_mut().zip(keys).filter(|(_, key)| !key.is_empty()) {
+                *chain = Some(ReadChain { key, hash: key_hash(key), record: None, table: None });
+            }
             let mut group = PrefetchedGroup::default();
             if self.split_off_rows(&mut chains, &mut group) {
                 self.follow_chains(version, &mut chains);

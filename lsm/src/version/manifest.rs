@@ -127,7 +127,7 @@ fn encode_header(uid: u64, number: u64) -> AlignedBuf {
     page[8..12].copy_from_slice(&VERSION.to_le_bytes());
     page[16..24].copy_from_slice(&uid.to_le_bytes());
     page[24..32].copy_from_slice(&number.to_le_bytes());
-    let crc = crc32c::crc32c(&page[16..]);
+    let crc = coronet_crc::crc32c(&page[16..]);
     page[12..16].copy_from_slice(&crc.to_le_bytes());
     page
 }
@@ -137,7 +137,7 @@ fn encode_header(uid: u64, number: u64) -> AlignedBuf {
 pub(crate) fn decode_header(bytes: &[u8], path: &Path, number: Option<u64>) -> Result<Option<u64>> {
     if bytes.len() < PAGE_BYTES
         || bytes[..8] != MAGIC
-        || crc32c::crc32c(&bytes[16..PAGE_BYTES]) != read_u32(bytes, 12)
+        || coronet_crc::crc32c(&bytes[16..PAGE_BYTES]) != read_u32(bytes, 12)
     {
         return Ok(None);
     }
@@ -171,13 +171,13 @@ async fn encode_record(
     into.extend_from_slice(&(payload.len() as u64).to_le_bytes());
     into.extend_from_slice(&uid.to_le_bytes());
     into.extend_from_slice(&index.to_le_bytes());
-    let mut crc = crc32c::crc32c(&into[start + 4..]);
+    let mut crc = coronet_crc::crc32c(&into[start + 4..]);
     for (n, piece) in payload.chunks(BYTES_PER_YIELD).enumerate() {
         if n > 0 {
             coop().await;
         }
         into.extend_from_slice(piece);
-        crc = crc32c::crc32c_append(crc, piece);
+        crc = coronet_crc::crc32c_append(crc, piece);
     }
     into[start..start + 4].copy_from_slice(&crc.to_le_bytes());
     into.pad_to_page();
@@ -196,7 +196,7 @@ pub(crate) fn read_record(bytes: &[u8], at: usize, uid: u64, index: Option<u64>)
         return None;
     }
     let whole = record.get(..RECORD_HEADER_BYTES + len as usize)?;
-    (crc32c::crc32c(&whole[4..]) == read_u32(whole, 0)).then(|| &whole[RECORD_HEADER_BYTES..])
+    (coronet_crc::crc32c(&whole[4..]) == read_u32(whole, 0)).then(|| &whole[RECORD_HEADER_BYTES..])
 }
 
 fn read_u32(bytes: &[u8], at: usize) -> u32 {

@@ -31,7 +31,7 @@ impl SegmentHeader {
         put_u64(&mut page, 16, self.uid);
         put_u64(&mut page, 24, self.generation);
         put_u64(&mut page, 32, self.previous_seq.0);
-        let crc = crc32c::crc32c(&page[16..]);
+        let crc = coronet_crc::crc32c(&page[16..]);
         put_u32(&mut page, 12, crc);
         page
     }
@@ -41,7 +41,7 @@ impl SegmentHeader {
         if page.len() < PAGE_BYTES || page[..8] != SEGMENT_MAGIC {
             return Ok(None);
         }
-        if crc32c::crc32c(&page[16..PAGE_BYTES]) != read_u32(page, 12) {
+        if coronet_crc::crc32c(&page[16..PAGE_BYTES]) != read_u32(page, 12) {
             return Ok(None);
         }
         let found = read_u32(page, 8);
@@ -71,8 +71,8 @@ impl SegmentHeader {
 
     /// What the first batch of the segment stores as the checksum of its predecessor.
     pub fn compute_chain_seed(&self) -> u32 {
-        crc32c::crc32c_append(
-            crc32c::crc32c(&self.uid.to_le_bytes()),
+        coronet_crc::crc32c_append(
+            coronet_crc::crc32c(&self.uid.to_le_bytes()),
             &self.generation.to_le_bytes(),
         )
     }
@@ -125,7 +125,7 @@ impl BatchHeader {
         put_u32(batch, 40, self.chain);
         put_u64(batch, 48, self.synced_to);
         put_u64(batch, 56, self.written_at);
-        let crc = crc32c::crc32c(&batch[4..]);
+        let crc = coronet_crc::crc32c(&batch[4..]);
         put_u32(batch, 0, crc);
         batch.pad_to_page();
         crc
@@ -183,7 +183,7 @@ impl BatchHeader {
     /// `batch` must consist of the header and the records, without padding.
     pub fn has_valid_checksum(&self, batch: &[u8]) -> bool {
         batch.len() == BATCH_HEADER_BYTES + self.len as usize
-            && crc32c::crc32c(&batch[4..]) == self.crc
+            && coronet_crc::crc32c(&batch[4..]) == self.crc
     }
 }
 

@@ -43,7 +43,7 @@ impl<'a> Cursor<'a> {
         into.extend_from_slice(&keyspace.bind_hash(key_hash(prefix)).to_le_bytes());
         into.extend_from_slice(&(self.last_key.len() as u32).to_le_bytes()); // at most 64 KiB
         into.extend_from_slice(self.last_key);
-        let crc = crc32c::crc32c(&into[start..]);
+        let crc = coronet_crc::crc32c(&into[start..]);
         into.extend_from_slice(&crc.to_le_bytes());
     }
 
@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
         partitions: u32,
     ) -> Result<Self, CursorError> {
         let (payload, crc) = bytes.split_last_chunk::<4>().ok_or(CursorError::Damaged)?;
-        if crc32c::crc32c(payload) != u32::from_le_bytes(*crc) {
+        if coronet_crc::crc32c(payload) != u32::from_le_bytes(*crc) {
             return Err(CursorError::Damaged);
         }
         let mut reader = Reader::new(payload);

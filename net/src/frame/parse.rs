@@ -250,7 +250,7 @@ impl<'a> IntactFrame<'a> {
             return Err(FrameError::Length { len, limit: max_frame });
         };
         if source == FrameSource::Network
-            && crc32c::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != prefix.crc.get()
+            && coronet_crc::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != prefix.crc.get()
         {
             return Err(FrameError::Checksum);
         }

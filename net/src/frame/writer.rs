@@ -96,7 +96,7 @@ impl<'a> FrameWriter<'a> {
     #[inline]
     pub fn finish(self) -> usize {
         let frame = &mut self.out[self.start..];
-        let crc = crc32c::crc32c(&frame[CHECKSUM_START_OFFSET..]);
+        let crc = coronet_crc::crc32c(&frame[CHECKSUM_START_OFFSET..]);
         frame[4..CHECKSUM_START_OFFSET].copy_from_slice(&crc.to_le_bytes());
         self.finish_without_checksum()
     }

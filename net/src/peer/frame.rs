@@ -112,7 +112,7 @@ impl<'a> Frame<'a> {
             return Ok(ParseOutcome::Incomplete { need: consumed });
         };
         let crc = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
-        if crc32c::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != crc {
+        if coronet_crc::crc32c(&bytes[CHECKSUM_START_OFFSET..]) != crc {
             return Err(PeerFrameError::Checksum);
         }
         let kind = FrameKind::from_u8(kind).ok_or(PeerFrameError::Kind(kind))?;
@@ -130,7 +130,7 @@ impl<'a> Frame<'a> {
 
 /// The last two bytes of a valid header.
 fn compute_header_check(header: &[u8; FRAME_HEADER_BYTES]) -> [u8; 2] {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..4]), &header[8..10]);
+    let crc = coronet_crc::crc32c_append(coronet_crc::crc32c(&header[..4]), &header[8..10]);
     (crc as u16).to_le_bytes()
 }
 
@@ -156,7 +156,7 @@ pub fn finish_frame(into: &mut [u8], start: usize) {
     let check = frame.first_chunk().map(compute_header_check);
     frame[CHECKSUM_START_OFFSET + 2..FRAME_HEADER_BYTES]
         .copy_from_slice(&check.unwrap_or_default());
-    let crc = crc32c::crc32c(&frame[CHECKSUM_START_OFFSET..]);
+    let crc = coronet_crc::crc32c(&frame[CHECKSUM_START_OFFSET..]);
     frame[4..CHECKSUM_START_OFFSET].copy_from_slice(&crc.to_le_bytes());
 }
 

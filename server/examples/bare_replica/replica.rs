@@ -97,7 +97,7 @@ fn split_frames(partial: &mut Vec<u8>, input: &[u8], size: usize, mut on_frame: 
 
 impl Replica {
     fn accept(&mut self, connection: usize, request: &[u8]) {
-        let checksum = crc32c::crc32c(request).to_le_bytes();
+        let checksum = coronet_crc::crc32c(request).to_le_bytes();
         if let Some(log) = &mut self.log {
             log.append(&checksum, request);
         }

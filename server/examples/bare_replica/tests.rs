@@ -47,7 +47,7 @@ fn receive(socket: &mut TcpStream, length: usize, timeout: Duration) -> Option<V
 }
 
 fn checksum(request: &[u8]) -> Vec<u8> {
-    crc32c::crc32c(request).to_le_bytes().to_vec()
+    coronet_crc::crc32c(request).to_le_bytes().to_vec()
 }
 
 #[test]

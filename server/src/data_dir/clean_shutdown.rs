@@ -49,7 +49,7 @@ impl CleanShutdown {
         page.extend_from_slice(&[0; 4]);
         page.extend_from_slice(&self.incarnation.0.to_le_bytes());
         page.extend_from_slice(&self.at_micros.to_le_bytes());
-        let sum = crc32c::crc32c(&page);
+        let sum = coronet_crc::crc32c(&page);
         page.extend_from_slice(&sum.to_le_bytes());
         page.pad_to_page();
         page
@@ -67,7 +67,7 @@ impl CleanShutdown {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
         if page[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4]
-            != crc32c::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
+            != coronet_crc::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
         {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }

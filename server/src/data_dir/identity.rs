@@ -45,7 +45,7 @@ impl Identity {
         page.extend_from_slice(&self.generation.to_le_bytes());
         page.extend_from_slice(&self.cores.to_le_bytes());
         page.extend_from_slice(&[0; CHECKSUMMED_BYTES - 50]);
-        let sum = crc32c::crc32c(&page);
+        let sum = coronet_crc::crc32c(&page);
         page.extend_from_slice(&sum.to_le_bytes());
         page.pad_to_page();
         page
@@ -78,7 +78,7 @@ impl Identity {
             return Err(FileError::new(8, FileErrorKind::Version { found, supported: VERSION }));
         }
         if page[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4]
-            != crc32c::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
+            != coronet_crc::crc32c(&page[..CHECKSUMMED_BYTES]).to_le_bytes()
         {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }

@@ -50,6 +50,15 @@ impl ObjectView {
             reply.finish(|into| self.write_context(&object, false, into));
             return Ok(status);
         }
+        // Most objects are one plain value.
+        if let Some(only) = object.find_only_sibling()
+            && !(only.tombstone || only.expiry.has_passed(self.now))
+            && let Some(shown) = to_reply_sibling(&only, None, self.has_expiry)
+        {
+            reply.push(shown);
+            reply.finish(|into| self.write_context(&object, false, into));
+            return Ok(Status::Ok);
+        }
         let mut is_typed = false;
         for sibling in select_visible(&object, self.conflicts, self.now) {
             is_typed |= sibling.typed;

@@ -83,7 +83,7 @@ impl StateFile {
         let mut bytes = AlignedBuf::with_capacity(HEADER_BYTES + content.len() + PAGE_BYTES);
         bytes.extend_from_slice(self.magic);
         bytes.extend_from_slice(&(content.len() as u32).to_le_bytes()); // below MAX_CONTENT_BYTES
-        bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
+        bytes.extend_from_slice(&coronet_crc::crc32c(content).to_le_bytes());
         bytes.extend_from_slice(content);
         bytes.pad_to_page();
         bytes
@@ -142,7 +142,7 @@ impl StateFile {
         let page =
             bytes.get(..(HEADER_BYTES + len).next_multiple_of(PAGE_BYTES)).ok_or_else(truncated)?;
         let content = &page[HEADER_BYTES..HEADER_BYTES + len];
-        match crc32c::crc32c(content) == sum {
+        match coronet_crc::crc32c(content) == sum {
             true => Ok(content),
             false => Err(FileError::new(HEADER_BYTES, FileErrorKind::Checksum)),
         }

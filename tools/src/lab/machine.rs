@@ -29,7 +29,7 @@ impl Machine {
         let model = model.map_or("unknown processor", |(_, model)| model);
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let kernel = read("/proc/sys/kernel/osrelease");
-        let checksum = crc32c::crc32c(&fs::read(server).map_err(LabError::file(server))?);
+        let checksum = coronet_crc::crc32c(&fs::read(server).map_err(LabError::file(server))?);
         let build = if cfg!(debug_assertions) { "debug" } else { "release" };
         let version = env!("CARGO_PKG_VERSION");
         Ok(Machine {

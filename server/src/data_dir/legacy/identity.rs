@@ -34,13 +34,13 @@ impl OldIdentity {
         // The version is reported only for a whole page.
         let mut page = page[..PAGE_BYTES].to_vec();
         let (fields, rest) = page.split_at_mut(CHECKSUMMED_BYTES);
-        if rest[..4] != crc32c::crc32c(fields).to_le_bytes() {
+        if rest[..4] != coronet_crc::crc32c(fields).to_le_bytes() {
             return Err(FileError::new(0, FileErrorKind::Checksum));
         }
         let context_secret = Reader::new(&fields[SECRET_OFFSET..]).u64().unwrap_or_default();
         fields.copy_within(SECRET_OFFSET + SECRET_BYTES.., SECRET_OFFSET);
         fields[8..12].copy_from_slice(&identity::VERSION.to_le_bytes());
-        rest[..4].copy_from_slice(&crc32c::crc32c(fields).to_le_bytes());
+        rest[..4].copy_from_slice(&coronet_crc::crc32c(fields).to_le_bytes());
         Ok(Some(OldIdentity { identity: Identity::parse_current(&page)?, context_secret }))
     }
 

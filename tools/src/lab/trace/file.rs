@@ -49,7 +49,7 @@ pub fn encode(mut batch: TraceBatch, max_records: usize) -> Vec<u8> {
     batch.records.truncate(max_records);
     let mut bytes = MAGIC.to_vec();
     batch.write(&mut bytes);
-    bytes.extend(crc32c::crc32c(&bytes[MAGIC.len()..]).to_le_bytes());
+    bytes.extend(coronet_crc::crc32c(&bytes[MAGIC.len()..]).to_le_bytes());
     bytes
 }
 
@@ -83,7 +83,7 @@ impl Trace {
         let (body, stored) = rest
             .split_last_chunk()
             .ok_or_else(|| describe_damage(format_args!("only {} bytes", bytes.len())))?;
-        let checksum = crc32c::crc32c(body);
+        let checksum = coronet_crc::crc32c(body);
         let stored = u32::from_le_bytes(*stored);
         if checksum != stored {
             return Err(describe_damage(format_args!(

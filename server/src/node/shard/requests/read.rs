@@ -89,7 +89,7 @@ impl<E: NodeEnv> Reads<E> {
     }
 
     /// `None` if the reply is made from the whole object. `hash` covers key and keyspace.
-    #[inline]
+    #[inline(always)]
     pub(super) fn cut_excerpt(
         &self,
         hash: u64,
@@ -97,6 +97,11 @@ impl<E: NodeEnv> Reads<E> {
         selection: &[u8],
     ) -> Option<Vec<u8>> {
         let stored = stored.filter(|it| !selection.is_empty() && it.len() >= MIN_CUT_BYTES)?;
+        self.cut_large_object(hash, stored, selection)
+    }
+
+    #[inline(never)]
+    fn cut_large_object(&self, hash: u64, stored: &[u8], selection: &[u8]) -> Option<Vec<u8>> {
         self.cutter.borrow_mut().cut(hash, stored, &Selection::decode(selection)?)
     }
 
