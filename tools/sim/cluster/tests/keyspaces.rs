@@ -31,7 +31,9 @@ fn has_one_winner(script: &Script, name: &str, replies: &[Status]) -> bool {
 fn simultaneous_creations_have_one_winner_unless_they_agree() {
     check_trap(Bug::CreationNotAgreed, |script| {
         assert_eq!(create_on_all(script, "same", ["2"; 3]), [Status::Ok; 3]);
-        has_one_winner(script, "carts", &create_on_all(script, "carts", ["1", "2", "3"]))
+        // In one race, the first definition may arrive before the other requests.
+        let mut names = (0..10).map(|round| format!("carts{round}"));
+        names.all(|it| has_one_winner(script, &it, &create_on_all(script, &it, ["1", "2", "3"])))
     });
 }
 
