@@ -37,8 +37,6 @@ pub(super) struct Ledger {
     entries: RefCell<Vec<Entry>>,
     /// How often a rack has lost disks. Each key has one replica per rack.
     losses: Cell<u64>,
-    /// A node may answer from an old copy of its disk, which it cannot always notice (decision 0073).
-    has_old_copy: Cell<bool>,
 }
 
 fn to_key(index: usize) -> Vec<u8> {
@@ -53,17 +51,11 @@ impl Ledger {
             history: Rc::clone(&world.history),
             entries: RefCell::default(),
             losses: Cell::new(0),
-            has_old_copy: Cell::new(false),
         })
     }
 
     pub fn record_loss(&self) {
         self.losses.set(self.losses.get() + 1);
-    }
-
-    pub fn record_old_copy(&self) {
-        self.record_loss();
-        self.has_old_copy.set(true);
     }
 
     pub fn start_clients(self: &Rc<Self>) {
@@ -130,9 +122,8 @@ impl Ledger {
         let read = GetRequest::new_strict(KeyspaceId::DEFAULT, &key, r);
         let found = requests::get(&self.env, client, &read).await.ok()?;
         let has_value = !found.values.is_empty();
-        let can_miss_one = self.has_old_copy.get() && r != Quorum::ALL;
-        let is_certain = entry == self.entries.borrow()[index]
-            && self.losses.get() + u64::from(can_miss_one) < entry.lasts_until;
+        let is_certain =
+            entry == self.entries.borrow()[index] && self.losses.get() < entry.lasts_until;
         let mut history = self.history.borrow_mut();
         history.reads += 1;
         if found.values.iter().any(|value| *value != key) {
@@ -167,7 +158,6 @@ impl Ledger {
         }
         // Time for the repairs to become durable.
         self.env.sleep(Duration::from_secs(2)).await;
-        self.has_old_copy.set(false);
         Ok(())
     }
 }

@@ -107,12 +107,12 @@ fn start_on_old_directory(site: &mut Site) -> Outcome {
     }
     site.pause(0..10_000);
     site.swap_disk(at, Some(&copy));
-    site.ledger.record_old_copy();
+    site.ledger.record_loss();
     site.start(&[at]);
     Ok(())
 }
 
-/// The copy runs on the spare host, beside its original.
+/// The copy runs on the spare host, beside its original and then perhaps in its place.
 fn start_on_copied_directory(site: &mut Site) -> Outcome {
     let (at, spare) = (site.pick_host(), site.hosts().end);
     let copy = site.swap_disk(at, None);
@@ -123,6 +123,13 @@ fn start_on_copied_directory(site: &mut Site) -> Outcome {
     site.world.hosts[spare].membership.joined_view =
         site.world.hosts[at].membership.joined_view.clone();
     run_for_a_while(site, spare);
+    if site.toss_coin() {
+        site.stop(&[at]);
+        site.ledger.record_loss();
+        run_for_a_while(site, spare);
+        site.ledger.record_loss();
+        site.start(&[at]);
+    }
     Ok(())
 }
 
