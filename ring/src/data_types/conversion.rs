@@ -2,7 +2,7 @@
 //!
 //! The counter notes its [`Origin`]. The marker of a touch has the origin of the touched number and
 //! its new expiry as a value: timestamp u64, hash u64, expiry u64. A merge that meets both revises
-//! the counter. That only raises the chosen expiry, so the order of merges does not matter.
+//! the counter. The latest choice of an expiry wins, so the copies converge.
 
 use coronet_probe::{Bug, seeded};
 
@@ -57,6 +57,10 @@ pub(crate) fn revise_counter(
     let mut state = decode_state(counter.value).ok()?;
     let origin = state.origin?;
     let (_, latest) = touches.filter(|(hash, _)| *hash == origin.hash).max()?;
+    // Increments after the expiry must not end with the number.
+    if latest.expiry.has_passed(state.lifetime.written) {
+        return None;
+    }
     (state.expiry.replace(latest) < Some(latest)).then(|| (latest.expiry, encode_state(&state)))
 }
 

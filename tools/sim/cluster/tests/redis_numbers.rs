@@ -53,6 +53,7 @@ fn change_of_expiry_in_a_minority_follows_its_number_into_a_counter() {
         ["SET # 10 EX 40", "PERSIST #", "INCR #", "11 -1"],
         ["SET # 10", "EXPIREAT # 4100000000;EXPIREAT # 3000000000", "INCR #", "11 3000000000"],
         ["SET # 10", "EXPIRE # 40", "INCR #", "$-1 -2"],
+        ["SET # 10", "PEXPIRE # 300", "INCR #", "11 -1"],
         ["SET # 10", LONGER, "INCR #;EXPIREAT # 3000000000", "11 3000000000"],
         ["SET # 10", LONGER, "SET # 10;INCR #", "11 -1"],
         ["SET # 10", LONGER, "INCR #;DEL #", "$-1 -2"],
@@ -70,6 +71,7 @@ fn change_of_expiry_in_a_minority_follows_its_number_into_a_counter() {
         run_column(script, 0, 0);
         isolate(script, 0);
         run_column(script, 0, 1);
+        script.world.run_for(Duration::from_secs(1));
         run_column(script, 1, 2);
         script.heal();
         script.settle();
