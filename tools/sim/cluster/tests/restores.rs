@@ -460,3 +460,28 @@ fn copy_and_original_that_run_in_turns_hide_no_write_of_each_other() {
     assert!(ends_well(None));
     assert!(!cfg!(debug_assertions) || !ends_well(Some(Bug::MissedRunIgnored)));
 }
+
+#[test]
+#[cfg(debug_assertions)]
+fn directory_that_has_missed_only_a_run_retains_its_only_copies() {
+    // Like an expiring value of an earlier release, this one is in no sum, so it stays the only copy.
+    let mut script = Script::start_configured("N=3", 3600, Some(Bug::SumsIgnoreExpiring), |host| {
+        host.settings_mut().repair_interval = Duration::from_secs(30);
+    });
+    let keys = build_keys("key", 2);
+    script.cut_off(0);
+    script.put(0, &keys[0], Some(Expiry(u64::MAX / 2)));
+    let later = script.put(0, &keys[1], None);
+    // The power fails before the coordinator stores hints.
+    script.while_stopped(&[0], |_| {});
+    script.delete(1, &keys[1], &later);
+    script.heal();
+    (0..5).for_each(|_| script.settle());
+    assert_eq!(script.read_counter(1, "node.keys_collected"), 1);
+    assert_eq!(script.read(1, &keys[0], Quorum(1)), Status::NotFound);
+    let original = script.copy_disk(0);
+    script.restore_disk(0, &original);
+    script.settle();
+    assert!(script.has_value(&keys[0]));
+    assert!(!script.has_value(&keys[1]));
+}

@@ -161,7 +161,7 @@ impl<E: NodeEnv> Collection<E> {
         self.return_plan = None;
     }
 
-    /// Treats the data as restored, although no cycle shows that. Call until it returns true.
+    /// Treats the data as incomplete, although no cycle shows that. Call until it returns true.
     pub(super) fn mark_for_rebuild(&mut self) -> bool {
         if self.has_caught_up || self.running_tasks > 0 {
             return self.has_caught_up;

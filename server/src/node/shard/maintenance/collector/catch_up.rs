@@ -32,7 +32,11 @@ impl<E: NodeEnv> Collector<E> {
             self.store.keyspaces().interrupt_feeds()?;
         }
         let marked_at = topology.and_then(|known| known.marked_at(self.context.config().node_id));
-        let suspects = self.store.restored_scope(marked_at);
+        // A directory that has missed a run but no cycle lacks writes, and has no ghosts.
+        let suspects = match horizon.cycle == self.store.garbage().horizon().cycle {
+            true => SuspectScope::Recorded,
+            false => self.store.restored_scope(marked_at),
+        };
         let marker = Marker::for_partition(suspects);
         self.store
             .incomplete()
