@@ -128,16 +128,23 @@ fn start_filled_cluster(value: &[u8]) -> Cluster {
 }
 
 /// All keys together fill two memtables: too few SSTables for a compaction.
-const LONG_VALUE: &[u8] = &[7; 8 << 10];
+const LONG_VALUE: &[u8] = &[7; 4 << 10];
+
+/// A cluster, and an SSTable of node 0 that no compaction will replace.
+fn start_flushed_cluster() -> (Cluster, PathBuf) {
+    let cluster = start_filled_cluster(LONG_VALUE);
+    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flush_bytes") > 0);
+    let tables = find_sstables(&cluster.data_dir(0));
+    assert!(tables.len() < 4 && read_counter(&cluster, 0, "engine.compactions") == 0, "{tables:?}");
+    (cluster, tables.into_iter().min().unwrap())
+}
 
 #[test]
 fn damaged_block_heals_without_an_operator() {
-    let cluster = start_filled_cluster(LONG_VALUE);
-    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
-    let table = find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap();
+    let (cluster, table) = start_flushed_cluster();
     let file = fs::OpenOptions::new().write(true).open(table).unwrap();
     file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
-    run_coronet(&cluster.addresses()[0], &["scrub", "--now"]);
+    expect_success(&cluster.addresses()[0], &["scrub", "--now"]);
     cluster::wait_until("the scrub finds the damage", || {
         read_counter(&cluster, 0, "engine.damaged_blocks") > 0
     });
@@ -147,10 +154,9 @@ fn damaged_block_heals_without_an_operator() {
 
 #[test]
 fn deleted_sstable_heals_without_an_operator() {
-    let mut cluster = start_filled_cluster(LONG_VALUE);
-    cluster::wait_until("a flush ends", || read_counter(&cluster, 0, "engine.flushes") > 0);
+    let (mut cluster, table) = start_flushed_cluster();
     cluster.stop_node(0);
-    fs::remove_file(find_sstables(&cluster.data_dir(0)).into_iter().min().unwrap()).unwrap();
+    fs::remove_file(table).unwrap();
     cluster.restart_node(0);
     assert_rebuilt(cluster, LONG_VALUE);
 }
