@@ -7,7 +7,9 @@ use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef, Token};
 use super::pinned::PINNED_AGE_MICROS;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
-use super::update::{AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind};
+use super::update::{
+    AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
+};
 
 /// Why a write may have other attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +44,9 @@ impl Repetition {
         }
         let known = stored.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?.superseded();
         if !applied.is_retry
-            && (known.find(token).is_some() || self.can_be_forgotten(&known, change, now))
+            && (known.find(token).is_some()
+                || self.can_be_forgotten(&known, change, now)
+                || self.can_have_expired(change))
         {
             return Err(ChangeError::TooOld);
         }
@@ -53,6 +57,22 @@ impl Repetition {
         superseded.pin(token, applied.hlc, now);
         superseded.prune_tokens(&siblings);
         Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
+    }
+
+    /// Whether the object of an earlier attempt may have expired, and the token with it.
+    fn can_have_expired(self, change: &Change<'_>) -> bool {
+        let Some(Attempt { first, now, .. }) = change.attempt else { return false };
+        let expiry = match (self, change.expiry) {
+            // The first is pinned from the start. The second would expire with its earlier attempt.
+            (Repetition::GivenToken, _) | (Repetition::Failover, Some(_)) => return false,
+            (_, Some(chosen)) => chosen,
+            (_, None) => Expiry::after(Hlc::from_micros(now), change.ttl),
+        };
+        let age = now.saturating_sub(first);
+        // The margin allows for clocks that differ, and leaves short lifetimes their early retries.
+        let margin = (age / 4).min(LATE_WRITE_AGE_MICROS);
+        (change.value.is_some() || change.can_replace_unseen())
+            && expiry.has_passed(now.saturating_add(age + margin) / 1000)
     }
 
     pub(crate) fn can_be_forgotten(

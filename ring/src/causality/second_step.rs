@@ -108,6 +108,10 @@ impl<'a> SecondStep<'a> {
     }
 
     /// Appends the new object to `into`. `merged`: this replica's copy, merged with all others.
+    ///
+    /// # Errors
+    /// [`ChangeError::TooOld`] if an earlier attempt was superseded before its second step, and so
+    /// has left no sibling from which to make a twin.
     pub fn apply(
         &self,
         merged: &[u8],
@@ -120,6 +124,12 @@ impl<'a> SecondStep<'a> {
         let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
             stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
         let newest = replaced.iter().map(|old| old.hlc).max();
+        if self.own.is_none()
+            && !self.is_typed
+            && replaced.iter().any(|old| !old.tombstone && !old.repeated)
+        {
+            return Err(ChangeError::TooOld);
+        }
         let (Some(own), Some(newest), false) = (self.own, newest, self.is_typed) else {
             into.extend_from_slice(merged);
             return Ok(self.describe_result(&stored, None));

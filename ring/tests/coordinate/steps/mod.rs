@@ -1,6 +1,7 @@
 //! Second steps, touches and pinned tokens, on the copies of one key.
 
 mod ancestors;
+mod retries;
 
 use coronet_ring::anti_entropy::leaves::compute_digest;
 use coronet_ring::causality::merge::merge_all;
