@@ -15,7 +15,7 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
 use super::superseded::SupersededWrites;
 use crate::CausalContext;
-use crate::data_types::conversion::revise_counter;
+use crate::data_types::conversion::{encode_deletion, is_plain_deletion, revise_counter};
 
 pub use crate::legacy::paths::causality_merge::*;
 
@@ -120,6 +120,7 @@ fn merge_objects(
     theirs: &ObjectRef<'_>,
     into: &mut Vec<u8>,
 ) -> Result<(), ObjectError> {
+    let copies = [ours, theirs];
     let our_context = ours.context();
     let their_context = theirs.context();
     let mut superseded = ours.superseded();
@@ -146,22 +147,31 @@ fn merge_objects(
     let mut context = our_context;
     context.merge(&their_context);
     superseded.mark_repeated(&mut siblings);
-    if siblings.iter().any(|it| it.typed) && siblings.iter().any(SiblingRef::is_touch_marker) {
-        return encode_touched_counters(&context, &siblings, superseded, into);
+    if siblings.iter().any(|it| it.typed) && siblings.iter().any(|it| it.tombstone && !it.typed) {
+        return encode_converted(copies, &context, &siblings, superseded, into);
     }
     superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)
 }
 
 #[cold]
-fn encode_touched_counters(
+fn encode_converted(
+    copies: [&ObjectRef<'_>; 2],
     context: &CausalContext,
     siblings: &[SiblingRef<'_>],
     mut superseded: SupersededWrites,
     into: &mut Vec<u8>,
 ) -> Result<(), ObjectError> {
     let revisions: Vec<_> = siblings.iter().map(|it| revise_counter(it, siblings)).collect();
+    let deletions = copies.map(|copy| encode_deletion(copy, siblings));
     let mut siblings = siblings.to_vec();
+    for (copy, deletion) in copies.iter().zip(&deletions) {
+        let Some(deletion) = deletion else { continue };
+        let is_own = |dot| copy.siblings().any(|own| own.dot == dot);
+        for tombstone in siblings.iter_mut().filter(|it| is_plain_deletion(it) && is_own(it.dot)) {
+            tombstone.value = tombstone.value.max(deletion);
+        }
+    }
     for (sibling, revision) in siblings.iter_mut().zip(&revisions) {
         if let Some((expiry, state)) = revision {
             superseded.outlast(sibling.expiry);

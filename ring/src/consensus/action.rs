@@ -212,11 +212,20 @@ impl<'a> Subject<'a> {
                         has_default_expiry(&self.object, number, self.write.ttl)
                     });
                 let change = self.build_change(expiry.filter(|_| !is_default));
-                let number = self.find_newest().filter(|_| draft.has_inherited_expiry());
-                let parts = (&parts[..], number.and_then(|(number, _)| Origin::of(number)));
+                let parts = (&parts[..], self.find_origin(&draft));
                 data_types::apply_parts(self.object, &change, parts, self.describe_issuer(), into)
             }
         }
+    }
+
+    fn find_origin(&self, draft: &Draft) -> Option<Origin> {
+        let (start, (number, _)) = (draft.converted()?, self.find_newest()?);
+        let mut origin = Origin::of(number)?;
+        origin.sibling.take_if(|_| start.to_string().as_bytes() != number.value);
+        if draft.is_touched() {
+            origin.hlc = self.stamp.to_hlc().max(Hlc(self.object.latest_hlc().0.saturating_add(1)));
+        }
+        Some(origin)
     }
 
     fn describe_issuer(&self) -> (Issuer, Surroundings) {

@@ -187,9 +187,12 @@ impl Draft {
         self.expiry.filter(|_| self.is_touched || self.is_replaced)
     }
 
-    /// Whether the stored number has become a counter, and no step has set its expiry.
-    pub(super) fn has_inherited_expiry(&self) -> bool {
-        self.converted.is_some() && !self.is_touched
+    pub(super) fn converted(&self) -> Option<i64> {
+        self.converted
+    }
+
+    pub(super) fn is_touched(&self) -> bool {
+        self.is_touched
     }
 
     fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {

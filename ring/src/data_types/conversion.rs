@@ -1,17 +1,24 @@
-//! Carries a change of expiry from a number to the counter that has replaced it (decision 0077).
+//! Carries a change of expiry or a deletion from a number to the counter that has replaced it (decision 0077).
 //!
 //! The counter notes its [`Origin`]. The marker of a touch has the origin of the touched number and
 //! its new expiry as a value: timestamp u64, hash u64, expiry u64. A merge that meets both revises
 //! the counter. The latest choice of an expiry wins, so the copies converge.
+//!
+//! A plain tombstone does not record what it has deleted. So the merge that first brings it to the
+//! counter gives it the origin's hash as a value. Readers then leave out the counter's start.
 
 use coronet_probe::{Bug, seeded};
 
 use super::codec::{decode_state, encode_state};
 use super::numbers::is_number;
 use super::receipts::hash_write;
-use super::state::ChosenExpiry;
+use super::state::{ChosenExpiry, TypedState};
+use super::value::DataType;
 use crate::bytes::Reader;
-use crate::{Expiry, Hlc, SiblingRef};
+use crate::{Dot, Expiry, Hlc, ObjectRef, SiblingRef};
+
+/// The path of the register at which a converted counter starts.
+const START_PATH: &[u8] = &[DataType::Register as u8];
 
 /// The write of a plain number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,12 +26,17 @@ pub(crate) struct Origin {
     /// Each touch advances it.
     pub hlc: Hlc,
     pub hash: u64,
+    /// Its dot and expiry; `None` if the counter's start includes other writes, and so must stay.
+    pub sibling: Option<(Dot, Expiry)>,
 }
 
 impl Origin {
     pub(crate) fn of(sibling: &SiblingRef<'_>) -> Option<Origin> {
-        (!sibling.typed && !sibling.tombstone && is_number(sibling.value))
-            .then(|| Origin { hlc: sibling.hlc, hash: hash_write(sibling.token, sibling.dot) })
+        (!sibling.typed && !sibling.tombstone && is_number(sibling.value)).then(|| Origin {
+            hlc: sibling.hlc,
+            hash: hash_write(sibling.token, sibling.dot),
+            sibling: Some((sibling.dot, sibling.expiry)),
+        })
     }
 }
 
@@ -42,7 +54,57 @@ fn decode_touch(sibling: &SiblingRef<'_>) -> Option<(u64, ChosenExpiry)> {
 
 /// Whether the sibling is a counter that was a plain number.
 pub(crate) fn is_converted(sibling: &SiblingRef<'_>) -> bool {
-    sibling.typed && decode_state(sibling.value).is_ok_and(|state| state.origin.is_some())
+    find_origin(sibling).is_some()
+}
+
+fn find_origin(counter: &SiblingRef<'_>) -> Option<Origin> {
+    counter.typed.then(|| decode_state(counter.value))?.ok()?.origin
+}
+
+pub(crate) fn is_plain_deletion(sibling: &SiblingRef<'_>) -> bool {
+    sibling.tombstone && !sibling.typed && !sibling.is_touch_marker()
+}
+
+/// The value for the tombstones of `copy`, if it has superseded a number without converting it, and
+/// `merged` has the counter of that number.
+pub(crate) fn encode_deletion(copy: &ObjectRef<'_>, merged: &[SiblingRef<'_>]) -> Option<[u8; 8]> {
+    copy.siblings().find(is_plain_deletion)?;
+    let is_ended = |origin: &Origin| {
+        let mut own = copy.siblings().filter_map(|it| Origin::of(&it).or_else(|| find_origin(&it)));
+        origin.sibling.is_some_and(|(dot, _)| copy.context().contains(dot))
+            && own.all(|it| it.hash != origin.hash)
+    };
+    merged.iter().filter_map(find_origin).filter(is_ended).max().map(|it| it.hash.to_le_bytes())
+}
+
+/// Removes the start of each counter whose number another sibling has deleted, or let expire.
+pub(super) fn remove_ended_starts(
+    object: &ObjectRef<'_>,
+    states: &mut [(SiblingRef<'_>, TypedState<'_>)],
+) {
+    for at in 0..states.len() {
+        let counter = &states[at].1;
+        let Some(Origin { hash, sibling: Some((dot, expiry)), .. }) = counter.origin else {
+            continue;
+        };
+        let is_deleted =
+            object.siblings().any(|it| is_plain_deletion(&it) && it.value == hash.to_le_bytes());
+        // A value that began after the expiry has not removed the number, which may be extended.
+        let is_replaced = states.iter().any(|(_, other)| {
+            other.seen.contains(dot)
+                && !other.lifetime.expired.contains(dot)
+                && !expiry.has_passed(other.lifetime.born)
+                && !other.has_value(START_PATH)
+        });
+        let touches = object.siblings().filter_map(|it| decode_touch(&it));
+        let has_expired = touches.filter(|it| it.0 == hash).max().is_some_and(|(_, latest)| {
+            states.iter().all(|(_, any)| any.expiry < Some(latest))
+                && latest.expiry.has_passed(counter.lifetime.written)
+        });
+        if (is_deleted || is_replaced || has_expired) && !seeded(Bug::ConversionRetainsDeleted) {
+            states[at].1.entries.retain(|key, _| key.path != START_PATH);
+        }
+    }
 }
 
 /// The new expiry and state of a counter; `None` unless it has missed a touch among `siblings`.
@@ -67,31 +129,73 @@ pub(crate) fn revise_counter(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Actor;
     use crate::causality::merge::merge_all;
     use crate::causality::touch;
     use crate::causality::update::{self, Change, ChangeError, WriteKind};
-    use crate::data_types::{Issuer, Mutation, Surroundings, apply_parts};
+    use crate::data_types::{Issuer, Mutation, Surroundings, TypedValue, apply_parts, read_value};
     use crate::fixed_bytes::pin_bytes;
-    use crate::{Actor, Dot, ObjectRef};
+
+    fn last_dot(actor: u64) -> Dot {
+        Dot::new(Actor(actor), 0)
+    }
+
+    /// The number 10, and the counter after its first increment.
+    fn convert_number(names_sibling: bool) -> [Vec<u8>; 2] {
+        let (mut number, mut counter) = (Vec::new(), Vec::new());
+        let change = Change { expiry: Some(Expiry(500)), ..Change::default() };
+        let set = Change { value: Some(b"10"), token: Some(&[7; 16]), ..change };
+        update::apply(None, &set, last_dot(1), Hlc::from_micros(1000), &mut number).unwrap();
+        let stored = ObjectRef::decode(&number).unwrap();
+        let mut origin = Origin::of(&stored.find_only_sibling().unwrap()).unwrap();
+        origin.sibling.take_if(|_| !names_sibling);
+        let parts = [None, Some(Mutation::assign("10")), Some(Mutation::increment(1))];
+        let issuer = Issuer {
+            last_dot: last_dot(2),
+            now: Hlc::from_micros(1000),
+            max_value_bytes: 1000,
+            can_have_imports: false,
+        };
+        let around = Surroundings { can_write_notes: true, ..Surroundings::default() };
+        apply_parts(stored, &change, (&parts, Some(origin)), (issuer, around), &mut counter)
+            .unwrap();
+        [number, counter]
+    }
+
+    #[test]
+    fn only_the_deletion_of_the_number_removes_it_in_every_order_of_merges() {
+        let [number, counter] = convert_number(true);
+        let [deleted, unrelated] = [(Some(&number[..]), 3), (None, 4)].map(|(stored, actor)| {
+            let mut object = Vec::new();
+            update::apply(
+                stored,
+                &Change::default(),
+                last_dot(actor),
+                Hlc::from_micros(1000),
+                &mut object,
+            )
+            .unwrap();
+            object
+        });
+        for (copies, count) in
+            [([&counter, &unrelated, &deleted], 1), ([&counter, &unrelated, &number], 11)]
+        {
+            for order in [[0, 1, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1]] {
+                let merged = merge_all(order.map(|at| &copies[at][..])).unwrap().unwrap();
+                let value = read_value(&ObjectRef::decode(&merged).unwrap(), 1).unwrap();
+                assert_eq!(value, Some(TypedValue::Counter(count)), "{order:?}");
+            }
+        }
+        pin_bytes("number.deleted", &merge_all([&counter[..], &deleted]).unwrap().unwrap());
+    }
 
     #[test]
     fn touches_reach_the_counter_in_every_order_of_merges() {
-        let (mut number, mut counter) = (Vec::new(), Vec::new());
-        let (now, last_dot) = (Hlc::from_micros(1000), |actor| Dot::new(Actor(actor), 0));
-        let change = Change { expiry: Some(Expiry(500)), ..Change::default() };
-        let set = Change { value: Some(b"10"), token: Some(&[7; 16]), ..change };
-        update::apply(None, &set, last_dot(1), now, &mut number).unwrap();
-        let stored = ObjectRef::decode(&number).unwrap();
-        let origin = Origin::of(&stored.find_only_sibling().unwrap());
-        let parts = [None, Some(Mutation::assign("10")), Some(Mutation::increment(1))];
-        let issuer =
-            Issuer { last_dot: last_dot(2), now, max_value_bytes: 1000, can_have_imports: false };
-        let around = Surroundings { can_write_notes: true, ..Surroundings::default() };
-        apply_parts(stored, &change, (&parts, origin), (issuer, around), &mut counter).unwrap();
-        let seen = stored.context();
+        let [number, counter] = convert_number(false);
+        let seen = ObjectRef::decode(&number).unwrap().context();
         let touch = |copy: &[u8], actor, expiry| {
             let (kind, context, expiry) = (WriteKind::Mutation, Some(&seen), Some(Expiry(expiry)));
-            let change = Change { kind, context, expiry, value: Some(b""), ..change };
+            let change = Change { kind, context, expiry, value: Some(b""), ..Change::default() };
             let mut touched = Vec::new();
             touch::apply(Some(copy), &change, last_dot(actor), 2000, &mut touched).map(|_| touched)
         };

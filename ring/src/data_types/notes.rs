@@ -12,7 +12,7 @@
 //! | 4 consolidation | sealed writes | round u64, phase u8 |
 //! | 5, 6, 7 | its anchor, its step, the last combined anchor | |
 //! | 8 confirmation | that of its deduction | counter u64, path |
-//! | 9 origin | | timestamp u64, hash u64 |
+//! | 9 origin | that of the number, or none | timestamp u64, hash u64; with a dot, expiry u64 |
 
 use super::consolidation::{Consolidation, Phase};
 use super::conversion::Origin;
@@ -20,7 +20,7 @@ use super::lifetime::Lifetime;
 use super::shares::Deduction;
 use super::state::{EntryKey, Removal, TypedState};
 use crate::bytes::Reader;
-use crate::{Dot, Hlc, VersionVector};
+use crate::{Dot, Expiry, Hlc, VersionVector};
 
 const KIND_LIFETIME: u8 = 1;
 const KIND_BORDER: u8 = 2;
@@ -66,8 +66,13 @@ pub(super) fn list_notes(state: &TypedState<'_>) -> Vec<Note> {
         push(KIND_STEP, &[it.step], &[]);
         push(KIND_COMBINED_AT, it.combined_at.as_slice(), &[]);
     }
-    if let Some(Origin { hlc, hash }) = state.origin {
-        push(KIND_ORIGIN, &[], &[&hlc.0.to_le_bytes(), &hash.to_le_bytes()]);
+    if let Some(Origin { hlc, hash, sibling }) = state.origin {
+        let (dot, expiry) = sibling.map(|(dot, expiry)| (dot, expiry.0.to_le_bytes())).unzip();
+        push(
+            KIND_ORIGIN,
+            dot.as_slice(),
+            &[&hlc.0.to_le_bytes(), &hash.to_le_bytes(), expiry.as_slice().as_flattened()],
+        );
     }
     notes
 }
@@ -103,7 +108,9 @@ pub(super) fn read_notes<'a>(notes: Vec<Removal<'a>>, state: &mut TypedState<'a>
             KIND_STEP => step = dot,
             KIND_COMBINED_AT => combined_at = dot,
             KIND_ORIGIN => {
-                state.origin = Some(Origin { hlc: Hlc(fields.u64()?), hash: fields.u64()? })
+                let (hlc, hash) = (Hlc(fields.u64()?), fields.u64()?);
+                state.origin =
+                    Some(Origin { hlc, hash, sibling: dot.zip(fields.u64().map(Expiry)) });
             }
             _ => {}
         }

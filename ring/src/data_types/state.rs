@@ -7,7 +7,7 @@ use coronet_probe::{Bug, seeded};
 
 use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
 use super::consolidation::Consolidation;
-use super::conversion::Origin;
+use super::conversion::{Origin, remove_ended_starts};
 use super::lifetime::Lifetime;
 use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
@@ -115,6 +115,9 @@ impl<'a> TypedState<'a> {
                 state.lifetime.born = state.lifetime.written;
             }
             states.push((sibling, state));
+        }
+        if object.len() > 1 {
+            remove_ended_starts(object, &mut states);
         }
         states.sort_by_key(|(sibling, state)| (state.lifetime.written, sibling.hlc));
         let mut merged = TypedState::default();

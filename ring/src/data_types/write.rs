@@ -126,7 +126,7 @@ pub fn apply_in(
 
 /// Applies the parts in their order, under one dot. `None` deletes, also plain values. Only the
 /// first part may remove anything, and no two may write one path. The caller has checked the types,
-/// and that this is no repetition. `origin`: the number whose expiry the value inherits.
+/// and that this is no repetition. `origin`: the number that becomes a counter.
 pub(crate) fn apply_parts(
     stored: ObjectRef<'_>,
     change: &Change<'_>,

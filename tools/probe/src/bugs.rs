@@ -209,6 +209,8 @@ crate::named_enum! {
         LaterIncrementsHidden = "later-increments-hidden",
         /// The first INCR of a string undoes a change of expiry that it has missed.
         ConversionDropsTouch = "conversion-drops-touch",
+        /// The first INCR of a string undoes a deletion that it has missed.
+        ConversionRetainsDeleted = "conversion-retains-deleted",
         /// A data directory that has missed a run of its node counts as complete.
         MissedRunIgnored = "missed-run-ignored",
         /// The read before INCR or HSET misses what their write overlaps.

@@ -115,7 +115,7 @@ pub struct SiblingRef<'a> {
     pub typed: bool,
     pub token: Option<&'a Token>,
     pub expiry: Expiry,
-    /// Empty for a tombstone, unless it is typed or marks the touch of a number.
+    /// Empty for a tombstone, unless it is typed or names a number that may have become a counter.
     pub value: &'a [u8],
 }
 

@@ -47,18 +47,50 @@ fn last_node_changes_the_expiry_of_a_number() {
 #[test]
 fn change_of_expiry_in_a_minority_follows_its_number_into_a_counter() {
     const LONGER: &str = "EXPIREAT # 4000000000";
-    // On all nodes, in the minority, in the majority; then the value and its expiry.
     let cases = [
         ["SET # 10 EX 40", LONGER, "INCR #;INCR #", "12 4000000000"],
         ["SET # 10 EX 40", "PERSIST #", "INCR #", "11 -1"],
         ["SET # 10", "EXPIREAT # 4100000000;EXPIREAT # 3000000000", "INCR #", "11 3000000000"],
         ["SET # 10", "EXPIRE # 40", "INCR #", "$-1 -2"],
-        ["SET # 10", "PEXPIRE # 300", "INCR #", "11 -1"],
+        ["SET # 10", "PEXPIRE # 300", "INCR #", "1 -1"],
         ["SET # 10", LONGER, "INCR #;EXPIREAT # 3000000000", "11 3000000000"],
         ["SET # 10", LONGER, "SET # 10;INCR #", "11 -1"],
         ["SET # 10", LONGER, "INCR #;DEL #", "$-1 -2"],
         ["SET # 10", LONGER, "INCR #;DEL #;INCR #", "1 -1"],
     ];
+    check_partition(Bug::ConversionDropsTouch, &cases);
+}
+
+#[test]
+fn deletion_in_a_minority_removes_the_number_from_its_counter() {
+    let cases = [
+        ["SET # 10", "DEL #", "INCR #;INCR #", "2 -1"],
+        ["SET # 10", "SET # text;DEL #;DEL #", "INCR #", "1 -1"],
+        ["SET # 10", "DEL #;INCRBY # 5", "INCR #", "6 -1"],
+        ["SET # 10", "DEL #;INCRBY # 5;DEL #", "INCR #", "1 -1"],
+        ["SET # 10", "DEL #", "SET # 20;INCR #", "21 -1"],
+        ["SET # 10", "DEL #;INCRBY # 5", "SET # 20;INCR #", "26 -1"],
+        ["SET # 10;INCR #", "INCRBY # 5", "INCR #", "17 -1"],
+    ];
+    check_partition(Bug::ConversionRetainsDeleted, &cases);
+}
+
+#[test]
+fn extended_counter_retains_a_number_that_has_expired_in_a_minority() {
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    script.redis(0, "SET k 10 EX 40");
+    isolate(&mut script, 0);
+    assert_eq!(["INCR k", "PERSIST k"].map(|command| script.redis(1, command)), ["11", "1"]);
+    script.world.run_for(Duration::from_secs(40));
+    assert_eq!(script.redis(0, "INCRBY k 5"), "5");
+    script.heal();
+    script.settle();
+    assert_eq!(script.redis(0, "GET k"), "16");
+}
+
+/// A case has commands on all nodes, in the minority and in the majority; then the value and its expiry.
+fn check_partition(bug: Bug, cases: &[[&str; 4]]) {
     let run_column = |script: &Script, host: usize, column: usize| {
         for (key, case) in cases.iter().enumerate() {
             for command in case[column].split(';') {
@@ -66,7 +98,7 @@ fn change_of_expiry_in_a_minority_follows_its_number_into_a_counter() {
             }
         }
     };
-    check_trap(Bug::ConversionDropsTouch, |script| {
+    check_trap(bug, |script| {
         script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
         run_column(script, 0, 0);
         isolate(script, 0);

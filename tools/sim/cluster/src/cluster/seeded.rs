@@ -26,6 +26,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::DefaultExpiryFrozen,
         Bug::LaterIncrementsHidden,
         Bug::ConversionDropsTouch,
+        Bug::ConversionRetainsDeleted,
         Bug::MissedRunIgnored,
         Bug::ReadBeforeWriteTooSmall,
         Bug::FlushLosesSums,
