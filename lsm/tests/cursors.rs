@@ -354,6 +354,34 @@ fn scans_read_ahead_and_bypass_the_cache_in_both_directions() {
 }
 
 #[test]
+fn scans_of_successive_pages_read_a_table_about_once() {
+    let sim = Sim::new(6);
+    let env = sim.node_env("a");
+    let to_value = |i: u32| i.to_be_bytes().repeat(225);
+    let model: Model =
+        (0..4000u32).map(|i| ((i.to_be_bytes().to_vec(), Reverse(1)), Some(to_value(i)))).collect();
+    sim.block_on(async {
+        let table = write_table(&env, &model).await;
+        // The small cache has no room for a span.
+        for (cache_bytes, percent) in [(64 << 20, 100..115), (64 << 10, 150..250)] {
+            let cache = Rc::new(BlockCache::new(cache_bytes));
+            for start in (0..4000u32).step_by(160) {
+                let mut cursor =
+                    TableCursor::new(table.clone(), CursorOptions::scan(cache.clone()));
+                cursor.seek(Seek::Forward(&start.to_be_bytes())).await.unwrap();
+                for i in start..start + 160 {
+                    assert_eq!(cursor.entry().unwrap().value, to_value(i));
+                    cursor.advance().await.unwrap();
+                }
+            }
+            let read = cache.stats().ahead_bytes + cache.stats().loaded_bytes;
+            let share = read * 100 / table.table.info().data_bytes;
+            assert!(percent.contains(&share), "{share} % with a cache of {cache_bytes} bytes");
+        }
+    });
+}
+
+#[test]
 fn damaged_block_stops_a_merge_cursor_with_an_error() {
     let sim = Sim::new(5);
     let env = sim.node_env("a");

@@ -16,6 +16,7 @@
 //! invalidates the row of its key.
 
 mod metadata;
+mod parked_spans;
 mod row_arena;
 mod row_cache;
 mod s3_fifo;
@@ -25,6 +26,7 @@ use crate::block::{Block, BlockHashIndex, BlockKey};
 use crate::{EntryRef, Result};
 use metadata::MetadataClock;
 pub(crate) use metadata::{MetadataSlot, SlotOwner};
+use parked_spans::ParkedSpans;
 pub(crate) use row_cache::{RowCache, RowNamespace};
 use s3_fifo::S3Fifo;
 use single_flight::{LoadRole, SingleFlight};
@@ -94,6 +96,7 @@ pub struct BlockCache {
     misses: Cell<u64>,
     loaded_bytes: Cell<u64>,
     ahead_bytes: Cell<u64>,
+    pub(crate) parked: ParkedSpans,
 }
 
 impl std::fmt::Debug for BlockCache {
@@ -119,6 +122,7 @@ impl BlockCache {
             misses: Cell::new(0),
             loaded_bytes: Cell::new(0),
             ahead_bytes: Cell::new(0),
+            parked: ParkedSpans::new(budget_bytes),
         }
     }
 

@@ -41,6 +41,17 @@ pub struct TableCursor<E: Env> {
     is_warm: bool,
 }
 
+impl<E: Env> Drop for TableCursor<E> {
+    fn drop(&mut self) {
+        // A cursor that has failed has no entry, so the next one reads the disk again.
+        if self.entry().is_some()
+            && let (Some(cache), Some(span)) = (&self.options.cache, self.span.take())
+        {
+            cache.parked.park(self.table.file().block_key(&self.index, 0), span);
+        }
+    }
+}
+
 /// A position within the bounds.
 #[derive(Debug, Default)]
 struct Target {
@@ -165,6 +176,7 @@ impl<E: Env> TableCursor<E> {
     pub async fn load(&mut self) -> Result<()> {
         while self.needs_load {
             let table = self.table.file().clone();
+            let parked = self.take_parked_span();
             match &self.options.cache {
                 cache if self.blocks_left.is_empty() => {
                     let n = self.direction.peek_position(&self.index_blocks_left);
@@ -177,6 +189,10 @@ impl<E: Env> TableCursor<E> {
                         self.leaf_map = table.read_leaf_map(n).await.unwrap_or_default();
                     }
                     self.enter_index(index);
+                }
+                Some(_) if parked.is_some() => {
+                    self.span = parked;
+                    self.readahead = self.readahead.max(INITIAL_READAHEAD_BYTES);
                 }
                 Some(cache) if self.readahead == 0 => {
                     let cache = cache.clone();
@@ -290,6 +306,11 @@ impl<E: Env> TableCursor<E> {
         let masks = self.options.leaves.as_ref().zip(self.leaf_map.get(i));
         let is_excluded = masks.is_some_and(|(selected, stored)| selected.is_disjoint(stored));
         !is_excluded && !self.is_skipped(&self.index, i)
+    }
+
+    fn take_parked_span(&self) -> Option<BlockSpan> {
+        let cache = self.options.cache.as_ref().filter(|_| !self.blocks_left.is_empty())?;
+        cache.parked.take(self.table().block_key(&self.index, 0), self.next_block())
     }
 
     fn find_block_in_memory(&self, i: usize) -> Result<Option<Block>> {

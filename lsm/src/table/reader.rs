@@ -164,7 +164,7 @@ impl<E: Env> Table<E> {
         Error::corruption(self.path(), index.offset(i), what)
     }
 
-    pub(super) fn block_key(&self, index: &Index, i: usize) -> BlockKey {
+    pub(crate) fn block_key(&self, index: &Index, i: usize) -> BlockKey {
         BlockKey { uid: self.info.uid, offset: index.offset(i) }
     }
 
