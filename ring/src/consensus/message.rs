@@ -163,9 +163,12 @@ impl Forward {
         ReplicaResponse::Copy(Some(bytes))
     }
 
-    pub(super) fn decode_outcome(bytes: &[u8]) -> Option<RequestOutcome> {
+    pub(super) fn decode_verdict(
+        response: Option<&ReplicaResponse>,
+    ) -> Option<(Verdict, AckSummary)> {
+        let ReplicaResponse::Copy(Some(bytes)) = response? else { return None };
         let (verdict, &[acknowledgments, racks]) = bytes.split_last_chunk()?;
         let acks = AckSummary { acknowledgments, racks, ..AckSummary::default() };
-        Some(Verdict::decode(verdict)?.into_outcome(acks))
+        Some((Verdict::decode(verdict)?, acks))
     }
 }

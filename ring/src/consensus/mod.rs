@@ -30,6 +30,7 @@ mod message;
 mod operation;
 mod promises;
 mod proposer;
+mod recent_keys;
 mod register;
 mod request;
 mod round;

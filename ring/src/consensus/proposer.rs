@@ -1,7 +1,8 @@
 //! The coordinator of an operation: forwards it to the *leader* of its leaf, or runs its rounds.
 //!
 //! The leader is the first reachable replica in an order that all nodes share. It only saves
-//! competition: any number of replicas may propose at once.
+//! competition: any number of replicas may propose at once. So another replica takes a *shortcut*
+//! for a key that is not busy, and runs one round itself. If that fails, it turns to the leader.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,7 +16,7 @@ use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{CoordinationError, saturate_to_u8};
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
-use crate::{Cycle, NodeId, key_hash};
+use crate::{Cycle, NodeId, ObjectRef, key_hash};
 
 /// Longest wait for a leader before the next one gets the operation.
 const FORWARD_TIMEOUT: Micros = 1_000_000;
@@ -34,6 +35,10 @@ enum Phase {
     /// Chooses a leader at the next tick.
     Routing,
     Forwarded(NodeId),
+    /// Starts an inquiry at the next tick, so that no request of the round shares its effects.
+    Yielding(NodeId),
+    /// Retains the turn while the leader reads the key, which shows what became of a proposal.
+    Inquiring(NodeId),
     Queued,
     Running(Box<Round>),
     /// Has the turn, and starts a round at the next tick.
@@ -52,6 +57,8 @@ pub struct Proposer {
     /// Another node has chosen this one as the leader.
     is_inbound: bool,
     passed_leaders: Vec<NodeId>,
+    /// Set during a shortcut.
+    bypassed_leader: Option<NodeId>,
     /// A leader has got the operation, and has not said what became of it.
     has_lost_attempt: bool,
     failures: u32,
@@ -73,6 +80,7 @@ impl Proposer {
             phase: Phase::Routing,
             is_inbound,
             passed_leaders: Vec::new(),
+            bypassed_leader: None,
             has_lost_attempt: false,
             failures: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
@@ -94,6 +102,11 @@ impl Proposer {
         matches!(self.phase, Phase::Queued)
     }
 
+    /// Whether the operation looks for a leader, and has given up its turn if it had one.
+    pub fn is_routing(&self) -> bool {
+        matches!(self.phase, Phase::Routing)
+    }
+
     pub fn next_tick(&self) -> Option<Micros> {
         let of_round = match &self.phase {
             Phase::Done => return None,
@@ -103,7 +116,8 @@ impl Proposer {
         Some(self.wakes_at.min(self.deadline).min(of_round.unwrap_or(Micros::MAX)))
     }
 
-    /// No other proposer with the same ballots may take a turn on the leaf until this one replies.
+    /// No other proposer with the same ballots may take a turn on the leaf until this one replies
+    /// or [is routing](Self::is_routing).
     pub fn take_turn(&mut self, world: &mut World<'_>, effects: &mut Vec<Effect>) {
         self.start_round(None, world, effects);
     }
@@ -116,7 +130,9 @@ impl Proposer {
         match &self.phase {
             Phase::Done => {}
             Phase::Finishing(_) => self.finish(effects),
-            Phase::Forwarded(leader) => self.on_response(*leader, None, world, effects),
+            Phase::Forwarded(leader) | Phase::Inquiring(leader) => {
+                self.on_response(*leader, None, world, effects)
+            }
             Phase::Queued => {
                 self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
                 self.give_up(world, effects);
@@ -124,10 +140,18 @@ impl Proposer {
             Phase::Running(round) => {
                 self.error = Some(round.votes().to_error());
                 self.round_timeout = self.round_timeout.saturating_mul(2);
-                self.start_round(None, world, effects);
+                match self.bypassed_leader.filter(|_| !is_over) {
+                    Some(leader) => self.end_shortcut(leader, world, effects),
+                    None => self.start_round(None, world, effects),
+                }
             }
-            Phase::Paused => self.start_round(None, world, effects),
-            Phase::Routing => self.choose_leader(world, effects),
+            Phase::Yielding(leader) if !is_over => self.start_inquiry(*leader, world, effects),
+            Phase::Paused | Phase::Yielding(_) => self.start_round(None, world, effects),
+            Phase::Routing => {
+                let is_busy = world.ballots.recent_keys.mark_busy(&self.task.key, world.now);
+                let can_bypass = !is_busy && self.failures == 0 && !self.task.operation.is_sweep;
+                self.choose_leader(can_bypass, world, effects);
+            }
         }
     }
 
@@ -143,6 +167,9 @@ impl Proposer {
             Phase::Forwarded(leader) if *leader == from => {
                 self.on_leader_response(from, response, world, effects);
             }
+            Phase::Inquiring(leader) if *leader == from => {
+                self.on_inquiry_response(response.as_ref(), world, effects);
+            }
             Phase::Running(round) => {
                 round.record(from, response, world.ballots);
                 self.advance_round(world, effects);
@@ -157,7 +184,7 @@ impl Proposer {
         }
     }
 
-    fn choose_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+    fn choose_leader(&mut self, can_bypass: bool, world: &World<'_>, effects: &mut Vec<Effect>) {
         let seed = leaf_of(key_hash(&self.task.key)).into();
         let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
         let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
@@ -168,6 +195,10 @@ impl Proposer {
             _ if self.is_inbound => (Phase::Queued, world.now + QUEUE_TIMEOUT),
             None => return self.give_up(world, effects),
             Some(leader) if leader == world.me => (Phase::Queued, self.deadline),
+            Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
+                self.bypassed_leader = leader;
+                (Phase::Queued, self.deadline)
+            }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
                 let request = Forward::encode_request(&self.task.operation);
@@ -185,10 +216,8 @@ impl Proposer {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(ReplicaResponse::Copy(Some(bytes))) = &response
-            && let Some(outcome) = Forward::decode_outcome(bytes)
-        {
-            return self.reply(outcome, effects);
+        if let Some((verdict, acks)) = Forward::decode_verdict(response.as_ref()) {
+            return self.reply(verdict.into_outcome(acks), effects);
         }
         match response {
             Some(ReplicaResponse::Refused(error)) if error.is_final() => {
@@ -209,7 +238,53 @@ impl Proposer {
             }
         }
         self.passed_leaders.push(leader);
-        self.choose_leader(world, effects);
+        self.choose_leader(false, world, effects);
+    }
+
+    /// Further rounds could starve beside those of the leader. But the leader would know a proposal
+    /// only by its token, which a busy key forgets.
+    fn end_shortcut(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
+        if self.task.proposed.is_empty() {
+            return self.return_to_routing(world, effects);
+        }
+        (self.phase, self.wakes_at) = (Phase::Yielding(leader), world.now);
+    }
+
+    fn start_inquiry(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
+        let read = Operation { n: self.task.operation.n, ..Operation::default() };
+        self.basis = (world.topology, world.cycle);
+        effects.push(Effect::Send { to: leader, request: Forward::encode_request(&read) });
+        (self.phase, self.wakes_at) = (Phase::Inquiring(leader), world.now + self.forward_timeout);
+    }
+
+    fn return_to_routing(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        self.bypassed_leader = None;
+        self.pause(Phase::Routing, world, effects);
+    }
+
+    /// The read has either completed the proposal or buried it.
+    fn on_inquiry_response(
+        &mut self,
+        response: Option<&ReplicaResponse>,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let applied = Forward::decode_verdict(response).and_then(|(read, acks)| {
+            let current = read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode);
+            Some((self.task.find_applied(&current.ok()?, world.ballots.actor), acks))
+        });
+        match applied {
+            Some((Some(verdict), acks)) => self.reply(verdict.into_outcome(acks), effects),
+            Some((None, _)) => {
+                self.task.proposed.clear();
+                self.return_to_routing(world, effects);
+            }
+            None => {
+                // A silent leader is no competitor.
+                self.bypassed_leader.take_if(|_| response.is_none());
+                self.pause(Phase::Paused, world, effects);
+            }
+        }
     }
 
     /// Only a replica proposes. Its own promise tells a rebuild of the round, in place of one that
@@ -240,7 +315,9 @@ impl Proposer {
             Progress::Failed => {
                 let votes = round.votes();
                 self.error = Some(votes.to_error());
-                if votes.iter().any(is_transient)
+                if let Some(leader) = self.bypassed_leader {
+                    self.end_shortcut(leader, world, effects);
+                } else if votes.iter().any(is_transient)
                     && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))
                 {
                     self.pause(Phase::Paused, world, effects);

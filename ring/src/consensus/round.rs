@@ -6,6 +6,7 @@ use super::action::Stamp;
 use super::decision::{Decision, decide_write};
 use super::message::{Promise, Step};
 use super::operation::{Operation, Verdict};
+use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
 use super::survey::Survey;
 use super::votes::{Vote, Votes};
@@ -25,14 +26,15 @@ const MAX_NARROW_BYTES: usize = 64 << 10;
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
 #[derive(Debug)]
 pub struct Ballots {
-    actor: Actor,
+    pub(super) actor: Actor,
     last: Ballot,
+    pub(super) recent_keys: RecentKeys,
 }
 
 impl Ballots {
     /// The actor must be new.
     pub fn new(actor: Actor) -> Self {
-        Ballots { actor, last: 0 }
+        Ballots { actor, last: 0, recent_keys: RecentKeys::new() }
     }
 }
 
@@ -273,6 +275,14 @@ impl Round {
 }
 
 impl Task {
+    /// The verdict of the proposal that `current` descends from. Exact, unlike a token: the actor
+    /// proposes nothing else for the key meanwhile.
+    pub(super) fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Verdict> {
+        let applied = current.highest(actor);
+        let (_, verdict) = self.proposed.iter().find(|(ballot, _)| *ballot == applied)?;
+        (!seeded(Bug::RetryFailsOwnCondition)).then(|| verdict.clone())
+    }
+
     fn decide(
         &mut self,
         current: Option<&[u8]>,
@@ -288,12 +298,8 @@ impl Task {
             })));
         };
         let current = current.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
-        // Exact, unlike a token: this actor proposes nothing else for the key meanwhile.
-        let applied = current.highest(stamp.last_dot.actor);
-        if let Some((_, verdict)) = self.proposed.iter().find(|(ballot, _)| *ballot == applied)
-            && !seeded(Bug::RetryFailsOwnCondition)
-        {
-            return Ok(Decision::without_change(Ok(verdict.clone())));
+        if let Some(verdict) = self.find_applied(&current, stamp.last_dot.actor) {
+            return Ok(Decision::without_change(Ok(verdict)));
         }
         let decision = decide_write(write, current, stamp, &mut register.refusals);
         if let (Some(_), Ok(verdict)) = (&decision.object, &decision.result) {

@@ -4,6 +4,7 @@ use super::*;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
 use crate::coordinate::message::ReplicaResponse;
+use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{Peer, ReplicaSet};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
@@ -92,4 +93,65 @@ fn third_replica_is_asked_to_accept_only_once_another_is_late() {
         });
         assert_eq!(asked.collect::<Vec<_>>(), [0, 2, 0, 1, 2]);
     });
+}
+
+/// A write after its first tick.
+fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Proposer {
+    let body = ConditionalWrite::new(Condition::Absent, Action::Put(b"new")).encode();
+    let write = Some(Write { body, max_value_bytes: 1000, ..Write::default() });
+    let mut proposer =
+        Proposer::new(vec![key], Operation { write, ..Operation::default() }, false, 1 << 40);
+    proposer.tick(world, effects);
+    proposer
+}
+
+/// The leader that the last effect asks, and whether for a write.
+fn find_forward(effects: &[Effect]) -> Option<(NodeId, bool)> {
+    let Effect::Send { to, request } = effects.last()? else { return None };
+    Some((*to, Forward::decode_request(request)?.write.is_some()))
+}
+
+#[test]
+fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
+    for is_completed in [false, true] {
+        with_proposer(|_, world| {
+            let effects = &mut Vec::new();
+            // The second write of a key finds it busy.
+            let shortcut = (0..9).find_map(|key| {
+                let [first, _] = [(); 2].map(|()| start_write(world, key, effects));
+                assert!(first.is_queued());
+                Some((first, find_forward(effects)?.0))
+            });
+            let (mut proposer, leader) = shortcut.unwrap();
+            proposer.take_turn(world, effects);
+            (0..2).for_each(|it| proposer.on_response(NodeId(it), promise(None), world, effects));
+            let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
+            let Some(Step::Store { register, .. }) = Step::from_request(request) else { panic!() };
+            proposer.on_response(NodeId(0), Some(ReplicaResponse::Stored), world, effects);
+            for from in [1, 1, 2] {
+                proposer.on_response(
+                    NodeId(from),
+                    Some(ReplicaResponse::Digest(99)),
+                    world,
+                    effects,
+                );
+            }
+            proposer.tick(world, effects);
+            assert_eq!(
+                (find_forward(effects), proposer.is_routing()),
+                (Some((leader, false)), false)
+            );
+
+            let found = is_completed.then(|| register.find_proposal().unwrap().0.to_vec());
+            let read = Verdict { found, ..Verdict::default() }.into_outcome(Default::default());
+            effects.clear();
+            proposer.on_response(leader, Some(Forward::encode_outcome(read)), world, effects);
+            proposer.tick(world, effects);
+            assert_eq!(
+                matches!(effects[0], Effect::Reply(RequestOutcome::Written { .. })),
+                is_completed
+            );
+            assert_eq!(find_forward(effects), (!is_completed).then_some((leader, true)));
+        });
+    }
 }

@@ -235,3 +235,20 @@ fn failed_condition_returns_its_value_even_if_that_expires_meanwhile() {
     }
     assert!(failures > 40);
 }
+
+/// Each node begins a new key with a round of its own, beside those of the leader.
+#[test]
+fn clients_that_rush_for_a_new_key_each_get_one_predecessor() {
+    let script = &Script::start_without_stale_nodes();
+    let env = &script.world.sim.node_env("clients");
+    for key in 0..100_u64 {
+        let swaps = (0..16).map(|client| async move {
+            env.sleep(Duration::from_micros(client * key * 10)).await;
+            script.send_redis(client as usize % 3, &format!("GETSET {key} {client}")).await
+        });
+        let mut values = script.world.sim.block_on(futures_util::future::join_all(swaps));
+        values.push(script.redis(0, &format!("GET {key}")));
+        values.sort_by_key(|value| value.parse::<u64>().ok());
+        assert_eq!(values.join(" "), "$-1 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15", "key {key}");
+    }
+}

@@ -48,7 +48,9 @@ impl<E: NodeEnv> Coordination<E> {
         let is_queued = |all: &Requests| all.find_proposer(id).is_some_and(Proposer::is_queued);
         let was_queued = is_queued(&self.requests);
         let effects = self.requests.step_proposer(id, input, &mut world);
-        if effects.iter().any(|effect| matches!(effect, Effect::Reply(_))) {
+        if effects.iter().any(|effect| matches!(effect, Effect::Reply(_)))
+            || self.requests.find_proposer(id).is_some_and(Proposer::is_routing)
+        {
             self.turns.leave((keyspace, leaf), id, self.env.random());
         } else if !was_queued && is_queued(&self.requests) {
             self.turns.join((keyspace, leaf), id);
