@@ -55,7 +55,8 @@ def add_keys(nodes: Nodes, prefix: str, gigabytes: float) -> list[float] | None:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     output, _ = bench.communicate(timeout=SAMPLE_SECONDS)
                 after = read_counters(nodes)
-                runs = [after.get(f"engine.level{level}_runs", 0) for level in range(LEVELS)]
+                # The counters of the engine would add the runs of its internal trees.
+                runs = [after.get(f"keyspace.0.level{level}_runs", 0) for level in range(LEVELS)]
                 level0_runs = max(level0_runs, runs[0])
                 all_runs = max(all_runs, sum(runs))
         finally:
