@@ -85,6 +85,8 @@ enum Stage {
 pub(super) struct Round {
     stage: Stage,
     started_at: Micros,
+    /// Once a replica has refused the ballot, a new round is faster than to wait for a silent one.
+    outbid_until: Option<Micros>,
     votes: Votes,
     cycle: Cycle,
     /// What the replicas are to store.
@@ -103,6 +105,7 @@ impl Round {
         Round {
             stage,
             started_at: world.now,
+            outbid_until: None,
             votes,
             cycle: world.cycle,
             register,
@@ -116,6 +119,7 @@ impl Round {
 
     pub(super) fn next_tick(&self) -> Option<Micros> {
         match self.stage {
+            _ if self.outbid_until.is_some() => self.outbid_until,
             Stage::Prepare { stragglers_until } => stragglers_until,
             Stage::NarrowAccept { until } => Some(until),
             Stage::Accept { .. } | Stage::Commit { .. } => None,
@@ -171,7 +175,13 @@ impl Round {
             }
             return Progress::Waiting;
         }
-        if !self.votes.has_majority(Vote::is_hopeful) {
+        let is_outbid = self.votes.iter().any(|vote| *vote == Vote::Outbid)
+            && !self.votes.has_majority(Vote::is_granted);
+        self.outbid_until =
+            is_outbid.then(|| self.outbid_until.unwrap_or(world.now + STRAGGLER_DELAY));
+        if !self.votes.has_majority(Vote::is_hopeful)
+            || self.outbid_until.is_some_and(|until| world.now >= until)
+        {
             let is_first_store =
                 matches!(self.stage, Stage::Accept { was_stored: false }) || self.is_alone();
             if is_first_store && !self.votes.can_have_stored() {

@@ -95,6 +95,20 @@ fn third_replica_is_asked_to_accept_only_once_another_is_late() {
     });
 }
 
+#[test]
+fn outbid_round_does_not_wait_for_a_silent_replica() {
+    with_proposer(|proposer, world| {
+        let mut effects = Vec::new();
+        proposer.on_response(NodeId(0), promise(None), world, &mut effects);
+        proposer.on_response(NodeId(1), Some(ReplicaResponse::Digest(9)), world, &mut effects);
+        while effects.is_empty() {
+            world.now = proposer.next_tick().unwrap();
+            proposer.tick(world, &mut effects);
+        }
+        assert_eq!((world.now, effects.len()), (10_000, 3));
+    });
+}
+
 /// A write after its first tick.
 fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Proposer {
     let body = ConditionalWrite::new(Condition::Absent, Action::Put(b"new")).encode();
