@@ -77,6 +77,17 @@ pub(crate) fn encode_deletion(copy: &ObjectRef<'_>, merged: &[SiblingRef<'_>]) -
     merged.iter().filter_map(find_origin).filter(is_ended).max().map(|it| it.hash.to_le_bytes())
 }
 
+/// Whether the write of a typed sibling has left no plain value with this dot. To have seen the dot is
+/// not enough: a deletion leaves the plain values outside its context.
+fn has_superseded(sibling: &SiblingRef<'_>, state: &TypedState<'_>, dot: Dot) -> bool {
+    // A consolidation also moves entries under the dot of a deletion.
+    let is_mutation = (state.consolidation.is_none()
+        && state.entries.keys().any(|key| key.dot == sibling.dot))
+        || state.expiry.is_some_and(|chosen| chosen.chosen_at == sibling.hlc);
+    let mut deletions = state.removals.values().filter(|it| it.prefixes == [b""]);
+    (is_mutation && state.seen.contains(dot)) || deletions.any(|it| it.seen.contains(dot))
+}
+
 /// Removes the start of each counter whose number another sibling has deleted, or let expire.
 pub(super) fn remove_ended_starts(
     object: &ObjectRef<'_>,
@@ -90,8 +101,8 @@ pub(super) fn remove_ended_starts(
         let is_deleted =
             object.siblings().any(|it| is_plain_deletion(&it) && it.value == hash.to_le_bytes());
         // A value that began after the expiry has not removed the number, which may be extended.
-        let is_replaced = states.iter().any(|(_, other)| {
-            other.seen.contains(dot)
+        let is_replaced = states.iter().any(|(sibling, other)| {
+            has_superseded(sibling, other, dot)
                 && !other.lifetime.expired.contains(dot)
                 && !expiry.has_passed(other.lifetime.born)
                 && !other.has_value(START_PATH)
@@ -187,6 +198,28 @@ mod tests {
             }
         }
         pin_bytes("number.deleted", &merge_all([&counter[..], &deleted]).unwrap().unwrap());
+    }
+
+    #[test]
+    fn deletion_of_a_counter_beside_the_number_leaves_the_number() {
+        let [number, counter] = convert_number(true);
+        let write = |stored: Option<&[u8]>, change: Change<'_>| {
+            let (last_dot, now) = (last_dot(3), Hlc::from_micros(1000));
+            let issuer = Issuer { last_dot, now, max_value_bytes: 1000, can_have_imports: false };
+            let mut object = Vec::new();
+            crate::data_types::apply(stored, &change, issuer, &mut object).unwrap();
+            object
+        };
+        let (kind, increment) = (WriteKind::Mutation, Mutation::increment(3).encode());
+        let other = write(None, Change { kind, value: Some(&increment), ..Change::default() });
+        let both = merge_all([&other[..], &number]).unwrap().unwrap();
+        for (read, count) in [(&[][..], 14), (&other, 11), (&both, 1)] {
+            let context = Some(&ObjectRef::decode(read).unwrap_or_default().context());
+            let deleted = write(Some(&both), Change { context, ..Change::default() });
+            let merged = merge_all([&deleted[..], &counter]).unwrap().unwrap();
+            let value = read_value(&ObjectRef::decode(&merged).unwrap(), 1).unwrap();
+            assert_eq!(value, Some(TypedValue::Counter(count)));
+        }
     }
 
     #[test]

@@ -67,6 +67,7 @@ fn deletion_in_a_minority_removes_the_number_from_its_counter() {
         ["SET # 10", "DEL #", "INCR #;INCR #", "2 -1"],
         ["SET # 10", "SET # text;DEL #;DEL #", "INCR #", "1 -1"],
         ["SET # 10", "DEL #;INCRBY # 5", "INCR #", "6 -1"],
+        ["SET # 10", "DEL #;INCRBY # 5;EXPIREAT # 4000000000", "INCR #", "6 4000000000"],
         ["SET # 10", "DEL #;INCRBY # 5;DEL #", "INCR #", "1 -1"],
         ["SET # 10", "DEL #", "SET # 20;INCR #", "21 -1"],
         ["SET # 10", "DEL #;INCRBY # 5", "SET # 20;INCR #", "26 -1"],
