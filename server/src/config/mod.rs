@@ -26,6 +26,7 @@ mod security;
 mod setting;
 mod settings;
 mod value;
+pub(crate) mod wal;
 
 pub use cluster::ClusterSettings;
 pub use effective::Override;

@@ -161,6 +161,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| set_field(&mut c.sync_interval, read_sync_interval(v)))
         .default("50 ms")
         .help("Longest time until a buffered write is synced."),
+    super::wal::SEGMENT,
     Setting::new("write.blind", |c, v| set_field(&mut c.blind_writes, read_blind_writes(v)))
         .default("replace").live()
         .help("What a write without causal context does to existing values: replace, or siblings."),

@@ -300,7 +300,7 @@ fn to_usize(value: u64) -> usize {
 
 /// Options of the engine of one data core out of `cores`.
 fn build_engine_options(config: &Config, cores: u16) -> Options {
-    let defaults = Options::default();
+    let defaults = crate::config::wal::build_wal_options(config);
     let core_cache = config.block_cache_bytes.map(|cache| cache / u64::from(cores.max(1)));
     Options {
         memtable_bytes: to_usize(config.memtable_bytes),

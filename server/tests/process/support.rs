@@ -18,7 +18,8 @@ pub fn build_command() -> Command {
             command.env_remove(name);
         }
     }
-    command.stdin(Stdio::null());
+    // Otherwise each data core begins by zeroing 160 MiB, and the tests wait for the disk.
+    command.env("CORONET_WRITE_WAL_SEGMENT", "2 MiB").stdin(Stdio::null());
     command
 }
 

@@ -121,7 +121,9 @@ fn full_disk_refuses_writes_and_recovers() {
         .unwrap();
 
     let data = disk.path().join("data");
-    let mut server = Server::start_with(&data, &[("CORONET_MEMORY_MEMTABLE", "4 MiB")]);
+    let default_reserve = ("CORONET_WRITE_WAL_SEGMENT", "32 MiB");
+    let mut server =
+        Server::start_with(&data, &[("CORONET_MEMORY_MEMTABLE", "4 MiB"), default_reserve]);
     let (journals, refused) = fill_disk(&server, &tree, scratch.path());
     let message = String::from_utf8_lossy(&refused.stderr).to_lowercase();
     assert!(message.contains("full") || message.contains("space"), "unclear error: {message}");
@@ -146,7 +148,7 @@ fn full_disk_refuses_writes_and_recovers() {
 
     // Recovery after a crash finds all acknowledged writes.
     server.kill9();
-    let server = Server::start(&data);
+    let server = Server::start_with(&data, &[default_reserve]);
     for (prefix, journal) in &journals {
         verify_journal(&server, &tree, prefix, journal);
     }

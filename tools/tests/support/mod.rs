@@ -62,8 +62,9 @@ pub fn expect_success(addr: &str, args: &[&str]) -> Vec<u8> {
     let output = run_coronet(addr, args);
     assert!(
         output.status.success(),
-        "coronet {args:?} ended with {:?}: {}",
+        "coronet {args:?} ended with {:?}: {}{}",
         output.status.code(),
+        String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
     output.stdout
@@ -158,6 +159,8 @@ impl Server {
             .args(["--port", clients.rsplit(':').next().unwrap_or_default()])
             .env("CORONET_LISTEN_PEERS", &peers)
             .env("CORONET_LISTEN_HTTP", &http)
+            // Otherwise each data core begins by zeroing 160 MiB, and the tests wait for the disk.
+            .env("CORONET_WRITE_WAL_SEGMENT", "2 MiB")
             .envs(settings.iter().copied())
             .stdin(Stdio::null())
             .stdout(output.try_clone().expect("log handle"))

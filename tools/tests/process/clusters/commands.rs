@@ -157,7 +157,7 @@ fn replies_report_acks_hedging_and_read_repair() {
 /// Together the files exceed the queue of a peer link, which must not count as a lost replica.
 #[test]
 fn load_of_large_files_succeeds_on_a_healthy_cluster() {
-    let cluster = Cluster::start::<3>(3);
+    let cluster = Cluster::start_with::<3>(3, &[("CORONET_WRITE_WAL_SEGMENT", "32 MiB")]);
     let tree = tempfile::tempdir().unwrap();
     for n in 0..100_u8 {
         std::fs::write(tree.path().join(n.to_string()), vec![n; 1 << 20]).unwrap();
