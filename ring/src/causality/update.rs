@@ -318,6 +318,10 @@ pub fn apply_at(
     superseded.mark_repeated(&mut siblings);
     siblings.iter().filter(|old| old.repeated).for_each(|old| superseded.add(old, true));
     siblings.retain(|old| !old.repeated);
+    if change.value.is_none() {
+        // A replica that misses the deletion may extend the value, so only collection ends it.
+        superseded.outlast(Expiry::NEVER);
+    }
     let mut hlc = change.choose_timestamp(&stored, time.hlc);
     if let (Some(_), Some(value)) = (change.ttl, change.value) {
         hlc = stamp_value(hlc, value, change.expiry.is_none());

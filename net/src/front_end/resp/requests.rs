@@ -82,6 +82,11 @@ impl Requests<'_> {
         self.send_write(id, &Request::Delete(body), options);
     }
 
+    /// Leaves what others have written since the read that has returned the context.
+    pub(super) fn send_delete_of_read(&mut self, id: u64, body: DeleteBody<'_>) {
+        self.send_write(id, &Request::Delete(body), WriteOptions::default());
+    }
+
     pub(super) fn send_put(
         &mut self,
         id: u64,

@@ -12,7 +12,7 @@ use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
 use super::requests::{Requests, SentWrite, WriteOptions};
 use super::task::{find_newest_sibling, format_error};
-use crate::codec::{GetReply, MutateReply, PutBody};
+use crate::codec::{DeleteBody, GetReply, MutateReply, PutBody};
 use crate::{ErrorCode, Mutation, MutationOp, Quorum, ReplyFrame, Status};
 
 /// Most writes of one command. The last one of a SET has no condition.
@@ -28,6 +28,8 @@ enum Step {
     RepairingRead,
     Touch,
     TypedTouch,
+    /// For an expiry in the past. A touch could lose against a concurrent extension.
+    Delete,
     /// Writes a value if the key has not changed since the read.
     Write,
     /// Repeats a SET that is in doubt, without its condition. A replica that takes over from a
@@ -143,6 +145,11 @@ impl UpdateTask {
             (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
                 self.repair_key(id, requests);
             }
+            // A busy counter cannot tell what was read from later increments.
+            (Step::Delete, Status::Error(ErrorCode::Changed)) if can_retry => {
+                self.attempts = MAX_ATTEMPTS;
+                requests.send_delete(id, DeleteBody { key: &self.key, context: &[] });
+            }
             (_, Status::Error(code)) => self.result = Some(Err(format_error(code, reply.body))),
             (Step::Read | Step::RepairingRead, _) => match GetReply::decode(reply.body) {
                 Ok(found) => self.on_read(id, &found, requests),
@@ -155,7 +162,7 @@ impl UpdateTask {
                 let text = "ERR the replica does not have the value yet: retry";
                 self.result = Some(Err(text.to_owned()));
             }
-            (Step::Touch | Step::TypedTouch | Step::Write | Step::Repeat, _) => {
+            (Step::Touch | Step::TypedTouch | Step::Delete | Step::Write | Step::Repeat, _) => {
                 self.result = Some(Ok(true));
             }
         }
@@ -210,6 +217,7 @@ impl UpdateTask {
             self.attempts += 1;
             self.step = match newest {
                 _ if self.update.value.is_some() => Step::Write,
+                _ if expiry.is_some_and(|it| it.has_passed(requests.now / 1000)) => Step::Delete,
                 Some(sibling) if sibling.typed => Step::TypedTouch,
                 _ if self.can_touch => Step::Touch,
                 _ => Step::Write,
@@ -226,6 +234,9 @@ impl UpdateTask {
         requests: &mut Requests<'_>,
     ) {
         let key = &self.key;
+        if self.step == Step::Delete {
+            return requests.send_delete_of_read(id, DeleteBody { key, context });
+        }
         if self.step == Step::TypedTouch {
             let value = &Mutation::from(MutationOp::Touch).encode();
             let options = WriteOptions { expiry, ..WriteOptions::default() };

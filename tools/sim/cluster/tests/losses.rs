@@ -347,6 +347,31 @@ fn write_through_a_replica_that_missed_an_extension_spares_the_value() {
 }
 
 #[test]
+fn deletion_outlasts_the_time_to_live_for_a_replica_that_has_extended_the_value() {
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available"), ("ttl", "20s")]);
+    let cases = [
+        ("a", &["DEL a"][..]),
+        ("b", &["GETDEL b"]),
+        ("c", &["DEL c", "SET c new"]),
+        ("d", &["EXPIRE d 0"]),
+        ("e", &["GETEX e EXAT 1"]),
+    ];
+    for (key, _) in cases {
+        script.redis(0, &format!("SET {key} old"));
+    }
+    script.cut_off(0);
+    script.world.run_for(START_TIME * 3);
+    for (key, commands) in cases {
+        assert_eq!(script.redis(0, &format!("PERSIST {key}")), "1");
+        commands.iter().for_each(|command| drop(script.redis(1, command)));
+    }
+    (0..3).for_each(|_| script.settle());
+    script.heal();
+    assert_eq!(cases.map(|(key, _)| script.has_value(key.as_bytes())), [false; 5]);
+}
+
+#[test]
 fn mutation_through_a_replica_that_missed_an_extension_continues_the_value() {
     let mut script = Script::start();
     let mutate = |script: &Script, host, mutation: Mutation, expiry| {

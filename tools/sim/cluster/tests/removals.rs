@@ -72,6 +72,7 @@ fn del_and_hdel_succeed_if_increments_overtake_their_read() {
     script.put(0, b"plain", None);
     for (words, reply) in [
         (&["HDEL", "key", "field"][..], ":1\r\n"),
+        (&["EXPIRE", "key", "0"][..], ":1\r\n"),
         (&["DEL", "absent", "plain", "key"][..], ":2\r\n"),
     ] {
         increment_field(&script, 1, Quorum::ALL);
