@@ -13,7 +13,7 @@ use super::update::{
     AppliedChange, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, issue_dot,
 };
 use crate::data_types::numbers::{is_stamped_as_default, stamp_value};
-use crate::data_types::{self, Mutation};
+use crate::data_types::{self, Mutation, has_earlier_targets};
 
 /// What the first step of a blind write, deletion or removal has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +55,15 @@ impl<'a> FirstStep<'a> {
             removal,
         })
     }
+
+    /// Whether an earlier attempt may have ended before its second step. A later mutation merges
+    /// what that attempt has missed into its own sibling.
+    pub(crate) fn can_be_unfinished(&self, object: &[u8]) -> bool {
+        self.is_retry
+            && ObjectRef::decode(object).is_ok_and(|object| {
+                object.len() > 1 || object.values().any(|it| it.typed && it.hlc > self.hlc)
+            })
+    }
 }
 
 #[derive(Debug)]
@@ -64,6 +73,8 @@ pub struct SecondStep<'a> {
     own: Option<SiblingRef<'a>>,
     /// The object of the first step, then the copies that replicas made of it.
     copies: Vec<ObjectRef<'a>>,
+    /// All copies, merged.
+    merged: Vec<u8>,
     /// The context of all copies.
     seen: CausalContext,
     /// Whether the write removes from a typed value, or deletes one.
@@ -82,7 +93,7 @@ impl<'a> SecondStep<'a> {
         let copies = copies.iter().map(|copy| ObjectRef::decode(copy));
         let copies = copies.collect::<Result<Vec<_>, _>>()?;
         let own = copies[0].siblings().find(|sibling| sibling.dot == first.dot);
-        Ok(SecondStep { first, own, copies, seen, is_typed, now })
+        Ok(SecondStep { first, own, copies, merged, seen, is_typed, now })
     }
 
     pub fn token(&self) -> Option<&'a Token> {
@@ -92,7 +103,8 @@ impl<'a> SecondStep<'a> {
     /// The write that takes the place of [`apply`](Self::apply) for a typed value.
     ///
     /// # Errors
-    /// [`ChangeError::TooOld`] if the write is late, and the value has later mutations.
+    /// [`ChangeError::TooOld`] if the value has later mutations, and the write is late or its earlier
+    /// attempt has missed something.
     pub fn to_typed_change(&self) -> Result<Option<Change<'_>>, ChangeError> {
         if !self.is_typed {
             return Ok(None);
@@ -100,7 +112,10 @@ impl<'a> SecondStep<'a> {
         let earlier = self.find_earlier_attempt();
         let mut others = self.list_siblings().filter(|sibling| !self.is_own(sibling));
         if others.any(|other| self.is_later(&other, earlier)) {
-            return if earlier.is_some() { Ok(None) } else { Err(ChangeError::TooOld) };
+            let applied = earlier.ok_or(ChangeError::TooOld)?;
+            let merged = ObjectRef::decode(&self.merged)?;
+            let has_missed = has_earlier_targets(&merged, self.first.removal, applied, self.now)?;
+            return if has_missed { Err(ChangeError::TooOld) } else { Ok(None) };
         }
         let value = Some(self.first.removal).filter(|removal| !removal.is_empty());
         let kind = if value.is_some() { WriteKind::Mutation } else { WriteKind::Plain };
@@ -200,8 +215,11 @@ impl<'a> SecondStep<'a> {
             let others = copy.siblings().filter(|sibling| !self.is_own(sibling));
             let older = others.filter(|it| it.hlc < bound && !self.is_later(it, earlier));
             let ancestry = copy.superseded().ancestry;
-            let is_descendant =
-                |dot| ancestry.find_ancestors(dot).is_some_and(|it| it.contains(self.first.dot));
+            let is_descendant = |dot| {
+                self.own
+                    .zip(ancestry.find_ancestors(dot))
+                    .is_some_and(|(own, it)| it.contains(own.dot))
+            };
             targets.extend(older.map(|sibling| sibling.dot).filter(|dot| !is_descendant(*dot)));
         }
         targets

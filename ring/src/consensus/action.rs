@@ -8,7 +8,7 @@ use super::operation::Write;
 use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::touch;
 use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
-use crate::data_types::conversion::Origin;
+use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry};
 use crate::data_types::{
     self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
@@ -206,26 +206,44 @@ impl<'a> Subject<'a> {
         match draft.build_write()? {
             None => Ok(self.skip_write()),
             Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
-            Some(DraftWrite::Typed(parts)) => {
+            Some(DraftWrite::Typed(mut parts)) => {
                 let is_default = batch.steps.iter().all(|step| step.expiry.is_none())
                     && self.find_newest().is_some_and(|(number, _)| {
                         has_default_expiry(&self.object, number, self.write.ttl)
                     });
                 let change = self.build_change(expiry.filter(|_| !is_default));
-                let parts = (&parts[..], self.find_origin(&draft));
+                let conversion = self.prepare_conversion(&draft, &mut parts);
+                let parts = (&parts[..], conversion);
                 data_types::apply_parts(self.object, &change, parts, self.describe_issuer(), into)
             }
         }
     }
 
-    fn find_origin(&self, draft: &Draft) -> Option<Origin> {
+    /// The draft starts at the number plus the increments beside it; the counter at the number alone.
+    fn prepare_conversion(
+        &self,
+        draft: &Draft,
+        parts: &mut [Option<Mutation>],
+    ) -> Option<Conversion> {
         let (start, (number, _)) = (draft.converted()?, self.find_newest()?);
         let mut origin = Origin::of(number)?;
-        origin.sibling.take_if(|_| start.to_string().as_bytes() != number.value);
+        let mut retains_after = None;
+        if self.find_typed().is_some() {
+            let assignment = Some(Mutation::assign(start.to_string()));
+            // A sum that has reached a bound cannot be split again.
+            let is_exact = ![i64::MIN, i64::MAX].contains(&start);
+            match parts.iter_mut().find(|part| is_exact && **part == assignment) {
+                Some(part) => {
+                    *part = Some(Mutation::assign(number.value));
+                    retains_after = Some(number.hlc);
+                }
+                None => origin.sibling = None,
+            }
+        }
         if draft.is_touched() {
             origin.hlc = self.stamp.to_hlc().max(Hlc(self.object.latest_hlc().0.saturating_add(1)));
         }
-        Some(origin)
+        Some(Conversion { origin, retains_after })
     }
 
     fn describe_issuer(&self) -> (Issuer, Surroundings) {

@@ -18,7 +18,7 @@ use crate::bytes::Reader;
 use crate::{Dot, Expiry, Hlc, ObjectRef, SiblingRef};
 
 /// The path of the register at which a converted counter starts.
-const START_PATH: &[u8] = &[DataType::Register as u8];
+pub(super) const START_PATH: &[u8] = &[DataType::Register as u8];
 
 /// The write of a plain number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,15 @@ impl Origin {
             sibling: Some((sibling.dot, sibling.expiry)),
         })
     }
+}
+
+/// A write that turns a number into a counter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conversion {
+    pub origin: Origin,
+    /// The increments after this time stay, under their own dots: a deletion may have seen the
+    /// number with or without them.
+    pub retains_after: Option<Hlc>,
 }
 
 /// The value of the marker; empty unless the touched sibling is a number.
@@ -168,8 +177,14 @@ mod tests {
             can_have_imports: false,
         };
         let around = Surroundings { can_write_notes: true, ..Surroundings::default() };
-        apply_parts(stored, &change, (&parts, Some(origin)), (issuer, around), &mut counter)
-            .unwrap();
+        apply_parts(
+            stored,
+            &change,
+            (&parts, Some(Conversion { origin, retains_after: None })),
+            (issuer, around),
+            &mut counter,
+        )
+        .unwrap();
         [number, counter]
     }
 

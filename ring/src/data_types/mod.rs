@@ -47,6 +47,7 @@ pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, Mu
 pub use numbers::add_later_increments;
 pub use receipts::MAX_RECEIPTS;
 pub use removal::can_lack_read_increments;
+pub(crate) use removal::has_earlier_targets;
 pub use selection::Selection;
 pub use value::{DataType, TypedValue};
 pub(crate) use write::apply_parts;

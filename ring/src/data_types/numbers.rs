@@ -1,12 +1,13 @@
 //! Plain values that are integers, which the INCR of Redis turns into counters (decision 0077).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_probe::{Bug, seeded};
 
-use super::state::{Content, TypedState, clamp_count, sum_amounts};
+use super::state::{Content, Entry, Removal, TypedState, clamp_count, sum_amounts};
 use super::value::{DataType, parse_integer};
-use crate::{Expiry, Hlc, ObjectRef, SiblingRef};
+use crate::{Dot, Expiry, Hlc, ObjectRef, SiblingRef};
 
 /// How far a timestamp may be ahead of the wall clock, from which a time to live counts.
 const MAX_CLOCK_LEAD_MILLIS: u64 = 1000;
@@ -56,14 +57,55 @@ pub fn add_later_increments(
     }
     let start = parse_integer(number.value)?;
     let state = TypedState::load(object, now).ok()?;
-    // Of twins, the first attempt may be one that the number has replaced.
-    let receipts = &state.receipts.by_dot;
-    let is_later =
-        |token_hash| receipts.values().all(|it| it.token_hash != token_hash || it.hlc > number.hlc);
-    let later = state.list_entries(&[DataType::Counter as u8]).filter(|(key, content)| {
-        matches!(content, Content::Increment(_))
-            && receipts.get(&key.dot).is_some_and(|receipt| is_later(receipt.token_hash))
-    });
-    let count = clamp_count(sum_amounts(later).saturating_add(start.into()));
+    let later = sum_amounts(state.list_later_increments(number.hlc));
+    let count = clamp_count(later.saturating_add(start.into()));
     (count != start).then(|| count.to_string().into_bytes())
+}
+
+impl<'a> TypedState<'a> {
+    fn list_later_increments(&self, number: Hlc) -> impl Iterator<Item = Entry<'a>> {
+        // Of twins, the first attempt may be one that the number has replaced.
+        let receipts = &self.receipts.by_dot;
+        let is_later = move |token_hash| {
+            receipts.values().all(|it| it.token_hash != token_hash || it.hlc > number)
+        };
+        self.list_entries(&[DataType::Counter as u8]).filter(move |(key, content)| {
+            matches!(content, Content::Increment(_))
+                && receipts.get(&key.dot).is_some_and(|receipt| is_later(receipt.token_hash))
+        })
+    }
+
+    /// Deletes all but the increments that [`add_later_increments`] counts, by the write `dot`.
+    pub(super) fn retain_later_increments(
+        &mut self,
+        number: Hlc,
+        stored: &ObjectRef<'_>,
+        dot: Dot,
+        hlc: Hlc,
+    ) {
+        let later: BTreeSet<Dot> =
+            self.list_later_increments(number).map(|(key, _)| key.dot).collect();
+        let twins = self.receipts.list_twins();
+        // A removal also takes the twins of what it has seen.
+        let later_twins = twins.iter().filter(|dots| dots.iter().any(|dot| later.contains(dot)));
+        let spared: Vec<&Dot> = later_twins.flatten().chain(&later).collect();
+        let bounds = stored.vector_entries().map(|last| {
+            let own = spared.iter().filter(|it| it.actor == last.actor);
+            Dot { counter: own.map(|it| it.counter - 1).fold(last.counter, u64::min), ..last }
+        });
+        let seen = bounds.filter(|bound| bound.counter > 0).collect();
+        let removal = Removal { hlc, seen, prefixes: vec![&[]] };
+        self.lifetime.expired.retain(|bound| !removal.seen.contains(bound));
+        self.apply_removal(&removal, &twins);
+        self.removals.insert(dot, removal);
+        self.entries.retain(|key, content| match content {
+            Content::Increment(_) | Content::Canceled => {
+                if !later.contains(&key.dot) {
+                    *content = Content::Canceled;
+                }
+                true
+            }
+            Content::Member | Content::Register { .. } | Content::Share { .. } => false,
+        });
+    }
 }

@@ -1,11 +1,12 @@
-//! What a removal with a context may take: exactly what its client has read.
+//! What a removal may take: exactly what its client has read, or without a context what is earlier.
 
+use super::conversion::START_PATH;
 use super::mutation::{Mutation, MutationOp};
-use super::path::Targets;
+use super::path::{Targets, list_targets};
 use super::state::{Content, Entry, TypedState};
 use crate::causality::context::MAX_VECTOR_ENTRIES;
-use crate::causality::update::Change;
-use crate::{CausalContext, ObjectRef, VersionVector};
+use crate::causality::update::{Change, ChangeError};
+use crate::{CausalContext, Hlc, ObjectRef, VersionVector};
 
 /// Whether the write may remove increments that its client has read and this copy lacks. To deduct
 /// them from a share it needs their amounts, which other replicas have.
@@ -25,6 +26,33 @@ pub fn can_lack_read_increments(
             !stored.vector().covers(context.vector())
                 || stored.values().any(|old| old.expiry.has_passed(wall_micros / 1000))
         })
+}
+
+/// A deletion removes the empty prefix, which all entries have.
+pub(super) fn list_write_targets(mutation: Option<&Mutation>) -> Targets<'_> {
+    mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets)
+}
+
+/// Whether a removal has left something that may be older than it. `removal`: its encoded mutation,
+/// empty for a deletion. Only entries with a receipt have a time.
+pub(crate) fn has_earlier_targets(
+    object: &ObjectRef<'_>,
+    removal: &[u8],
+    applied: Hlc,
+    wall_micros: u64,
+) -> Result<bool, ChangeError> {
+    let now = wall_micros / 1000;
+    let mutation = (!removal.is_empty()).then(|| Mutation::decode(removal)).transpose()?;
+    let targets = list_write_targets(mutation.as_ref());
+    let state = TypedState::load(object, now)?;
+    let plain = object.values().filter(|it| !it.typed && !it.expiry.has_passed(now));
+    let mut entries = targets.keys().flat_map(|prefix| state.list_visible(prefix));
+    // The receipt of a counter's start has the time of the conversion.
+    let number = state.origin.filter(|_| state.has_value(START_PATH));
+    let mut plain_times = plain.map(|value| value.hlc).chain(number.map(|origin| origin.hlc));
+    Ok((mutation.is_none() && plain_times.any(|time| time < applied))
+        || entries
+            .any(|(key, _)| state.receipts.by_dot.get(&key.dot).is_none_or(|it| it.hlc < applied)))
 }
 
 /// The writes that the client has read; `None` if the state cannot separate them from later ones.

@@ -219,7 +219,7 @@ impl<'a> TypedState<'a> {
         entries.take_while(move |(key, _)| key.path.starts_with(prefix))
     }
 
-    fn list_visible(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
+    pub fn list_visible(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
         self.list_entries(prefix).filter(|(_, content)| *content != Content::Canceled)
     }
 

@@ -5,12 +5,12 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::encode_state;
-use super::conversion::Origin;
+use super::conversion::Conversion;
 use super::lifetime::Lifetime;
 use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
-use super::path::{Targets, list_targets};
+use super::path::Targets;
 use super::receipts::{Receipt, hash_write};
-use super::removal::find_read_writes;
+use super::removal::{find_read_writes, list_write_targets};
 use super::shares::{MAX_DEDUCTION_BYTES, Shares};
 use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState, clamp_count};
 use crate::causality::object;
@@ -126,11 +126,11 @@ pub fn apply_in(
 
 /// Applies the parts in their order, under one dot. `None` deletes, also plain values. Only the
 /// first part may remove anything, and no two may write one path. The caller has checked the types,
-/// and that this is no repetition. `origin`: the number that becomes a counter.
+/// and that this is no repetition.
 pub(crate) fn apply_parts(
     stored: ObjectRef<'_>,
     change: &Change<'_>,
-    (parts, origin): (&[Option<Mutation>], Option<Origin>),
+    (parts, conversion): (&[Option<Mutation>], Option<Conversion>),
     (issuer, surroundings): (Issuer, Surroundings),
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
@@ -143,9 +143,15 @@ pub(crate) fn apply_parts(
     write.state.replace_seen(write.context.vector().clone());
     let old_size = write.state.measure_entries();
     write.update_lifetime();
+    let origin = conversion.map(|it| it.origin);
     for (mutation, targets) in &parts {
         (write.mutation, write.targets) = (*mutation, targets);
-        write.change_entries()?;
+        match (mutation, conversion.and_then(|it| it.retains_after)) {
+            (None, Some(number)) => {
+                write.state.retain_later_increments(number, &stored, write.dot, write.hlc)
+            }
+            _ => drop(write.change_entries()?),
+        }
         if mutation.is_none() {
             write.update_lifetime();
             write.state.expiry = None;
@@ -163,11 +169,6 @@ pub(crate) fn apply_parts(
     write.mutation = *first;
     let written = write.hlc;
     write.encode_object(0, written, expiry, into)
-}
-
-/// A deletion removes the empty prefix, which all entries have.
-fn list_write_targets(mutation: Option<&Mutation>) -> Targets<'_> {
-    mutation.map_or_else(|| [(Vec::new(), &[][..])].into(), list_targets)
 }
 
 /// The outcome of an earlier attempt with the same token.

@@ -126,7 +126,10 @@ impl PutCoordinator {
                 self.apply_deadline = self.options.deadline;
             }
             ReplicaResponse::Refused(error) if self.applied.is_none() && error.is_final() => {
-                let error = match self.maybe_applied {
+                // "In doubt" would ask for another repetition, which ends like this one.
+                let is_futile = error == ReplicaError::TooOld
+                    && matches!(self.round, Round::SecondStep { is_retry: true, .. });
+                let error = match self.maybe_applied && !is_futile {
                     true => self.build_in_doubt_error(),
                     false => CoordinationError::Refused(error),
                 };

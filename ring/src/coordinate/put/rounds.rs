@@ -6,8 +6,8 @@ use coronet_probe::{Bug, seeded};
 use super::slots::{ReadState, Refusal, SlotState};
 use super::{AppliedWrite, PutCoordinator};
 use crate::causality::merge::merge_all;
-use crate::causality::object::ObjectRef;
 use crate::causality::repetition::Repetition;
+use crate::causality::second_step::FirstStep;
 use crate::coordinate::message::{ClientWrite, ReplicaRequest, ReplicaResponse};
 use crate::coordinate::preface::{Note, Preface, is_report, strip_note};
 use crate::coordinate::{Effect, Micros};
@@ -28,6 +28,8 @@ pub(super) enum Round {
     /// `removed`: the result of the first step of a removal.
     SecondStep {
         has_token: bool,
+        /// The first step has only recognized an earlier attempt.
+        is_retry: bool,
         removed: Option<i64>,
     },
 }
@@ -221,9 +223,7 @@ impl PutCoordinator {
     pub(super) fn start_second_step(&mut self, now: Micros, effects: &mut Vec<Effect>) -> bool {
         let Some(applied) = &self.applied else { return false };
         let Some(note) = Note::decode(&applied.context) else { return false };
-        // The earlier attempt may have ended before its second step.
-        let is_unfinished = note.first_step.is_retry
-            && ObjectRef::decode(&applied.object).is_ok_and(|object| object.len() > 1);
+        let is_unfinished = note.first_step.can_be_unfinished(&applied.object);
         let is_needed = !note.is_second_step && (is_unfinished || !self.copies.is_empty());
         if !is_needed || seeded(Bug::SecondStepSkipped) {
             return false;
@@ -237,7 +237,8 @@ impl PutCoordinator {
         let preface = Preface { first_step: Some(note.first_step), copies, ..Preface::default() };
         self.write = Some(ClientWrite { context: preface.encode(&[]), ..ClientWrite::default() });
         let removed = read_result(strip_note(&applied.context));
-        self.round = Round::SecondStep { has_token: note.first_step.has_token, removed };
+        let FirstStep { has_token, is_retry, .. } = note.first_step;
+        self.round = Round::SecondStep { has_token, is_retry, removed };
         self.first_object = self.applied.take().map(|applied| applied.object);
         self.slots.reopen();
         self.announces_failovers = true;

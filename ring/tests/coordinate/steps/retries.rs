@@ -29,10 +29,14 @@ fn retry_is_refused_once_its_token_may_have_expired() {
 fn superseded_attempt_is_not_acknowledged_beside_an_earlier_write() {
     let put = build_blind(&[2; 16]);
     for change in [put, Change { value: None, ..put }] {
-        for is_earlier in [true, false] {
+        for (is_earlier, has_ancestors) in [(true, false), (true, true), (false, false)] {
             let [mut other, mut lagging, _] = start_replicas();
             other.clock = if is_earlier { NOW - 100 } else { NOW + 100 };
             other.put(1);
+            if has_ancestors {
+                let context = Some(&other.object().context());
+                other.write(&Change { context, ..build_blind(&[4; 16]) }, None).unwrap();
+            }
             lagging.write(&change, None).unwrap();
             lagging.put(3);
             other.merge(&lagging);

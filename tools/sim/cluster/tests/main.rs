@@ -24,6 +24,7 @@ mod redis_numbers;
 mod regions;
 mod removals;
 mod repair;
+mod repetitions;
 mod restores;
 mod script;
 mod seeded;

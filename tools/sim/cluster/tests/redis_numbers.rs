@@ -77,6 +77,23 @@ fn deletion_in_a_minority_removes_the_number_from_its_counter() {
 }
 
 #[test]
+fn deletion_in_a_minority_removes_a_number_with_the_increments_beside_it() {
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    isolate(&mut script, 0);
+    for (host, command) in [(1, "INCRBY k 500"), (0, "SET k 10"), (1, "INCRBY k 3")] {
+        script.redis(host, command);
+        script.world.run_for(Duration::from_secs(1));
+    }
+    script.heal();
+    isolate(&mut script, 0);
+    assert_eq!(script.redis(0, "DEL k"), "1");
+    assert_eq!(["INCR k", "GET k"].map(|command| script.redis(1, command)), ["14", "14"]);
+    script.heal();
+    assert_eq!(script.redis(0, "GET k"), "1");
+}
+
+#[test]
 fn extended_counter_retains_a_number_that_has_expired_in_a_minority() {
     let mut script = Script::start_without_stale_nodes();
     script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);

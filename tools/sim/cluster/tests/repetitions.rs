@@ -1,0 +1,54 @@
+//! A removal is repeated after its first attempt has missed an earlier write, and a later one has come.
+
+use std::time::Duration;
+
+use coronet_net::codec::{DeleteBody, PutBody, Request};
+use coronet_net::{ErrorCode, Mutation, Quorum, RequestFlags, RequestHeader, Status};
+
+use crate::script::{START_TIME, Script};
+
+const DELETE: Request<'_> = Request::Delete(DeleteBody { key: b"k", context: &[] });
+
+/// The last command runs after the copies have met.
+fn check_repetition(request: &Request<'_>, [earlier, later, last]: [&str; 3]) {
+    for is_missed in [true, false] {
+        let mut script = Script::start_without_stale_nodes();
+        script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+        let send = |script: &Script, w| {
+            let flags = RequestFlags::GIVEN_TOKEN;
+            let header = RequestHeader { w, flags, ..RequestHeader::new(request.op(), 0) };
+            script.call_with_token(0, request, &header, Some(&[7; 16])).header.status
+        };
+        if is_missed {
+            script.cut_off(0);
+            script.world.run_for(START_TIME * 3);
+        }
+        script.redis(1, earlier);
+        script.world.run_for(Duration::from_secs(1));
+        assert_eq!(send(&script, Quorum(1)), Status::Ok);
+        script.world.run_for(Duration::from_secs(1));
+        script.redis(0, later);
+        script.heal();
+        script.redis(0, last);
+        let expected = if is_missed { Status::Error(ErrorCode::TooOld) } else { Status::Ok };
+        assert_eq!(send(&script, Quorum(2)), expected, "{last}");
+        assert!(script.has_value(b"k"));
+    }
+}
+
+#[test]
+fn repeated_deletion_is_too_old_beside_a_value_that_it_has_missed() {
+    check_repetition(&DELETE, ["SET k a", "SET k b", "GET k"]);
+    check_repetition(&DELETE, ["SET k 10", "GET k", "INCR k"]);
+}
+
+#[test]
+fn repeated_removal_is_too_old_beside_a_member_that_it_has_missed() {
+    let value = Mutation::remove_members(["a"]).encode();
+    for request in [DELETE, Request::Mutate(PutBody { key: b"k", context: &[], value: &value })] {
+        // The second one leaves a single sibling.
+        for last in ["SISMEMBER k b", "SADD k c"] {
+            check_repetition(&request, ["SADD k a", "SADD k b", last]);
+        }
+    }
+}
