@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, PartitionMap, Replication, Topology};
 
 use crate::node::cluster::coordination::InventoryRpc;
@@ -22,6 +22,10 @@ use crate::node::message::inventory::{InventoryRequest, Totals, TotalsRequest};
 /// An inventory waits for 1/8 of the round, in which the writes from before its start arrive, and
 /// as long again after a failure.
 const PAUSES_PER_ROUND: u64 = 8;
+/// A requested round has no pauses. It waits up to 10 s for a busy core, such as one that begins
+/// its repair log after the cluster version was raised.
+const MAX_BUSY_WAIT: Micros = 10_000_000;
+const BUSY_RETRY_DELAY: Micros = 100_000;
 /// Each holds up to 16 KiB of totals.
 const MAX_PENDING_SHARES: usize = 16;
 
@@ -159,6 +163,14 @@ impl Walks {
         }
     }
 
+    fn retry_busy_share(&mut self, share: Share, now: Micros) {
+        if self.pause == 0 && now < self.ends_at + MAX_BUSY_WAIT {
+            self.waiting.push_back((now + BUSY_RETRY_DELAY, share));
+        } else {
+            self.retry_or_skip(share, now);
+        }
+    }
+
     pub fn abort_inventories_of(&mut self, node: NodeId, now: Micros) {
         let aborted: Vec<_> =
             self.pending.extract_if(.., |_, (share, _)| share.peer == node).collect();
@@ -173,6 +185,9 @@ impl Walks {
         members: &Members,
     ) {
         let Some((share, first)) = self.pending.remove(&id) else { return };
+        if response == Some(&ReplicaResponse::Refused(ReplicaError::Busy)) {
+            return self.retry_busy_share(share, now);
+        }
         let (Some(totals), Some(topology)) =
             (response.and_then(Totals::from_response), members.topology())
         else {
@@ -240,5 +255,20 @@ impl Walks {
         let finished = (self.planned_shares - self.count_unfinished()) as u64;
         let walked: u64 = self.walking.iter().map(|(_, steps)| steps.progress_percent()).sum();
         (finished * 100 + walked).checked_div(self.planned_shares as u64).unwrap_or(100)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requested_round_skips_a_busy_share_only_after_a_wait() {
+        for (now, expected) in [(0, (1, 0)), (MAX_BUSY_WAIT, (0, 1))] {
+            let mut walks = Walks::new(PartitionMap::new(16, 1).unwrap());
+            walks
+                .retry_busy_share(Share { peer: NodeId(2), partitions: vec![PartitionId(0)] }, now);
+            assert_eq!((walks.count_unfinished(), walks.take_skipped()), expected);
+        }
     }
 }
