@@ -6,9 +6,12 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::session::{Pull, SourceTrust};
-use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionId, PartitionMap, Subpartition};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 16;
+/// Each has an SSTable open, for which level 0 must have room. Otherwise its objects go through the
+/// memtable, whose flush overlaps the other SSTables and makes compaction rewrite them.
+const MAX_INGESTIONS_PER_CORE: usize = 4;
 /// Pause after a failed copy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -85,6 +88,7 @@ struct Sources {
     supplied: BTreeMap<KeyspaceId, LeafSet>,
     /// The leaves that were copied from any source.
     copied: BTreeMap<KeyspaceId, LeafSet>,
+    failures: u64,
 }
 
 /// Runs one batch of a partition at a time, so that later ones fetch only what the first source
@@ -98,9 +102,23 @@ pub(super) struct Copies {
     /// Partitions whose copy still runs, but whose result no longer counts.
     canceled: BTreeSet<PartitionId>,
     retry_at: Nanos,
+    /// The data cores, if the copies fill whole partitions.
+    ingesting_cores: Option<PartitionMap>,
 }
 
 impl Copies {
+    pub(super) fn with_ingestions(partition_map: PartitionMap) -> Self {
+        Copies { ingesting_cores: Some(partition_map), ..Copies::default() }
+    }
+
+    fn has_room_on_core_of(&self, partition: PartitionId) -> bool {
+        self.ingesting_cores.is_none_or(|map| {
+            let running =
+                self.running.iter().filter(|it| map.core_of(**it) == map.core_of(partition));
+            running.count() < MAX_INGESTIONS_PER_CORE
+        })
+    }
+
     /// How many more partitions may start copying. Partitions that wait for an unreachable source
     /// do not count.
     pub(super) fn count_free_slots(&self, is_reachable: impl Fn(NodeId) -> bool) -> usize {
@@ -137,11 +155,15 @@ impl Copies {
         choose_pull: impl Fn(PartitionCopy, &[PartitionCopy]) -> Pull,
     ) -> Vec<CopyBatch> {
         let mut due = Vec::new();
-        for (partition, copies) in &self.remaining {
+        let mut waiting = Vec::from_iter(&self.remaining);
+        // Partitions that keep failing must not hold all places of their core.
+        waiting.sort_by_key(|(partition, _)| self.sources.get(partition).map(|it| it.failures));
+        for (partition, copies) in waiting {
             if now < self.retry_at || self.running.len() >= MAX_CONCURRENT_PARTITIONS {
                 break;
             }
             if let Some(first) = find_reachable_copy(copies, &is_reachable)
+                && self.has_room_on_core_of(*partition)
                 && self.running.insert(*partition)
             {
                 due.push(CopyBatch::gather(first, copies, |copy| choose_pull(copy, copies)));
@@ -218,6 +240,7 @@ impl Copies {
         }
         if !is_success {
             self.retry_at = now.after(RETRY_DELAY);
+            self.sources.entry(batch.partition).and_modify(|sources| sources.failures += 1);
         } else if let Some(sources) = self.sources.get_mut(&batch.partition) {
             let copied = sources.copied.entry(batch.keyspace).or_default();
             *copied = *copied | batch.leaves;
@@ -282,12 +305,45 @@ mod tests {
     #[test]
     fn first_partitions_belong_to_all_data_cores() {
         for cores in [2, 6, 12, 16] {
-            let map = coronet_ring::PartitionMap::new(1024, cores).unwrap();
+            let map = PartitionMap::new(1024, cores).unwrap();
             let picked = pick_spread((0..1024).map(PartitionId), MAX_CONCURRENT_PARTITIONS);
             let used: BTreeSet<_> =
                 picked.iter().map(|partition| map.core_of(*partition)).collect();
             assert_eq!(used.len(), usize::from(cores));
         }
+    }
+
+    #[test]
+    fn data_core_fills_four_partitions_at_a_time() {
+        for (cores, expected) in [(1, 4), (2, 8), (4, 16)] {
+            let mut copies = Copies::with_ingestions(PartitionMap::new(16, cores).unwrap());
+            for partition in (0..16).map(PartitionId) {
+                let subpartition = Subpartition::whole(partition);
+                copies.insert(partition, vec![PartitionCopy { subpartition, ..copy_from(1) }]);
+            }
+            let started = copies.start_due_copies(Nanos(0), |_| true, transfer);
+            assert_eq!(started.len(), expected);
+            copies.finish_batch(started[0], true, Nanos(0));
+            let next = copies.start_due_copies(Nanos(0), |_| true, transfer);
+            assert_eq!(next.len(), usize::from(expected < 16));
+        }
+    }
+
+    #[test]
+    fn failing_partitions_make_room_for_others() {
+        let mut copies = Copies::with_ingestions(PartitionMap::new(16, 1).unwrap());
+        for partition in (0..16).map(PartitionId) {
+            let subpartition = Subpartition::whole(partition);
+            copies.insert(partition, vec![PartitionCopy { subpartition, ..copy_from(1) }]);
+        }
+        let mut tried = BTreeSet::new();
+        for now in (0..4).map(|round| Nanos(0).after(RETRY_DELAY * round)) {
+            for batch in copies.start_due_copies(now, |_| true, transfer) {
+                tried.insert(batch.partition);
+                copies.finish_batch(batch, false, now);
+            }
+        }
+        assert_eq!(tried.len(), 16);
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl<E: NodeEnv> Repair<E> {
         Repair {
             runner: Runner::new(env.clone(), config, partition_map),
             rounds: Rounds::new(partition_map, config.repair_interval),
-            transfer: Transfer::default(),
+            transfer: Transfer::new(partition_map),
             rebuild: Rebuild::new(env.clone(), partition_map),
             directed: DirectedRepairs::new(env.clone(), partition_map),
             collection: Collection::new(env.clone(), config, cores, horizon),

@@ -33,7 +33,7 @@ impl<E: NodeEnv> Rebuild<E> {
             env,
             partition_map,
             losses: BTreeMap::new(),
-            copies: Copies::default(),
+            copies: Copies::with_ingestions(partition_map),
             placed_since: 0,
         }
     }

@@ -14,7 +14,7 @@ use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::session::Pull;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::topology::Command;
-use coronet_ring::{Epoch, PartitionId, Subpartition};
+use coronet_ring::{Epoch, PartitionId, PartitionMap, Subpartition};
 
 use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};
 use crate::node::cluster::membership::Members;
@@ -39,6 +39,10 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
+    pub(super) fn new(partition_map: PartitionMap) -> Self {
+        Transfer { copies: Copies::with_ingestions(partition_map), ..Transfer::default() }
+    }
+
     fn begin_epoch(&mut self, epoch: Epoch, unfilled: BTreeSet<Subpartition>) {
         self.epoch = epoch;
         self.unfilled.clear();
