@@ -7,9 +7,9 @@ from pathlib import Path
 
 from local_nodes import Nodes, start_empty_nodes
 
-SIZES = (100, 1000)
-# Rounds and cycles are 10 times as frequent as by default, and so is the work that grows with the keyspaces.
-ROUND_SECONDS = 6
+SIZES = (0, 1000)
+# The default of `cluster.repair_interval`.
+ROUND_SECONDS = 60
 
 
 def create_keyspace(nodes: Nodes, number: int) -> None:
@@ -48,9 +48,8 @@ def measure_round(nodes: Nodes) -> tuple[float, float]:
 
 
 def measure(binaries: Path, port: int) -> list[tuple[str, str, float, float]]:
-    settings = {"CORONET_CLUSTER_REPAIR_INTERVAL": f"{ROUND_SECONDS} s"}
     costs = []
-    with start_empty_nodes(binaries, 3, settings=settings, port=port) as nodes, ThreadPoolExecutor(16) as pool:
+    with start_empty_nodes(binaries, 3, port=port) as nodes, ThreadPoolExecutor(16) as pool:
         for numbers in (range(SIZES[0]), range(*SIZES)):
             list(pool.map(lambda number: create_keyspace(nodes, number), numbers))
             costs.append(measure_round(nodes))

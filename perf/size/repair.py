@@ -1,8 +1,12 @@
 """What it costs to repair 300 overwrites that a killed node has missed, and to rebuild its disk.
 
 Three nodes, 16 partitions, values of 1000 bytes. Half of the missed values expire.
+
+A round sends both copies of a key if the node with the lower id has the newer one, and otherwise
+one. Ids are random, so each of the two nodes misses the writes once, and the figure is the mean.
 """
 
+import itertools
 import json
 import os
 import re
@@ -11,6 +15,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
@@ -107,14 +112,14 @@ class Cluster:
                 if (reply := replies.readline()) != b"+OK\r\n":
                     raise RuntimeError(reply)
 
-    def miss_writes(self, prefix: str) -> None:
+    def miss_writes(self, prefix: str, node: int = 2) -> None:
         """Leaves nodes 1 and 2 running with cold caches."""
-        self.stop(2, is_crash=True)
+        self.stop(node, is_crash=True)
         time.sleep(1)
         self.write_keys(prefix)
         time.sleep(1)
         self.stop(0)
-        self.stop(1)
+        self.stop(3 - node)
         self.start(1)
         self.start(2)
         self.wait_for_nodes()
@@ -131,9 +136,9 @@ class Cluster:
 
 
 def measure_missed_keys(cluster: Cluster) -> dict[str, float]:
-    costs = {}
-    for case in ["round", "hints"]:
-        cluster.miss_writes(case)
+    costs: dict[str, float] = defaultdict(float)
+    for case, node in itertools.product(["round", "hints"], [1, 2]):
+        cluster.miss_writes(case, node)
         before = cluster.count_bytes()
         if case == "round":
             cluster.run_round()
@@ -142,7 +147,7 @@ def measure_missed_keys(cluster: Cluster) -> dict[str, float]:
             cluster.wait_for_repair()
         name = "by a round" if case == "round" else "after overflowing hints, with the start of their holder"
         for kind in ["read", "sent"]:
-            costs[f"300 missed keys, {name}: MB {kind}"] = cluster.count_megabytes(kind, before)
+            costs[f"300 missed keys, {name}: MB {kind}"] += cluster.count_megabytes(kind, before) / 2
         if case == "round":
             cluster.start(0)
         cluster.wait_for_nodes()
