@@ -3,16 +3,22 @@
 //!
 //! Like the rest of [`superseded`](super::superseded), they merge as a union and read no clock.
 
+use std::cmp::Reverse;
+
 use super::hlc::Hlc;
 use super::superseded::RETRY_HORIZON_MICROS;
 use crate::bytes::Reader;
 
 /// Most pinned tokens of one object: 68 KiB.
 pub(super) const MAX_PINNED_TOKENS: usize = 4096;
-/// A token goes once it is this much older than the newest one; 10 s allow for clock skew.
+/// How long a token is needed; 10 s allow for clock skew.
 pub(super) const PINNED_AGE_MICROS: u64 = RETRY_HORIZON_MICROS + 10_000_000;
-/// The newest tokens stay at any age, because a twin may be behind a long network partition.
-const MIN_PINNED_TOKENS: usize = 8;
+/// A longer gap between two tokens may be a step of the clock, and counts as this long. So the
+/// newest tokens stay at any age, which also hides a twin behind a long network partition.
+const MAX_GAP_MICROS: u64 = 10_000_000;
+/// A token goes once the gaps after it add up to more; that allows for three steps.
+const MAX_COUNTED_AGE_MICROS: u64 = RETRY_HORIZON_MICROS + 3 * MAX_GAP_MICROS;
+const MIN_PINNED_TOKENS: usize = 1 + (MAX_COUNTED_AGE_MICROS / MAX_GAP_MICROS) as usize;
 /// Hash u64, time u64, fate u8.
 const ENTRY_BYTES: usize = 17;
 
@@ -88,15 +94,27 @@ impl PinnedTokens {
     }
 
     pub(super) fn prune(&mut self) {
-        if self.tokens.len() <= MIN_PINNED_TOKENS {
+        let newest = self.find_newest().unwrap_or_default().micros();
+        let is_young = |token: &PinnedToken| {
+            newest - token.written.micros() <= MAX_COUNTED_AGE_MICROS
+                && token.written > self.forgotten
+        };
+        if self.tokens.len() <= MIN_PINNED_TOKENS
+            || (self.tokens.len() <= MAX_PINNED_TOKENS && self.tokens.iter().all(is_young))
+        {
             return;
         }
         let mut times: Vec<_> = self.tokens.iter().map(|token| token.written).collect();
-        let mut find_newest = |rank| *times.select_nth_unstable_by(rank, |a, b| b.cmp(a)).1;
-        let too_old = Hlc::from_micros(find_newest(0).micros().saturating_sub(PINNED_AGE_MICROS));
-        let oldest = too_old.min(find_newest(MIN_PINNED_TOKENS - 1));
-        if self.tokens.len() > MAX_PINNED_TOKENS {
-            self.forgotten = self.forgotten.max(find_newest(MAX_PINNED_TOKENS));
+        times.sort_unstable_by_key(|time| Reverse(*time));
+        // More tokens only add to the age of older ones, so the order of merges does not matter.
+        let mut age = 0;
+        let young = times.windows(2).take_while(|pair| {
+            age += (pair[0].micros() - pair[1].micros()).min(MAX_GAP_MICROS);
+            age <= MAX_COUNTED_AGE_MICROS
+        });
+        let oldest = times[young.count()];
+        if let Some(surplus) = times.get(MAX_PINNED_TOKENS) {
+            self.forgotten = self.forgotten.max(*surplus);
         }
         self.tokens.retain(|token| token.written >= oldest && token.written > self.forgotten);
     }

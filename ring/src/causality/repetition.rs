@@ -54,9 +54,17 @@ impl Repetition {
         let unpinned = ObjectRef::decode(&unpinned)?;
         let siblings: SiblingList<'_> = unpinned.siblings().collect();
         let mut superseded = unpinned.superseded();
-        superseded.pin(token, applied.hlc, now);
+        self.pin_token(&mut superseded, (token, applied.hlc), now);
         superseded.prune_tokens(&siblings);
         Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
+    }
+
+    fn pin_token(self, superseded: &mut SupersededWrites, (token, hlc): (&Token, Hlc), now: u64) {
+        superseded.pin(token, hlc, now);
+        if self == Repetition::GivenToken {
+            // A step of the clock would pass any expiry, and only a retry is then refused by its age.
+            superseded.outlast(Expiry::NEVER);
+        }
     }
 
     /// Whether the object of an earlier attempt may have expired, and the token with it.
@@ -109,8 +117,8 @@ pub(crate) fn remember_token(
     let siblings: Vec<_> = decoded.siblings().collect();
     let mut superseded = decoded.superseded();
     superseded.outlast(until);
-    if repetition.is_some() {
-        superseded.pin(token, hlc, now);
+    if let Some(repetition) = repetition {
+        repetition.pin_token(&mut superseded, (token, hlc), now);
     } else if let Some(any) = siblings.first().filter(|_| !is_carried) {
         let write = SiblingRef { token: Some(token), hlc, repeated: false, expiry: until, ..*any };
         superseded.add(&write, false);

@@ -255,6 +255,12 @@ fn given_tokens_beyond_the_limit_are_refused_until_the_oldest_may_be_forgotten()
     assert_eq!([write(&mut a, 0), write(&mut a, 1)], [Err(ChangeError::TooOld), Ok(true)]);
     a.clock += 71_000_000;
     assert_eq!(write(&mut a, 5000), Ok(false));
+    // One long gap may be a step of the clock.
+    assert_eq!(write(&mut a, 2), Ok(true));
+    for n in 5001..5010 {
+        a.clock += 10_000_000;
+        assert_eq!(write(&mut a, n), Ok(false));
+    }
     assert!(a.bytes().len() < 400);
 }
 
@@ -333,15 +339,17 @@ fn expired_object_has_a_digest_while_it_guards_against_older_writes() {
     let expiring = Change { expiry: Some(Expiry(NOW / 1000 + 1)), ..build_blind(&[2; 16]) };
     let [mut plain, mut pinned, mut replacing] = start_replicas();
     plain.write(&expiring, None).unwrap();
-    pinned.write(&expiring, Some(Repetition::GivenToken)).unwrap();
+    let mut given = pinned.clone();
+    given.write(&expiring, Some(Repetition::GivenToken)).unwrap();
+    pinned.write(&expiring, Some(Repetition::Retry)).unwrap();
     replacing.put(1);
     replacing.write(&expiring, None).unwrap();
     let is_listed = |millis| {
-        [&plain, &pinned, &replacing]
+        [&plain, &pinned, &replacing, &given]
             .map(|it| compute_digest(0, it.bytes(), NOW / 1000 + millis) != 0)
     };
-    assert_eq!(is_listed(60_000), [false, true, true]);
-    assert_eq!(is_listed(80_000), [false, false, true]);
+    assert_eq!(is_listed(60_000), [false, true, true, true]);
+    assert_eq!(is_listed(80_000), [false, false, true, true]);
 }
 
 #[test]

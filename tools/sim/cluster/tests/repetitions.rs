@@ -1,4 +1,4 @@
-//! A removal is repeated after its first attempt has missed an earlier write, and a later one has come.
+//! An application repeats a write after later ones.
 
 use std::time::Duration;
 
@@ -51,4 +51,43 @@ fn repeated_removal_is_too_old_beside_a_member_that_it_has_missed() {
             check_repetition(&request, ["SADD k a", "SADD k b", last]);
         }
     }
+}
+
+/// All nodes start with clocks that are an hour ahead, between a write and its repetition.
+fn check_repetition_after_step(ttl: Option<&str>, command: &str) {
+    let mut script = Script::start_without_stale_nodes();
+    if let Some(ttl) = ttl {
+        script.alter_default_keyspace(&[("ttl", ttl)]);
+    }
+    let put = |script: &Script, number: u8| {
+        let request = Request::Put(PutBody { key: b"k", context: &[], value: &[b'a' + number] });
+        let flags = RequestFlags::GIVEN_TOKEN;
+        let header = RequestHeader { flags, ..RequestHeader::new(request.op(), 0) };
+        let reply = script.call_with_token(0, &request, &header, Some(&[number; 16]));
+        assert_eq!(reply.header.status, Status::Ok);
+    };
+    put(&script, 0);
+    script.redis(0, command);
+    script.while_stopped(&[0, 1, 2], |world| {
+        world.hosts.iter().for_each(|host| host.env.set_wall_offset(3_600_000_000));
+    });
+    script.world.run_for(Duration::from_secs(35));
+    (1..20).for_each(|number| put(&script, number));
+    put(&script, 0);
+    assert_eq!(script.redis(0, "GET k"), "t");
+}
+
+#[test]
+fn step_of_all_clocks_ages_no_token() {
+    check_repetition_after_step(None, "GET k");
+}
+
+#[test]
+fn step_of_all_clocks_lets_no_token_expire() {
+    check_repetition_after_step(Some("100s"), "GET k");
+}
+
+#[test]
+fn step_of_all_clocks_lets_no_token_be_collected() {
+    check_repetition_after_step(None, "DEL k");
 }

@@ -218,7 +218,7 @@ impl<E: NodeEnv> Store<E> {
             })
         });
         let stripped = due.as_ref().and_then(|due| {
-            due.strip(&self.garbage, &mut batch, records.is_some(), self.engine.wall_micros())
+            due.strip(&self.garbage, &mut batch, records.is_some(), self.dots.read_token_clock())
         });
         let Some((due, stripped)) = due.zip(stripped) else {
             self.engine.write(&batch, SyncMode::Buffered).map(drop).ok()?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::Engine;
 use coronet_lsm::env::Nanos;
+use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
 use coronet_ring::time::TimeBase;
 use coronet_ring::{Hlc, HybridClock};
 
@@ -15,13 +16,31 @@ use crate::node::{NodeEnv, to_micros};
 pub(in crate::node::shard::store) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(600);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-#[derive(Default)]
 pub(super) struct ShardClock {
     hybrid: HybridClock,
     next_warning: Nanos,
+    /// The cluster time has had this base since the start or its last step.
+    steady: (TimeBase, Nanos),
 }
 
 impl ShardClock {
+    pub(super) fn new(wall_micros: u64, now: Nanos) -> Self {
+        let steady = (TimeBase::new(wall_micros, to_micros(now)), now);
+        ShardClock { hybrid: HybridClock::default(), next_warning: Nanos(0), steady }
+    }
+
+    /// Whether all writes that may still be repeated are from after the start and the last step.
+    pub(super) fn is_steady(&mut self, wall_micros: u64, now: Nanos) -> bool {
+        self.record_base(TimeBase::new(wall_micros, to_micros(now)), now);
+        now.since(self.steady.1) > Duration::from_micros(RETRY_HORIZON_MICROS)
+    }
+
+    fn record_base(&mut self, base: TimeBase, now: Nanos) {
+        if !base.is_near(self.steady.0) {
+            self.steady = (base, now);
+        }
+    }
+
     #[inline]
     pub(super) fn tick(&mut self, wall_micros: u64) -> Hlc {
         self.hybrid.tick(wall_micros)
@@ -57,6 +76,7 @@ impl ShardClock {
         if !time.base.is_near(TimeBase::new(engine.wall_micros_at(now), to_micros(now))) {
             self.hybrid = HybridClock::default();
         }
+        self.record_base(time.base, now);
         engine.set_wall_micros(now, time.base.read(to_micros(now)));
         if time.is_confirmed {
             engine.keep_expired_for(Duration::ZERO);

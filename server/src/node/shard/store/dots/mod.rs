@@ -62,7 +62,7 @@ impl<E: NodeEnv> Dots<E> {
             engine: engine.clone(),
             garbage: Rc::clone(garbage),
             expiring: Rc::clone(expiring),
-            clock: RefCell::default(),
+            clock: RefCell::new(ShardClock::new(engine.wall_micros(), context.env().now())),
             actors,
         }
     }
@@ -88,6 +88,13 @@ impl<E: NodeEnv> Dots<E> {
 
     pub fn adopt_time(&self, time: ClusterTime) {
         self.clock.borrow_mut().adopt_time(&self.engine, time, self.context.env().now());
+    }
+
+    /// The wall clock by which tokens age; 0 while it may have skipped their time.
+    pub(super) fn read_token_clock(&self) -> u64 {
+        let wall_micros = self.engine.wall_micros();
+        let is_steady = self.clock.borrow_mut().is_steady(wall_micros, self.context.env().now());
+        if is_steady { wall_micros } else { 0 }
     }
 
     /// The actor of the partition and the engine's last sequence number, which is at least as high
