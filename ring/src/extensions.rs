@@ -60,6 +60,7 @@ impl<'a> ExtensionWriter<'a> {
         Self { into, count_at }
     }
 
+    #[inline]
     pub fn push(&mut self, kind: u8, write_body: impl FnOnce(&mut Vec<u8>)) {
         self.into[self.count_at] += 1;
         self.into.extend_from_slice(&[kind, 0, 0, 0, 0]);

@@ -31,6 +31,10 @@
 //! | 6 | for each twin of a second step that has a client's token, ascending: its dot, and that of the first step |
 //! | 7 | for each sibling with ancestors, ascending: its position u16, a count u16 and that many vector entries; none stand for the object's vector |
 
+mod recent;
+
+pub(super) use recent::RecentTokens;
+
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -320,7 +324,7 @@ impl SupersededWrites {
                 rest.is_empty()
                     && (1..=MAX_TOKENS).contains(&entries.len())
                     && entries.iter().all(|[.., flags]| *flags <= FLAG_LATER)
-                    && entries.is_sorted_by(|a, b| read_token(a) < read_token(b))
+                    && entries.windows(2).all(|pair| is_before(&pair[0], &pair[1]))
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
@@ -402,11 +406,17 @@ impl SupersededWrites {
     }
 }
 
+#[inline(always)] // the timestamps nearly always decide
+fn is_before(a: &[u8; ENTRY_BYTES], b: &[u8; ENTRY_BYTES]) -> bool {
+    read_token(a).written < read_token(b).written || read_token(a) < read_token(b)
+}
+
 fn read_twins(body: &[u8]) -> impl Iterator<Item = [Dot; 2]> {
     let dots = body.as_chunks().0;
     dots.as_chunks().0.iter().map(|[twin, first]| [Dot::from_bytes(twin), Dot::from_bytes(first)])
 }
 
+#[inline]
 fn write_nonzero(extensions: &mut ExtensionWriter<'_>, kind: u8, number: u64) {
     if number != 0 {
         extensions.push(kind, |into| into.extend_from_slice(&number.to_le_bytes()));

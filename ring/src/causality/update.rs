@@ -139,9 +139,36 @@ impl Change<'_> {
         !self.has_seen(old.dot) && !old.expiry.has_passed(now.micros() / 1000)
     }
 
-    fn choose_timestamp(&self, stored: &ObjectRef<'_>, now: Hlc) -> Hlc {
+    /// `newest`: the latest timestamp of the stored object.
+    #[inline]
+    pub(super) fn build_sibling(&self, dot: Dot, newest: Hlc, time: WriteTime) -> SiblingRef<'_> {
         let latest = self.attempt.filter(|_| self.replace).and_then(Attempt::find_latest_timestamp);
-        now.min(latest.unwrap_or(now)).max(Hlc(stored.latest_hlc().0.saturating_add(1)))
+        let mut hlc = time.hlc.min(latest.unwrap_or(time.hlc)).max(Hlc(newest.0.saturating_add(1)));
+        if let (Some(_), Some(value)) = (self.ttl, self.value) {
+            hlc = stamp_value(hlc, value, self.expiry.is_none());
+        }
+        SiblingRef {
+            dot,
+            hlc,
+            tombstone: self.value.is_none(),
+            repeated: false,
+            typed: false,
+            token: self.token,
+            expiry: self.expiry.unwrap_or_else(|| {
+                Expiry::after(time.wall, self.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
+            }),
+            value: self.value.unwrap_or_default(),
+        }
+    }
+
+    /// Whether the write replaces all siblings by a value, and is too young to be refused.
+    pub(super) fn is_overwrite(&self) -> bool {
+        self.value.is_some()
+            && self.context.is_none()
+            && !self.if_unchanged
+            && self.can_replace_unseen()
+            && self.attempt.is_none_or(|it| !it.is_late() && it.stable_point < it.first)
+            && ![Bug::RetryUndoesLaterWrite, Bug::VectorPruned].into_iter().any(seeded)
     }
 
     fn can_undo_later_write(&self, stored: &ObjectRef<'_>, attempt: Attempt) -> bool {
@@ -159,7 +186,8 @@ impl Change<'_> {
     }
 
     /// Whether the client first sent the write after this sibling had been applied.
-    fn is_later_than(&self, old: &SiblingRef<'_>) -> bool {
+    #[inline]
+    pub(super) fn is_later_than(&self, old: &SiblingRef<'_>) -> bool {
         self.has_seen_write(old)
             || self.attempt.is_some_and(|attempt| old.hlc.micros() <= attempt.first)
     }
@@ -278,6 +306,29 @@ pub fn apply_at(
     time: WriteTime,
     into: &mut Vec<u8>,
 ) -> Result<AppliedChange, ChangeError> {
+    let start = into.len();
+    let stored = stored_bytes.filter(|_| change.is_overwrite());
+    let Some(applied) = stored.and_then(|it| object::overwrite(it, change, last_dot, time, into))
+    else {
+        return apply_decoded(stored_bytes, change, last_dot, time, into);
+    };
+    if cfg!(debug_assertions) {
+        let end = into.len();
+        let expected = apply_decoded(stored_bytes, change, last_dot, time, into);
+        assert_eq!((Ok(&applied), &into[start..end]), (expected.as_ref(), &into[end..]));
+        into.truncate(end);
+    }
+    Ok(applied)
+}
+
+/// [`apply_at`] without its shortcut.
+pub(super) fn apply_decoded(
+    stored_bytes: Option<&[u8]>,
+    change: &Change<'_>,
+    last_dot: Dot,
+    time: WriteTime,
+    into: &mut Vec<u8>,
+) -> Result<AppliedChange, ChangeError> {
     let now = time.wall;
     let stored = stored_bytes.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
     let mut superseded = stored.superseded();
@@ -322,22 +373,8 @@ pub fn apply_at(
         // A replica that misses the deletion may extend the value, so only collection ends it.
         superseded.outlast(Expiry::NEVER);
     }
-    let mut hlc = change.choose_timestamp(&stored, time.hlc);
-    if let (Some(_), Some(value)) = (change.ttl, change.value) {
-        hlc = stamp_value(hlc, value, change.expiry.is_none());
-    }
-    siblings.push(SiblingRef {
-        dot,
-        hlc,
-        tombstone: change.value.is_none(),
-        repeated: false,
-        typed: false,
-        token: change.token,
-        expiry: change.expiry.unwrap_or_else(|| {
-            Expiry::after(now, change.ttl.filter(|_| !seeded(Bug::ExpirySkipped)))
-        }),
-        value: change.value.unwrap_or_default(),
-    });
+    let new = change.build_sibling(dot, stored.latest_hlc(), time);
+    siblings.push(new);
     if siblings.len() > MAX_WRITE_SIBLINGS {
         mark(Mark::TooManySiblings);
         return Err(ChangeError::TooManySiblings);
@@ -352,7 +389,7 @@ pub fn apply_at(
     let context = if siblings.len() == 1 { context } else { build_writer_context(change, [dot]) };
     Ok(AppliedChange {
         context: context.limit_dots(dot),
-        hlc,
+        hlc: new.hlc,
         is_retry: false,
         dot: Some(dot),
         siblings: siblings.len(),

@@ -17,6 +17,7 @@ const MAX_IDLE_ENTRIES: usize = 8;
 
 /// Whether the object is deleted, has more than 8 retired actors, or would outlive its expiring
 /// values because they superseded one that never expires.
+#[inline]
 pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
     if object.find_lasting_dot().is_some() {
         return has_retired_actors(object);
@@ -27,10 +28,12 @@ pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
         || (expires && object.expiry() == Expiry::NEVER)
 }
 
+#[inline]
 fn has_retired_actors(object: &ObjectRef<'_>) -> bool {
-    if list_context_entries(object).count() <= MAX_IDLE_ENTRIES {
-        return false;
-    }
+    list_context_entries(object).count() > MAX_IDLE_ENTRIES && has_idle_entries(object)
+}
+
+fn has_idle_entries(object: &ObjectRef<'_>) -> bool {
     let active = collect_active_actors(object);
     let idle = list_context_entries(object).filter(|entry| !active.contains(&entry.actor));
     idle.count() > MAX_IDLE_ENTRIES || data_types::find_unsettled_step(object).is_some()

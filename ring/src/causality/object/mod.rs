@@ -25,10 +25,12 @@
 //! Siblings are stored ascending by dot, so that equal objects have equal bytes.
 
 mod head;
+mod overwrite;
 mod owned;
 mod read_context;
 
 pub use head::hash_head;
+pub(super) use overwrite::overwrite;
 pub use owned::{Object, Sibling};
 
 use coronet_probe::{Bug, seeded};
@@ -163,6 +165,7 @@ impl<'a> SiblingRef<'a> {
         SIBLING_HEADER_BYTES + 24 + self.value.len()
     }
 
+    #[inline]
     fn write(&self, into: &mut Vec<u8>) {
         self.dot.write(into);
         into.extend_from_slice(&self.hlc.0.to_le_bytes());
@@ -413,6 +416,7 @@ pub fn count_actors(object: &[u8]) -> usize {
 
 /// Vector entries must ascend by actor; single dots must ascend and lie beyond the vector.
 /// Allocates nothing for an object without single dots, the common case.
+#[inline]
 fn validate_context(vector: &[u8], dots: &[u8]) -> Result<(), ObjectError> {
     let mut reader = Reader::new(vector);
     let mut last = None;
@@ -422,9 +426,10 @@ fn validate_context(vector: &[u8], dots: &[u8]) -> Result<(), ObjectError> {
         }
         last = Some(entry.actor);
     }
-    if dots.is_empty() {
-        return Ok(());
-    }
+    if dots.is_empty() { Ok(()) } else { validate_single_dots(vector, dots) }
+}
+
+fn validate_single_dots(vector: &[u8], dots: &[u8]) -> Result<(), ObjectError> {
     let entries = vector.len() / DOT_BYTES;
     let vector = read_sorted(&mut Reader::new(vector), entries, |dot| dot.actor);
     let single = read_sorted(&mut Reader::new(dots), dots.len() / DOT_BYTES, |dot| *dot);
