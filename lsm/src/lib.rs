@@ -70,6 +70,6 @@ pub use sums::{GroupSums, SLOTS};
 pub use types::{
     EXPIRY_BYTES, EntryKind, EntryRef, Millis, Seq, SyncMode, TableId, TableUid, key_hash,
 };
-pub use write::WriteBatch;
+pub use write::{SummedPut, WriteBatch};
 
 pub use crate::legacy::paths::root::*;

@@ -1,5 +1,9 @@
 //! Write batches, encoded as the WAL stores them (`docs/internals/FORMATS.md`, "WAL segment").
 
+mod summed_put;
+
+pub use summed_put::SummedPut;
+
 use crate::sums::Addition;
 use crate::{EXPIRY_BYTES, EntryKind, Error, KeyspaceId, Millis, Options, Result};
 use std::time::Duration;

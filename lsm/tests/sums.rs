@@ -6,7 +6,8 @@ use crate::engine_support;
 use coronet_lsm::env::Env;
 use coronet_lsm::reshard::link_into;
 use coronet_lsm::{
-    Engine, Keyspace, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode, WriteBatch,
+    Engine, Keyspace, KeyspaceId, KeyspaceOptions, Millis, Options, ScanRange, SummedPut, SyncMode,
+    WriteBatch,
 };
 use coronet_sim::{Sim, SimEnv};
 use engine_support::{TestEngine, compute_expiry, list_files, open_engine, sleep_until};
@@ -206,4 +207,38 @@ fn sums_add_little_to_what_a_flush_writes() {
     let small = measure_manifest_percent(100);
     assert!(large < 1.0, "{large} % for values of 1 KiB");
     assert!(small < 6.0, "{small} % for values of 100 bytes");
+}
+
+#[test]
+fn summed_put_is_replayed_and_a_refused_one_leaves_nothing() {
+    let sim = Sim::new(9);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, Options::tiny()).await;
+        let ttl = Duration::from_secs(100);
+        let options = KeyspaceOptions { default_ttl: Some(ttl), ..KeyspaceOptions::default() };
+        engine.create_keyspace(OTHER, options).await.unwrap();
+        let put = SummedPut { key: b"a", value: b"v", expires_at: None, additions: &[(1, 2, 3)] };
+        for id in [KeyspaceId::DEFAULT, OTHER] {
+            let write = |put| engine.keyspace(id).unwrap().put_summed(&put, SyncMode::Durable);
+            let value = &vec![0; Options::tiny().max_value_bytes + 1];
+            let expires_at = Some(Millis(env.wall_micros() / 1000 + 50_000));
+            write(put).unwrap().await.unwrap();
+            assert!(write(SummedPut { value, expires_at, ..put }).is_err());
+            write(SummedPut { key: b"b", expires_at, ..put }).unwrap().await.unwrap();
+            assert_eq!(engine.keyspace(id).unwrap().get(b"b").await.unwrap().unwrap(), b"v");
+        }
+        assert_eq!((engine.stats().entries_written, engine.stats().user_bytes), (4, 8));
+        engine.close().await.unwrap();
+        let engine = open_engine(&env, Options::tiny()).await;
+        assert_eq!(engine.stats().replayed_entries, 8);
+        env.sleep(ttl * 2).await;
+        for id in [KeyspaceId::DEFAULT, OTHER] {
+            let keyspace = engine.keyspace(id).unwrap();
+            assert_eq!(read_sum(&keyspace, 1, 2), 6);
+            assert_eq!(keyspace.get(b"a").await.unwrap().is_none(), id == OTHER);
+            assert_eq!(keyspace.get(b"b").await.unwrap(), None);
+        }
+        engine.close().await.unwrap();
+    });
 }

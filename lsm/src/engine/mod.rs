@@ -30,6 +30,7 @@ mod keyspaces;
 mod memtables;
 mod open;
 mod revisions;
+mod summed_put;
 
 pub(crate) use alerts::Alerts;
 pub use checkpoint::Checkpoint;

@@ -128,6 +128,7 @@ impl Memtable {
         }
     }
 
+    #[inline]
     fn find_key(&self, key: &[u8], hash: u64) -> Option<u32> {
         self.hash.find(hash, |id| self.arena.get(self.keys[id].bytes) == key)
     }

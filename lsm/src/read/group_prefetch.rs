@@ -43,19 +43,20 @@ struct ReadChain<'a, E: Env> {
 }
 
 /// One chain per read; `None` if the read is served from a row.
-type Chains<'a, E> = [Option<ReadChain<'a, E>>; MAX_GROUP_READS];
+type Chains<'a, E> = [Option<ReadChain<'a, E>>];
 
 impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
     pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
         let group = self.versions.with(|version| {
-            let mut chains: Chains<'_, E> = [const { None }; MAX_GROUP_READS];
+            let mut chains = [const { None }; MAX_GROUP_READS];
+            let chains = &mut chains[..keys.len().min(MAX_GROUP_READS)];
             for (chain, key) in chains.iter_mut().zip(keys).filter(|(_, key)| !key.is_empty()) {
                 *chain = Some(ReadChain { key, hash: key_hash(key), record: None, table: None });
             }
             let mut group = PrefetchedGroup::default();
-            if self.split_off_rows(&mut chains, &mut group) {
-                self.follow_chains(version, &mut chains);
+            if self.split_off_rows(chains, &mut group) {
+                self.follow_chains(version, chains);
             }
             group
         });
@@ -121,6 +122,9 @@ impl<E: Env> KeyspaceTree<E> {
             });
         }
         self.for_each_record(chains, |memtable, record| memtable.prefetch_value(record));
+        if chains.iter().flatten().all(|chain| chain.table.is_none()) {
+            return;
+        }
         for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
             for chain in chains.iter().flatten() {
                 if let Some((table, index, block)) = &chain.table {

@@ -83,22 +83,38 @@ impl<E: Env> Wal<E> {
 
     /// Appends a batch; returns the sequence number of its first entry and its commit.
     pub fn append(&self, batch: &WriteBatch, sync_mode: SyncMode) -> (Seq, Commit) {
+        let size = (batch.len(), batch.bytes());
+        self.append_with(size, sync_mode, |_, into| into.copy_from_slice(batch.encoded()))
+    }
+
+    /// [`Self::append`] for records that `encode` writes in place. It receives their first sequence
+    /// number, and must not call the WAL.
+    #[inline]
+    pub fn append_with(
+        &self,
+        (records, bytes): (usize, usize),
+        sync_mode: SyncMode,
+        encode: impl FnOnce(Seq, &mut [u8]),
+    ) -> (Seq, Commit) {
         let inner = &*self.inner;
         let mut guard = inner.state.borrow_mut();
         let state = &mut *guard;
-        let bytes = batch.bytes();
         let max_bytes = inner.max_group_bytes();
-        let full = state.open_group.take_if(|group| group.buf.len() + bytes > max_bytes);
-        state.full_groups.extend(full);
+        if let Some(full) = state.open_group.take_if(|group| group.buf.len() + bytes > max_bytes) {
+            state.full_groups.push_back(full);
+        }
         let first = Seq(state.next_seq);
-        state.next_seq += batch.len() as u64;
+        state.next_seq += records as u64;
         state.pending_bytes += bytes;
         let last = Seq(state.next_seq - 1);
         let group = state.open_group.get_or_insert_with(|| {
             CommitGroup::new(state.buffers.pop().unwrap_or_default(), first, inner.env.now())
         });
-        group.buf.extend_from_slice(batch.encoded());
-        group.count += batch.len() as u32;
+        let start = group.buf.len();
+        group.buf.reserve(bytes);
+        group.buf.set_len(start + bytes);
+        encode(first, &mut group.buf[start..]);
+        group.count += records as u32;
         group.is_durable |= sync_mode == SyncMode::Durable;
         let commit = Commit::new(last, group.completion.clone());
         drop(guard);

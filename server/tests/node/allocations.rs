@@ -5,6 +5,8 @@ use std::cell::Cell;
 
 use coronet_net::Status;
 use coronet_net::codec::{PutBody, Request};
+use coronet_net::front_end::FrontEndProtocol;
+use coronet_server::node::ConnKind;
 
 use crate::support::{Conn, TestNode, parse_replies};
 
@@ -48,10 +50,17 @@ fn count_allocations(
     for _ in 0..PIPELINE_DEPTH {
         request.encode(&conn.header(), None, &mut input);
     }
+    count_per_request(node, conn, &input, |output| {
+        let statuses: Vec<_> = parse_replies(output).iter().map(|reply| reply.status()).collect();
+        assert_eq!(statuses, [status; PIPELINE_DEPTH]);
+    })
+}
+
+fn count_per_request(node: &TestNode, conn: &Conn<'_>, input: &[u8], check: impl Fn(&[u8])) -> f64 {
     let mut output = Vec::new();
     let mut run_round = || {
         let before = ALLOCATIONS.get();
-        conn.send_bytes(&input);
+        conn.send_bytes(input);
         let received = ALLOCATIONS.get() - before;
         node.settle();
         output.clear();
@@ -60,8 +69,7 @@ fn count_allocations(
             conn.core().take_output(conn.id, &mut output);
         }
         let sent = ALLOCATIONS.get() - before;
-        let statuses: Vec<_> = parse_replies(&output).iter().map(|reply| reply.status()).collect();
-        assert_eq!(statuses, [status; PIPELINE_DEPTH]);
+        check(&output);
         received + sent
     };
     // Buffers grow and the row cache admits the key.
@@ -80,6 +88,18 @@ fn get_from_memory_allocates_nothing() {
     assert_eq!(count_allocations(&node, &conn, &Request::Get { key: b"present" }, Status::Ok), 0.0);
     let absent = Request::Get { key: b"absent" };
     assert_eq!(count_allocations(&node, &conn, &absent, Status::NotFound), 0.0);
+}
+
+#[test]
+fn get_over_resp_allocates_nothing() {
+    let node = TestNode::new(1);
+    let value = "v".repeat(1024);
+    node.connect_client(0).put(b"k", value.as_bytes());
+    let conn = node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp));
+    let input = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(PIPELINE_DEPTH);
+    let replies = format!("$1024\r\n{value}\r\n").repeat(PIPELINE_DEPTH);
+    let check = |output: &[u8]| assert_eq!(output, replies.as_bytes());
+    assert_eq!(count_per_request(&node, &conn, &input, check), 0.0);
 }
 
 #[test]

@@ -34,8 +34,7 @@ struct ReceivedFrame<'a> {
 
 /// Up to 16 frames from the front of a stream.
 struct ParsedGroup<'a> {
-    /// On the stack, so that a GET from memory allocates nothing.
-    slots: [Option<ReceivedFrame<'a>>; MAX_GROUP_REQUESTS],
+    slots: &'a [Option<ReceivedFrame<'a>>],
     end: GroupEnd,
 }
 
@@ -45,7 +44,7 @@ impl<'a> ParsedGroup<'a> {
     }
 
     fn has_several_frames(&self) -> bool {
-        self.slots[1].is_some()
+        self.slots.len() > 1
     }
 }
 
@@ -74,7 +73,9 @@ impl<E: NodeEnv> Intake<E> {
             && at < bytes.len()
             && !partial
         {
-            let group = self.parse_group(conn, &bytes[at..]);
+            // On the stack, so that a GET from memory allocates nothing.
+            let slots = &mut [const { None }; MAX_GROUP_REQUESTS];
+            let group = self.parse_group(conn, &bytes[at..], slots);
             // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
             let is_worth_prefetching =
                 group.has_several_frames() && !self.connections.is_shedding_reads();
@@ -109,7 +110,12 @@ impl<E: NodeEnv> Intake<E> {
         at
     }
 
-    fn parse_group<'a>(&self, conn: &Connection, bytes: &'a [u8]) -> ParsedGroup<'a> {
+    fn parse_group<'a>(
+        &self,
+        conn: &Connection,
+        bytes: &'a [u8],
+        slots: &'a mut [Option<ReceivedFrame<'a>>; MAX_GROUP_REQUESTS],
+    ) -> ParsedGroup<'a> {
         // HELLO is parsed alone: it decides on the limit of the next frame.
         let (max_bytes, max_frames) = if conn.has_greeted {
             (self.context.wire_limits().max_frame, MAX_GROUP_REQUESTS)
@@ -120,7 +126,7 @@ impl<E: NodeEnv> Intake<E> {
             Some(_) => FrameSource::ThisProcess,
             None => FrameSource::Network,
         };
-        let mut slots = [const { None }; MAX_GROUP_REQUESTS];
+        let mut count = 0;
         let mut free_slots = slots[..max_frames].iter_mut();
         let mut at = 0;
         let end = loop {
@@ -132,11 +138,12 @@ impl<E: NodeEnv> Intake<E> {
                 Ok(ParseOutcome::Frame { frame, consumed }) => {
                     *slot = Some(ReceivedFrame { frame, bytes: &bytes[at..at + consumed] });
                     at += consumed;
+                    count += 1;
                 }
                 Err(error) => break GroupEnd::Invalid(error),
             }
         };
-        ParsedGroup { slots, end }
+        ParsedGroup { slots: &slots[..count], end }
     }
 
     /// Prefetches memory for the single-key requests of a group in the default keyspace.
@@ -154,13 +161,12 @@ impl<E: NodeEnv> Intake<E> {
             *end = buffer.len();
         }
         let mut start = 0;
-        let keys: [&[u8]; MAX_GROUP_REQUESTS] = std::array::from_fn(|n| {
-            let end = ends[n].max(start);
-            let key = &buffer[start..end];
-            start = end;
-            key
-        });
-        self.engine.prefetch(&keys)
+        let mut keys = [&[][..]; MAX_GROUP_REQUESTS];
+        for (key, end) in keys.iter_mut().zip(&ends[..group.slots.len()]) {
+            *key = &buffer[start..*end];
+            start = *end;
+        }
+        self.engine.prefetch(&keys[..group.slots.len()])
     }
 
     fn find_prefetch_key<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {

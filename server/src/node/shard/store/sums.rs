@@ -17,7 +17,7 @@ pub(super) use log::REPAIR_LOG;
 pub(in crate::node::shard) use tallies::TallyRef;
 pub(super) use upkeep::Upkeep;
 
-use coronet_lsm::{CompactionPolicy, Keyspace, Millis, SyncMode, WriteBatch};
+use coronet_lsm::{Commit, CompactionPolicy, Keyspace, Millis, SummedPut, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::leaves::{
     Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of,
@@ -101,14 +101,27 @@ fn weigh_object<E: NodeEnv>(
     Contribution::of(hash, object, || engine.wall_micros() / 1000)
 }
 
+/// The changes of the lasting and the transient sum, as in [`SummedPut::additions`].
+#[inline]
+fn list_additions(partition: PartitionId, leaf: u8, delta: Contribution) -> [(u16, u8, u64); 2] {
+    let transient = delta.full.wrapping_sub(delta.lasting);
+    let transient = if seeded(Bug::SumsIgnoreExpiring) { 0 } else { transient };
+    [(partition.0, leaf, delta.lasting), (partition.0 | TRANSIENT_GROUPS, leaf, transient)]
+}
+
 #[inline]
 fn stage_delta(batch: &mut WriteBatch, partition: PartitionId, leaf: u8, delta: Contribution) {
-    if delta.lasting != 0 {
-        batch.add(partition.0, leaf, delta.lasting);
+    for (group, slot, delta) in list_additions(partition, leaf, delta) {
+        if delta != 0 {
+            batch.add(group, slot, delta);
+        }
     }
-    if delta.full != delta.lasting && !seeded(Bug::SumsIgnoreExpiring) {
-        batch.add(partition.0 | TRANSIENT_GROUPS, leaf, delta.full.wrapping_sub(delta.lasting));
-    }
+}
+
+#[inline]
+fn find_expiry(object: &ObjectRef<'_>) -> Option<Millis> {
+    let expiry = object.expiry();
+    (expiry != Expiry::NEVER).then_some(Millis(expiry.0))
 }
 
 /// Adds a random residue, of which the log has no entry.
@@ -147,6 +160,21 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         SumsId { partition, keyspace: self.id, generation: self.generation }
     }
 
+    /// Writes what [`Self::stage_entry`] would stage for an object that is not empty.
+    #[inline]
+    pub(super) fn write_entry(
+        &self,
+        write: ObjectWrite<'_>,
+        object: &ObjectRef<'_>,
+        change: &SumChange<'_>,
+        sync_mode: SyncMode,
+    ) -> coronet_lsm::Result<Commit> {
+        let ObjectWrite { key, bytes: value, .. } = write;
+        let additions = &list_additions(to_partition(key), change.leaf, change.delta);
+        let put = SummedPut { key, value, expires_at: find_expiry(object), additions };
+        self.tree.writable().put_summed(&put, sync_mode)
+    }
+
     /// Adds the entry of an object, which is `write.bytes` decoded, and its change of the sums to
     /// a batch. Returns the expiry.
     #[inline]
@@ -160,8 +188,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         let ObjectWrite { key, bytes, .. } = write;
         batch.in_keyspace(self.tree.id());
         stage_delta(batch, to_partition(key), change.leaf, change.delta);
-        let expiry = object.expiry();
-        let expiry = (expiry != Expiry::NEVER).then_some(Millis(expiry.0));
+        let expiry = find_expiry(object);
         match expiry {
             Some(at) => batch.put_until(key, bytes, at),
             None if bytes.is_empty() => batch.delete(key),

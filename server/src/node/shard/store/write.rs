@@ -68,6 +68,14 @@ impl<E: NodeEnv> Store<E> {
         }
         let decoded = write.decode();
         let change = write.to_change(&self.reader, &decoded);
+        let sync_mode = to_sync_mode(options.durability);
+        if batch.is_empty() && options.hint_for.is_none() && self.is_plain_entry(keyspace, &decoded)
+        {
+            self.record_object(keyspace, write);
+            let commit = keyspace.write_entry(write, &decoded, &change, sync_mode)?;
+            self.ledger.record_write(keyspace, to_partition(key), &change);
+            return Ok(UncommittedWrite { commit, sync_mode, hint: None });
+        }
         let expiry = self.stage_object(batch, keyspace, write, &decoded, &change);
         let hint = options.hint_for.and_then(|target| {
             let value = self.hint_counts.charge_hint(target, keyspace, key, object);
@@ -76,7 +84,6 @@ impl<E: NodeEnv> Store<E> {
         if hint.is_some() {
             self.leftovers.spare_object(keyspace.id, key);
         }
-        let sync_mode = to_sync_mode(options.durability);
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
         self.ledger.record_write(keyspace, to_partition(key), &change);
         Ok(UncommittedWrite { commit, sync_mode, hint })
@@ -138,8 +145,7 @@ impl<E: NodeEnv> Store<E> {
                 ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
-        self.journal.record_write(&self.engine, keyspace.id, to_user_key(key), bytes);
-        self.record_fallback_copy(keyspace, key);
+        self.record_object(keyspace, write);
         if bytes.len() >= WriteBatch::MIN_REVISION_BYTES
             && object.siblings().any(|sibling| sibling.typed)
             && self.context.cluster_version() > ClusterVersion::FIRST
@@ -150,6 +156,20 @@ impl<E: NodeEnv> Store<E> {
             batch.accept_when_full();
         }
         expiry
+    }
+
+    /// Whether [`Self::stage_object`] would add only the entry and its sums, and mark nothing.
+    #[inline]
+    fn is_plain_entry(&self, keyspace: &OpenKeyspace<E>, object: &ObjectRef<'_>) -> bool {
+        object.find_only_sibling().is_some_and(|only| !only.typed)
+            && !has_garbage(object)
+            && !self.needs_expiry_marker(keyspace, object)
+    }
+
+    #[inline]
+    fn record_object(&self, keyspace: &OpenKeyspace<E>, write: ObjectWrite<'_>) {
+        self.journal.record_write(&self.engine, keyspace.id, to_user_key(write.key), write.bytes);
+        self.record_fallback_copy(keyspace, write.key);
     }
 
     /// A value that expires is in no lasting sum, even if its object lasts.
