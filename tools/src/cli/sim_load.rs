@@ -11,7 +11,7 @@ use coronet_server::config::{Config, Resources};
 use super::options::parse_quorum;
 use super::sim::print_line;
 use crate::common::exit::{CliError, Exit};
-use crate::sim_load::{self, Options, Pace, Window};
+use crate::sim_load::{self, Layout, Options, Pace, Window};
 use coronet_sim_cluster::service_times::ServiceTimes;
 
 #[derive(Debug, clap::Args)]
@@ -73,6 +73,10 @@ pub struct LoadArgs {
     /// Cut the power of a node, then of its rack, and restore it; measure each stage.
     #[arg(long)]
     failures: bool,
+    /// Let this many further nodes join under the load; measure until their change has ended.
+    #[arg(long, value_name = "NODES", conflicts_with = "failures")]
+    #[arg(value_parser = value_parser!(u8).range(1..=250))]
+    join: Option<u8>,
     /// Run this seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -147,11 +151,15 @@ fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
 
 pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
     let (options, is_control_shared) = args.to_options()?;
+    let layout = Layout { is_control_shared, joining: args.join.map_or(0, usize::from) };
+    if options.nodes + layout.joining > 250 {
+        return Err(CliError::usage("--nodes and --join exceed 250 nodes in all: lower one"));
+    }
     if !args.json {
         print_line(Window::TABLE_HEAD)?;
     }
     let mut printed = Ok(());
-    let simulated = sim_load::run_with_layout(&options, is_control_shared, |window| {
+    let simulated = sim_load::run_with_layout(&options, layout, |window| {
         if printed.is_ok() {
             printed = args.print_window(&window);
         }

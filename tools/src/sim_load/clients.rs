@@ -8,7 +8,7 @@ use coronet_lsm::env::{Env, Nanos};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{Op, RequestHeader, Status};
-use coronet_ring::{CoreId, PartitionMap};
+use coronet_ring::{CoreId, PartitionMap, PlacementTable};
 use coronet_sim::{Rng, Sim, SimEnv};
 use futures_util::future::join_all;
 
@@ -54,7 +54,7 @@ pub(super) struct Clients {
     value: Vec<u8>,
     partition_map: PartitionMap,
     /// The hosts of each partition's replicas.
-    replicas: Vec<Vec<usize>>,
+    replicas: RefCell<Vec<Vec<usize>>>,
     /// By host; those of one data core are adjacent.
     connections: RefCell<Vec<Vec<Rc<Client>>>>,
     /// `None` during the fill.
@@ -71,11 +71,6 @@ impl Clients {
         let partition_map = PartitionMap::new(table.partitions(), options.data_cores)
             .map_err(|error| error.to_string())?;
         let hosts = Vec::from_iter(0..options.nodes);
-        let ids: Vec<_> = hosts.iter().map(|host| cluster.transport(*host)?.node_id()).collect();
-        let find_host = |node| ids.iter().position(|id| *id == Some(node));
-        let replicas = table.subpartitions().map(|whole| {
-            table.preference_list(whole, n).into_iter().filter_map(find_host).collect()
-        });
         let mut rng = cluster.sim.rng();
         let mut value = vec![0; options.value_bytes];
         rng.fill(&mut value);
@@ -86,15 +81,26 @@ impl Clients {
             rng: RefCell::new(rng),
             value,
             partition_map,
-            replicas: replicas.collect(),
-            connections: RefCell::new(vec![Vec::new(); options.nodes]),
+            replicas: RefCell::default(),
+            connections: RefCell::new(vec![Vec::new(); cluster.count_hosts()]),
             pace: Cell::new(None),
             pace_version: Cell::new(0),
             in_flight: Cell::new(0),
             results: RefCell::default(),
         });
+        clients.follow_placement(cluster, &table, n);
         clients.connect_hosts(cluster, &hosts)?;
         Ok(clients)
+    }
+
+    pub fn follow_placement(&self, cluster: &Cluster, table: &PlacementTable, n: u8) {
+        let hosts = 0..cluster.count_hosts();
+        let ids: Vec<_> = hosts.map(|host| cluster.transport(host)?.node_id()).collect();
+        let find_host = |node| ids.iter().position(|id| *id == Some(node));
+        let replicas = table.subpartitions().map(|whole| {
+            table.preference_list(whole, n).into_iter().filter_map(find_host).collect()
+        });
+        self.replicas.replace(replicas.collect());
     }
 
     pub fn connect_hosts(&self, cluster: &Cluster, hosts: &[usize]) -> Result<(), String> {
@@ -230,7 +236,8 @@ impl Clients {
         let per_core = self.options.connections;
         let index = self.partition_map.core_of(partition).index() * per_core + rng.index(per_core);
         let connections = self.connections.borrow();
-        let hosts = self.replicas[usize::from(partition.0)].iter();
+        let replicas = self.replicas.borrow();
+        let hosts = replicas[usize::from(partition.0)].iter();
         let open: Vec<_> =
             hosts.map(|host| &connections[*host][index]).filter(|c| c.is_open()).collect();
         (!open.is_empty()).then(|| Rc::clone(open[rng.index(open.len())]))

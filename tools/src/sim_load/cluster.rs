@@ -1,5 +1,6 @@
 //! The hosts of a simulation of load, and what it assumes about their disks and their network.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
@@ -14,7 +15,8 @@ use coronet_sim::{Latency, Sim, SimEnv};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::Options;
+use super::{Layout, Options};
+use coronet_sim_cluster::cluster::membership::View;
 use coronet_sim_cluster::cluster::requests::{connect, fetch_topology};
 use coronet_sim_cluster::node_transport::{CpuModel, Usage};
 use coronet_sim_cluster::peer_network::{NetworkConditions, PeerNetwork};
@@ -25,6 +27,7 @@ use coronet_sim_cluster::{Membership, NodeTransport, SimNode};
 const PARTITIONS: u32 = 1024;
 /// Time for the nodes to find each other, and for the gossip about that to end.
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One data center: 25 to 75 µs one way, and ten times that for one send in 1000.
 const NETWORK: NetworkConditions = NetworkConditions {
@@ -67,19 +70,21 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub fn start(options: &Options, is_control_shared: bool) -> Result<Cluster, String> {
+    pub fn start(options: &Options, layout: Layout) -> Result<Cluster, String> {
         let sim = Sim::new(options.seed);
         sim.make_polls_instant();
-        let addresses: Vec<SocketAddr> =
-            (1..=u8::MAX).take(options.nodes).map(|n| ([10, 0, 0, n], 4721).into()).collect();
+        let addresses: Vec<SocketAddr> = (1..=u8::MAX)
+            .take(options.nodes + layout.joining)
+            .map(|n| ([10, 0, 0, n], 4721).into())
+            .collect();
         let recorder = Recorder::new(sim.node_env("recorder"), false);
         let peer_network =
             PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
-        let hosts = (0..options.nodes).map(|host| Host {
+        let hosts = (0..addresses.len()).map(|host| Host {
             env: sim.node_env(&format!("node-{}", host + 1)),
             membership: build_membership(
                 options,
-                is_control_shared,
+                layout.is_control_shared,
                 &peer_network,
                 &addresses,
                 host,
@@ -123,6 +128,42 @@ impl Cluster {
             let _ = sender.send(node.await.map_err(|error| error.to_string()));
         });
         started
+    }
+
+    pub fn count_hosts(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// Starts hosts with the view of the first node, as `coronetd --join` does.
+    pub fn start_joining(&mut self, hosts: &[usize]) -> Result<(), String> {
+        let env = self.sim.node_env("operator");
+        let view = self.sim.block_on(async {
+            View::fetch(&env, &*connect(&env, self.transport(0)?).await?).await
+        });
+        let view = view.ok_or("the first node has no view of its cluster")?;
+        for host in hosts {
+            self.hosts[*host].membership.joined_view = Some(view.encoded.clone());
+        }
+        self.start_processes(hosts)
+    }
+
+    /// Lets the waiting nodes join. The flag is set once the change and its cleanup have ended.
+    pub fn admit_nodes(&self) -> Rc<Cell<bool>> {
+        let has_grown = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&has_grown);
+        let (env, nodes) = (self.sim.node_env("operator"), self.hosts.len());
+        let Some(first) = self.transport(0).cloned() else { return has_grown };
+        env.clone().spawn(TaskClass::Foreground, async move {
+            let Some(client) = connect(&env, &first).await else { return };
+            while !flag.get()
+                && let Some(view) = View::fetch(&env, &client).await
+            {
+                flag.set(view.is_settled() && view.topology.table().nodes().len() == nodes);
+                view.admit_nodes(&env, &client, nodes).await;
+                env.sleep(POLL_INTERVAL).await;
+            }
+        });
+        has_grown
     }
 
     /// The other nodes get no reset: to them the host falls silent.
@@ -175,7 +216,7 @@ fn build_membership(
         peer_network: Rc::clone(peer_network),
         host,
         settings: ClusterSettings {
-            initial_nodes: addresses.iter().copied().map(Into::into).collect(),
+            initial_nodes: addresses[..options.nodes].iter().copied().map(Into::into).collect(),
             rack: format!("rack-{}", host % options.racks),
             ..ClusterSettings::default()
         },

@@ -34,6 +34,7 @@ const WARM_UP_TIME: Duration = Duration::from_millis(20);
 const DETECTION_TIME: Duration = Duration::from_secs(20);
 /// Covers one round of anti-entropy at the default `cluster.repair_interval`.
 const REPAIR_TIME: Duration = Duration::from_secs(70);
+const MAX_GROWTH_TIME: Duration = Duration::from_secs(600);
 const QUIET_RATE_DIVISOR: f64 = 500.0;
 
 #[derive(Debug, Clone)]
@@ -73,17 +74,23 @@ pub enum Pace {
 /// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
 /// not form.
 pub fn run(options: &Options, report: impl FnMut(Window)) -> Result<(), String> {
-    run_with_layout(options, false, report)
+    run_with_layout(options, Layout::default(), report)
 }
 
-/// With `is_control_shared`, the control cores share the executors of the first data cores, however
-/// many they are.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Layout {
+    /// The control cores share the executors of the first data cores, however many they are.
+    pub is_control_shared: bool,
+    /// Further nodes, which join after the first window.
+    pub joining: usize,
+}
+
 pub(crate) fn run_with_layout(
     options: &Options,
-    is_control_shared: bool,
+    layout: Layout,
     mut report: impl FnMut(Window),
 ) -> Result<(), String> {
-    let mut cluster = Cluster::start(options, is_control_shared)?;
+    let mut cluster = Cluster::start(options, layout)?;
     let clients = Clients::connect(&cluster, options)?;
     if options.has_fill {
         clients.fill(&cluster.sim)?;
@@ -97,6 +104,38 @@ pub(crate) fn run_with_layout(
         let mut failures = Failures { options, clients: &clients, quiet_rate, report: &mut report };
         failures.run(&mut cluster)?;
     }
+    if layout.joining > 0 {
+        clients.set_pace(Pace::Rate(quiet_rate));
+        grow_cluster(options, &mut cluster, &clients, &mut report)?;
+    }
+    Ok(())
+}
+
+/// The whole change runs under full load. Clients fetch the placement after each window.
+fn grow_cluster(
+    options: &Options,
+    cluster: &mut Cluster,
+    clients: &Clients,
+    report: &mut dyn FnMut(Window),
+) -> Result<(), String> {
+    let hosts = Vec::from_iter(options.nodes..cluster.count_hosts());
+    cluster.start_joining(&hosts)?;
+    cluster.sim.run_for(DETECTION_TIME);
+    clients.connect_hosts(cluster, &hosts)?;
+    clients.set_pace(options.pace);
+    cluster.sim.run_for(WARM_UP_TIME);
+    let end = cluster.sim.elapsed() + MAX_GROWTH_TIME;
+    let has_grown = cluster.admit_nodes();
+    while !has_grown.get() {
+        if cluster.sim.elapsed() > end {
+            return Err(format!("the nodes have not joined within {MAX_GROWTH_TIME:?}"));
+        }
+        report(measure_window(cluster, clients, "growing", options.window));
+        if let Some((table, n)) = cluster.fetch_placement() {
+            clients.follow_placement(cluster, &table, n);
+        }
+    }
+    report(measure_window(cluster, clients, "grown", options.window));
     Ok(())
 }
 

@@ -120,3 +120,15 @@ fn reads_avoid_a_silent_replica_after_their_first_hedges() {
     let latencies = windows[1].get.as_ref().unwrap();
     assert!(latencies.max > 20_000.0 && latencies.p90 < 2_000.0, "{latencies:?}");
 }
+
+#[test]
+fn joining_nodes_take_over_half_of_the_reads_and_miss_no_key() {
+    let mut windows = Vec::new();
+    let options =
+        Options { window: Duration::from_secs(1), ..build_options(3, Pace::Rate(1_000.0)) };
+    let layout = Layout { joining: 3, ..Layout::default() };
+    run_with_layout(&options, layout, |window| windows.push(window)).unwrap();
+    assert!(windows.iter().all(|it| it.requests > 0 && it.failed + it.misses == 0), "{windows:?}");
+    let [calm, _, .., grown] = &windows[..] else { panic!("{windows:?}") };
+    assert!(grown.data_core < 0.75 * calm.data_core, "{calm:?} {grown:?}");
+}

@@ -32,14 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What a node has reported of its cluster.
-pub(super) struct View {
-    encoded: Vec<u8>,
+pub struct View {
+    pub encoded: Vec<u8>,
     pub topology: Topology,
     members: Vec<Member>,
 }
 
 impl View {
-    async fn fetch(env: &SimEnv, client: &Client) -> Option<View> {
+    pub async fn fetch(env: &SimEnv, client: &Client) -> Option<View> {
         let encoded = send_request(env, client, ClusterRequest::View).await?;
         let delta = snapshot::decode(&encoded).ok()?.delta;
         let topology = Topology::decode(&delta.topology?).ok()?;
@@ -50,7 +50,14 @@ impl View {
         self.topology.table().node(id).is_none() && !self.topology.is_removed(id)
     }
 
-    fn is_settled(&self) -> bool {
+    /// Begins the change by which the waiting nodes join, once the cluster then has `nodes`.
+    pub async fn admit_nodes(self, env: &SimEnv, client: &Client, nodes: usize) -> Option<()> {
+        let view = Some(self).filter(|view| view.members.len() == nodes)?;
+        send_command(env, client, &Operator::default().plan_change(view, 1)?).await
+    }
+
+    /// Whether no change or cleanup is under way.
+    pub fn is_settled(&self) -> bool {
         self.topology.change().is_none()
             && !self.members.iter().any(|member| member.is_in_cleanup(&self.topology))
     }

@@ -60,7 +60,7 @@ mod hosts;
 pub mod idle;
 mod keyspaces;
 mod leftovers;
-mod membership;
+pub mod membership;
 pub mod minimize;
 mod mix;
 pub mod nemesis;
