@@ -1,7 +1,7 @@
 //! `coronet repair`: runs a round of anti-entropy on every live node.
 
 use std::io::IsTerminal as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anstream::{eprint, eprintln};
 use clap::Args;
@@ -15,6 +15,8 @@ use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_REPEATED_ROUND: Duration = Duration::from_secs(30);
+const REPEAT_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct RepairArgs {
@@ -136,8 +138,30 @@ fn count_failed_comparisons(sum: impl Fn(&str) -> u64) -> u64 {
     unfinished.max(sum("repair_requested_unequal").saturating_sub(sum("repair_keys_failed")))
 }
 
-/// Runs a round on every live node, because only one replica of each pair starts their comparison.
+/// Repeats a short round whose comparisons have failed although all nodes are up: replicas refuse
+/// some for a moment, as while the cluster version is raised.
 pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
+    let started = Instant::now();
+    let mut summary = run_round(client, args).await?;
+    if summary.comparisons_failed > 0
+        && summary.nodes_down == 0
+        && started.elapsed() < MAX_REPEATED_ROUND
+    {
+        tokio::time::sleep(REPEAT_DELAY).await;
+        let first = std::mem::replace(&mut summary, run_round(client, args).await?);
+        summary.keys_repaired += first.keys_repaired;
+        summary.bytes += first.bytes;
+    }
+    if args.json {
+        print_json(&summary)?;
+    } else {
+        print(summary.format_text().as_bytes())?;
+    }
+    Ok(summary.to_exit())
+}
+
+/// Runs a round on every live node, because only one replica of each pair starts their comparison.
+async fn run_round(client: &Client, args: &RepairArgs) -> Result<Summary, CliError> {
     let Some(topology) = client.topology().await? else {
         return Err(CliError::new(
             Exit::Failed,
@@ -185,20 +209,14 @@ pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit,
         eprintln!();
     }
     let sum = |name: &str| nodes.iter().map(|node| node.compute_growth(name)).sum::<u64>();
-    let summary = Summary {
+    Ok(Summary {
         nodes: nodes.len(),
         nodes_down,
         keys_repaired: sum("repair_keys_repaired"),
         keys_failed: sum("repair_keys_failed"),
         comparisons_failed: count_failed_comparisons(sum),
         bytes: sum("repair_bytes"),
-    };
-    if args.json {
-        print_json(&summary)?;
-    } else {
-        print(summary.format_text().as_bytes())?;
-    }
-    Ok(summary.to_exit())
+    })
 }
 
 #[cfg(test)]

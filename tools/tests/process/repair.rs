@@ -50,11 +50,6 @@ fn run_repair(addr: &str) -> serde_json::Value {
 #[test]
 fn replicas_without_data_or_hints_are_repaired() {
     let mut cluster = Cluster::start::<3>(3);
-    // Needs cluster version 2. A repair during the raise can end with "repair again".
-    cluster::wait_until("the cluster version is raised", || {
-        let put = ["put", "raised", "x", "--if-absent"];
-        run_coronet(&cluster.addresses()[0], &put).status.success()
-    });
     cluster.kill_node(2);
     let client = cluster.connect_client(0);
     let two = RequestOptions::new().w(Quorum(2));
