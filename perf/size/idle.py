@@ -3,6 +3,7 @@
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 from local_nodes import Nodes, start_empty_nodes
@@ -28,32 +29,36 @@ def count_sessions(nodes: Nodes) -> int:
     return sum(json.loads(reply)["cluster.repair_sessions"] for reply in replies)
 
 
-def delete_for_a_round(nodes: Nodes) -> None:
-    end = time.monotonic() + ROUND_SECONDS
-    for left in reversed(range(ROUND_SECONDS)):
+def delete_for_a_round(clusters: list[Nodes]) -> None:
+    turns = clusters * ROUND_SECONDS
+    start = time.monotonic()
+    for number, nodes in enumerate(turns, 1):
         nodes.run_command("put key value")
         nodes.run_command("del key")
-        time.sleep(max(0, end - left - time.monotonic()))
+        time.sleep(max(0, start + number / len(clusters) - time.monotonic()))
 
 
-def measure_round(nodes: Nodes) -> tuple[float, float]:
-    """Returns the sessions, and the CPU milliseconds per node and second."""
+def measure_round(clusters: list[Nodes]) -> list[tuple[float, float]]:
+    """Returns the sessions of each cluster, and its CPU milliseconds per node and second."""
     for _ in range(2):  # until a whole round has seen all keyspaces
-        delete_for_a_round(nodes)
-    sessions = count_sessions(nodes)
-    millis = read_cpu_millis(nodes)
-    delete_for_a_round(nodes)
-    millis = read_cpu_millis(nodes) - millis
-    return count_sessions(nodes) - sessions, millis / 3 / ROUND_SECONDS
+        delete_for_a_round(clusters)
+    sessions = [count_sessions(nodes) for nodes in clusters]
+    before = [read_cpu_millis(nodes) for nodes in clusters]
+    delete_for_a_round(clusters)
+    after = [read_cpu_millis(nodes) for nodes in clusters]
+    return [
+        (count_sessions(nodes) - sessions[at], (after[at] - before[at]) / 3 / ROUND_SECONDS)
+        for at, nodes in enumerate(clusters)
+    ]
 
 
 def measure(binaries: Path, port: int) -> list[tuple[str, str, float, float]]:
-    costs = []
-    with start_empty_nodes(binaries, 3, port=port) as nodes, ThreadPoolExecutor(16) as pool:
-        for numbers in (range(SIZES[0]), range(*SIZES)):
-            list(pool.map(lambda number: create_keyspace(nodes, number), numbers))
-            costs.append(measure_round(nodes))
-    small, large = costs
+    """Both clusters run at once, because the price of a wakeup varies from minute to minute."""
+    with ExitStack() as stack, ThreadPoolExecutor(16) as pool:
+        clusters = [stack.enter_context(start_empty_nodes(binaries, 3, port=first)) for first in (port, port + 100)]
+        for nodes, size in zip(clusters, SIZES, strict=True):
+            list(pool.map(create_keyspace, [nodes] * size, range(size)))
+        small, large = measure_round(clusters)
     sizes = f"{SIZES[0]:,} and {SIZES[1]:,} idle keyspaces"
     return [
         ("sessions of repair and collection per round", sizes, small[0], large[0]),

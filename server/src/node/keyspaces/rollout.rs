@@ -110,19 +110,14 @@ pub struct Rollout<E: NodeEnv> {
     cores: u16,
     deployments: BTreeMap<KeyspaceId, Deployment>,
     clients: Vec<WaitingClient>,
-    next_resend: Nanos,
+    /// `None` while all cores serve all keyspaces.
+    next_resend: Option<Nanos>,
 }
 
 impl<E: NodeEnv> Rollout<E> {
     /// `cores` is the number of data cores.
     pub fn new(env: E, cores: u16) -> Self {
-        Rollout {
-            env,
-            cores,
-            deployments: BTreeMap::new(),
-            clients: Vec::new(),
-            next_resend: Nanos(0),
-        }
+        Rollout { env, cores, deployments: BTreeMap::new(), clients: Vec::new(), next_resend: None }
     }
 
     /// Sends a definition to all data cores, and again every second until they serve it.
@@ -130,6 +125,7 @@ impl<E: NodeEnv> Rollout<E> {
         let pending_cores: BTreeSet<CoreId> = (0..self.cores).map(CoreId).collect();
         let deployment = Deployment { definition, pending_cores, error: None };
         deployment.send_definition(&self.env);
+        self.next_resend.get_or_insert(self.env.now().after(RESEND_INTERVAL));
         self.deployments.insert(deployment.definition.id(), deployment);
     }
 
@@ -165,8 +161,9 @@ impl<E: NodeEnv> Rollout<E> {
 
     pub fn tick(&mut self, saves: &SaveTracker, topology: Option<&Topology>) {
         let now = self.env.now();
-        if now >= self.next_resend {
-            self.next_resend = now.after(RESEND_INTERVAL);
+        if self.next_resend.is_some_and(|due| now >= due) {
+            let is_pending = self.deployments.values().any(|it| !it.pending_cores.is_empty());
+            self.next_resend = is_pending.then(|| now.after(RESEND_INTERVAL));
             self.deployments.values().for_each(|deployment| deployment.send_definition(&self.env));
         }
         let env = &self.env;
