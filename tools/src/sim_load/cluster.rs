@@ -147,7 +147,7 @@ impl Cluster {
         self.start_processes(hosts)
     }
 
-    /// Lets the waiting nodes join. The flag is set once the change and its cleanup have ended.
+    /// Lets the waiting nodes join. The flag is set once the change has ended; its cleanup follows.
     pub fn admit_nodes(&self) -> Rc<Cell<bool>> {
         let has_grown = Rc::new(Cell::new(false));
         let flag = Rc::clone(&has_grown);
@@ -158,7 +158,10 @@ impl Cluster {
             while !flag.get()
                 && let Some(view) = View::fetch(&env, &client).await
             {
-                flag.set(view.is_settled() && view.topology.table().nodes().len() == nodes);
+                flag.set(
+                    view.topology.change().is_none()
+                        && view.topology.table().nodes().len() == nodes,
+                );
                 view.admit_nodes(&env, &client, nodes).await;
                 env.sleep(POLL_INTERVAL).await;
             }

@@ -56,8 +56,7 @@ impl View {
         send_command(env, client, &Operator::default().plan_change(view, 1)?).await
     }
 
-    /// Whether no change or cleanup is under way.
-    pub fn is_settled(&self) -> bool {
+    fn is_settled(&self) -> bool {
         self.topology.change().is_none()
             && !self.members.iter().any(|member| member.is_in_cleanup(&self.topology))
     }
