@@ -51,7 +51,7 @@ mod wal;
 mod write;
 
 pub use block::Codec;
-pub use cache::{BlockCache, CacheStats};
+pub use cache::{BlockCache, CacheStats, Summarizer};
 pub use compaction::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 pub use engine::{
     Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace, remove_spare_segment,

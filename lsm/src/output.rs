@@ -1,6 +1,7 @@
 //! What a flush, a compaction step or an ingestion writes: one SSTable and at most one blob file.
 
 use crate::blob::{Blob, BlobFile, BlobRef, BlobWriter, TableBlobs};
+use crate::cache::SummaryBuilder;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::table::{Table, TableWriter, VirtualTable};
@@ -18,6 +19,7 @@ pub(crate) struct Output<E: Env> {
     id: TableId,
     table: TableWriter<E>,
     expiry: ExpiryBuilder,
+    summaries: Option<SummaryBuilder>,
     blob_threshold: usize,
     /// Created for the first blob.
     new_blobs: Option<BlobWriter<E>>,
@@ -43,10 +45,12 @@ impl<E: Env> Output<E> {
             .with_codec(options.compression[level])
             .with_warm_cache(tree.cache.clone())
             .with_write_size(tree.wal.pacer().max_io_bytes(tree.env.now()));
+        let requested = tree.summarizer.get().filter(|(_, until)| tree.env.now() < *until);
         Ok(Output {
             id,
             table,
             expiry: ExpiryBuilder::default(),
+            summaries: requested.map(|(summarize, _)| SummaryBuilder::new(summarize, &tree.cache)),
             blob_threshold: options.blob_threshold,
             new_blobs: None,
             blob_files: BTreeMap::new(),
@@ -72,6 +76,7 @@ impl<E: Env> Output<E> {
     pub fn push(&mut self, entry: EntryRef<'_>, is_warm: bool) -> Result<bool> {
         let needs_drain = self.table.push(entry)?;
         self.expiry.add(&entry);
+        self.summaries.iter_mut().for_each(|summaries| summaries.add(&entry));
         if is_warm {
             self.table.count_cached_input(entry.key.len() + entry.value.len());
         }
@@ -144,6 +149,9 @@ impl<E: Env> Output<E> {
         let path = build_table_path(dir, self.id);
         let table = Table::open_lazily(&tree.env, &path, info.uid, Some(&tree.cache)).await?;
         table.verify_metadata(&tree.env).await?;
+        if let Some(summaries) = self.summaries {
+            summaries.finish(&tree.env, &tree.cache, info.uid).await;
+        }
         let table = table
             .with_blobs(TableBlobs::new(refs.into(), files.into()))
             .limit_open_files(&tree.engine.table_files);

@@ -40,6 +40,7 @@ mod restored_ranges;
 mod revisions;
 mod saturation;
 mod stats;
+mod summaries;
 mod sums;
 mod sums_crash;
 mod table;

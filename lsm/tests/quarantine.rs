@@ -486,3 +486,25 @@ fn table_that_cannot_be_opened_is_quarantined() {
         assert!(!env.disk().files().contains(&path));
     });
 }
+
+#[test]
+fn summary_confirms_no_lost_value() {
+    let sim = Sim::new(1);
+    let env = sim.node_env("node");
+    sim.block_on(async {
+        let engine = open_engine(&env, build_options(1 << 20)).await;
+        let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
+        tree.request_summaries(|_, _| Some((1, 2)));
+        put_entry(&env, &engine, b"k", &make_value(0, 200)).await;
+        engine.flush().await.unwrap();
+        assert_eq!(tree.confirm_value(b"k", 1), Some(2));
+        env.disk().flip(&list_files(&env, "sst")[0], 100, 4).unwrap();
+        engine.scrub_now();
+        env.sleep(Duration::from_secs(5)).await;
+        assert!(engine.has_quarantine());
+        assert_eq!(tree.confirm_value(b"k", 1), None);
+        engine.accept_loss().await.unwrap();
+        assert_eq!(tree.confirm_value(b"k", 1), None);
+        engine.close().await.unwrap();
+    });
+}

@@ -21,6 +21,7 @@ mod row_arena;
 mod row_cache;
 mod s3_fifo;
 mod single_flight;
+mod summaries;
 
 use crate::block::{Block, BlockHashIndex, BlockKey};
 use crate::{EntryRef, Result};
@@ -31,6 +32,9 @@ pub(crate) use row_cache::{RowCache, RowNamespace};
 use s3_fifo::S3Fifo;
 use single_flight::{LoadRole, SingleFlight};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
+use summaries::Summaries;
+pub use summaries::Summarizer;
+pub(crate) use summaries::SummaryBuilder;
 
 /// Rows may take 1/4 of the budget at the expense of blocks.
 const MIN_ROWS_DIVISOR: usize = 4;
@@ -72,7 +76,7 @@ pub struct CacheStats {
     pub budget: u64,
     /// Bytes held by rows.
     pub row_bytes: u64,
-    /// Bytes held by indexes and filters of open SSTables.
+    /// Bytes held by indexes, filters and summaries of open SSTables.
     pub table_bytes: u64,
     /// Index blocks and filter blocks that reads had to load.
     pub metadata_misses: u64,
@@ -84,9 +88,10 @@ pub struct BlockCache {
     total: usize,
     /// Bytes that data blocks and rows may hold.
     budget: Cell<usize>,
-    /// Bytes held by indexes and filters of open SSTables.
+    /// Bytes held by indexes, filters and summaries of open SSTables.
     reserved: Cell<usize>,
     metadata: RefCell<MetadataClock>,
+    summaries: RefCell<Summaries>,
     metadata_misses: Cell<u64>,
     blocks: RefCell<S3Fifo<CachedBlock>>,
     rows: RefCell<RowCache>,
@@ -113,6 +118,7 @@ impl BlockCache {
             budget: Cell::new(budget_bytes),
             reserved: Cell::new(0),
             metadata: RefCell::default(),
+            summaries: RefCell::default(),
             metadata_misses: Cell::new(0),
             blocks: RefCell::new(S3Fifo::new(budget_bytes as u64)),
             rows: RefCell::new(RowCache::new(budget_bytes)),

@@ -41,6 +41,8 @@ pub(crate) struct KeyspaceTree<E: Env> {
     pub versions: VersionSet<E>,
     /// Identifies this keyspace in the row cache. A new one invalidates all of its rows.
     pub row_namespace: Cell<RowNamespace>,
+    /// With the time until which new SSTables get summaries.
+    pub summarizer: Cell<Option<(crate::Summarizer, crate::env::Nanos)>>,
     pub flusher: Flusher,
     pub compactor: Compactor,
     pub scrubber: Rc<Scrubber>,
@@ -76,6 +78,7 @@ impl<E: Env> KeyspaceTree<E> {
             options: RefCell::new(Rc::new(setup.options)),
             memtables: RefCell::new(setup.memtables),
             versions,
+            summarizer: Cell::new(None),
             row_namespace: Cell::new(engine.cache.new_row_namespace()),
             flusher: Flusher::default(),
             compactor: Compactor::new(setup.policy),

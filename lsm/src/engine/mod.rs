@@ -30,6 +30,7 @@ mod keyspaces;
 mod memtables;
 mod open;
 mod revisions;
+mod summaries;
 mod summed_put;
 
 pub(crate) use alerts::Alerts;

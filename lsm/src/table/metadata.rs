@@ -7,7 +7,7 @@ use super::reader::{Table, read_range};
 use crate::cache::{MetadataSlot, SlotOwner};
 use crate::env::Env;
 use crate::types::hash_prefix;
-use crate::{BlockCache, Error, LeafMask, Result};
+use crate::{BlockCache, Error, LeafMask, Result, TableUid};
 use coronet_probe::{Bug, seeded};
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeSet;
@@ -30,6 +30,7 @@ pub(super) struct MetadataSlots {
     cache: Option<Rc<BlockCache>>,
     /// Memory of the table with empty slots.
     fixed_bytes: usize,
+    uid: TableUid,
 }
 
 impl MetadataSlots {
@@ -43,7 +44,14 @@ impl MetadataSlots {
             cache.reserve(fixed_bytes);
         }
         let bad_filters = RefCell::default();
-        Rc::new(MetadataSlots { indexes, filters, bad_filters, cache: cache.cloned(), fixed_bytes })
+        Rc::new(MetadataSlots {
+            indexes,
+            filters,
+            bad_filters,
+            cache: cache.cloned(),
+            fixed_bytes,
+            uid: layout.footer.uid,
+        })
     }
 
     fn insert_index(self: &Rc<Self>, n: usize, index: Rc<Index>) {
@@ -111,6 +119,7 @@ impl SlotOwner for MetadataSlots {
 impl Drop for MetadataSlots {
     fn drop(&mut self) {
         if let Some(cache) = &self.cache {
+            cache.remove_summaries(self.uid);
             cache.release(self.memory_bytes(), self.filled_sizes().count());
         }
     }

@@ -166,3 +166,37 @@ fn open_batch_leaves_before_a_later_message() {
         matches!(node.take_messages()[..], [CoreMessage::Secondary(_), CoreMessage::Control(_)])
     });
 }
+
+/// The values exceed the cache, and the replicas miss every seventh write.
+#[test]
+fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
+    let watch = Watch::start(None);
+    let ((fast, topology), (general, _)) = (start_node(), start_node());
+    let mut copies = vec![None::<Vec<u8>>; 250];
+    for step in 1..=1250_u64 {
+        let key = (step * 37 % 250) as u8;
+        let change = Change { value: Some(&[key; 1500]), replace: true, ..Change::default() };
+        let (base, mut object) = (copies[usize::from(key)].take(), Vec::new());
+        let floor = Dot::new(Actor(1), step);
+        apply(base.as_deref(), &change, floor, Hlc::from_micros(step), &mut object).unwrap();
+        if step % 7 > 0 {
+            let (head, name) = (Some(hash_head(base.as_deref())), [key]);
+            let record = Record { head, ..build_record(&topology, &name, &object) };
+            assert_eq!(send_record(&fast, &record).pop(), Some(ReplicaResponse::Stored));
+            send_request(&general, key, record.action.to_request());
+        }
+        if step % 11 == 0 {
+            let (object, durability) = (&build_object(2, Some(b"sibling")), Durability::Durable);
+            for node in [&fast, &general] {
+                send_request(node, key, RecordAction::Merge { object, durability }.to_request());
+            }
+        }
+        copies[usize::from(key)] = Some(object);
+    }
+    for key in 0..250 {
+        for read in [ReplicaRequest::Fetch, ReplicaRequest::SumLeaves { known_total: None }] {
+            assert_eq!(send_request(&fast, key, read.clone()), send_request(&general, key, read));
+        }
+    }
+    assert!(!coronet_probe::AVAILABLE || watch.marks()[&Mark::ColdBaseMatches] > 100);
+}

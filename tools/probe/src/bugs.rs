@@ -257,6 +257,8 @@ crate::named_enum! {
         RecordAnsweredEarly = "record-answered-early",
         /// A replica stores a record while its key is locked.
         RecordIgnoresKeyLock = "record-ignores-key-lock",
+        /// The engine confirms a value that a newer SSTable has replaced.
+        SummaryOfOlderTable = "summary-of-older-table",
         /// A replica takes the record of a coordinator whose topology is outdated.
         RecordPassesFence = "record-passes-fence",
         /// A write leaves the fast path with its reply, so a silent replica gets no hint.

@@ -87,5 +87,7 @@ crate::named_enum! {
         Promoted = "promoted",
         /// A replica finds that its copy is the base of a record.
         BaseMatches = "base-matches",
+        /// A summary shows that a copy on disk is the base of a record.
+        ColdBaseMatches = "cold-base-matches",
     }
 }

@@ -386,6 +386,11 @@ impl<'a> ObjectRef<'a> {
         superseded
     }
 
+    /// False if no write of a sibling had a context with entries. Needs cluster version 2.
+    pub fn can_have_client_context(&self) -> bool {
+        !self.dots.is_empty() || !self.superseded().ancestry.is_empty()
+    }
+
     /// When the whole object may be dropped: all siblings have expired, and so have those that they
     /// superseded and that a replica may still have.
     #[inline]

@@ -16,7 +16,9 @@ use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade}
 use crate::parallel::map_seeds;
 
 /// Coverage marks that the seeds of this file do not reach.
-const RARE_MARKS: [Mark; 7] = [
+const RARE_MARKS: [Mark; 8] = [
+    // Needs more data than the cache holds; `repair.rs` has such a run.
+    Mark::ColdBaseMatches,
     // Needs many writes of a key without a read in between.
     Mark::TooManySiblings,
     // Needs two concurrent writes of a key whose versions are only on disk.

@@ -224,3 +224,23 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
         });
     }
 }
+
+/// A wrong sum would make the next rounds list its leaf.
+#[test]
+fn overwrites_of_cold_keys_leave_nothing_to_repair_also_after_a_power_failure() {
+    let mut script = Script::start_without_stale_nodes();
+    let watch = Watch::start(None);
+    let keys = build_keys("cold", 300);
+    for round in 0..4 {
+        for key in (0..300).map(|at| &keys[at * 37 % 300]) {
+            let put = Request::Put(PutBody { key, context: &[], value: &[round; 1500] });
+            script.write(usize::from(round % 3), &put, None);
+        }
+    }
+    assert!(watch.marks()[&Mark::ColdBaseMatches] > 300);
+    script.world.run_for(START_TIME);
+    script.while_stopped(&[2], |_| ());
+    script.settle();
+    assert!(has_equal_copies(&script, &keys));
+    assert_eq!(sum_counters(&script, LISTED), 0);
+}

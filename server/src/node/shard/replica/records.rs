@@ -110,7 +110,22 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
-    /// Stores an object unchanged, if the copy is in memory and a merge would do the same.
+    /// Only the copy could show that a client's context has dots that this node has lost, so the
+    /// write must be blind.
+    fn confirm_cold_base<'a>(
+        &self,
+        record: &AdmittedRecord<'a, E>,
+        object: &ObjectRef<'a>,
+    ) -> Option<ObjectWrite<'a>> {
+        let AdmittedRecord { keyspace, engine_key: key, head, .. } = *record;
+        let is_eligible = object.find_lasting_dot().is_some() && !object.can_have_client_context();
+        let stored_sum = keyspace.confirm_head(key, head.filter(|_| is_eligible)?)?;
+        mark(Mark::ColdBaseMatches);
+        self.store.dots().compare_own_dots(keyspace, key, Some(object), object);
+        Some(ObjectWrite { key, bytes: object.as_bytes(), stored_sum, decoded: None })
+    }
+
+    /// Stores an object unchanged, if a merge would do the same and that is known without a read.
     #[inline]
     fn replace_copy(
         &self,
@@ -134,7 +149,10 @@ impl<E: NodeEnv> Replica<E> {
             self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
             Some(ObjectWrite::replace_decoded(self.store.engine(), key, bytes, own.as_ref()))
         });
-        let Ok(CachedRead::Done(Some(write))) = read else { return None };
+        let write = match read.ok()? {
+            CachedRead::Done(write) => write?,
+            CachedRead::NeedsIo(_) => self.confirm_cold_base(record, &object)?,
+        };
         self.store.dots().observe_timestamp(written);
         let logging = self.store.choose_logging(keyspace, key, written);
         let options = BatchOptions { logging, hint_for: None, durability };

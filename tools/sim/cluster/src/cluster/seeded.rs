@@ -52,6 +52,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::IngestedKeysNotLocked,
         Bug::PledgesNotAwaited,
         Bug::RecordIgnoresKeyLock,
+        Bug::SummaryOfOlderTable,
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,
         Bug::AnswerOvertakesReport,
