@@ -14,6 +14,7 @@ KEYS = 50_000
 SHAPES = {
     1: "--connections 50 --depth 16 --pin 1",
     3: "--connections 24 --depth 8",
+    6: "--connections 24 --depth 8",
 }
 # By number of nodes and name: options of `coronet bench`, seconds of warm-up, seconds of measurement.
 LOADS = {
@@ -76,9 +77,9 @@ def start_empty_nodes(build, count, cores=1, settings=None, port=PORT, options=(
 
 
 @contextlib.contextmanager
-def start_nodes(build, count, port=PORT):
+def start_nodes(build, count, port=PORT, options=(), settings=None):
     """Yields nodes that have all keys."""
-    with start_empty_nodes(build, count, port=port) as nodes:
+    with start_empty_nodes(build, count, settings=settings, port=port, options=options) as nodes:
         nodes.run_bench("--load-only --w all")
         time.sleep(SETTLE_SECONDS)
         yield nodes

@@ -6,7 +6,7 @@
 The nodes of all builds exist at once and take turns of about a second, so that the builds share the
 machine's noise. Between its turns a node is stopped, and its compactions wait.
 
-Environment variables: ROUNDS (12, at least 3), PORT (16020). Takes about 13 s per build and round.
+Environment variables: ROUNDS (12, at least 3), PORT (16020). Takes about 20 s per build and round.
 """
 
 import contextlib
@@ -25,6 +25,8 @@ ROUNDS = max(int(os.environ.get("ROUNDS", 12)), 3)
 WARMUP_SECONDS = 0.3
 TURN_SECONDS = 1
 NEW_KEYS = "--read-percent 0 --value-size 100 --keys 50000000 --prefix new:"
+RESP_PORT_OFFSET = 7
+SMALL_MEMORY = {"CORONET_MEMORY_BLOCK_CACHE": "8MiB", "CORONET_MEMORY_MEMTABLE": "8MiB"}
 LONE = "--connections 48 --depth 1"
 
 
@@ -36,6 +38,7 @@ def signal_nodes(nodes, number):
 
 def take_turn(nodes, options):
     signal_nodes(nodes, signal.SIGCONT)
+    options = options.format(resp=f"127.0.0.1:{nodes.port + RESP_PORT_OFFSET}")
     micros = nodes.measure_cost((options, WARMUP_SECONDS, TURN_SECONDS))
     signal_nodes(nodes, signal.SIGSTOP)
     return micros
@@ -56,11 +59,13 @@ def print_row(heading, clusters, options):
 
 
 @contextlib.contextmanager
-def start_stopped_clusters(builds, count):
+def start_stopped_clusters(builds, count, settings=None):
     with contextlib.ExitStack() as stack:
         clusters = []
         for number, build in enumerate(builds):
-            clusters.append(stack.enter_context(start_nodes(build, count, int(PORT) + 100 * number)))
+            port = int(PORT) + 100 * number
+            options = ["--resp", str(port + RESP_PORT_OFFSET)]
+            clusters.append(stack.enter_context(start_nodes(build, count, port, options, settings)))
             signal_nodes(clusters[-1], signal.SIGSTOP)
             stack.callback(signal_nodes, clusters[-1], signal.SIGCONT)
         yield clusters
@@ -89,6 +94,19 @@ def main(builds):
                     print_row(f"{count} | {name}, lone", clusters, f"{options} {LONE}")
             if count == 1:
                 print_row("1 | PUT of 100 bytes, new keys", clusters, NEW_KEYS)
+    with start_stopped_clusters(builds, 3, SMALL_MEMORY) as clusters:
+        print_row("3 | PUT, data of 7 x cache", clusters, "--read-percent 0")
+    # All requests go to one node, which is no replica for half of them.
+    with start_stopped_clusters(builds, 6) as clusters:
+        for name, percent in (("GET", 100), ("SET", 0)):
+            print_row(f"6 | {name} over RESP", clusters, f"--read-percent {percent} --resp {{resp}}")
+    with start_stopped_clusters(builds, 3) as clusters:
+        for nodes in clusters:
+            signal_nodes(nodes, signal.SIGCONT)
+            time.sleep(1)
+            nodes.run_command("keyspace create expiring --ttl 1h")
+            signal_nodes(nodes, signal.SIGSTOP)
+        print_row("3 | PUT with a time to live", clusters, "--read-percent 0 --keyspace expiring")
     with start_stopped_clusters(builds, 3) as clusters:
         for nodes in clusters:
             kill_all_but_one(nodes)

@@ -4,11 +4,12 @@
     perf/model/simulate.py COSTS.json [DIR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 10 CPU minutes and 10 GiB of memory.
+report does not depend on this machine. Takes about 20 CPU minutes and 10 GiB of memory.
 """
 
 import json
 import pathlib
+import statistics
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -79,6 +80,24 @@ def report_share_of_peak():
     return f"## 100 nodes below their peak\n\n`coronet sim load {closed_loop}` serves {peak:,.0f} requests/s.\n\n{table}"
 
 
+def report_growth() -> str:
+    options = f"--cpus 16 --rate {RATE} --join 3 --millis 100"
+    calm, *growing, grown = map(json.loads, simulate(f"--json {options}").splitlines())
+    rows = [
+        f"| {name} | {len(windows)} | {sum(window['failed'] for window in windows)} | "
+        + " / ".join(f"{pick(window[kind]['p99'] for window in windows) / 1000:.2f}" for kind in ("get", "put"))
+        + " |"
+        for name, windows, pick in (
+            ("before", [calm], max),
+            ("growing, median", growing, statistics.median),
+            ("growing, highest", growing, max),
+            ("after", [grown], max),
+        )
+    ]
+    table = "\n".join(["| | windows | failed | GET / PUT p99, ms |", "|---|---|---|---|", *rows])
+    return f"## Three nodes grow to six\n\n`coronet sim load {options}`\n\n{table}"
+
+
 def report_failures():
     options = f"{LARGE_CLUSTER} --rate {RATE} --failures"
     return f"## 100 nodes lose a node, then a rack\n\n`coronet sim load {options}`\n\n{simulate(options).strip()}"
@@ -92,7 +111,7 @@ if __name__ == "__main__":
     with record_output("simulated"):
         print(f"# A million requests per second, simulated\n\n- `perf/model/simulate.py {COSTS}`")
         print("- Values of 1 KiB in memory, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes, seed 1")
-        reports = [report_failures, report_share_of_peak, report_clusters, report_scaling]
+        reports = [report_failures, report_growth, report_share_of_peak, report_clusters, report_scaling]
         with ThreadPoolExecutor(2) as pool:
             for text in pool.map(lambda report: report(), reports):
                 print(f"\n{text}", flush=True)

@@ -120,7 +120,7 @@ class Runner:
         return Figures(
             throughput=report["throughput"],
             cpu_micros=report["server"]["micros_per_request"] * serving_share,
-            p99_micros=(report["get"] or report["put"])["service_us"]["p99"],
+            p99_micros=max(report[kind]["service_us"]["p99"] for kind in ("get", "put") if report[kind]),
             device_bytes=device_bytes / report["requests"],
             server_percent=report["server"]["percent"] * serving_share,
             generator_percent=report["generator"]["percent"],

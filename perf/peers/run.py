@@ -5,12 +5,14 @@
     perf/peers/run.py three [DIR]    three nodes: Cassandra, the floor; up to 13 minutes
     perf/peers/run.py redis [DIR]    one node: bare io_uring responder, Redis; memcached and Garnet if on PATH
     perf/peers/run.py etcd [DIR]     three nodes: etcd, Redis with a replica and WAIT
+    perf/peers/run.py ycsb [DIR]     three nodes: YCSB A and B beside Cassandra; about 8 minutes
+    perf/peers/run.py resp [DIR]     one node: GET over RESP beside Valkey
 
 DIR (target/release) has coronetd and coronet. The peers are installed into target/peers by micromamba;
 Cassandra also needs mvn and Java 17. The report is printed and replaces perf/results/peers-MODE.md.
 A failed request or a miss ends the run with exit code 1; a missed aim does not.
 
-Environment variables: ROUNDS (1; 3 for redis and etcd), TIME_FACTOR (1; multiplies warm-up and measurement),
+Environment variables: ROUNDS (1; 3 for the last four modes), TIME_FACTOR (1; multiplies warm-up and measurement),
 CACHE_MIB (32; per node, with ten times as much data), JIT_SECONDS (120; most additional warm-up per start of
 Cassandra), EXAMPLES (a directory with bare_responder and bare_replica; without it and DIR/examples, cargo
 builds them), SCRATCH (/var/tmp; a directory on the disk to measure), SERVER_CPU (0), LOAD_CPU (1),
@@ -31,6 +33,7 @@ import install
 import machine
 import servers
 import stores
+import ycsb
 from report import CORONET, Aim, format_report
 from servers import LOAD_CPU, run_bench
 
@@ -120,6 +123,26 @@ def plan_three_nodes(build, _results):
     )
 
 
+def plan_resp(build: pathlib.Path, _results: object) -> Comparison:
+    address = f"127.0.0.1:{servers.PORT + 3}"
+
+    def start_coronet(server: servers.Server) -> None:
+        server.spawn(build / "coronetd", f"dev --data-dir data --port {servers.PORT} --resp {servers.PORT + 3}")
+        server.wait_until(lambda: servers.is_listening(servers.PORT + 3), "Coronet does not serve RESP")
+        server.options = server.load_options = f"--resp {address}"
+
+    valkey = install.install_conda("valkey-server") / "bin/valkey-server"
+    start_valkey = partial(stores.start_resp, program=valkey, options=stores.VALKEY_OPTIONS)
+    return Comparison(
+        title="GET over RESP beside Valkey",
+        shape="--connections 50 --depth 16 --keys 100000 --value-size 1024",
+        programs=[valkey],
+        subjects=[Subject(CORONET, start_coronet, [ROW_CACHE_GET]), Subject("Valkey", start_valkey, [GET])],
+        notes=["Reads are cached."],
+        aims=[Aim("GET", "requests per CPU second", "Valkey", "at least", 1.3)],
+    )
+
+
 def check_requirements(build):
     for binary in ("coronetd", "coronet"):
         if not (build / binary).exists():
@@ -151,7 +174,7 @@ def describe_version(program):
 
 
 def compare_with_aims(mode, build):
-    results = {"GET": collections.defaultdict(list), "PUT": collections.defaultdict(list)}
+    results = collections.defaultdict(lambda: collections.defaultdict(list))
     comparison = MODES[mode](build, results)
     for program in comparison.programs:
         install.add_to_path(program)
@@ -173,15 +196,16 @@ def compare_with_aims(mode, build):
 
 def main(mode, build):
     check_requirements(build)
-    report = (compare_with_aims if mode in MODES else stores.compare)(mode, build)
+    report = COMPARISONS[mode](mode, build)
     print(report)
     (REPOSITORY / f"perf/results/peers-{mode}.md").write_text(report + "\n")
 
 
-MODES = {"redis": plan_one_node, "etcd": plan_three_nodes}
+MODES = {"redis": plan_one_node, "etcd": plan_three_nodes, "resp": plan_resp}
+COMPARISONS = {"ycsb": ycsb.compare, **dict.fromkeys(MODES, compare_with_aims), **dict.fromkeys(stores.MODES, stores.compare)}
 
 if __name__ == "__main__":
-    if len(sys.argv) not in (2, 3) or sys.argv[1] not in MODES | stores.MODES:
+    if len(sys.argv) not in (2, 3) or sys.argv[1] not in COMPARISONS:
         sys.exit(__doc__)
     # An exception, unlike the default action, stops the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
