@@ -4,7 +4,7 @@
 #
 #   tools/deploy/train.sh CORONETD CORONET
 #
-# Environment variables: REQUESTS (100000, per load), PORT (4820; up to PORT + 25 are used on
+# Environment variables: REQUESTS (100000, per load), PORT (4820; up to PORT + 35 are used on
 # 127.0.0.1), TMPDIR (needs direct I/O and 3 GB).
 set -euo pipefail
 
@@ -128,6 +128,13 @@ bench 2 --keyspace compressed --keys "$KEYS" --read-percent 50
 bench 4 --keys "$KEYS" --read-percent 50
 "$CORONET" dev start 3 >/dev/null
 bench 4 --keys "$KEYS" --read-percent 90
+stop_server
+
+# Each node has one thread, and is no replica of some keys.
+start_server --nodes 4 --cores 1
+bench 1 --keys "$KEYS" --load --read-percent 50 --connections 24 --depth 8
+bench 2 --keys "$KEYS" --value-size 1024 --workload b --connections 48 --depth 1
+send_resp
 stop_server
 
 "$CORONET" certs create "$scratch/certs" --node 127.0.0.1 >/dev/null 2>&1

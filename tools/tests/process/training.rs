@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::support::locate_coronetd;
 
 /// The script uses this many consecutive ports.
-const PORTS: u16 = 26;
+const PORTS: u16 = 36;
 
 #[test]
 fn training_loads_succeed_on_all_protocols() {
