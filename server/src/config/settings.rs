@@ -112,7 +112,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         |c, v| set_field(&mut c.cluster.repair_interval, cluster::read_repair_interval(v)))
         .default("60 s")
         .help("Time in which anti-entropy compares all partitions. Tombstones stay for about three \
-               intervals; a write that is repeated after more than one is refused."),
+               intervals; a client library's retry after more than one is refused."),
     Setting::new("cluster.stale_after",
         |c, v| set_field(&mut c.cluster.stale_after, cluster::read_stale_after(v)))
         .default("24 h")
