@@ -21,7 +21,7 @@ from record import record_output
 # A function belongs to the first step that matches its name. [k] marks the kernel.
 STEPS = {
     "copy and compare bytes": r"__mem(move|cpy|cmp|set)",
-    "checksums and hashes": r"crc32c|xxh|key_hash",
+    "checksums and hashes": r"crc32c|coronet_crc|xxh|key_hash",
     "allocate": r"\] _?mi_|allocator|__rust_(de|re)?alloc|raw_vec",
     "parse and reply": r"coronet_net::(frame|codec)|object_view|causality::(resolve|context::encode)"
     r"|node::(reply|monitor)|shard::(intake|error|connections|requests::(outcome|read))",
@@ -33,7 +33,7 @@ STEPS = {
     "look up": r"lsm::(cache|read|table|block|version)|memtable::hash_index|Memtable::(get|prefetch)",
     "WAL, memtable, sums": r"coronet_lsm",
     "peer links": r"coronet_net::peer|cluster::(peers|coordination::(admission|.*inbound_request))",
-    "quorum": r"ring::coordinate|node::cluster",
+    "quorum": r"ring::coordinate|node::(cluster|outbox)",
     "event loop and clock": r"server::rt|glommio|io_uring|clock_gettime|std::(time|sys|thread)|\] syscall",
     "kernel: clear new pages": r"\[k\] (init_pages|clear_page)",
     "kernel: sockets, files, scheduler": r"\[k\]",
