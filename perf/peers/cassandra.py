@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import zipfile
 from pathlib import Path
 
@@ -97,7 +98,8 @@ class Cassandra:
             for thread in find_compiler_threads(server.pids):
                 os.sched_setaffinity(int(thread.name), {int(servers.LOAD_CPU)})
             logs = [(server.get_directory(port) / "log").read_text(errors="replace") for port in servers.PORTS]
-            have_met = all(log.count("is now UP") >= NODES - 1 for log in logs)
+            # A node can log one peer several times.
+            have_met = all(len(set(re.findall(r"(\S+) is now UP", log))) >= NODES - 1 for log in logs)
             return have_met and all(map(servers.is_listening, servers.PORTS))
 
         server.wait_until(is_ready, "the nodes of Cassandra did not start or meet", START_TIMEOUT_SECONDS)
