@@ -138,26 +138,34 @@ fn count_failed_comparisons(sum: impl Fn(&str) -> u64) -> u64 {
     unfinished.max(sum("repair_requested_unequal").saturating_sub(sum("repair_keys_failed")))
 }
 
-/// Repeats a short round whose comparisons have failed although all nodes are up: replicas refuse
-/// some for a moment, as while the cluster version is raised.
 pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
-    let started = Instant::now();
-    let mut summary = run_round(client, args).await?;
-    if summary.comparisons_failed > 0
-        && summary.nodes_down == 0
-        && started.elapsed() < MAX_REPEATED_ROUND
-    {
-        tokio::time::sleep(REPEAT_DELAY).await;
-        let first = std::mem::replace(&mut summary, run_round(client, args).await?);
-        summary.keys_repaired += first.keys_repaired;
-        summary.bytes += first.bytes;
-    }
+    let summary = repeat_refused_round(|| run_round(client, args), REPEAT_DELAY).await?;
     if args.json {
         print_json(&summary)?;
     } else {
         print(summary.format_text().as_bytes())?;
     }
     Ok(summary.to_exit())
+}
+
+/// Repeats a short round whose comparisons have failed although all nodes are up: replicas refuse
+/// some for a moment, as while the cluster version is raised.
+async fn repeat_refused_round<F: Future<Output = Result<Summary, CliError>>>(
+    mut run: impl FnMut() -> F,
+    delay: Duration,
+) -> Result<Summary, CliError> {
+    let started = Instant::now();
+    let mut summary = run().await?;
+    if summary.comparisons_failed > 0
+        && summary.nodes_down == 0
+        && started.elapsed() < MAX_REPEATED_ROUND
+    {
+        tokio::time::sleep(delay).await;
+        let first = std::mem::replace(&mut summary, run().await?);
+        summary.keys_repaired += first.keys_repaired;
+        summary.bytes += first.bytes;
+    }
+    Ok(summary)
 }
 
 /// Runs a round on every live node, because only one replica of each pair starts their comparison.
@@ -231,6 +239,22 @@ mod tests {
             Summary { comparisons_failed, ..Summary::default() }.to_exit(),
             Exit::Unavailable
         );
+    }
+
+    #[tokio::test]
+    async fn refused_round_is_repeated_once_while_all_nodes_are_up() {
+        for (failures, nodes_down, expected) in [
+            ([0, 0, 0], 0, (Exit::Ok, 1)),
+            ([5, 0, 0], 0, (Exit::Ok, 2)),
+            ([5, 5, 0], 0, (Exit::Unavailable, 2)),
+            ([5, 0, 0], 1, (Exit::Unavailable, 1)),
+        ] {
+            let round = Summary { nodes_down, keys_repaired: 1, ..Summary::default() };
+            let mut rounds = failures.iter().map(|it| Summary { comparisons_failed: *it, ..round });
+            let run = || std::future::ready(Ok(rounds.next().unwrap()));
+            let summary = repeat_refused_round(run, Duration::ZERO).await.unwrap();
+            assert_eq!((summary.to_exit(), summary.keys_repaired), expected, "{failures:?}");
+        }
     }
 
     #[test]
