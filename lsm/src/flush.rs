@@ -9,8 +9,9 @@
 //! The version edit also records what the memtable adds to the sums ([`crate::sums`]). If only sums
 //! changed, there is no SSTable.
 
+use crate::blob::BlobWriter;
 use crate::compaction::TombstoneShare;
-use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree};
+use crate::engine::{FloorChange, Health, ImmutableMemtable, KeyspaceTree, try_share_blob};
 use crate::env::Env;
 use crate::output::{Output, WrittenTable};
 use crate::signal::Signal;
@@ -98,12 +99,16 @@ pub(crate) async fn run_flushes<E: Env>(tree: Rc<KeyspaceTree<E>>) {
 
 impl<E: Env> KeyspaceTree<E> {
     /// Waits for an immutable memtable. Makes the active one immutable when its oldest entry
-    /// reaches the age that the policy allows in memory, or when it has many tombstones.
+    /// reaches the age that the policy allows in memory, when it has many tombstones, or when it
+    /// pins an obsolete blob file.
     async fn wait_for_immutable(&self, epoch: u64) {
         let wake = &self.flusher.wake;
         let Some(max_age) = self.compactor.policy().max_memtable_age() else {
             wake.wait_changed_within(&self.env, epoch, TOMBSTONE_CHECK_INTERVAL).await;
-            if wake.epoch() == epoch && self.has_tombstones_to_flush() {
+            if wake.epoch() == epoch
+                && (self.has_tombstones_to_flush()
+                    || self.versions.pins().files().any(|it| it.is_obsolete()))
+            {
                 self.rotate_memtable_if_room();
             } else {
                 self.flusher.wait_idle(epoch).await;
@@ -312,7 +317,7 @@ impl<E: Env> TableFlush<E> {
         memtable: &RefCell<Memtable>,
         pos: Pos,
     ) -> Result<()> {
-        let written = self.output.write_blob(tree, |writer| {
+        let push_piece = |writer: &mut BlobWriter<E>| {
             let memtable = memtable.borrow();
             let entry = memtable.entry(pos);
             writer.push_piece(
@@ -320,8 +325,11 @@ impl<E: Env> TableFlush<E> {
                 entry.visible(Millis(0)).unwrap_or_default(),
                 Some(&tree.cache),
             )
-        });
-        let handle = written.await?;
+        };
+        let handle = match try_share_blob(tree, &mut self.output, memtable, pos).await {
+            Some(patched) => patched,
+            None => self.output.write_blob(tree, push_piece).await?,
+        };
         let kind = EntryKind::Blob;
         self.output
             .push(EntryRef { kind, value: &handle, ..memtable.borrow().entry(pos) }, true)?;

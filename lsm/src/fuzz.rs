@@ -68,6 +68,7 @@ pub fn fuzz_wal_records(bytes: &[u8]) {
                 match record.change {
                     RecordChange::Patch { key, patch } => {
                         crate::patch::apply_patch(key, patch);
+                        crate::patch::Anchor::split(patch);
                         batch.push_record(record);
                     }
                     RecordChange::Addition(Addition { group, slot, delta }) => {

@@ -1,7 +1,8 @@
 //! Patches: a value as its difference from a *base* (`docs/internals/FORMATS.md`, "Patch").
 
+use crate::blob::BlobHandle;
 use crate::write::{get_varint, put_varint};
-use crate::{EntryKind, EntryRef};
+use crate::{EntryKind, EntryRef, Millis, Seq};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -48,6 +49,33 @@ pub(crate) fn apply_patch(base: &[u8], patch: &[u8]) -> Option<(EntryKind, Vec<u
     is_valid.then_some((kind, value))
 }
 
+/// The blob that is the base of a patch in the WAL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Anchor<'a> {
+    pub handle: BlobHandle<'a>,
+    pub seq: Seq,
+}
+
+impl<'a> Anchor<'a> {
+    pub fn prepend_to(&self, patch: &[u8]) -> Vec<u8> {
+        let handle = self.handle.encode(Millis(0));
+        let mut logged = vec![EntryKind::Blob as u8];
+        logged.extend_from_slice(&self.seq.0.to_le_bytes());
+        put_varint(&mut logged, handle.len());
+        [&logged, &handle, patch].concat()
+    }
+
+    /// The anchor and the patch after it; `None` unless it begins with a valid one.
+    pub fn split(logged: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (seq, rest) = logged.strip_prefix(&[EntryKind::Blob as u8])?.split_first_chunk()?;
+        let mut at = 0;
+        let len = get_varint(rest, &mut at)?;
+        let (handle, patch) = rest.get(at..)?.split_at_checked(len)?;
+        let handle = BlobHandle::decode(handle).filter(|it| it.find_end().is_some())?;
+        Some((Anchor { handle, seq: Seq(u64::from_le_bytes(*seq)) }, patch))
+    }
+}
+
 struct BlockIndex<'a> {
     base: &'a [u8],
     /// Offsets of blocks by their hash. Of equal blocks the first stays, which begins the longest
@@ -91,7 +119,6 @@ fn count_equal<I: IntoIterator<Item: PartialEq>>(one: I, other: I) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Seq;
     use proptest::prelude::*;
 
     fn encode_put(base: &[u8], value: &[u8]) -> Vec<u8> {

@@ -90,8 +90,9 @@ impl WriteBatch {
     }
 
     /// Says that the values of the batch are *revisions*: each resembles the one that it replaces.
-    /// The WAL then gets only the difference, if the active memtable has that one as a revision.
-    /// Has no effect in a keyspace with a FIFO policy. Release 4d45d51d cannot replay such a WAL.
+    /// The WAL then gets only the difference, if that one is a revision in the active memtable or a
+    /// cached blob; so does a flush, if it is a blob. Has no effect in a keyspace with a FIFO policy.
+    /// Release 4d45d51d cannot read such differences.
     pub fn mark_revisions(&mut self) {
         self.has_revisions = true;
     }

@@ -20,6 +20,8 @@ use crash_support::model::{End, Model};
 use crash_support::workload::Workload;
 use crash_support::{DIR, create_parent_dirs, draw_options, read_clock, scan_with_time};
 
+const FIRST_SEED_WITH_REVISIONS: u64 = 9000;
+
 /// Events over all seeds; proves that the test reaches the cases it is about.
 #[derive(Debug, Default)]
 struct Coverage {
@@ -118,6 +120,9 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
     options.scrub_bytes_per_second = [0, 1 << 20][rng.index(2)];
     options.scrub_pause = Duration::from_millis(20);
     options.unreadable_timeout = Duration::from_millis([0, 100, 10_000][seed as usize % 3]);
+    if seed >= FIRST_SEED_WITH_REVISIONS {
+        options = Options { blob_threshold: 1000, cache_bytes: 1 << 20, ..options };
+    }
     sim.block_on(create_parent_dirs(&env));
     let mut world = World { sim, env, options, model: Rc::default(), coverage };
     if rng.below(3) == 0 {
@@ -128,6 +133,9 @@ fn run_history(seed: u64, draw: fn(&mut Rng) -> Faults, coverage: &Coverage) -> 
     let engine = world.open_engine();
     let workload = Workload::new(&world.env, engine.clone(), &world.model, rng.fork());
     workload.can_reads_fail.set(true);
+    if seed >= FIRST_SEED_WITH_REVISIONS {
+        workload.use_revisions();
+    }
     workload.start();
     world.env.disk().set_faults(draw(&mut rng));
     world.sim.run_events(rng.range(2_000, 20_000));
@@ -179,6 +187,16 @@ fn bad_sectors_never_yield_a_wrong_value() {
             "{coverage:?}"
         );
     }
+}
+
+#[test]
+fn damaged_blobs_of_patches_never_yield_a_wrong_value() {
+    let coverage = Coverage::default();
+    for_each_seed(FIRST_SEED_WITH_REVISIONS..FIRST_SEED_WITH_REVISIONS + 10, |seed| {
+        run_history(seed, |rng| Faults::silent_corruption(rng, ".blob"), &coverage);
+        run_history(seed, draw_bad_sectors, &coverage);
+    });
+    assert!(coverage.reported.get() > 0 || std::env::var_os("CORONET_SIM_SEED").is_some());
 }
 
 #[test]

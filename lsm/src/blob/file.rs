@@ -1,27 +1,21 @@
 //! Reads blob files, and deletes them when they are obsolete.
 
-use super::{BlobHandle, BlobRef, HEADER_BYTES, PIECE_BYTES, build_blob_path};
+use super::{BlobHandle, BlobRef, BlobValue, HEADER_BYTES, build_blob_path};
 use crate::block::{Block, BlockKey};
 use crate::env::{Env, PAGE_BYTES};
 use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::cell::Cell;
 use std::io::ErrorKind;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::path::Path;
 use std::rc::Rc;
-
-/// Pieces of one value that are read at the same time.
-const MAX_CONCURRENT_PIECES: usize = 4;
-/// Pieces that a read from the cache concatenates without a yield: 1 MiB, about 0.1 to 0.3 ms.
-const MAX_PIECES_PER_STEP: usize = 16;
 
 /// Shared by all SSTables that refer to the file, in all versions.
 pub(crate) struct BlobFile<E: Env> {
     pub uid: TableUid,
-    env: E,
+    pub(super) env: E,
     path: Rc<Path>,
     file: Rc<TableFile<E>>,
     is_obsolete: Cell<bool>,
@@ -56,6 +50,10 @@ impl<E: Env> BlobFile<E> {
         self.is_obsolete.set(is_obsolete);
     }
 
+    pub fn is_obsolete(&self) -> bool {
+        self.is_obsolete.get()
+    }
+
     /// Whether the disk fails to return both the first and the last page. False for a file of one
     /// page, where that is a single bad sector. `total_bytes` is the size of all pieces.
     pub async fn is_unreadable(&self, total_bytes: u64) -> bool {
@@ -66,7 +64,11 @@ impl<E: Env> BlobFile<E> {
             && read_range(&file, &self.path, last_byte..last_byte + 1).await.is_err()
     }
 
-    async fn fetch_piece(&self, range: Range<u64>, caching: Caching<'_>) -> Result<Block> {
+    pub(super) async fn fetch_piece(
+        &self,
+        range: Range<u64>,
+        caching: Caching<'_>,
+    ) -> Result<Block> {
         let key = BlockKey { uid: self.uid, offset: range.start };
         let no_hint = Cell::new(u32::MAX);
         let bytes = range.end - range.start;
@@ -158,101 +160,22 @@ impl<E: Env> TableBlobs<E> {
     pub fn find<'a>(&'a self, handle: BlobHandle<'a>, seq: Seq) -> Option<Blob<'a, E>> {
         let at = self.refs.binary_search_by_key(&handle.uid, |blobs| blobs.uid).ok()?;
         let sizes = &self.refs[at];
-        let end = handle.pieces().last()?.end.checked_sub(HEADER_BYTES as u64)?;
-        let is_valid =
-            end <= sizes.total_bytes && handle.value_bytes <= handle.frames.len() * PIECE_BYTES;
-        is_valid.then_some(Blob { file: self.files.get(at)?, sizes, handle, seq })
+        let value = BlobValue { file: self.files.get(at)?, handle, seq };
+        (handle.find_end()? <= sizes.total_bytes).then_some(Blob { value, sizes })
     }
 }
 
-/// One value in its file.
+/// The blob of an entry of an SSTable.
 pub(crate) struct Blob<'a, E: Env> {
-    pub file: &'a Rc<BlobFile<E>>,
+    pub value: BlobValue<'a, E>,
     /// The SSTable's reference to the file.
     pub sizes: &'a BlobRef,
-    pub handle: BlobHandle<'a>,
-    seq: Seq,
 }
 
-impl<E: Env> Blob<'_, E> {
-    /// Whether copying the value takes too long for one step.
-    pub fn is_huge(&self) -> bool {
-        self.handle.frames.len() > MAX_PIECES_PER_STEP
-    }
+impl<'a, E: Env> Deref for Blob<'a, E> {
+    type Target = BlobValue<'a, E>;
 
-    fn piece_keys(&self) -> impl Iterator<Item = BlockKey> {
-        let uid = self.handle.uid;
-        self.handle.pieces().map(move |at| BlockKey { uid, offset: at.start })
-    }
-
-    /// All pieces, if the cache holds them and the value is not huge.
-    fn get_cached_pieces(&self, cache: &BlockCache) -> Option<Vec<Block>> {
-        let hint = Cell::new(u32::MAX);
-        // Peeks first, so that a partly cached blob is counted only by the read that follows.
-        let is_cached = !self.is_huge() && self.piece_keys().all(|key| cache.contains(key, &hint));
-        is_cached.then(|| self.piece_keys().map(|key| cache.get(key, &hint)).collect())?
-    }
-
-    /// No piece starts at this offset.
-    fn joined_key(&self) -> BlockKey {
-        BlockKey { uid: self.handle.uid, offset: self.handle.offset + 1 }
-    }
-
-    /// The value in one block, if the cache holds it. Only the first call copies several pieces.
-    pub fn get_cached(&self, cache: &BlockCache) -> Result<Option<Block>> {
-        if self.handle.frames.len() == 1 {
-            return Ok(self.get_cached_pieces(cache).and_then(|mut pieces| pieces.pop()));
-        }
-        if let Some(joined) = cache.get_joined(self.joined_key()) {
-            return Ok(Some(joined));
-        }
-        let Some(pieces) = self.get_cached_pieces(cache) else { return Ok(None) };
-        let parts: Result<Vec<_>> = pieces.iter().map(|piece| self.extract_value(piece)).collect();
-        let joined = Block::join(&parts?);
-        cache.insert_joined(self.joined_key(), &joined, self.piece_keys());
-        Ok(Some(joined))
-    }
-
-    /// The value in the result of [`Blob::get_cached`].
-    pub fn extract_cached<'b>(&self, block: &'b Block) -> Result<&'b [u8]> {
-        if self.handle.frames.len() == 1 { self.extract_value(block) } else { Ok(block.entries()) }
-    }
-
-    /// The part of the value that a piece holds.
-    fn extract_value<'b>(&self, piece: &'b Block) -> Result<&'b [u8]> {
-        match piece.decode_first_value() {
-            Ok((seq, value)) if seq == self.seq => Ok(value),
-            Ok((seq, _)) => {
-                let what = format!("the blob belongs to entry {}, not {}", seq.0, self.seq.0);
-                Err(self.describe_damage(&what))
-            }
-            Err(what) => Err(self.describe_damage(what)),
-        }
-    }
-
-    /// Reads and verifies the value; yields after each piece.
-    pub async fn read(&self, caching: Caching<'_>) -> Result<Vec<u8>> {
-        if let Caching::Fill(cache) | Caching::Peek(cache) = caching
-            && let Some(joined) = cache.get_joined(self.joined_key())
-        {
-            return Ok(joined.entries().to_vec());
-        }
-        let reads = self.handle.pieces().map(|range| self.file.fetch_piece(range, caching));
-        let mut pieces = stream::iter(reads).buffered(MAX_CONCURRENT_PIECES);
-        let mut value = Vec::with_capacity(self.handle.value_bytes);
-        while let Some(piece) = pieces.try_next().await? {
-            value.extend_from_slice(self.extract_value(&piece)?);
-            self.file.env.coop().await;
-        }
-        if value.len() != self.handle.value_bytes {
-            let expected = self.handle.value_bytes;
-            let what = format!("the blob has {} bytes, its handle says {expected}", value.len());
-            return Err(self.describe_damage(&what));
-        }
-        Ok(value)
-    }
-
-    fn describe_damage(&self, what: &str) -> Error {
-        Error::corruption(&self.file.path, self.handle.offset, what)
+    fn deref(&self) -> &Self::Target {
+        &self.value
     }
 }

@@ -1,11 +1,16 @@
 //! The value of an [`EntryKind::Blob`] entry: expiry and position of the real value.
+//!
+//! A *patched* handle has the position of an earlier value, and the difference from that.
 
+use super::{HEADER_BYTES, PIECE_BYTES};
 use crate::block::{read_u32, read_u64};
-use crate::{EntryKind, EntryRef, Millis, TableUid};
+use crate::{EntryKind, EntryRef, Millis, Seq, TableUid};
 use std::ops::Range;
 
 /// Expiry, uid, offset and length; the lengths of the frames follow.
 const FIXED_BYTES: usize = 28;
+/// Flag in the length.
+const IS_PATCHED: u32 = 1 << 31;
 
 /// Where a blob is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,10 +19,12 @@ pub struct BlobHandle<'a> {
     pub uid: TableUid,
     /// File offset of the first piece.
     pub offset: u64,
-    /// Length of the value before compression.
+    /// Length of the value in the file, before compression.
     pub value_bytes: usize,
     /// Frame length of each piece.
-    pub(super) frames: &'a [[u8; 4]],
+    pub(crate) frames: &'a [[u8; 4]],
+    /// The sequence number in the pieces, and what turns their value into that of the entry.
+    pub(crate) patch: Option<(Seq, &'a [u8])>,
 }
 
 impl<'a> BlobHandle<'a> {
@@ -27,24 +34,56 @@ impl<'a> BlobHandle<'a> {
         (entry.kind == EntryKind::Blob).then(|| Self::decode(entry.value))?
     }
 
-    /// Succeeds if [`BlobHandle::is_valid_len`].
-    fn decode(stored: &'a [u8]) -> Option<Self> {
+    /// Succeeds if [`BlobHandle::is_valid_len`]. A malformed handle has no pieces.
+    pub(crate) fn decode(stored: &'a [u8]) -> Option<Self> {
+        let len = read_u32(stored, 24)?;
+        let value_bytes = (len & !IS_PATCHED) as usize;
+        let rest = stored.get(FIXED_BYTES..)?;
+        let split_patched = || {
+            let (frames, rest) = rest.split_at_checked(4 * value_bytes.div_ceil(PIECE_BYTES))?;
+            Some((frames, Some((Seq(read_u64(rest, 0)?), rest.get(8..)?))))
+        };
+        let (frames, patch) =
+            if len & IS_PATCHED == 0 { (rest, None) } else { split_patched().unwrap_or_default() };
         Some(BlobHandle {
             uid: TableUid(read_u64(stored, 8)?),
             offset: read_u64(stored, 16)?,
-            value_bytes: read_u32(stored, 24)? as usize,
-            frames: stored.get(FIXED_BYTES..)?.as_chunks().0,
+            value_bytes,
+            frames: frames.as_chunks().0,
+            patch,
         })
+    }
+
+    /// The blob that a patch in the WAL is based on, if any.
+    pub fn of_patch(patch: &'a [u8]) -> Option<Self> {
+        crate::patch::Anchor::split(patch).map(|(anchor, _)| anchor.handle)
+    }
+
+    /// Length of the patch; `None` if the file has the entry's own value.
+    pub fn patch_bytes(&self) -> Option<usize> {
+        self.patch.map(|(_, patch)| patch.len())
+    }
+
+    /// Bytes of the file's pieces up to the end of this blob; `None` if the handle is malformed.
+    pub(crate) fn find_end(&self) -> Option<u64> {
+        let end = self.pieces().last()?.end.checked_sub(HEADER_BYTES as u64)?;
+        (self.value_bytes <= self.frames.len() * PIECE_BYTES).then_some(end)
     }
 
     pub(crate) fn is_valid_len(len: usize) -> bool {
         len > FIXED_BYTES && len.is_multiple_of(4)
     }
 
-    pub(super) fn encode(&self, expiry: Millis) -> Vec<u8> {
+    pub(crate) fn encode(&self, expiry: Millis) -> Vec<u8> {
         let numbers = [expiry.0, self.uid.0, self.offset].map(u64::to_le_bytes);
-        let value_bytes = (self.value_bytes as u32).to_le_bytes();
-        [numbers.as_flattened(), &value_bytes, self.frames.as_flattened()].concat()
+        let len = (self.value_bytes as u32 | self.patch.map_or(0, |_| IS_PATCHED)).to_le_bytes();
+        let mut stored = [numbers.as_flattened(), &len, self.frames.as_flattened()].concat();
+        if let Some((seq, patch)) = self.patch {
+            stored.extend_from_slice(&seq.0.to_le_bytes());
+            stored.extend_from_slice(patch);
+            stored.resize(stored.len().next_multiple_of(4), 0);
+        }
+        stored
     }
 
     /// The file range of each piece.
@@ -59,5 +98,26 @@ impl<'a> BlobHandle<'a> {
     /// Bytes of all pieces on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.pieces().map(|piece| piece.end - piece.start).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::patch::Anchor;
+
+    #[test]
+    fn patched_handle_and_anchor_have_fixed_bytes() {
+        let (frames, patch) = (&[[60, 0, 0, 0]], Some((Seq(7), &b"abcd"[..])));
+        let handle = BlobHandle { uid: TableUid(2), offset: 20, value_bytes: 9, frames, patch };
+        let stored = b"\0\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x14\0\0\0\0\0\0\0\x09\0\0\x80\
+                       \x3c\0\0\0\x07\0\0\0\0\0\0\0abcd";
+        assert_eq!(handle.encode(Millis(0)), stored);
+        assert_eq!(BlobHandle::decode(stored), Some(handle));
+        assert_eq!(BlobHandle::decode(&stored[..36]).unwrap().find_end(), None);
+        let anchor = Anchor { handle, seq: Seq(8) };
+        let logged = [&b"\x05\x08\0\0\0\0\0\0\0\x2c"[..], stored, b"rest"].concat();
+        assert_eq!(anchor.prepend_to(b"rest"), logged);
+        assert_eq!(Anchor::split(&logged), Some((anchor, &b"rest"[..])));
     }
 }

@@ -12,6 +12,9 @@
 //! count an SSTable with its blobs. Garbage is collected by compactions, which *relocate* the live
 //! values of chosen files to new ones (`compaction/blobs.rs`).
 //!
+//! A revision shares the blob of an earlier one through a patch (`engine/revisions.rs`). Until it is
+//! flushed, [`BlobPins`] retains the file.
+//!
 //! A damaged blob counts as damage of the SSTable block that holds its handle, so scrub, quarantine
 //! and repair need no cases of their own. To limit the loss, a block refers to one blob or to at
 //! most 16 times the block size in blobs.
@@ -20,14 +23,18 @@
 
 mod file;
 mod handle;
+mod pins;
 mod set;
 mod shares;
+mod value;
 mod writer;
 
 pub(crate) use file::{Blob, BlobFile, Caching, TableBlobs};
 pub use handle::BlobHandle;
+pub(crate) use pins::BlobPins;
 pub(crate) use set::BlobSet;
 pub(crate) use shares::BlobShares;
+pub(crate) use value::BlobValue;
 pub(crate) use writer::BlobWriter;
 
 use crate::env::{Env, OpenMode};

@@ -10,7 +10,7 @@ const RANKS: u64 = 64;
 #[derive(Debug)]
 struct FileUse {
     share_bytes: u64,
-    /// Too high while an SSTable is cut by its bounds.
+    /// Too high while an SSTable is cut by its bounds, or several share a blob.
     live_bytes: u64,
     tables: usize,
 }

@@ -84,7 +84,8 @@ impl<E: Env> BlobWriter<E> {
             return None;
         }
         let offset = self.value_offset;
-        let handle = BlobHandle { uid, offset, value_bytes: value.len(), frames: &self.frames };
+        let handle =
+            BlobHandle { uid, offset, value_bytes: value.len(), frames: &self.frames, patch: None };
         let encoded = handle.encode(entry.expires().unwrap_or(Expiry::NEVER));
         self.frames.clear();
         self.value_offset = self.offset();

@@ -5,7 +5,7 @@
 //! all of it is durable.
 
 use super::{Engine, EngineInner, create_dir};
-use crate::blob::{build_blob_path, link_blob_file, parse_blob_uid};
+use crate::blob::{BlobFile, build_blob_path, link_blob_file, parse_blob_uid};
 use crate::env::{Env, File, OpenMode};
 use crate::version::manifest::{self, Manifest};
 use crate::version::manifest_state::ManifestState;
@@ -74,6 +74,8 @@ struct Snapshot<E: Env> {
     segments: Vec<PinnedSegment<E::File>>,
     /// Prevents the deletion of the SSTables.
     versions: Vec<Rc<Version<E>>>,
+    /// The blob files that patches in the WAL need.
+    pinned: Vec<Rc<BlobFile<E>>>,
 }
 
 impl<E: Env> Snapshot<E> {
@@ -85,6 +87,9 @@ impl<E: Env> Snapshot<E> {
             seq: engine.wal.visible_seq(),
             segments: engine.wal.pin(state.counters.wal_floor),
             versions: engine.trees.borrow().values().map(|tree| tree.versions.current()).collect(),
+            pinned: (engine.trees.borrow().values())
+                .flat_map(|tree| Vec::from_iter(tree.versions.pins().files().cloned()))
+                .collect(),
         };
         let (state, mut snapshot) = engine.manifest.copy_state(&engine.env, take).await;
         snapshot.state = state;
@@ -117,6 +122,9 @@ impl<E: Env> Snapshot<E> {
                 }
                 self.engine.check_open()?;
             }
+        }
+        for file in self.pinned.iter().filter(|file| !linked_blobs.contains(&file.uid)) {
+            link_blob_file(env, file.path(), &build_blob_path(into, file.uid)).await?;
         }
         Ok(bytes)
     }

@@ -1,5 +1,6 @@
 //! The memtables of one keyspace: the active one, and immutable ones that wait for their flush.
 
+use super::anchors::DeferredPatches;
 use crate::block::Damage;
 use crate::leaves::leaf_of_key;
 use crate::memtable::ChunkPool;
@@ -70,6 +71,8 @@ pub(crate) struct MemtableSet {
     sums: Sums,
     /// Records and ingestions since the start.
     changes: u64,
+    /// Belong to the active memtable; empty after the replay.
+    deferred: DeferredPatches,
 }
 
 impl MemtableSet {
@@ -83,6 +86,7 @@ impl MemtableSet {
             immutable: VecDeque::new(),
             sums,
             changes: 0,
+            deferred: DeferredPatches::default(),
         }
     }
 
@@ -167,6 +171,7 @@ impl MemtableSet {
             self.rotate_if_aged(limits.max_age, written_at);
         }
         match *change {
+            _ if self.deferred.try_defer(seq, change) => {}
             RecordChange::Entry { kind, key, value } => {
                 self.active.borrow_mut().insert(EntryRef { key, seq, kind, value }, key_hash(key));
             }
@@ -189,10 +194,19 @@ impl MemtableSet {
         Ok(())
     }
 
+    pub(super) fn take_deferred(&mut self) -> DeferredPatches {
+        std::mem::take(&mut self.deferred)
+    }
+
+    pub(super) fn insert_deferred(&mut self, entry: EntryRef<'_>) {
+        self.active.borrow_mut().insert_revision(entry, entry.seq);
+    }
+
     /// The WAL does not say where the memtables ended, so any revision may be the base of a later
     /// patch.
     fn can_rotate_in_replay(&self) -> bool {
-        !self.active().has_revisions() || seeded(Bug::ReplaySeparatesPatch)
+        (!self.active().has_revisions() && self.deferred.is_empty())
+            || seeded(Bug::ReplaySeparatesPatch)
     }
 
     /// Makes the active memtable immutable unless it is empty. `now` is the wall clock in

@@ -20,6 +20,7 @@
 //! only when a durable manifest lists the SSTables that replace it.
 
 mod alerts;
+mod anchors;
 mod checkpoint;
 mod clock;
 mod health;
@@ -34,6 +35,7 @@ mod summaries;
 mod summed_put;
 
 pub(crate) use alerts::Alerts;
+pub(crate) use anchors::resolve_anchors;
 pub use checkpoint::Checkpoint;
 pub(crate) use health::Health;
 pub use ingestion::Ingestion;
@@ -43,6 +45,7 @@ pub use keyspaces::Keyspace;
 pub(crate) use memtables::{ImmutableMemtable, MemtableSet, ReplayLimits};
 pub use open::remove_spare_segment;
 pub(crate) use open::{SEQ_GAP, create_dir};
+pub(crate) use revisions::try_share_blob;
 
 use crate::env::Env;
 use crate::read::{CachedRead, PrefetchedGroup, Scan, ScanOptions, ScanRange};
@@ -148,13 +151,8 @@ impl<E: Env> Engine<E> {
         let expiring = inner.with_default_expiry(batch, trees);
         let batch = expiring.as_ref().unwrap_or(batch);
         batch.check_limits(&inner.options)?;
-        let patched;
-        let logged = if batch.has_revisions() {
-            patched = revisions::encode_patches(trees, batch);
-            &patched
-        } else {
-            batch
-        };
+        let patched = batch.has_revisions().then(|| revisions::encode_patches(trees, batch));
+        let logged = patched.as_ref().map_or(batch, |patched| &patched.logged);
         self.admit_batch(trees, logged)?;
         if batch.is_empty() {
             let completion = Rc::new(Completion::default());
@@ -162,6 +160,9 @@ impl<E: Env> Engine<E> {
             return Ok(Commit::new(self.visible_seq(), completion));
         }
         let (first, commit) = inner.wal.append(logged, sync_mode);
+        if let Some(patched) = patched {
+            patched.pin_anchors(first);
+        }
         insert_batch(trees, first, batch);
         inner.stats.update(|stats| stats.writes += 1);
         count_written_entries(trees, batch);

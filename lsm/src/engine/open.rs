@@ -3,8 +3,8 @@
 use super::clock::ExpiryClock;
 use super::keyspace_tree::KeyspaceSetup;
 use super::memtables::ReplayLimits;
-use super::{EngineInner, KeyspaceTree, MemtableSet};
-use crate::blob::parse_blob_uid;
+use super::{EngineInner, KeyspaceTree, MemtableSet, resolve_anchors};
+use crate::blob::{BlobFile, parse_blob_uid};
 use crate::cache::BlockCache;
 use crate::compaction::run_compactions;
 use crate::engine::CompactionFilter;
@@ -120,6 +120,18 @@ async fn recover_engine<E: Env>(
     let context = WalContext { env, dir, options: &options, stats: &stats };
     let mut replayed = replay_wal(&context, floor, flushed, apply).await?;
     let last_seq = choose_last_seq(&loaded, &opened.tables, replayed.last);
+    let mut anchors = Vec::new();
+    for (id, keyspace) in &mut keyspaces {
+        let find_file =
+            |uid| opened.share_blob_file(uid, || BlobFile::new(env, dir, uid, &table_files, trash));
+        let resolved = resolve_anchors(env, *id, &mut keyspace.memtables, find_file).await?;
+        for (range, _) in &resolved.lost {
+            if !loaded.state.damaged.contains(range) {
+                loaded.state.damaged.push(range.clone());
+            }
+        }
+        anchors.push(resolved);
+    }
 
     let files = env.list(dir).await.map_err(|e| Error::io("list", dir, &e))?;
     let old_segments = find_old_segments(env, &files, &loaded).await?;
@@ -140,7 +152,17 @@ async fn recover_engine<E: Env>(
     // Delete these files only now: the durable manifest no longer lists them.
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());
     let obsolete = obsolete.chain(old_segments);
-    obsolete.chain(find_orphan_blobs(files, &loaded)).for_each(|path| trash.discard(path));
+    obsolete.for_each(|path| trash.discard(path));
+    for path in find_orphan_blobs(files, &loaded) {
+        match anchors
+            .iter()
+            .flat_map(|it| it.pins.files())
+            .find(|file| Some(file.uid) == parse_blob_uid(&path))
+        {
+            Some(pinned) => pinned.set_obsolete(true),
+            None => trash.discard(path),
+        }
+    }
 
     let wal = Wal::start(&context, replayed, last_seq).await;
     let engine = Rc::new(EngineInner {
@@ -165,16 +187,21 @@ async fn recover_engine<E: Env>(
         alerts: Rc::default(),
         closing: Cell::new(false),
     });
-    for (id, mut setup) in keyspaces {
+    for ((id, mut setup), anchors) in keyspaces.into_iter().zip(anchors) {
         // New writes must not share a memtable with entries that are due for a flush.
         setup.memtables.rotate_if_aged(setup.policy.max_memtable_age(), engine.now_micros());
-        if setup.memtables.active_bytes() >= setup.options.memtable_bytes {
+        // The flush keeps later starts from reporting a lost anchor again.
+        if setup.memtables.active_bytes() >= setup.options.memtable_bytes
+            || !anchors.lost.is_empty()
+        {
             setup.memtables.rotate_memtable(engine.now_micros());
         }
         let tables = opened.tables.remove(&id).unwrap_or_default();
         let quarantine = Quarantine::new(&loaded.state.damaged, id);
         let versions = VersionSet::new(id, engine.manifest.clone(), tables, quarantine);
-        start_keyspace(&engine, KeyspaceTree::new(id, &engine, setup, versions));
+        let tree = KeyspaceTree::new(id, &engine, setup, versions.with_pins(anchors.pins));
+        anchors.lost.iter().for_each(|(_, error)| report_lost_anchor(&tree, error));
+        start_keyspace(&engine, tree);
     }
     for (keyspace, error) in &opened.damaged {
         let tree = engine.tree(*keyspace)?;
@@ -213,6 +240,13 @@ fn report_damaged_table<E: Env>(tree: &KeyspaceTree<E>, error: &Error) {
     tree.stats.update(|stats| stats.damaged_tables += 1);
     tree.scrubber.add_incident(format!(
         "{error}; reads of the table's keys fail until the damage is resolved; check the disk"
+    ));
+}
+
+fn report_lost_anchor<E: Env>(tree: &KeyspaceTree<E>, error: &Error) {
+    tree.stats.update(|stats| stats.damaged_blocks += 1);
+    tree.scrubber.add_incident(format!(
+        "{error}; reads of the blob's key fail until the damage is resolved; check the disk"
     ));
 }
 

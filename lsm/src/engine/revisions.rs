@@ -1,15 +1,28 @@
 //! Writes [revisions](WriteBatch::mark_revisions): the WAL gets a patch, the memtable the value.
+//! The first patch of a key in a memtable has an [`Anchor`], or copies nothing. A flush writes a
+//! patch against the blob that the key already has, until that patch gets too long.
 //!
-//! Invariant: a patch and its base are in the same memtable, also after a replay. So no flush
-//! separates them, and a WAL that has an unflushed patch also has its base.
+//! Invariant: a patch without an anchor and its base are in the same memtable, also after a replay.
+//! So no flush separates them. The file of an anchor is pinned until the patch is flushed.
 
 use super::KeyspaceTree;
+use crate::blob::{BlobFile, BlobHandle, Caching};
 use crate::env::Env;
-use crate::patch::encode_patch;
+use crate::output::Output;
+use crate::patch::{Anchor, encode_patch};
+use crate::version::Expiry;
 use crate::write::{Record, RecordChange, Records};
-use crate::{EntryRef, Seq, WriteBatch};
+use crate::{EntryKind, EntryRef, Memtable, Millis, Pos, Seq, WriteBatch, key_hash};
+use coronet_probe::{Bug, seeded};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+
+/// The next anchor, flush and compactions all write a flushed patch again, so it must stay short.
+/// This is room for about 100 changed members of a set.
+const MAX_FLUSHED_PATCH_BYTES: usize = 8 << 10;
+/// A patch against a blob has at most a quarter of the value's length.
+const MIN_SAVING_FACTOR: usize = 4;
 
 /// A FIFO policy drops whole SSTables, so its replay must be free to start a memtable anywhere.
 #[inline]
@@ -23,12 +36,28 @@ pub(super) fn is_revision<E: Env>(
         && !tree.compactor.policy().is_fifo()
 }
 
-/// The batch as the WAL stores it. `trees` are its keyspaces.
-pub(super) fn encode_patches<E: Env>(
-    trees: &[Rc<KeyspaceTree<E>>],
+/// A batch as the WAL stores it.
+pub(super) struct PatchedBatch<'a, E: Env> {
+    pub logged: WriteBatch,
+    anchors: Vec<(&'a KeyspaceTree<E>, Rc<BlobFile<E>>)>,
+}
+
+impl<E: Env> PatchedBatch<'_, E> {
+    /// `first`: the sequence number that the WAL has given to the first record.
+    pub fn pin_anchors(self, first: Seq) {
+        for (tree, file) in self.anchors.iter().filter(|_| !seeded(Bug::AnchorNotPinned)) {
+            tree.versions.pin_blobs(file, first);
+        }
+    }
+}
+
+/// `trees` are the keyspaces of the batch.
+pub(super) fn encode_patches<'a, E: Env>(
+    trees: &'a [Rc<KeyspaceTree<E>>],
     batch: &WriteBatch,
-) -> WriteBatch {
+) -> PatchedBatch<'a, E> {
     let mut logged = batch.copy_flags();
+    let mut anchors = Vec::new();
     let mut written = BTreeSet::new();
     // The batch encoded these records itself, so decoding cannot fail.
     for record in Records::new(batch.encoded()).flatten() {
@@ -43,11 +72,70 @@ pub(super) fn encode_patches<E: Env>(
             logged.push_record(record);
             continue;
         };
-        let memtables = tree.memtables.borrow();
-        let active = memtables.active();
-        let base = if has_base { active.find_base(key) } else { &[] };
-        let patch = &encode_patch(base, &EntryRef { key, seq: Seq(0), kind, value });
+        let entry = &EntryRef { key, seq: Seq(0), kind, value };
+        let patch = &if !has_base {
+            encode_patch(&[], entry)
+        } else if let Some((file, patch)) = encode_anchored(tree, entry) {
+            anchors.push((&**tree, file));
+            patch
+        } else {
+            encode_patch(tree.memtables.borrow().active().find_base(key), entry)
+        };
         logged.push_record(Record { change: RecordChange::Patch { key, patch }, ..record });
     }
-    logged
+    PatchedBatch { logged, anchors }
+}
+
+/// `None` unless the key's newest value is a similar blob in the cache.
+fn encode_anchored<E: Env>(
+    tree: &KeyspaceTree<E>,
+    entry: &EntryRef<'_>,
+) -> Option<(Rc<BlobFile<E>>, Vec<u8>)> {
+    // If the blob gets damaged, no quarantine would hide an older value in a memtable.
+    let hash = key_hash(entry.key);
+    let memtables = tree.memtables.borrow();
+    if memtables.newest_first().any(|it| it.borrow().get(entry.key, hash, Seq(u64::MAX)).is_some())
+    {
+        return None;
+    }
+    let (table, hit) = tree.find_flushed_blob_cached(entry.key)?;
+    let blob = table.find_blob(&hit.entry(entry.key)).ok()??;
+    let block = blob.get_cached(&tree.cache).ok()??;
+    let patch = encode_patch(blob.extract_cached(&block).ok()?, entry);
+    let anchor = Anchor { handle: blob.handle, seq: blob.seq };
+    (patch.len() <= entry.value.len() / MIN_SAVING_FACTOR)
+        .then(|| (blob.file.clone(), anchor.prepend_to(&patch)))
+}
+
+/// The patched handle for an entry that is being flushed; `None` if it needs a blob of its own.
+pub(crate) async fn try_share_blob<E: Env>(
+    tree: &KeyspaceTree<E>,
+    output: &mut Output<E>,
+    memtable: &RefCell<Memtable>,
+    pos: Pos,
+) -> Option<Vec<u8>> {
+    if !memtable.borrow().is_revision(pos) {
+        return None;
+    }
+    let key = memtable.borrow().entry(pos).key.to_vec();
+    let (table, hit) = tree.find_flushed(&key).await.ok()??;
+    let blob = table.find_blob(&hit.entry(&key)).ok()??;
+    if blob.is_huge() || tree.compactor.is_victim(blob.handle.uid) {
+        return None;
+    }
+    // The cache would hide damage on disk, while the memtable can still replace the blob.
+    let base = blob.without_patch();
+    let base_value = base.read(Caching::Bypass).await.ok()?;
+    let memtable = memtable.borrow();
+    let entry = memtable.entry(pos);
+    let value = entry.visible(Millis(0))?;
+    let patch = encode_patch(&base_value, &EntryRef { kind: EntryKind::Put, value, ..entry });
+    let max_bytes = MAX_FLUSHED_PATCH_BYTES.min(value.len() / MIN_SAVING_FACTOR);
+    if patch.len() > max_bytes || !output.try_keep_blob(&blob) {
+        return None;
+    }
+    // A compaction may drop the last other reference before the flush is installed.
+    tree.versions.pin_blobs(blob.file, entry.seq);
+    let handle = BlobHandle { patch: Some((base.seq, &patch)), ..base.handle };
+    Some(handle.encode(entry.expires().unwrap_or(Expiry::NEVER)))
 }

@@ -1,7 +1,7 @@
 //! Revisions: values whose memory is freed once they are replaced and no reader can see them. So a
 //! large value that changes often fills the memtable about once.
 
-use super::Memtable;
+use super::{Memtable, Pos};
 use crate::{EntryRef, Seq, key_hash};
 use coronet_probe::{Bug, seeded};
 use std::collections::VecDeque;
@@ -55,6 +55,10 @@ impl Memtable {
 
     pub(crate) fn has_revisions(&self) -> bool {
         self.revisions.has_any
+    }
+
+    pub(crate) fn is_revision(&self, pos: Pos) -> bool {
+        self.versions[pos.0].is_revision
     }
 
     /// The stored value that a patch of the key refers to; empty unless the newest is a revision.

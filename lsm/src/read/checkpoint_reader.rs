@@ -2,7 +2,8 @@
 
 use super::scan::Scan;
 use super::{CursorOptions, MemtableCursor, ScanRange, Source, open_run_source};
-use crate::engine::{MemtableSet, ReplayLimits};
+use crate::blob::BlobFile;
+use crate::engine::{MemtableSet, ReplayLimits, resolve_anchors};
 use crate::env::Env;
 use crate::memtable::ChunkPool;
 use crate::table::OpenFiles;
@@ -44,12 +45,17 @@ impl<E: Env> CheckpointReader<E> {
         if let Some((_, error)) = opened.damaged.pop() {
             return Err(error);
         }
+        let mut memtables = load_memtables(&env, dir, &state).await?;
+        for (id, memtables) in &mut memtables {
+            let find_file = |uid| BlobFile::new(&env, dir, uid, &files, &Rc::default());
+            let resolved = resolve_anchors(&env, *id, memtables, find_file).await?;
+            state.damaged.extend(resolved.lost.into_iter().map(|(range, _)| range));
+        }
         let versions = state.keyspaces.keys().map(|id| {
             let tables = opened.tables.remove(id).unwrap_or_default();
             (*id, Rc::new(Version::new(&tables, Quarantine::new(&state.damaged, *id))))
         });
         let versions = versions.collect();
-        let memtables = load_memtables(&env, dir, &state).await?;
         Ok(CheckpointReader { env, dir: dir.into(), cache, versions, memtables })
     }
 

@@ -303,6 +303,19 @@ impl<E: Env> KeyspaceTree<E> {
             .inspect_err(|error| self.scrubber.report_damage_in(table.path(), error))
     }
 
+    /// The newest entry of `key` in the SSTables, if it is known without I/O to be a blob.
+    pub(crate) fn find_flushed_blob_cached(&self, key: &[u8]) -> Option<(Rc<Table<E>>, Hit)> {
+        let found = self.versions.with(|it| self.search_tables(it, key, key_hash(key), LATEST_SEQ));
+        let Ok(TableLookup::Blob(table, hit)) = found else { return None };
+        Some((table, hit))
+    }
+
+    /// The newest entry of `key` in the SSTables.
+    pub(crate) async fn find_flushed(&self, key: &[u8]) -> Result<Option<(Rc<Table<E>>, Hit)>> {
+        let read = DiskRead::Search { candidate: 0, has_passed_filter: false };
+        self.search_on_disk(&self.versions.current(), key, LATEST_SEQ, read).await
+    }
+
     /// The newest entry of `key`, with its table.
     async fn search_on_disk(
         &self,

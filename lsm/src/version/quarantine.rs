@@ -16,7 +16,8 @@ use std::rc::Rc;
 
 /// [`DamagedRange::offset`] of a whole table.
 pub const WHOLE_TABLE: u64 = u64::MAX;
-/// [`DamagedRange::table`] if a change of cores has not linked the table. Numbers start at 1.
+/// [`DamagedRange::table`] if a change of cores has not linked the table, or the damaged blob is
+/// the anchor of a patch. Numbers start at 1.
 pub const NO_TABLE: TableId = TableId(0);
 
 /// The keys of a damaged block, or of a table that cannot be opened.

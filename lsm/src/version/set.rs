@@ -7,7 +7,7 @@ use super::{
     LiveTable, ManifestStore, PlacedTable, RunId, TABLES_PER_YIELD, Version, WalBounds,
     build_table_path,
 };
-use crate::blob::{BlobFile, BlobSet, TableBlobs};
+use crate::blob::{BlobFile, BlobPins, BlobSet, TableBlobs};
 use crate::env::{Env, File, OpenMode, PAGE_BYTES};
 use crate::sums::Sums;
 use crate::table::{Bounds, OpenFiles, Table, VirtualTable};
@@ -25,8 +25,8 @@ use std::time::Duration;
 /// SSTables opened concurrently at startup.
 const MAX_CONCURRENT_OPENS: usize = 32;
 /// Attempts to open an SSTable that the disk fails to read.
-const MAX_OPEN_ATTEMPTS: u32 = 4;
-const OPEN_RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const MAX_OPEN_ATTEMPTS: u32 = 4;
+pub(crate) const OPEN_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A memtable that a change replaces.
 pub struct FlushedMemtable {
@@ -78,6 +78,7 @@ pub struct VersionSet<E: Env> {
     /// The tables of the current version.
     by_id: RefCell<BTreeMap<TableId, PlacedTable<E>>>,
     blobs: RefCell<BlobSet>,
+    pins: RefCell<BlobPins<E>>,
     manifest: Rc<ManifestStore<E>>,
     /// Grows with every change of the quarantine.
     quarantine_generation: Cell<u64>,
@@ -103,9 +104,23 @@ impl<E: Env> VersionSet<E> {
             current,
             by_id,
             blobs,
+            pins: RefCell::default(),
             manifest,
             quarantine_generation: Cell::new(0),
         }
+    }
+
+    pub(crate) fn with_pins(self, pins: BlobPins<E>) -> Self {
+        VersionSet { pins: RefCell::new(pins), ..self }
+    }
+
+    /// Retains the file until the record `seq` is flushed.
+    pub(crate) fn pin_blobs(&self, file: &Rc<BlobFile<E>>, seq: Seq) {
+        self.pins.borrow_mut().pin(file, seq);
+    }
+
+    pub(crate) fn pins(&self) -> Ref<'_, BlobPins<E>> {
+        self.pins.borrow()
     }
 
     pub fn current(&self) -> Rc<Version<E>> {
@@ -218,6 +233,7 @@ impl<E: Env> VersionSet<E> {
     /// Releases the files of a dropped keyspace, which are deleted once no reader holds them. Does
     /// not block other tasks for long.
     pub async fn drop_tables(&self, env: &E) {
+        self.pins.borrow_mut().release_through(Seq(u64::MAX));
         loop {
             let next = |version: &Version<E>| -> Vec<PlacedTable<E>> {
                 let tables = version.tables().take(TABLES_PER_YIELD);
@@ -250,8 +266,10 @@ impl<E: Env> VersionSet<E> {
     /// Counts new references first, so that a file that passes to a new table never seems unused.
     fn count_blobs(&self, change: &Change<E>) {
         let mut blobs = self.blobs.borrow_mut();
-        for live in change.new_tables() {
-            live.blobs().refs().iter().for_each(|used| blobs.add(used));
+        for (used, file) in change.new_tables().flat_map(|live| live.blobs().iter()) {
+            blobs.add(used);
+            // A flush can refer to a file that a compaction has given up during its commit.
+            file.set_obsolete(false);
         }
         for (used, file) in change.obsolete_tables().flat_map(|(_, live)| live.blobs().iter()) {
             if blobs.remove(used) {
@@ -264,6 +282,9 @@ impl<E: Env> VersionSet<E> {
         let next = self.current().with_changes(&change.removed, &change.added);
         change.obsolete_tables().for_each(|(_, live)| live.mark_obsolete());
         self.count_blobs(&change);
+        if let Some(flushed) = &change.flushed {
+            self.pins.borrow_mut().release_through(flushed.through);
+        }
         let mut by_id = self.by_id.borrow_mut();
         for (_, live) in &change.removed {
             by_id.remove(&live.id);
@@ -285,6 +306,18 @@ pub struct OpenedTables<E: Env> {
     pub tables: BTreeMap<KeyspaceId, Vec<PlacedTable<E>>>,
     /// Keyspaces and errors of the SSTables that could not be opened.
     pub damaged: Vec<(KeyspaceId, Error)>,
+    blob_files: BTreeMap<TableUid, Rc<BlobFile<E>>>,
+}
+
+impl<E: Env> OpenedTables<E> {
+    /// All users of a file must share one object, whose end may delete it.
+    pub(crate) fn share_blob_file(
+        &mut self,
+        uid: TableUid,
+        create: impl FnOnce() -> Rc<BlobFile<E>>,
+    ) -> Rc<BlobFile<E>> {
+        self.blob_files.entry(uid).or_insert_with(create).clone()
+    }
 }
 
 /// Opens an SSTable. If reads of the footer or top-level index fail repeatedly while the first page
@@ -335,14 +368,14 @@ pub(crate) async fn open_tables<E: Env>(
     let blob_files: BTreeMap<_, _> = (state.blob_files().into_keys())
         .map(|uid| (uid, BlobFile::new(env, dir, uid, files, trash)))
         .collect();
-    let mut opened = OpenedTables { tables: BTreeMap::new(), damaged: Vec::new() };
+    let mut opened = OpenedTables { tables: BTreeMap::new(), damaged: Vec::new(), blob_files };
     for chunk in metas.chunks(MAX_CONCURRENT_OPENS) {
         let tables = chunk.iter().map(async |meta| {
             let path = build_table_path(dir, meta.id);
             let table = open_table(env, &path, meta.uid, cache).await?;
             table.preload_metadata(env).await;
             let table = table.limit_open_files(files);
-            let used = meta.blobs.iter().map(|blobs| blob_files[&blobs.uid].clone());
+            let used = meta.blobs.iter().map(|blobs| opened.blob_files[&blobs.uid].clone());
             let table = table.with_blobs(TableBlobs::new(meta.blobs.clone(), used.collect()));
             let bounds = Bounds { first: meta.first.clone(), last: meta.last.clone() };
             Ok(VirtualTable { table: Rc::new(table), bounds })

@@ -3,6 +3,8 @@
 mod change_of_cores;
 mod damage;
 mod joined;
+#[cfg(debug_assertions)]
+mod patched;
 mod space;
 
 use crate::engine_support::{

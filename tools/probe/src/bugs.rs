@@ -237,6 +237,10 @@ crate::named_enum! {
         ReplaySeparatesPatch = "replay-separates-patch",
         /// A memtable frees a revision that a scan has yet to read.
         PinnedRevisionFreed = "pinned-revision-freed",
+        /// A blob file is deleted although a patch in the WAL needs it.
+        AnchorNotPinned = "anchor-not-pinned",
+        /// A replay skips the patches whose blob is damaged, without a quarantine.
+        LostAnchorIgnored = "lost-anchor-ignored",
         /// A flush writes the oldest version of a key instead of the newest.
         FlushKeepsOldest = "flush-keeps-oldest",
         /// Reads search the sorted runs of a level from oldest to newest.

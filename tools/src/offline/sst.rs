@@ -28,8 +28,11 @@ pub fn run(command: &SstCommand) -> Result<Exit, CliError> {
                 out.print(&item, || {
                     let key = entry.key.escape_ascii();
                     let value = match &item.blob {
-                        Some(BlobJson { file, offset, bytes }) => {
-                            format!("{bytes} bytes in {file} at offset {offset}")
+                        Some(BlobJson { file, offset, bytes, patch_bytes }) => {
+                            let patch = patch_bytes.map_or_else(String::new, |len| {
+                                format!(", with a patch of {len} bytes")
+                            });
+                            format!("{bytes} bytes in {file} at offset {offset}{patch}")
                         }
                         None => entry.value.escape_ascii().to_string(),
                     };
@@ -88,12 +91,20 @@ struct BlobJson {
     file: String,
     offset: u64,
     bytes: usize,
+    /// The entry's value is the blob with a patch of this length.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patch_bytes: Option<usize>,
 }
 
 impl BlobJson {
     fn of(handle: BlobHandle<'_>) -> Self {
         let file = build_blob_path(Path::new(""), handle.uid).display().to_string();
-        BlobJson { file, offset: handle.offset, bytes: handle.value_bytes }
+        BlobJson {
+            file,
+            offset: handle.offset,
+            bytes: handle.value_bytes,
+            patch_bytes: handle.patch_bytes(),
+        }
     }
 }
 

@@ -1,15 +1,15 @@
 //! Verifies the files of one engine, and compares them with its manifest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::env::PAGE_BYTES;
 use coronet_lsm::inspect::{
-    EngineFile, Finding, ManifestReport, WalReport, build_blob_path, check_blob_file,
-    check_file_version, check_manifest, check_manifest_version, check_segment, check_segment_order,
-    check_table,
+    BlobHandle, EngineFile, Finding, ManifestItem, ManifestReport, WalContent, WalReport,
+    build_blob_path, check_blob_file, check_file_version, check_manifest, check_manifest_version,
+    check_segment_contents, check_segment_order, check_table,
 };
-use coronet_lsm::{TableId, TableUid};
+use coronet_lsm::{KeyspaceId, Seq, TableId, TableUid};
 use coronet_net::text::format_count;
 
 use super::report::{Report, list_entries};
@@ -23,6 +23,9 @@ struct Files {
     tables: BTreeMap<TableId, PathBuf>,
     blobs: BTreeMap<TableUid, PathBuf>,
 }
+
+/// The last flushed record of each keyspace that exists.
+type Flushed = BTreeMap<KeyspaceId, Seq>;
 
 struct Segment {
     path: PathBuf,
@@ -38,10 +41,10 @@ pub fn verify_engine(dir: &Path, out: &mut Report) {
         Ok(files) => files,
         Err(error) => return out.add_unreadable(dir, &error),
     };
-    let manifest = verify_manifests(dir, &files, out);
-    verify_wal(&files.segments, manifest.as_ref(), out);
+    let (flushed, manifest) = verify_manifests(dir, &files, out).unzip();
+    let anchors = verify_wal(&files.segments, manifest.as_ref(), &flushed.unwrap_or_default(), out);
     verify_tables(dir, files.tables, manifest.as_ref(), out);
-    verify_blob_files(dir, &files.blobs, manifest.as_ref(), out);
+    verify_blob_files(dir, &files.blobs, manifest.as_ref(), &anchors, out);
 }
 
 /// Finds a manifest that another release wrote. This release does not know which files belong to
@@ -86,22 +89,33 @@ fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
 
 /// Verifies all manifests and returns the one that an engine would open. Returns none if that one
 /// may be damaged or unreadable: it could then omit files that are in use.
-fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<ManifestReport> {
+fn verify_manifests(
+    dir: &Path,
+    files: &Files,
+    out: &mut Report,
+) -> Option<(Flushed, ManifestReport)> {
     let mut reports = Vec::new();
     for (number, path) in &files.manifests {
         match std::fs::read(path) {
             Ok(bytes) => {
-                let report = check_manifest(&bytes, Some(*number), |_| {});
-                reports.push((path, bytes.len(), report));
+                let mut flushed = Flushed::new();
+                let report = check_manifest(&bytes, Some(*number), |item| match item {
+                    ManifestItem::Flushed { keyspace, through } => {
+                        drop(flushed.insert(keyspace, through))
+                    }
+                    ManifestItem::Dropped { keyspace } => drop(flushed.remove(&keyspace)),
+                    _ => {}
+                });
+                reports.push((path, bytes.len(), flushed, report));
             }
             Err(error) => out.add_unreadable(path, &error),
         }
     }
     let valid = reports.iter().position(|(.., report)| !report.is_unfinished);
     let is_reliable = reports.len() == files.manifests.len()
-        && valid.is_some_and(|valid| reports[valid].2.findings.is_empty());
+        && valid.is_some_and(|valid| reports[valid].3.findings.is_empty());
     let is_new_engine = files.tables.is_empty() && files.segments.is_empty();
-    for (i, (path, bytes, report)) in reports.iter_mut().enumerate() {
+    for (i, (path, bytes, _, report)) in reports.iter_mut().enumerate() {
         let is_leftover = report.is_unfinished && (is_new_engine || valid.is_some());
         if is_leftover || valid.is_some_and(|valid| i > valid) {
             out.add_unused(path, "a manifest of an interrupted start");
@@ -125,12 +139,19 @@ fn verify_manifests(dir: &Path, files: &Files, out: &mut Report) -> Option<Manif
              docs/operating/DAMAGE.md",
         );
     }
-    let (.., report) = reports.into_iter().nth(valid?)?;
-    is_reliable.then_some(report)
+    let (.., flushed, report) = reports.into_iter().nth(valid?)?;
+    is_reliable.then_some((flushed, report))
 }
 
-/// Verifies the WAL segments, and the order of those that recovery would replay.
-fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Report) {
+/// Verifies the WAL segments, and the order of those that recovery would replay. Returns the blob
+/// files that the replay needs.
+fn verify_wal(
+    paths: &[PathBuf],
+    manifest: Option<&ManifestReport>,
+    flushed: &Flushed,
+    out: &mut Report,
+) -> BTreeSet<TableUid> {
+    let mut anchors = BTreeSet::new();
     let mut live = Vec::new();
     let mut has_read_all = true;
     for path in paths {
@@ -138,7 +159,13 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
             has_read_all = false;
             continue;
         };
-        let report = check_segment(&bytes, |_| {});
+        let report = check_segment_contents(&bytes, |content| {
+            if let WalContent::Patch { keyspace, seq, patch, .. } = content
+                && flushed.get(&keyspace).is_some_and(|through| seq > *through)
+            {
+                anchors.extend(BlobHandle::of_patch(patch).map(|handle| handle.uid));
+            }
+        });
         let floor = manifest.map_or(0, |manifest| manifest.wal_floor);
         let is_in_use = report.uid.is_some() && report.generation >= floor;
         // An unused segment, or one whose creation a crash interrupted.
@@ -165,6 +192,7 @@ fn verify_wal(paths: &[PathBuf], manifest: Option<&ManifestReport>, out: &mut Re
         );
         out.add_file(&path, bytes, &what, &report.findings);
     }
+    anchors
 }
 
 pub(super) fn has_only_zeros(bytes: &[u8]) -> bool {
@@ -234,14 +262,20 @@ fn verify_table(path: &Path, uid: Option<TableUid>, out: &mut Report) {
     out.add_file(path, bytes.len(), &what, &report.findings);
 }
 
-/// Verifies the blob files that the manifest names, or all if there is no manifest.
+/// Verifies the blob files that the manifest or the WAL names, or all if there is no manifest.
 fn verify_blob_files(
     dir: &Path,
     files: &BTreeMap<TableUid, PathBuf>,
     manifest: Option<&ManifestReport>,
+    anchors: &BTreeSet<TableUid>,
     out: &mut Report,
 ) {
     let live = manifest.map(|manifest| &manifest.blob_files);
+    let unlisted = anchors.iter().filter(|uid| live.is_some_and(|live| !live.contains_key(uid)));
+    for uid in unlisted.filter(|uid| !files.contains_key(uid)) {
+        let what = "is missing, but needed by the WAL: see docs/operating/DAMAGE.md";
+        out.add_missing(&build_blob_path(dir, *uid), what);
+    }
     for (uid, _) in live.into_iter().flatten().filter(|(uid, _)| !files.contains_key(*uid)) {
         out.add_missing(
             &build_blob_path(dir, *uid),
@@ -250,7 +284,9 @@ fn verify_blob_files(
     }
     for (uid, path) in files {
         match live.map(|live| live.get(uid).copied()) {
-            Some(None) => out.add_unused(path, "a blob file that is not in the manifest"),
+            Some(None) if !anchors.contains(uid) => {
+                out.add_unused(path, "a blob file that is not in the manifest")
+            }
             piece_bytes => verify_blob_file(path, *uid, piece_bytes.flatten(), out),
         }
     }

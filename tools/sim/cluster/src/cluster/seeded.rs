@@ -44,6 +44,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ExcerptRepairsReplica,
         Bug::ReplaySeparatesPatch,
         Bug::PinnedRevisionFreed,
+        Bug::AnchorNotPinned,
+        Bug::LostAnchorIgnored,
         Bug::Level0AwaitsLongJob,
         Bug::BacklogRewritesLevel1,
         Bug::OutageEndsBackup,
