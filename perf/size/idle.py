@@ -11,6 +11,8 @@ from local_nodes import Nodes, start_empty_nodes
 SIZES = (0, 1000)
 # The default of `cluster.repair_interval`.
 ROUND_SECONDS = 60
+# The ratio of a single round varies by a tenth.
+ROUNDS = 4
 
 
 def create_keyspace(nodes: Nodes, number: int) -> None:
@@ -44,10 +46,11 @@ def measure_round(clusters: list[Nodes]) -> list[tuple[float, float]]:
         delete_for_a_round(clusters)
     sessions = [count_sessions(nodes) for nodes in clusters]
     before = [read_cpu_millis(nodes) for nodes in clusters]
-    delete_for_a_round(clusters)
+    for _ in range(ROUNDS):
+        delete_for_a_round(clusters)
     after = [read_cpu_millis(nodes) for nodes in clusters]
     return [
-        (count_sessions(nodes) - sessions[at], (after[at] - before[at]) / 3 / ROUND_SECONDS)
+        ((count_sessions(nodes) - sessions[at]) / ROUNDS, (after[at] - before[at]) / 3 / ROUND_SECONDS / ROUNDS)
         for at, nodes in enumerate(clusters)
     ]
 

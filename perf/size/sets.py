@@ -8,7 +8,8 @@ from pathlib import Path
 from local_nodes import Nodes, start_empty_nodes
 
 SIZES = (1_000, 10_000)
-WRITES = 400
+# Enough for each patch to outgrow its limit, so that the value is written whole again.
+WRITES_PER_KEY = 200
 READS = 20_000
 READ_DEPTH = 50
 # Name, number of keys, size of the memtable. The cold keys are flushed between their mutations.
@@ -51,15 +52,16 @@ def name_member(number: int) -> str:
 
 def measure_size(nodes: Nodes, connection: socket.socket, size: int, key_count: int) -> dict[str, float]:
     costs: dict[str, float] = {}
+    writes = WRITES_PER_KEY * key_count
     for write, value, read, reply in TYPES:
         keys = [f"{write}/{size}/{number}" for number in range(key_count)]
-        members = [name_member(number) + value for number in range(size + WRITES)]
+        members = [name_member(number) + value for number in range(size + writes)]
         for key in keys:
             exchange(connection, [f"{write} {key} {' '.join(members[:size])}"], f":{size}\r\n")
         before = count_written_bytes(nodes)
         for key, member in zip(itertools.cycle(keys), members[size:]):
             exchange(connection, [f"{write} {key} {member}"], ":1\r\n")
-        costs[f"KiB written per {write}"] = (count_written_bytes(nodes) - before) / WRITES / 1024
+        costs[f"KiB written per {write}"] = (count_written_bytes(nodes) - before) / writes / 1024
         reads = [f"{read} {keys[number % key_count]} {name_member(number % size)}" for number in range(READS)]
         for command in reads[: 3 * key_count]:  # fills the cache
             exchange(connection, [command], reply)
