@@ -46,3 +46,30 @@ fn replicas_receive_a_large_set_as_deltas() {
     }
     assert!(deltas > 0);
 }
+
+#[test]
+fn flushed_sets_are_patched_and_survive_a_kill() {
+    let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
+    run_line(&cluster.addresses()[0], "put raised x --if-absent"); // waits for cluster version 2
+    let client = cluster.connect_client(0);
+    let add_to_each_set = |members: std::ops::Range<u32>| {
+        let mutation = Mutation::add_members(members.map(|number| format!("{number:01000}")));
+        for key in 0..24 {
+            client.mutate_with(&[key], &mutation, &with_all_replicas()).unwrap();
+        }
+        let stats = cluster.connect_client(0).stats().unwrap();
+        ["engine.user_bytes", "engine.wal_bytes"].map(|name| stats.get(name).unwrap())
+    };
+    let before = add_to_each_set(0..200);
+    add_to_each_set(200..201);
+    let after = add_to_each_set(201..202);
+    assert!(2 * (after[1] - before[1]) < after[0] - before[0], "{before:?} {after:?}");
+    (0..3).for_each(|node| cluster.kill_node(node));
+    (0..3).for_each(|node| cluster.restart_node(node));
+    cluster.wait_until_connected(0);
+    let client = cluster.connect_client(0);
+    for key in 0..24 {
+        let found = client.multi_get(&[&[key]]).remove(0).unwrap();
+        assert!(matches!(found.typed_value(), Some(TypedValue::Set(set)) if set.len() == 202));
+    }
+}

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use coronet_lsm::{Engine, Options, SyncMode, WriteBatch};
 use serde_json::Value;
 
 use crate::support::{Server, expect_success, find_free_addresses, run_coronet};
@@ -413,4 +414,54 @@ fn node_converts_an_old_directory_and_its_checkpoints_accept_old_contexts() {
     let output = run_datadir("verify", &[&dir]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(run_datadir_json("dump", &dir.join("converted"))[0]["from_release"], "57a38a05");
+}
+
+/// Writes an engine whose first blob file is named only by a patch in the WAL. Returns that file.
+fn create_engine_with_anchor(dir: &Path) -> PathBuf {
+    let sim = coronet_sim::Sim::new(0);
+    let env = sim.node_env("node");
+    let blob = sim.block_on(async {
+        let compaction = "leveled(level0=8)".parse().unwrap();
+        let options = Options { blob_threshold: 1000, compaction, ..Options::tiny() };
+        let engine = Engine::open(env.clone(), dir, options).await.unwrap();
+        let write = |key: u8, len: usize| {
+            let mut batch = WriteBatch::new();
+            batch.mark_revisions();
+            batch.put(
+                &[key],
+                &Vec::from_iter((0..len).map(|n| crc32c::crc32c(n.to_string().as_bytes()) as u8)),
+            );
+            engine.write(&batch, SyncMode::Durable).unwrap()
+        };
+        for entries in [[(1, 2000), (2, 16_000)], [(0, 0), (2, 0)]] {
+            for (key, len) in entries {
+                write(key, len).await.unwrap();
+            }
+            engine.flush().await.unwrap();
+        }
+        let mut files = env.disk().files().into_iter();
+        engine.get(&[1]).await.unwrap();
+        write(1, 2001).await.unwrap();
+        engine.set_policy("leveled(level0=2)".parse().unwrap()).await.unwrap();
+        engine.compact().await.unwrap();
+        engine.close().await.unwrap();
+        files.find(|path| path.extension().is_some_and(|end| end == "blob")).unwrap()
+    });
+    for path in env.disk().files() {
+        fs::write(&path, env.disk().read_raw(&path).unwrap()).unwrap();
+    }
+    blob
+}
+
+#[test]
+fn blob_file_that_only_the_wal_needs_is_verified() {
+    let dir = tempfile::tempdir().unwrap();
+    let blob = create_engine_with_anchor(dir.path());
+    let lines = run_datadir_json("verify", dir.path());
+    let line = lines.iter().find(|line| line["file"] == blob.to_str().unwrap()).unwrap();
+    assert_eq!(line["state"], "ok");
+    fs::remove_file(blob).unwrap();
+    let output = run_datadir("verify", &[dir.path()]);
+    let (out, err) = decode_output(&output);
+    assert!(!output.status.success() && (out + &err).contains("needed by the WAL"), "{output:?}");
 }

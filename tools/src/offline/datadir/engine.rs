@@ -101,9 +101,11 @@ fn verify_manifests(
                 let mut flushed = Flushed::new();
                 let report = check_manifest(&bytes, Some(*number), |item| match item {
                     ManifestItem::Flushed { keyspace, through } => {
-                        drop(flushed.insert(keyspace, through))
+                        flushed.insert(keyspace, through);
                     }
-                    ManifestItem::Dropped { keyspace } => drop(flushed.remove(&keyspace)),
+                    ManifestItem::Dropped { keyspace } => {
+                        flushed.remove(&keyspace);
+                    }
                     _ => {}
                 });
                 reports.push((path, bytes.len(), flushed, report));
