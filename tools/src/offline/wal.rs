@@ -1,7 +1,9 @@
 //! `coronet wal`.
 
 use coronet_lsm::EntryKind;
-use coronet_lsm::inspect::{WalContent, WalItem, check_segment_contents};
+use coronet_lsm::inspect::{
+    BlobHandle, WalContent, WalItem, build_blob_path, check_segment_contents,
+};
 use coronet_net::text::format_count;
 use serde::Serialize;
 
@@ -82,7 +84,15 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
                 let value = Some(JsonBytes::of(patch));
                 let item = Item::Record { keyspace, seq, kind, key: JsonBytes::of(key), value };
                 out.print(&item, || {
-                    format!("{}\t{seq}\t{kind}\t{}", key.escape_ascii(), patch.escape_ascii())
+                    let anchor = BlobHandle::of_patch(patch).map_or_else(String::new, |blob| {
+                        let file = build_blob_path("".as_ref(), blob.uid);
+                        format!("of {} at offset {}: ", file.display(), blob.offset)
+                    });
+                    format!(
+                        "{}\t{seq}\t{kind}\t{anchor}{}",
+                        key.escape_ascii(),
+                        patch.escape_ascii()
+                    )
                 });
             }
             WalContent::Item(WalItem::Addition { keyspace, seq, group, slot, delta }) => {

@@ -460,6 +460,11 @@ fn blob_file_that_only_the_wal_needs_is_verified() {
     let lines = run_datadir_json("verify", dir.path());
     let line = lines.iter().find(|line| line["file"] == blob.to_str().unwrap()).unwrap();
     assert_eq!(line["state"], "ok");
+    let segments =
+        lines.iter().filter_map(|line| line["file"].as_str()).filter(|it| it.ends_with(".wal"));
+    let dump =
+        run_coronet(UNUSED_ADDR, &Vec::from_iter(["wal", "dump"].into_iter().chain(segments)));
+    assert!(decode_output(&dump).0.contains(blob.file_name().unwrap().to_str().unwrap()));
     fs::remove_file(blob).unwrap();
     let output = run_datadir("verify", &[dir.path()]);
     let (out, err) = decode_output(&output);
