@@ -41,10 +41,12 @@ impl TimeBase {
     }
 
     /// Changes as little as possible to have shown `wall_micros` at some moment of the interval.
-    fn fit_reading(&mut self, wall_micros: u64, during: &RangeInclusive<Micros>) {
+    /// After a step it starts from `time`: the old value would put all delay into the estimate.
+    fn fit_reading(&mut self, wall_micros: u64, during: &RangeInclusive<Micros>, time: TimeBase) {
         let lowest = TimeBase::new(wall_micros, *during.end());
         let highest = TimeBase::new(wall_micros, *during.start());
-        *self = (*self).max(lowest).min(highest);
+        let fit = |base: TimeBase| base.max(lowest).min(highest);
+        *self = fit(if fit(*self).is_near(*self) { *self } else { time });
     }
 }
 
@@ -107,7 +109,7 @@ impl ClusterClock {
 
     /// `during`: readings of the monotonic clock before and after that of the wall clock.
     pub fn record_own_clock(&mut self, wall_micros: u64, during: RangeInclusive<Micros>) {
-        self.own.clock.fit_reading(wall_micros, &during);
+        self.own.clock.fit_reading(wall_micros, &during, self.own.time);
     }
 
     pub fn build_response(&self, sent_at: Micros, now: Micros) -> ClockResponse {
@@ -122,8 +124,8 @@ impl ClusterClock {
             return;
         }
         let peer = self.peers.entry(from).or_insert(Estimate { clock: self.own.time, ..self.own });
-        peer.clock.fit_reading(response.clock, &during);
-        peer.time.fit_reading(response.time, &during);
+        peer.clock.fit_reading(response.clock, &during, self.own.time);
+        peer.time.fit_reading(response.time, &during, self.own.time);
         peer.is_confirmed = response.is_confirmed;
     }
 

@@ -188,3 +188,18 @@ fn messages_have_fixed_bytes() {
         assert_eq!(Message::decode(bytes), None);
     }
 }
+
+#[test]
+fn slow_response_after_a_corrected_step_does_not_move_the_time() {
+    for step in [HOUR, -HOUR] {
+        let mut world = World::start([0; 3]);
+        world.offsets = [0, step, 2 * step];
+        world.run(1);
+        let (before, now) = (world.nodes[0].time(), world.now);
+        world.nodes[1].record_own_clock(START + now, now..=now);
+        let response = world.nodes[1].build_response(now, now + SECOND / 4);
+        world.nodes[0].on_response(NodeId(1), response, now + SECOND / 2);
+        world.nodes[0].choose_time(3, now + SECOND / 2);
+        assert_eq!(world.nodes[0].time(), before);
+    }
+}
