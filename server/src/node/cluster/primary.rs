@@ -313,6 +313,7 @@ impl<E: NodeEnv> ClusterState<E> {
             && self.membership.adopt_topology(topology)
         {
             self.on_topology_adopted();
+            self.membership.announce_end_of_change(self.coordination.links_mut());
         }
         for (node, message) in output.send {
             self.coordination.links_mut().send(node, &PeerMessage::TopologyLog(message));

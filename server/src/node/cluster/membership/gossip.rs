@@ -157,6 +157,20 @@ impl<E: NodeEnv> Membership<E> {
         connected.into_iter().for_each(|node| send_gossip(node, &message, links));
     }
 
+    /// The next change may begin at once, and replicas refuse a coordinator that has missed both.
+    pub fn announce_end_of_change(&self, links: &mut PeerLinks) {
+        let has_just_ended = (self.members.topology()).is_some_and(|known| {
+            known.change().is_none()
+                && known.version() == known.placed_since()
+                && known.compatible_since() < known.placed_since()
+        });
+        if has_just_ended && self.topology.is_leader() {
+            let summary = self.members.gossip().build_summary();
+            let connected: Vec<_> = links.connected_nodes().collect();
+            connected.into_iter().for_each(|node| send_gossip(node, &summary, links));
+        }
+    }
+
     pub fn update_dial_targets(&mut self, now: Nanos, links: &mut PeerLinks) {
         let gossip = self.members.gossip();
         let mut addresses: BTreeSet<_> =
