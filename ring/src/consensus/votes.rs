@@ -105,7 +105,10 @@ impl Votes {
 
     /// Why the step has failed. With a majority, it has needed all replicas.
     pub(super) fn to_error(&self) -> CoordinationError {
-        if self.iter().any(|vote| *vote == Vote::Refused(ReplicaError::DiskFull)) {
+        // Clients give up at a full disk, but another coordinator may reach enough other replicas.
+        let is_cut_off = !self.has_majority(Vote::is_hopeful)
+            && self.has_majority(|it| it.is_hopeful() || matches!(it, Vote::Unasked | Vote::Lost));
+        if !is_cut_off && self.iter().any(|vote| *vote == Vote::Refused(ReplicaError::DiskFull)) {
             return CoordinationError::Refused(ReplicaError::DiskFull);
         }
         let shortage =
@@ -122,5 +125,23 @@ impl Votes {
 
     pub(super) fn list_missing(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(|voter| !voter.vote.is_granted()).map(|voter| voter.peer.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_reported_only_if_no_coordinator_has_a_majority() {
+        let full = || Vote::Refused(ReplicaError::DiskFull);
+        for (third, error) in [
+            (Vote::Unasked, CoordinationError::Unavailable { alive: 1, required: 2 }),
+            (full(), CoordinationError::Refused(ReplicaError::DiskFull)),
+        ] {
+            let peer = Peer { node: NodeId(1), rack: 0, alive: true };
+            let to_voter = |vote| Voter { peer, sets: [true, false], vote };
+            assert_eq!(Votes([full(), Vote::Stored, third].map(to_voter).into()).to_error(), error);
+        }
     }
 }

@@ -165,6 +165,19 @@ fn write_is_in_doubt_if_the_leaving_replica_cannot_store_the_hint() {
 }
 
 #[test]
+fn full_disk_is_reported_only_if_no_coordinator_has_a_quorum() {
+    let full = || ReplicaResponse::Refused(ReplicaError::DiskFull);
+    let mut put = MovingWrite::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
+    put.deliver_response(1, full());
+    let error = CoordinationError::Unavailable { alive: 1, required: 2 };
+    assert_eq!(put.outcome, Some(RequestOutcome::Failed(error)));
+    let mut put = MovingWrite::start(&[1, 2, 3], &[]);
+    (1..=2).for_each(|node| put.deliver_response(node, full()));
+    let error = CoordinationError::Refused(ReplicaError::DiskFull);
+    assert_eq!(put.outcome, Some(RequestOutcome::Failed(error)));
+}
+
+#[test]
 fn surplus_copy_does_not_let_the_reply_overtake_the_hint() {
     let mut put = MovingWrite::start_with(&[1, 2, 3], &[4, 5, 6], &[4], false, QuorumMode::Sloppy);
     put.deliver_applied(1);

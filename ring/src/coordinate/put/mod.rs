@@ -182,7 +182,7 @@ impl PutCoordinator {
 
     /// Handles a node that became unreachable.
     pub fn on_failed(&mut self, node: NodeId, now: Micros, effects: &mut Vec<Effect>) {
-        self.slots.remove_fallback(node);
+        self.slots.record_unreachable(node);
         if let Some(at) = self.slots.find(node)
             && !self.phase.is_done()
         {
@@ -502,9 +502,12 @@ impl PutCoordinator {
             alive = saturate_to_u8(self.slots.count_moving(SlotState::is_usable));
             required = saturate_to_u8(self.required_moving);
         }
+        // Clients give up at a full disk, but another coordinator may reach enough other replicas.
+        let missing = usize::from(required.saturating_sub(alive));
+        let is_cut_off = (1..=self.slots.count_unreachable()).contains(&missing);
         let error = if self.was_busy {
             CoordinationError::Refused(ReplicaError::Busy)
-        } else if self.was_full {
+        } else if self.was_full && !is_cut_off {
             CoordinationError::Refused(ReplicaError::DiskFull)
         } else if alive < required {
             CoordinationError::Unavailable { alive, required }

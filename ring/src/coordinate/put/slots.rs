@@ -331,9 +331,15 @@ impl WriteSlots {
         }
     }
 
-    /// Excludes an unreachable node from later assignments.
-    pub(super) fn remove_fallback(&mut self, node: NodeId) {
+    /// Replicas that this coordinator cannot reach, and for which it has no fallback.
+    pub(super) fn count_unreachable(&self) -> usize {
+        self.slots.iter().filter(|slot| !slot.replica.alive && !slot.state.is_usable()).count()
+    }
+
+    /// Also excludes the node from later assignments.
+    pub(super) fn record_unreachable(&mut self, node: NodeId) {
         self.fallbacks.retain(|peer| peer.node != node);
+        self.slots.iter_mut().for_each(|slot| slot.replica.alive &= slot.replica.node != node);
     }
 }
 

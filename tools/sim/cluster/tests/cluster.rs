@@ -238,6 +238,16 @@ fn node_known_through_others_is_not_suspected() {
     assert_eq!(run(8_112_000_061, &Options::default()).violations, Vec::<String>::new());
 }
 
+#[test]
+fn write_succeeds_although_a_change_begins_right_after_another() {
+    check_seed(31_000_457);
+}
+
+#[test]
+fn library_leaves_a_node_that_is_full_and_partly_cut_off() {
+    check_seed(31_000_809);
+}
+
 /// Regression: with one replica cut off, a DEL was refused because the first of the others was busy.
 #[test]
 fn write_succeeds_beside_one_busy_and_one_unreachable_replica() {
