@@ -81,7 +81,7 @@ lose_writes() {
   start_nodes 0
   "${bench[@]}" --load-only --keys "$1" --w all >/dev/null
   settle_and_stop_nodes
-  # With an old horizon the node would rebuild all partitions.
+  # The copy has then missed a run, but no cycle of collection.
   if [ -f "$scratch/2/horizon" ]; then cp "$scratch/2/horizon" "$scratch/earlier/"; fi
   rm -rf "$scratch/2"
   mv "$scratch/earlier" "$scratch/2"

@@ -61,6 +61,8 @@ struct Pass {
 
 pub(super) struct Rewind {
     is_transfer: bool,
+    /// Leaves that the local replica would have to fetch whole stay unexplained.
+    lists_new_leaves: bool,
     snapshots: Vec<SumsSnapshot>,
     /// Neither equal nor explained so far.
     unexplained: LeafSet,
@@ -76,6 +78,7 @@ impl Rewind {
     pub(super) fn new(leaves: LeafSet, is_transfer: bool) -> Self {
         Rewind {
             is_transfer,
+            lists_new_leaves: false,
             snapshots: Vec::new(),
             unexplained: leaves,
             deferred: leaves,
@@ -83,6 +86,11 @@ impl Rewind {
             pending: None,
             found: Vec::new(),
         }
+    }
+
+    /// For a replica that may be empty: a listing brings the objects of a leaf in bulk.
+    pub(super) fn for_first_source(leaves: LeafSet) -> Self {
+        Rewind { lists_new_leaves: true, ..Rewind::new(leaves, true) }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -148,7 +156,10 @@ impl Rewind {
         let mut differences = subtract_sums(&ours.sums, &theirs.sums);
         self.unexplained.retain(&mut differences);
         self.unexplained = LeafSet::find_differing(&differences);
-        self.deferred = self.unexplained;
+        if self.lists_new_leaves {
+            LeafSet::find_differing(&ours.sums).retain(&mut differences);
+        }
+        self.deferred = LeafSet::find_differing(&differences);
         self.start_pass();
     }
 
@@ -168,7 +179,8 @@ impl Rewind {
         for entry in LogEntry::read_all(&page.entries) {
             let Some(histories) = self.pass.leaves.get_mut(&entry.leaf) else { continue };
             let sum = histories[at].undo(&entry);
-            if histories[1 - at].depths.contains_key(&sum) {
+            let is_new = sum == 0 && self.lists_new_leaves;
+            if histories[1 - at].depths.contains_key(&sum) && !is_new {
                 self.explain_leaf(entry.leaf, sum);
             }
         }

@@ -230,6 +230,17 @@ impl Session {
         }
     }
 
+    /// Lets a rebuild from a complete source begin with a rewind, which needs cluster version 2. That
+    /// finds the ghosts of an old copy, too: their deletion has changed the source's sums. Has no
+    /// effect on other pulls. Call before the first tick.
+    pub fn rewind_old_copy(&mut self) {
+        if let Phase::Probe(repair) = &mut self.phase
+            && repair.pull == Some(Pull::TakeOver)
+        {
+            repair.rewind = Some(Rewind::for_first_source(self.scope.leaves));
+        }
+    }
+
     /// Call before the first tick of a rebuild. Has no effect if a source may be complete.
     pub fn set_witnesses(&mut self, witnesses: Witnesses) {
         if let Phase::Repair { repair, .. } = &mut self.phase

@@ -52,7 +52,10 @@ impl Replica {
 
 /// Returns the found keys and the unexplained leaves.
 fn run_rewind(replicas: &mut [Replica; 2]) -> (BTreeSet<u32>, LeafSet) {
-    let mut rewind = Rewind::new(LeafSet::ALL, false);
+    finish_rewind(Rewind::new(LeafSet::ALL, false), replicas)
+}
+
+fn finish_rewind(mut rewind: Rewind, replicas: &mut [Replica; 2]) -> (BTreeSet<u32>, LeafSet) {
     let mut found = BTreeSet::new();
     while let Some((at, request)) = rewind.next_request() {
         rewind.on_response(&replicas[at].respond(&request));
@@ -116,4 +119,16 @@ fn leaf_of_a_hot_key_does_not_crowd_out_the_others() {
     replicas[0].write(1, 0);
     (0..70_000).for_each(|version| replicas[0].write(0, version));
     assert_eq!(run_rewind(&mut replicas), ([1].into(), LeafSet::from_iter([0])));
+}
+
+#[test]
+fn first_source_lists_the_leaves_of_which_a_replica_has_no_old_copy() {
+    let mut replicas = <[Replica; 2]>::default();
+    [1, 257, 2, 258, 3].into_iter().for_each(|key| replicas[1].write(key, 0));
+    let run = |replicas: &mut _| finish_rewind(Rewind::for_first_source(LeafSet::ALL), replicas);
+    assert_eq!(run(&mut replicas), ([].into(), LeafSet::from_iter([1, 2, 3])));
+    assert_eq!(replicas[1].entries_read, 0);
+    // Leaf 1 is an old copy; leaf 2 has only taken a write since its loss.
+    [1, 258].into_iter().for_each(|key| replicas[0].write(key, 0));
+    assert_eq!(run(&mut replicas), ([257].into(), LeafSet::from_iter([2, 3])));
 }

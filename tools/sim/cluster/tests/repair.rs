@@ -9,8 +9,9 @@ use coronet_net::codec::{
 };
 use coronet_net::{Quorum, Status};
 use coronet_probe::{Bug, Mark, Watch};
+use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
 use coronet_ring::upgrade::{ClusterVersion, Release};
-use coronet_ring::{Expiry, KeyspaceId};
+use coronet_ring::{Expiry, KeyspaceId, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 
 use crate::script::{START_TIME, Script, build_keys};
@@ -135,6 +136,27 @@ fn repair_after_overflowing_hints_lists_nothing() {
 }
 
 #[test]
+fn old_copy_of_a_disk_loses_its_ghosts_and_gains_its_writes_without_a_listing() {
+    check_with_bugs(&[Bug::RewindOneWay, Bug::GhostsKept], |bug| {
+        let mut script = Script::start_with_bug("N=3", 3600, bug);
+        script.settle();
+        let keys = build_keys("key", 30);
+        let contexts: Vec<_> = keys.iter().map(|key| script.put(0, key, None)).collect();
+        let copy = script.copy_disk(2);
+        (0..5).for_each(|at| script.delete(0, &keys[at], &contexts[at]));
+        keys[20..].iter().for_each(|key| drop(script.put(0, key, expire_in(&script, DAY))));
+        script.settle();
+        assert!(keys[..5].iter().all(|key| fetch_copy(&script, 0, key).is_none()), "collected");
+        script.restore_disk(2, &copy);
+        script.settle();
+        assert_eq!(script.read_counter(2, "node.incomplete_partitions"), 0);
+        has_equal_copies(&script, &keys[5..])
+            && keys[..5].iter().all(|key| !script.has_value(key))
+            && sum_counters(&script, LISTED) == 0
+    });
+}
+
+#[test]
 fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
     check_with_bugs(&[Bug::TallyIgnoresWrites, Bug::ResidueNotAligned], |bug| {
         let mut script = Script::start_configured("N=3", 3600, bug, |host| {
@@ -162,7 +184,8 @@ fn rebuild_beside_writes_lists_one_source_through_all_control_cores() {
         script.settle();
         assert!(has_equal_copies(&script, &keys));
         assert!(script.read_counter(2, "cluster.repair_pages_delegated") > 0);
-        sum_counters(&script, LISTED) == u64::from(PARTITIONS) * 256
+        let leaves: LeafSet = keys.iter().map(|key| leaf_of(key_hash(key))).collect();
+        sum_counters(&script, LISTED) == u64::from(leaves.len())
             && sum_counters(&script, "cluster.repair_bytes") < 1_200_000
             && sum_counters(&script, "node.sums_corrected") == 0
     });

@@ -44,6 +44,8 @@ impl<E: NodeEnv> Repair<E> {
             }
             if batch.is_fallback {
                 planned.session.limit_to_fallback_copies();
+            } else if has_bounds {
+                planned.session.rewind_old_copy();
             }
             if has_bounds && self.find_copies(batch.pull).has_copied_before(batch) {
                 planned.session.skip_equal_leaves();

@@ -18,8 +18,11 @@ use crate::node::{NodeEnv, to_micros};
 /// Three cycles after a tombstone was written, all replicas have it.
 const CYCLES_TO_SPREAD: u64 = 3;
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// What a new cluster stores before its version is raised needs no search, which would also read
+/// all that is written meanwhile.
+const MAX_PEEK_BYTES: usize = 32 << 10;
 
-/// Reads one entry per keyspace. Afterward rounds compare the full sums.
+/// Reads about 32 KiB per keyspace. Afterward rounds compare the full sums.
 pub(super) async fn begin_partition<E: NodeEnv>(
     store: &Store<E>,
     log: &RepairLog<E>,
@@ -30,8 +33,7 @@ pub(super) async fn begin_partition<E: NodeEnv>(
         if !store.incomplete.contains(partition) {
             clear_transient_sums(store, &keyspace, partition)?;
         }
-        let scan = keyspace.tree.scan(build_scan_options(to_range(partition))).await;
-        if scan.is_ok_and(|scan| scan.entry().is_none()) {
+        if has_few_lasting_values(&keyspace, partition).await.unwrap_or(false) {
             continue;
         }
         if keyspace.settings.ttl.is_some() || store.expiring.contains(keyspace.id) {
@@ -42,6 +44,28 @@ pub(super) async fn begin_partition<E: NodeEnv>(
     }
     log.record_beginning(partition)?;
     if needs_search { Ok(()) } else { finish_partition(store, log, partition).await }
+}
+
+/// Whether the partition is small, and none of its values expires.
+async fn has_few_lasting_values<E: NodeEnv>(
+    keyspace: &OpenKeyspace<E>,
+    partition: PartitionId,
+) -> Result<bool> {
+    let mut scan = keyspace.tree.scan(build_scan_options(to_range(partition))).await?;
+    let mut read_bytes = 0;
+    while let Some((key, bytes)) = scan.entry() {
+        read_bytes += key.len() + bytes.len();
+        if read_bytes > MAX_PEEK_BYTES || can_expire(bytes) {
+            return Ok(false);
+        }
+        scan.advance().await?;
+    }
+    Ok(true)
+}
+
+fn can_expire(object: &[u8]) -> bool {
+    let object = ObjectRef::decode(object).unwrap_or_default();
+    object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER)
 }
 
 /// The nodes of a rolling upgrade have begun to count tombstones at different times.
@@ -90,8 +114,7 @@ async fn has_expiring_value<E: NodeEnv>(
     let mut throttle = Throttle::new(store.context.live().repair_rate.div_ceil(cores));
     let mut scan = keyspace.tree.scan(to_range(partition)).await?;
     while let Some((key, bytes)) = scan.entry() {
-        let object = ObjectRef::decode(bytes).unwrap_or_default();
-        if object.siblings().any(|sibling| sibling.expiry != Expiry::NEVER) {
+        if can_expire(bytes) {
             return Ok(true);
         }
         throttle.spend((key.len() + bytes.len()) as u64, to_micros(env.now()));
