@@ -65,6 +65,16 @@ class RetryTest(ScriptedTest):
         self.assertEqual(first.token, second.token)
         self.assertEqual((first.is_retry, second.is_retry), (False, True))
 
+    async def test_write_that_a_stopping_node_dismisses_is_not_in_doubt(self) -> None:
+        def dismiss(request: Received) -> None:
+            request.header.request_id = 0
+            refuse_with(ErrorCode.SHUTTING_DOWN)(request)
+            request.conn.transport.close()
+
+        client = await self.connect(await self.start_node(follow_script(dismiss)))
+        await client.put("k", "v", token=None)
+        self.assertEqual([request.header.is_retry for request in self.log], [False, False])
+
     async def test_mutation_without_a_result_fails_in_doubt(self) -> None:
         client = await self.connect(await self.start_node())
         error = await self.expect_error(ProtocolError, client.mutate("k", Mutation.increment()))

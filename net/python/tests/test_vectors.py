@@ -77,7 +77,8 @@ def build_request(op: Op, body: dict[str, Any]) -> Request:
     match op:
         case Op.HELLO:
             settings = dict(body)
-            return requests.build_hello(settings.pop("core"), ClientSettings(**settings))
+            core = settings.pop("core")
+            return requests.build_hello(core, ClientSettings(**settings), takes_dismissal=False)
         case Op.PUT | Op.DELETE:
             return requests.build_write(op, **encode_texts(body))
         case Op.GET | Op.ROUTE:

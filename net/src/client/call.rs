@@ -46,6 +46,8 @@ const MAX_RETRY_AGE: Duration = Duration::from_micros(RETRY_HORIZON_MICROS * 3 /
 pub(super) enum Target<'a> {
     /// A replica of the key, and the core that owns the key there.
     Key(&'a [u8]),
+    /// The same for a mutation.
+    MutatedKey(&'a [u8]),
     /// A replica of the partition, and the core that owns the partition there.
     Partition(PartitionId),
     /// A core of the node this client connected to first.

@@ -126,20 +126,24 @@ impl ClusterView {
     /// not tried yet, then the other nodes, then suspects. An unreachable node counts as tried twice.
     ///
     /// All clients start with the same replica, so that one replica issues the dots of a key.
+    /// Mutations avoid replicas of an earlier release, whose stop would leave them in doubt.
     pub fn choose_node(&self, target: Target<'_>, tried: &[NodeId]) -> Arc<Node> {
         let Some(topology) = &self.topology else { return Arc::clone(&self.contact) };
         let subpartition = match target {
             Target::Core(_) => return Arc::clone(&self.contact),
             Target::AnyNode => None,
-            Target::Key(key) => topology.locate_key(key),
+            Target::Key(key) | Target::MutatedKey(key) => topology.locate_key(key),
             Target::Partition(partition) => Some(Subpartition::whole(partition)),
         };
         let replicas = match subpartition {
             Some(subpartition) => topology.preference_list(subpartition),
             None => vec![self.contact.id],
         };
-        let mut untried = replicas.iter().filter(|id| !tried.contains(id));
-        if let Some(node) = untried.find_map(|id| self.find_usable_node(*id)) {
+        let untried = replicas.iter().filter(|id| !tried.contains(id));
+        let mut usable = untried.filter_map(|id| self.find_usable_node(*id));
+        let is_mutation = matches!(target, Target::MutatedKey(_));
+        let preferred = usable.clone().find(|node| !is_mutation || !node.runs_earlier_release());
+        if let Some(node) = preferred.or_else(|| usable.next()) {
             return Arc::clone(node);
         }
         let rank = |id: &NodeId| {

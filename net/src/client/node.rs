@@ -119,6 +119,12 @@ impl Node {
         self.has_lost_connection.load(Ordering::Relaxed)
     }
 
+    /// Only an open connection can tell, because the node may have been upgraded.
+    pub fn runs_earlier_release(&self) -> bool {
+        let link = lock(&self.links).values().find_map(|slot| slot.current_link());
+        link.is_some_and(|link| !link.has_lifetimes)
+    }
+
     pub fn is_connected(&self) -> bool {
         lock(&self.links).values().any(|slot| slot.current_link().is_some())
     }
@@ -135,12 +141,12 @@ impl Node {
         match (target, map) {
             (Target::Core(core), _) => (PartitionId::NONE, core),
             (Target::AnyNode, _) => (PartitionId::NONE, CoreId(0)),
-            (Target::Key(key), Some(map)) => {
+            (Target::Key(key) | Target::MutatedKey(key), Some(map)) => {
                 let partition = map.partition_of_hash(key_hash(key));
                 (partition, map.core_of(partition))
             }
             (Target::Partition(partition), Some(map)) => (partition, map.core_of(partition)),
-            (Target::Key(_), None) => (PartitionId::NONE, CoreId::ANY),
+            (Target::Key(_) | Target::MutatedKey(_), None) => (PartitionId::NONE, CoreId::ANY),
             (Target::Partition(partition), None) => (partition, CoreId::ANY),
         }
     }
@@ -225,7 +231,8 @@ impl Node {
 
 pub(super) fn build_hello(settings: &ClientBuilder, core: CoreId) -> Hello<'_> {
     let credentials = settings.credentials.as_ref().map(CredentialsBuf::as_credentials);
-    Hello { credentials, ..Hello::new(core, &settings.name) }
+    let features = Hello::CURRENT_REPLIES | Hello::DISMISSAL;
+    Hello { credentials, features, ..Hello::new(core, &settings.name) }
 }
 
 fn to_connect_error(address: &Address, port: u16, source: std::io::Error) -> ClientError {

@@ -18,7 +18,7 @@ pub struct Hello<'a> {
     pub max_version: u8,
     /// Core that should serve the connection, or [`CoreId::ANY`].
     pub wanted_core: CoreId,
-    /// Feature bits of the client: [`Hello::CURRENT_REPLIES`].
+    /// Feature bits of the client: [`Hello::CURRENT_REPLIES`], [`Hello::DISMISSAL`].
     pub features: u64,
     /// Name of the client, shown to operators.
     pub name: &'a str,
@@ -29,6 +29,8 @@ impl<'a> Hello<'a> {
     /// The client reads the replies of this crate. Without the bit, a node may send those of
     /// release 57a38a05.
     pub const CURRENT_REPLIES: u64 = 1;
+    /// The client takes "shutting down" with id 0 as the reply to all its requests in flight.
+    pub const DISMISSAL: u64 = 2;
 
     pub fn new(wanted_core: CoreId, name: &'a str) -> Self {
         Self {

@@ -184,3 +184,21 @@ async fn change_of_the_cluster_that_is_refused_after_a_doubt_is_possibly_applied
     assert!(client.change_topology(&cancel).await.unwrap_err().possibly_applied());
     assert!(!client.change_topology(&cancel).await.unwrap_err().possibly_applied());
 }
+
+#[tokio::test]
+async fn write_that_a_stopping_node_dismisses_is_not_in_doubt() {
+    let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
+        while let Some(mut request) = conn.next().await {
+            assert!(!request.is_retry());
+            if conn.number == 0 {
+                request.header.request_id = 0;
+                return conn.reply_error(&request, ErrorCode::ShuttingDown, 0).await;
+            }
+            conn.reply_written(&request).await;
+        }
+    })
+    .await;
+    let client = Client::connect(&node.address).await.unwrap();
+    assert_eq!(client.put(b"k", b"v").await.unwrap().hlc, Hlc(7));
+    assert_eq!(node.accepted(), 2);
+}

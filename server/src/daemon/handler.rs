@@ -84,6 +84,12 @@ impl ConnectionHandler for CoreHandler {
         self.core.drain();
     }
 
+    fn dismiss_clients(&self) {
+        if let Some(shard) = self.core.shard() {
+            shard.dismiss_clients();
+        }
+    }
+
     fn in_flight(&self) -> usize {
         self.drain.report_in_flight(self.env.core(), self.core.in_flight())
     }

@@ -176,9 +176,10 @@ impl<E: NodeEnv> NodeCore<E> {
         self.control().into_iter().for_each(Control::announce_stop);
     }
 
-    /// See [`Shard::drain`].
+    /// See [`Shard::drain`]. Also asks the other nodes to send no further requests.
     pub fn drain(&self) {
         self.with_shard(Shard::drain);
+        self.coordination.iter().for_each(CoordinationHandle::announce_departure);
     }
 
     /// See [`Shard::in_flight`].

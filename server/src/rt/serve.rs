@@ -81,6 +81,9 @@ pub trait ConnectionHandler: 'static {
     /// Requests that `drain` waits for.
     fn in_flight(&self) -> usize;
 
+    /// The drain is over. The connections that the handler now closes still get their output.
+    fn dismiss_clients(&self) {}
+
     #[deprecated(note = "implement `on_dial_failed`")]
     fn dial_failed(&self, _dial_id: u64) {}
 

@@ -27,6 +27,8 @@ const SLOT_BITS: u32 = 20;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for the last output of a closing connection to be sent.
 const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for dismissed clients to close. A reset could make them miss their last frame.
+const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Output buffers pooled for reuse, and the capacity above which one is freed instead.
 const MAX_SPARE_BUFFERS: usize = 64;
 const MAX_SPARE_BUFFER_BYTES: usize = 64 * 1024;
@@ -37,6 +39,8 @@ enum Phase {
     Open,
     /// Requests in flight finish, until this deadline.
     Draining(Instant),
+    /// Clients read their last frame, until this deadline.
+    Dismissing(Instant),
     /// Connections are being closed.
     Closing,
     Stopped,
@@ -480,6 +484,15 @@ impl Sockets {
                 let busy = self.handler.as_ref().is_some_and(|handler| handler.in_flight() > 0)
                     || self.connections.iter().flatten().any(Connection::has_output);
                 if !busy || Instant::now() >= until {
+                    self.phase = Phase::Dismissing(Instant::now() + DISMISSAL_TIMEOUT);
+                    self.handler.iter().for_each(|handler| handler.dismiss_clients());
+                    self.flush(core);
+                    self.stop(core);
+                }
+            }
+            Phase::Dismissing(until) => {
+                self.closing.retain(|id| find_connection(&mut self.connections, *id).is_some());
+                if self.closing.is_empty() || Instant::now() >= until {
                     self.phase = Phase::Closing;
                     self.collect_ids().into_iter().for_each(|id| self.abort_connection(core, id));
                 }

@@ -36,6 +36,7 @@ mod records;
 mod regions;
 mod removal;
 mod repair;
+mod restarts;
 mod security;
 mod training;
 mod upgrade;

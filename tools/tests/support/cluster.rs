@@ -15,7 +15,7 @@ use super::proxies::Proxies;
 use super::support::{Server, find_free_addresses};
 
 /// Longest wait for a condition; 90 s allow for a host that runs other tests.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 type Settings = &'static [(&'static str, &'static str)];
 

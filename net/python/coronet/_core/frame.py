@@ -139,6 +139,10 @@ class Reply:
     explanation: bytes | None = None
     node: str = ""
 
+    def is_dismissal(self) -> bool:
+        """The last frame of a node that stops. It answers all requests that have no reply."""
+        return self.header.request_id == 0 and self.header.status == ErrorCode.SHUTTING_DOWN
+
 
 class ReplyReader:
     """The input of one connection. After an error the next frame cannot be found."""
@@ -150,7 +154,7 @@ class ReplyReader:
         self._has_read_frame = False
 
     def expect_reply(self, request_id: int) -> None:
-        """Frames with other ids are dropped."""
+        """Frames with other ids are dropped, except for a dismissal."""
         self._expected[request_id] = None
 
     def append_input(self, data: bytes) -> None:
@@ -163,6 +167,9 @@ class ReplyReader:
             if header.version != VERSION or not header.flags & _REPLY_FLAG:
                 raise ProtocolError(f"frame is not a reply of protocol version {VERSION}")
             if header.request_id not in self._expected:
+                reply = Reply(header, [content[_HEADER_FIELDS.size :]])
+                if reply.is_dismissal():
+                    return reply
                 continue
             reply = self._expected.pop(header.request_id) or Reply(header, [])
             reply.header = header

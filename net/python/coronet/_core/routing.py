@@ -1,7 +1,7 @@
 """Chooses the node and the core for an attempt."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from ..responses import Topology
@@ -96,7 +96,13 @@ class Router:
         untried = (node for node in self._is_alive if node not in tried)
         return target.core is None and any(self._is_reachable(node, now) for node in untried)
 
-    def choose_node(self, target: Target, tried: Sequence[str], now: float) -> str | None:
+    def choose_node(
+        self,
+        target: Target,
+        tried: Sequence[str],
+        now: float,
+        is_avoided: Callable[[str], bool] | None = None,
+    ) -> str | None:
         """Prefers untried replicas in their order, then other nodes; `None` means the contact.
 
         An unreachable node counts as tried twice. All clients start with the same replica, so that
@@ -107,7 +113,7 @@ class Router:
         lists = self.topology.preference_lists
         index = (target.partition << 8 | target.leaf) >> (8 - self.topology.splits)
         replicas = lists[index] if index < len(lists) else ()
-        for node in replicas:
+        for node in sorted(replicas, key=is_avoided) if is_avoided else replicas:
             if node not in tried and self.is_usable(node, now):
                 return node
 

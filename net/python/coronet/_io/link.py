@@ -173,7 +173,12 @@ class Link(asyncio.Protocol):
         self._reader.append_input(data)
         try:
             while self.is_open and (reply := self._reader.take_reply()):
-                self._finish_request(reply.header.request_id, reply)
+                if reply.is_dismissal():
+                    for request_id in list(self._pending):
+                        self._finish_request(request_id, reply)
+                    self.close()
+                else:
+                    self._finish_request(reply.header.request_id, reply)
         except CoronetError as error:
             self.close(error)
 

@@ -8,7 +8,7 @@ from time import monotonic
 from .._core.address import Address
 from .._core.call import Call, Failure, Operation
 from .._core.clock import ServerClock
-from .._core.frame import Reply
+from .._core.frame import Op, Reply
 from .._core.routing import find_core
 from .._core.settings import ClientSettings
 from ..errors import ClientClosedError, ConnectionLostError, CoronetError
@@ -63,6 +63,7 @@ class Session:
         router = cluster.router
         max_wait = self._settings.attempt_timeout
         can_fail_over = operation.target.core is None
+        is_mutation = operation.request.op == Op.MUTATE
 
         def has_alternative() -> bool:
             return router.has_alternative(operation.target, tried, monotonic())
@@ -73,7 +74,7 @@ class Session:
                 max_wait / 8, call.deadline, lambda: not router.is_of_minority()
             )
         while True:
-            node = cluster.choose_node(operation.target, tried)
+            node = cluster.choose_node(operation.target, tried, is_mutation=is_mutation)
             tried.append(node.id)
             deadline = call.begin_attempt(has_alternative(), monotonic())
             try:

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::codec::{Hello, HelloReply};
-use crate::error::Status;
+use crate::error::{ErrorCode, Status};
 use crate::frame::ReplyHeader;
 
 use super::clock::NodeClock;
@@ -252,8 +252,11 @@ impl LinkInner {
 
     /// Passes a reply to its request. Drops replies with an unknown request id.
     fn deliver_reply(&self, reply: Reply) {
-        let mut state = lock(&self.state);
         let id = reply.header.request_id;
+        if id == 0 && reply.header.status == Status::Error(ErrorCode::ShuttingDown) {
+            return self.close_with(Some(&reply));
+        }
+        let mut state = lock(&self.state);
         if reply.header.has_more() {
             if let Some(pending) = state.pending.get_mut(&id) {
                 pending.earlier.push(reply);
@@ -273,6 +276,11 @@ impl LinkInner {
 
     /// Closes the link and fails all pending requests.
     fn close(&self) {
+        self.close_with(None);
+    }
+
+    /// `dismissal`: the last frame of a node that stops, which answers all pending requests.
+    fn close_with(&self, dismissal: Option<&Reply>) {
         let mut state = lock(&self.state);
         state.is_closed = true;
         state.output = Vec::new();
@@ -285,7 +293,9 @@ impl LinkInner {
         // In the order of the requests, so that a simulation replays.
         for request in BTreeMap::from_iter(pending).into_values() {
             let sent = request.stream_offset < taken_bytes;
-            let _ = request.result.send(Err(LinkError { sent }));
+            let to_replies = |last| Replies { node: self.node, earlier: Vec::new(), last };
+            let _ =
+                request.result.send(dismissal.cloned().map(to_replies).ok_or(LinkError { sent }));
         }
     }
 }

@@ -115,8 +115,13 @@ impl<E: NodeEnv> CoordinationHandle<E> {
         self.with_links(conn, |links| links.take_output(conn, into)).unwrap_or(closed)
     }
 
-    /// Running requests, including those that have their reply and finish in the background, and
-    /// their hints that are not stored yet.
+    pub(in crate::node) fn announce_departure(&self) {
+        self.borrow().announce_departure();
+        self.finish_update();
+    }
+
+    /// Running requests, including those that have their reply and finish in the background, their
+    /// hints that are not stored yet, and the links on which a departure is not confirmed.
     pub fn in_flight(&self) -> usize {
         self.borrow().count_in_flight()
     }

@@ -91,4 +91,10 @@ impl<E: NodeEnv> Shard<E> {
     pub fn announce_stop(&self) {
         self.inner.intake.announce_stop();
     }
+
+    /// Closes the connections that take a dismissal and have all their replies. That last frame says
+    /// that no other request was applied.
+    pub fn dismiss_clients(&self) {
+        self.inner.intake.dismiss_clients();
+    }
 }

@@ -290,3 +290,25 @@ fn draining_node_finishes_requests_and_refuses_new_ones() {
     let shard = conn.core().shard().unwrap().clone();
     node.sim.block_on(async move { shard.close().await }).unwrap();
 }
+
+#[test]
+fn client_is_dismissed_only_after_its_replies_and_is_then_not_served() {
+    let node = TestNode::new(1);
+    let [conn, unaware] = [0, 0].map(|core| node.connect_client(core));
+    let mut hello = coronet_net::codec::Hello::new(coronet_ring::CoreId::ANY, "test");
+    hello.features |= coronet_net::codec::Hello::DISMISSAL;
+    conn.call(&Request::Hello(hello));
+    let put = Request::Put(PutBody { key: b"k", context: b"", value: b"v" });
+    conn.send(&conn.header(), &put);
+    for _ in 0..2 {
+        conn.core().shard().unwrap().dismiss_clients();
+        node.settle();
+    }
+    conn.send(&conn.header(), &put);
+    assert_eq!(conn.core().in_flight(), 0);
+    let replies = conn.take_replies();
+    let statuses: Vec<_> = replies.iter().map(Reply::status).collect();
+    assert_eq!(statuses, [Status::Ok, Status::Error(ErrorCode::ShuttingDown)]);
+    assert_eq!(replies[1].header.request_id, 0);
+    assert!(unaware.take_replies().is_empty());
+}

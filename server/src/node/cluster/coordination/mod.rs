@@ -19,6 +19,7 @@
 
 mod admission;
 mod client_requests;
+mod departure;
 mod effects;
 mod explain;
 mod fast;
@@ -47,6 +48,7 @@ use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
+use departure::Departures;
 use fast::{InboundRecords, OwnRequests};
 use latency::Latencies;
 pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, InventoryRpc, RpcPurpose, SessionRpc};
@@ -100,6 +102,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     outbox: Outbox<ControlBatch>,
     latencies: Latencies,
     refused_hints: RefusedHints,
+    departures: Departures,
     events: VecDeque<CoordinationEvent>,
     has_timer_task: bool,
     next_maintenance: Nanos,
@@ -127,6 +130,7 @@ impl<E: NodeEnv> Coordination<E> {
             turns: Turns::default(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),
+            departures: Departures::default(),
             events: VecDeque::new(),
             has_timer_task: false,
             next_maintenance: Nanos(0),
@@ -208,6 +212,17 @@ impl<E: NodeEnv> Coordination<E> {
             + self.fast_requests.count_requests()
             + self.requests.count_unstored_hints()
             + self.refused_hints.count_hints()
+            + self.departures.count_awaited(self.env.now())
+    }
+
+    pub(super) fn announce_departure(&mut self) {
+        self.departures.announce(&mut self.lanes, self.env.now());
+    }
+
+    fn confirm_departures(&mut self) {
+        self.departures.confirm(&mut self.lanes, |node| {
+            self.requests.is_awaiting(node) || !self.fast_requests.list_awaiting(node).is_empty()
+        });
     }
 
     /// Called about every 50 ms.
@@ -220,6 +235,7 @@ impl<E: NodeEnv> Coordination<E> {
             }
         }
         self.outbox.tick();
+        self.confirm_departures();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
             self.latencies.decay_averages();
@@ -267,6 +283,7 @@ impl<E: NodeEnv> Coordination<E> {
                 }
             }
             LinkEvent::InboundDown(node) => {
+                self.departures.on_inbound_down((lane, node), &mut self.lanes);
                 self.drop_inbound_requests(lane, node);
                 self.on_link_lost(node);
             }
@@ -287,6 +304,10 @@ impl<E: NodeEnv> Coordination<E> {
                 self.lanes[lane]
                     .inbound_mut()
                     .push(from, InboundRequest { message, bytes, arrived });
+            }
+            PeerMessage::Response { rpc_id: departure::RPC_ID, response } => {
+                self.departures.on_message((lane, from), &response, &mut self.lanes);
+                self.confirm_departures();
             }
             PeerMessage::Response { rpc_id, response } => self.on_response(from, rpc_id, response),
             message => self.events.push_back(CoordinationEvent::Message { from, message }),

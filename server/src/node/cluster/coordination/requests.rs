@@ -312,6 +312,12 @@ impl Requests {
         self.rpcs.values().any(|rpc| rpc.is_hint_delivery_to(node))
     }
 
+    /// Whether a coordinator waits for a response of the node.
+    pub(super) fn is_awaiting(&self, node: NodeId) -> bool {
+        let mut sent = self.rpcs.values().filter(|rpc| rpc.node == node);
+        sent.any(|rpc| matches!(rpc.purpose, RpcPurpose::Request { .. }))
+    }
+
     pub(super) fn count_unstored_hints(&self) -> usize {
         self.rpcs.values().filter(|rpc| matches!(rpc.purpose, RpcPurpose::StoreHint(_))).count()
     }

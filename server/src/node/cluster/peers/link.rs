@@ -79,6 +79,8 @@ pub(super) struct PeerLink {
     pub(super) consumed: Credit,
     /// Inbound: the part of `consumed` that was reported.
     reported: Credit,
+    /// Outbound: the other node is about to stop, and gets no further requests.
+    pub(super) is_departing: bool,
     pub(super) is_closing: bool,
     pub(super) is_dirty: bool,
 }
@@ -106,6 +108,7 @@ impl PeerLink {
             has_progressed: false,
             consumed: Credit::default(),
             reported: Credit::default(),
+            is_departing: false,
             is_closing: false,
             is_dirty: false,
         }

@@ -52,6 +52,8 @@ pub(in crate::node::shard) struct Connection {
     pub is_excepted_host: bool,
     /// The client gets the replies of release 57a38a05.
     pub is_old_client: bool,
+    /// Its HELLO has asked for a last frame when the node stops.
+    pub takes_dismissal: bool,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
     /// `None` if the node has no users.
@@ -99,6 +101,7 @@ impl Connection {
             has_greeted: false,
             is_excepted_host: false,
             is_old_client: false,
+            takes_dismissal: false,
             is_held: false,
             session: None,
             pending_login: None,
@@ -262,6 +265,18 @@ impl Connection {
         }
         let error = RequestError::new(ErrorCode::TooManyInFlight, text);
         write_error(&mut self.output, &ReplyHeader::new(0, 0, error.code.into()), &error);
+    }
+
+    /// See `Shard::dismiss_clients`. Returns whether the connection now closes.
+    pub fn dismiss(&mut self) -> bool {
+        // A connection that is closing may have dropped replies.
+        if !self.takes_dismissal || self.in_flight > 0 || self.is_closing {
+            return false;
+        }
+        let error = RequestError::shutting_down();
+        write_error(&mut self.output, &ReplyHeader::new(0, 0, error.code.into()), &error);
+        self.is_closing = true;
+        true
     }
 
     /// Whether requests wait to be executed, or bytes for the rest of one.

@@ -274,6 +274,7 @@ impl<E: NodeEnv> Intake<E> {
         };
         let policy = self.client_policy.borrow();
         conn.is_old_client = policy.is_old_client(hello, conn.is_excepted_host);
+        conn.takes_dismissal = hello.features & Hello::DISMISSAL != 0;
         let body = HelloReply {
             version,
             core: self.context.me(),

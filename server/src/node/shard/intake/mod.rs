@@ -99,6 +99,15 @@ impl<E: NodeEnv> Intake<E> {
         });
     }
 
+    pub fn dismiss_clients(&self) {
+        let table = self.connections.table();
+        table.for_each(|id, conn| {
+            if conn.dismiss() {
+                table.mark_dirty(conn, id);
+            }
+        });
+    }
+
     pub fn receive_input(&self, id: ConnId, bytes: &[u8]) {
         let Some(mut conn) = self.connections.table().get(id) else { return };
         let now = self.context.env().now();

@@ -217,7 +217,7 @@ impl PeerLinks {
         let Some((conn, link)) = self.outbound_link(to) else {
             return Err(ReplicaError::ShuttingDown);
         };
-        if seeded(Bug::FullWindowIsFailure) && link.queued_bytes() > 0 {
+        if link.is_departing || (seeded(Bug::FullWindowIsFailure) && link.queued_bytes() > 0) {
             return Err(ReplicaError::ShuttingDown);
         }
         if link.queued_bytes() > MAX_QUEUED_BYTES {
@@ -228,6 +228,13 @@ impl PeerLinks {
             self.mark_dirty(conn);
         }
         Ok(())
+    }
+
+    /// Requests to a departing node are refused, at most for as long as its link lasts.
+    pub fn set_departing(&mut self, node: NodeId, is_departing: bool) {
+        if let Some((_, link)) = self.outbound_link(node) {
+            link.is_departing = is_departing;
+        }
     }
 
     /// Bytes on their way to a node; `None` without a link.
