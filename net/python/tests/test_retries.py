@@ -1,6 +1,8 @@
 """Which requests are repeated on one node, and when."""
 
+import asyncio
 import pickle
+import socket
 from struct import pack
 
 from coronet import BusyError, ConnectionLostError, ErrorCode, Mutation, ProtocolError, ServerError
@@ -74,6 +76,19 @@ class RetryTest(ScriptedTest):
         client = await self.connect(await self.start_node(follow_script(dismiss)))
         await client.put("k", "v", token=None)
         self.assertEqual([request.header.is_retry for request in self.log], [False, False])
+
+    async def test_dismissal_is_read_before_a_send_can_fail(self) -> None:
+        client = await self.connect(await self.start_node())
+        await client.put("k", "v")
+        earlier = self.log.pop()
+
+        async def stop_unnoticed() -> None:
+            earlier.header.request_id = 0
+            refuse_with(ErrorCode.SHUTTING_DOWN)(earlier)
+            earlier.conn.transport.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+
+        await asyncio.gather(stop_unnoticed(), *(client.put("k", "v") for _ in range(3)))
+        self.assertEqual([request.header.is_retry for request in self.log], [False] * 3)
 
     async def test_mutation_without_a_result_fails_in_doubt(self) -> None:
         client = await self.connect(await self.start_node())

@@ -129,7 +129,8 @@ class Link(asyncio.Protocol):
             self._flush_output()
         elif is_first:
             # Lets all ready tasks add their requests, so that one write carries them.
-            self._loop.call_soon(self._flush_output)
+            # A timer runs after the next read: a write that fails would discard a dismissal.
+            self._loop.call_later(0, self._flush_output)
         return pending.reply
 
     def _flush_output(self) -> None:

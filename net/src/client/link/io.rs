@@ -1,4 +1,4 @@
-//! Socket I/O of a link: the handshake, then reading and writing until one of them fails.
+//! Socket I/O of a link: the handshake, then reading and writing until the connection ends.
 
 use std::io;
 use std::sync::Arc;
@@ -113,7 +113,8 @@ pub(super) async fn run_connection(
     tokio::select! {
         // The writer yields before each batch, so it cannot starve the reader.
         biased;
-        _ = write_requests(write, &guard.0) => {}
+        // After a failed write, a dismissal may still wait to be read.
+        Ok(()) = write_requests(write, &guard.0) => {}
         _ = read_replies(read, surplus, &guard.0) => {}
     }
 }
@@ -169,5 +170,37 @@ fn deliver_replies(input: &mut Vec<u8>, shared: &LinkInner) -> io::Result<usize>
             // The stream is damaged, or the node uses another protocol version.
             Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{Notify, Semaphore};
+
+    use super::*;
+    use crate::frame::{FrameWriter, ReplyHeader};
+
+    #[tokio::test]
+    async fn dismissal_is_read_after_a_failed_write() {
+        let shared = Arc::new(LinkInner {
+            node: coronet_ring::NodeId(1),
+            state: Default::default(),
+            output_ready: Notify::new(),
+            output_taken: Notify::new(),
+            in_flight: Arc::new(Semaphore::new(1)),
+            max_reply: 1000,
+        });
+        let permit = Arc::clone(&shared.in_flight).try_acquire_owned().unwrap();
+        let result = shared.enqueue_request(permit, |_, output| output.push(0)).unwrap();
+        let (input, mut node) = tokio::io::duplex(1000);
+        let broken_output = tokio::io::duplex(1).0;
+        let stream = tokio::io::join(input, broken_output);
+        tokio::spawn(run_connection(stream, Vec::new(), Arc::clone(&shared)));
+        shared.output_taken.notified().await;
+        let status = Status::Error(ErrorCode::ShuttingDown);
+        let mut dismissal = Vec::new();
+        FrameWriter::reply(&mut dismissal, &ReplyHeader::new(0, 0, status)).finish();
+        node.write_all(&dismissal).await.unwrap();
+        assert_eq!(result.await.unwrap().unwrap().status(), status);
     }
 }
