@@ -100,6 +100,19 @@ impl Repetition {
     }
 }
 
+/// Whether the write would leave a value that may be another attempt of one that its client has
+/// seen. The context names that one by its dot, and only a copy that has the dot knows its token.
+pub fn can_spare_twin(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
+    let (Some(stored), Some(seen)) = (stored, change.context) else { return false };
+    let leaves_siblings =
+        change.kind == WriteKind::Plain && !change.can_replace_unseen() && !change.if_unchanged;
+    leaves_siblings
+        && ObjectRef::decode(stored).is_ok_and(|stored| {
+            stored.values().any(|old| old.token.is_some() && !seen.contains(old.dot))
+                && !stored.context().covers(seen)
+        })
+}
+
 /// Lets the other attempts of a conditional write find its token in `object`, whatever the write
 /// has done and however soon its value expires. `now`: the wall clock in microseconds.
 pub(crate) fn remember_token(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{DeleteBody, PutBody, Request};
+use coronet_net::codec::{DeleteBody, GetReply, PutBody, PutReply, Request};
 use coronet_net::{ErrorCode, Mutation, Quorum, RequestFlags, RequestHeader, Status};
 
 use crate::script::{START_TIME, Script};
@@ -90,4 +90,37 @@ fn step_of_all_clocks_lets_no_token_expire() {
 #[test]
 fn step_of_all_clocks_lets_no_token_be_collected() {
     check_repetition_after_step(None, "DEL k");
+}
+
+#[test]
+fn context_of_a_retry_covers_the_first_attempt_on_a_replica_that_has_missed_the_retry() {
+    for value in [Some(&b"new"[..]), None] {
+        let mut script =
+            Script::start_configured("N=3", 3600, None, |host| host.settings_mut().repair_rate = 0);
+        script.cut_off(0);
+        script.world.run_for(START_TIME * 3);
+        let key = b"k";
+        let put = Request::Put(PutBody { key, context: &[], value: b"old" });
+        let [_, retry] =
+            [(0, 1, RequestFlags::NONE), (1, 2, RequestFlags::RETRY)].map(|(host, w, flags)| {
+                let header =
+                    RequestHeader { w: Quorum(w), flags, ..RequestHeader::new(put.op(), 0) };
+                script.call_with_token(host, &put, &header, Some(&[7; 16]))
+            });
+        // With its hint for host 0.
+        script.world.stop_process(1, false);
+        script.heal();
+        let context = PutReply::decode(&retry.body).unwrap().context;
+        let write = match value {
+            Some(value) => Request::Put(PutBody { key, context, value }),
+            None => Request::Delete(DeleteBody { key, context }),
+        };
+        let written = script.call(0, &write, &RequestHeader::new(write.op(), 0));
+        assert_eq!(written.header.status, Status::Ok);
+        let get = Request::Get { key };
+        let header = RequestHeader { r: Quorum(1), ..RequestHeader::new(get.op(), 0) };
+        let found = script.call(0, &get, &header).body;
+        let values = Vec::from_iter(GetReply::decode(&found).unwrap().iter().map(|it| it.value));
+        assert_eq!(values, value.as_slice());
+    }
 }

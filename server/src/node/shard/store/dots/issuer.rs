@@ -2,7 +2,7 @@
 //! or as the second step of a blind write.
 
 use coronet_ring::causality::merge::merge_all;
-use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::repetition::{Repetition, can_spare_twin};
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
@@ -87,21 +87,23 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     }
 
     /// Whether the write needs the copies of other replicas, which may have extended a value that
-    /// has expired here, or have the increments that it removes. Coordinators of release 4d45d51d
-    /// cannot fetch them.
+    /// has expired here, or have the increments or the retry that it removes. Coordinators of release
+    /// 4d45d51d cannot fetch them.
     pub fn needs_lookup(&self, change: &Change<'_>) -> bool {
         let KeyIssuer { dots, keyspace, entry } = *self;
         let can_expire = keyspace.settings.ttl.is_some() || dots.expiring.contains(keyspace.id);
         let can_remove_read =
             change.context.is_some() && (change.value.is_none() || change.kind.is_mutation());
-        if !(can_expire || can_remove_read)
+        let can_spare_twin = change.context.is_some() && can_spare_twin(entry.stored, change);
+        if !(can_expire || can_remove_read || can_spare_twin)
             || dots.context.cluster_version() <= ClusterVersion::FIRST
         {
             return false;
         }
         let now = dots.engine.wall_micros();
         let actor = dots.actors.get(to_partition(entry.key));
-        (can_expire && touch::can_cover_extension(entry.stored, change, actor, now))
+        can_spare_twin
+            || (can_expire && touch::can_cover_extension(entry.stored, change, actor, now))
             || can_lack_read_increments(entry.stored, change, now)
     }
 
