@@ -14,7 +14,6 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
 use super::superseded::SupersededWrites;
-use super::touch::share_expiry;
 use crate::CausalContext;
 use crate::data_types::conversion::{encode_deletion, is_plain_deletion, revise_counter};
 
@@ -148,9 +147,6 @@ fn merge_objects(
     let mut context = our_context;
     context.merge(&their_context);
     superseded.mark_repeated(&mut siblings);
-    if superseded.has_pinned() {
-        share_expiry(&mut siblings, &mut superseded);
-    }
     if siblings.iter().any(|it| it.typed) && siblings.iter().any(|it| it.tombstone && !it.typed) {
         return encode_converted(copies, &context, &siblings, superseded, into);
     }

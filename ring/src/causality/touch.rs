@@ -8,9 +8,8 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
-use super::superseded::SupersededWrites;
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
-use crate::data_types::conversion::{encode_touch, find_touched_expiry, is_converted};
+use crate::data_types::conversion::{encode_touch, is_converted};
 use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
@@ -91,9 +90,7 @@ pub fn apply<'a>(
     let touch =
         |old: SiblingRef<'a>| SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old };
     let newest = stored.values().filter(is_read).filter(is_live).max_by_key(|old| old.hlc);
-    let note = newest
-        .map(|old| encode_touch(&touch(old), is_pinned(&old, &superseded)))
-        .unwrap_or_default();
+    let note = newest.map(|old| encode_touch(&touch(old))).unwrap_or_default();
     let mut siblings = SiblingList::new();
     for old in stored.siblings() {
         superseded.outlast(old.expiry);
@@ -111,30 +108,10 @@ pub fn apply<'a>(
         &note,
     ));
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
-    share_expiry(&mut siblings, &mut superseded);
     superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)?;
     applied.dot = Some(dot);
     Ok(applied)
-}
-
-fn is_pinned(sibling: &SiblingRef<'_>, superseded: &SupersededWrites) -> bool {
-    sibling.token.is_some_and(|token| superseded.is_pinned(token))
-}
-
-/// Gives the other attempts of a repeated write the expiry of the touched one. Beside a second
-/// marker, each attempt may have a touch of its own, and retains it.
-pub(super) fn share_expiry(siblings: &mut [SiblingRef<'_>], superseded: &mut SupersededWrites) {
-    let mut markers = siblings.iter().filter(|it| it.is_touch_marker());
-    let (Some(&marker), None) = (markers.next(), markers.next()) else { return };
-    for twin in siblings.iter_mut().filter(|it| !it.typed && !it.tombstone) {
-        if let Some(expiry) = find_touched_expiry(&marker, twin)
-            && is_pinned(twin, superseded)
-        {
-            superseded.outlast(twin.expiry);
-            twin.expiry = expiry;
-        }
-    }
 }
 
 fn build_marker(dot: Dot, expiry: Expiry, value: &[u8]) -> SiblingRef<'_> {

@@ -49,28 +49,16 @@ pub(crate) struct Conversion {
     pub retains_after: Option<Hlc>,
 }
 
-/// The value of the marker; empty unless the touched sibling is a number or may have a twin.
-pub(crate) fn encode_touch(touched: &SiblingRef<'_>, can_have_twin: bool) -> Vec<u8> {
-    if !can_have_twin && Origin::of(touched).is_none() {
-        return Vec::new();
-    }
-    let fields = [touched.hlc.0, hash_write(touched.token, touched.dot), touched.expiry.0];
-    fields.into_iter().flat_map(u64::to_le_bytes).collect()
+/// The value of the marker; empty unless the touched sibling is a number.
+pub(crate) fn encode_touch(touched: &SiblingRef<'_>) -> Vec<u8> {
+    let fields = Origin::of(touched).map(|origin| [origin.hlc.0, origin.hash, touched.expiry.0]);
+    fields.into_iter().flatten().flat_map(u64::to_le_bytes).collect()
 }
 
 fn decode_touch(sibling: &SiblingRef<'_>) -> Option<(u64, ChosenExpiry)> {
     let mut reader = Reader::new(sibling.is_touch_marker().then_some(sibling.value)?);
     let (chosen_at, hash, expiry) = (Hlc(reader.u64()?), reader.u64()?, Expiry(reader.u64()?));
     Some((hash, ChosenExpiry { chosen_at, expiry }))
-}
-
-/// The expiry that a marker has given to the write of a sibling; `None` if it names another write.
-pub(crate) fn find_touched_expiry(
-    marker: &SiblingRef<'_>,
-    sibling: &SiblingRef<'_>,
-) -> Option<Expiry> {
-    let (hash, chosen) = decode_touch(marker)?;
-    (hash == hash_write(sibling.token, sibling.dot)).then_some(chosen.expiry)
 }
 
 /// Whether the sibling is a counter that was a plain number.
