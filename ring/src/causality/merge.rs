@@ -147,6 +147,7 @@ fn merge_objects(
     let mut context = our_context;
     context.merge(&their_context);
     superseded.mark_repeated(&mut siblings);
+    superseded.apply_touches(&mut siblings);
     if siblings.iter().any(|it| it.typed) && siblings.iter().any(|it| it.tombstone && !it.typed) {
         return encode_converted(copies, &context, &siblings, superseded, into);
     }

@@ -170,6 +170,7 @@ impl<'a> SecondStep<'a> {
         siblings.sort_unstable_by_key(|sibling| sibling.dot);
         superseded.ancestry.record_twin(dot, own.dot, &siblings);
         superseded.mark_repeated(&mut siblings);
+        superseded.apply_touches(&mut siblings);
         superseded.prune_tokens(&siblings);
         let start = into.len();
         object::encode(&context, &siblings, &superseded, into)?;

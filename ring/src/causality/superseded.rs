@@ -30,8 +30,10 @@
 //! | 5 | u8: bit n is set if only a merge has recorded token n of extension 1 |
 //! | 6 | for each twin of a second step that has a client's token, ascending: its dot, and that of the first step |
 //! | 7 | for each sibling with ancestors, ascending: its position u16, a count u16 and that many vector entries; none stand for the object's vector |
+//! | 8 | for each touched write, ascending: XXH3-64 of its token u64, number of touches u64, expiry u64 |
 
 mod recent;
+mod touches;
 
 pub(super) use recent::RecentTokens;
 
@@ -48,6 +50,7 @@ use super::pinned::{Fate, PINNED_AGE_MICROS, PinnedToken, PinnedTokens};
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
+use touches::Touches;
 
 /// Servers refuse a write this long after its first attempt. Clients stop their retries earlier.
 pub const RETRY_HORIZON_MICROS: u64 = 60_000_000;
@@ -66,6 +69,7 @@ const EXTENSION_PINNED: u8 = 4;
 const EXTENSION_DROPPED: u8 = 5;
 const EXTENSION_TWINS: u8 = 6;
 const EXTENSION_ANCESTRY: u8 = 7;
+const EXTENSION_TOUCHES: u8 = 8;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
@@ -121,6 +125,7 @@ pub struct SupersededWrites {
     /// The dots of a twin and of its first step, ascending. A pair lasts as long as its twin.
     twins: Vec<[Dot; 2]>,
     pub(crate) ancestry: Ancestry,
+    pub(crate) touches: Touches,
 }
 
 impl Default for SupersededWrites {
@@ -132,6 +137,7 @@ impl Default for SupersededWrites {
             pinned: None,
             twins: Vec::new(),
             ancestry: Ancestry::default(),
+            touches: Touches::default(),
         }
     }
 }
@@ -258,6 +264,7 @@ impl SupersededWrites {
         other.tokens.iter().for_each(|token| self.insert(*token));
         other.twins.iter().for_each(|[twin, first]| self.link_twin(*twin, *first));
         self.ancestry.merge(&other.ancestry);
+        self.touches.merge(&other.touches);
         if let Some(pinned) = &other.pinned {
             self.pinned.get_or_insert_default().merge(pinned);
         }
@@ -296,6 +303,14 @@ impl SupersededWrites {
             }
             pinned.prune();
         }
+        self.prune_recent(siblings);
+        if !self.touches.is_empty() {
+            self.prune_touches(siblings);
+        }
+    }
+
+    #[inline]
+    fn prune_recent(&mut self, siblings: &[SiblingRef<'_>]) {
         if self.tokens.is_empty() && self.forgotten == Hlc(0) {
             return;
         }
@@ -335,6 +350,7 @@ impl SupersededWrites {
                     && read_twins(body).is_sorted_by(|a, b| a[0] < b[0])
             }
             EXTENSION_ANCESTRY => Ancestry::is_valid(body),
+            EXTENSION_TOUCHES => Touches::is_valid(body),
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -359,11 +375,12 @@ impl SupersededWrites {
             }
             EXTENSION_TWINS => self.twins = read_twins(body).collect(),
             EXTENSION_ANCESTRY => self.ancestry = Ancestry::read(body, object),
+            EXTENSION_TOUCHES => self.touches = Touches::read(body),
             _ => {}
         }
     }
 
-    /// Enough for the extensions of most objects: they have no pinned tokens.
+    /// Enough for the extensions of most objects: they have no pinned tokens or touches.
     pub(super) fn estimate_bytes(&self) -> usize {
         self.tokens.len() * ENTRY_BYTES
             + self.twins.len() * 2 * DOT_BYTES
@@ -402,6 +419,9 @@ impl SupersededWrites {
             && let body @ [_, ..] = &self.ancestry.encode(vector, siblings)[..]
         {
             extensions.push(EXTENSION_ANCESTRY, |into| into.extend_from_slice(body));
+        }
+        if !self.touches.is_empty() {
+            extensions.push(EXTENSION_TOUCHES, |into| self.touches.write(into));
         }
     }
 }

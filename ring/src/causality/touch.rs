@@ -108,6 +108,8 @@ pub fn apply<'a>(
         &note,
     ));
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
+    superseded.touches.record(stored.siblings().filter(is_read).filter(is_live), expiry);
+    superseded.apply_touches(&mut siblings);
     superseded.prune_tokens(&siblings);
     object::encode(&context, &siblings, &superseded, into)?;
     applied.dot = Some(dot);

@@ -249,7 +249,10 @@ mod tests {
         };
         assert_eq!(touch(&counter, 3, 900), Err(ChangeError::Changed));
         let longer = touch(&number, 3, 900).unwrap();
-        let shorter = pin_bytes("number.touched", &touch(&longer, 4, 100).unwrap());
+        let shorter = touch(&longer, 4, 100).unwrap();
+        let mut of_first_version = shorter.clone();
+        crate::legacy::strip_touches(None, &mut of_first_version).unwrap();
+        pin_bytes("number.touched", &of_first_version);
         let copies = [pin_bytes("number.converted", &counter), longer, shorter];
         let merged = [[0, 1, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1]]
             .map(|order| merge_all(order.map(|at| &copies[at][..])).unwrap().unwrap());

@@ -3,7 +3,7 @@
 //!
 //! `paths`, `methods` and `fields` have the Rust API of that release (`docs/using/RUST_API.md`).
 
-mod ancestors;
+mod extensions;
 mod fields;
 mod methods;
 mod object;
@@ -11,9 +11,9 @@ pub(crate) mod paths;
 mod view;
 mod wrappers;
 
-pub use ancestors::strip_ancestors;
 #[doc(hidden)]
 pub use coronet_probe::alias_fields;
+pub use extensions::{strip_ancestors, strip_touches};
 pub use object::convert_object;
 pub use view::{decode_standalone_keyspaces, decode_view, encode_view};
 

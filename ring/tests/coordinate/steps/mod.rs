@@ -2,6 +2,7 @@
 
 mod ancestors;
 mod retries;
+mod twins;
 
 use coronet_ring::anti_entropy::leaves::compute_digest;
 use coronet_ring::causality::merge::merge_all;

@@ -124,3 +124,29 @@ fn context_of_a_retry_covers_the_first_attempt_on_a_replica_that_has_missed_the_
         assert_eq!(values, value.as_slice());
     }
 }
+
+/// Hosts 0 and 1 each apply a write. One is cut off and runs `command`; the other lets the value expire.
+fn read_after_expiry_of_twin(apart: usize, command: &str) -> String {
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    script.cut_off(apart);
+    script.world.run_for(START_TIME * 3);
+    let put = Request::Put(PutBody { key: b"k", context: &[], value: b"v" });
+    for (host, flags) in [(apart, RequestFlags::NONE), (1 - apart, RequestFlags::RETRY)] {
+        let header = RequestHeader { flags, ..RequestHeader::new(put.op(), 0) };
+        let reply = script.call_with_token(host, &put, &header, Some(&[7; 16]));
+        assert_eq!(reply.header.status, Status::Ok);
+    }
+    assert_eq!(script.redis(1 - apart, "EXPIRE k 1"), "1");
+    script.redis(apart, command);
+    script.heal();
+    script.redis(0, "GET k")
+}
+
+#[test]
+fn change_of_expiry_reaches_the_first_attempt_of_a_retried_write() {
+    // Readers see the twin with the lower dot, so each host is apart once.
+    let read = |command| [0, 1].map(|apart| read_after_expiry_of_twin(apart, command));
+    assert_eq!(read("GET k"), ["$-1", "$-1"]);
+    assert_eq!(read("EXPIRE k 9000"), ["v", "v"], "the longer of two concurrent changes wins");
+}

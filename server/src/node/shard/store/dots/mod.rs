@@ -155,6 +155,9 @@ impl<E: NodeEnv> Dots<E> {
         };
         if change.context.is_some() && self.context.cluster_version() == ClusterVersion::FIRST {
             legacy::strip_ancestors(into)?;
+            if touch::is_touch(change) {
+                legacy::strip_touches(stored, into)?;
+            }
         }
         if is_worn(into) {
             worn_key().trim_write(into, &mut applied)?;
