@@ -11,7 +11,7 @@ use coronet_net::{Quorum, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
 use coronet_ring::upgrade::{ClusterVersion, Release};
-use coronet_ring::{Expiry, KeyspaceId, key_hash};
+use coronet_ring::{Expiry, KeyspaceId, PartitionMap, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 
 use crate::script::{START_TIME, Script, build_keys};
@@ -217,15 +217,26 @@ fn set_default_ttl(script: &mut Script, ttl: &str) {
     script.world.run_for(START_TIME);
 }
 
+/// It exceeds what an upgraded node reads of the key's partition at first.
+fn put_large_value_before(script: &Script, later: &[u8]) {
+    let locate = |key: &[u8]| PartitionMap::new(PARTITIONS, 1).unwrap().partition_of(key);
+    let mut keys = (0..u32::MAX).map(|n| format!("before/{n}").into_bytes());
+    let key = &keys.find(|key| locate(key) == locate(later)).unwrap();
+    script.write(0, &Request::Put(PutBody { key, context: &[], value: &[0; 40 << 10] }), None);
+}
+
 /// The earlier release is this one with a bug that keeps expiring values out of the sums.
 #[test]
 fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgrade() {
-    for had_ttl in [false, true] {
+    for (had_ttl, is_large) in [(false, false), (true, false), (true, true)] {
         check_with_bugs(&[Bug::SumsNotScrambled], |bug| {
             let old = Some(Bug::SumsIgnoreExpiring);
             let mut script = Script::start_configured("N=3", 3600, old, |host| {
                 host.set_release(Release::first())
             });
+            if is_large {
+                put_large_value_before(&script, b"key");
+            }
             set_default_ttl(&mut script, if had_ttl { "1d" } else { "" });
             script.cut_off(0);
             script.put(0, b"key", expire_in(&script, DAY).filter(|_| !had_ttl));
