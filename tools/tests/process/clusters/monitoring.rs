@@ -64,6 +64,17 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
 }
 
 #[test]
+fn new_cluster_has_its_version_once_it_is_ready() {
+    let cluster = Cluster::start::<3>(3);
+    for addr in cluster.addresses() {
+        wait_until("the node is ready", || fetch_status(&addr).readiness == "ok");
+        let counters: serde_json::Value =
+            serde_json::from_slice(&expect_success(&addr, &["stats", "--json"])).expect("JSON");
+        assert_eq!(counters["cluster.version"], 2);
+    }
+}
+
+#[test]
 fn node_behind_a_load_balancer_serves_after_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let [http] = find_free_addresses();
