@@ -9,7 +9,8 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
-use crate::data_types::conversion::{encode_touch, is_converted};
+use crate::data_types::conversion::{encode_touch, is_converted, touch_state};
+use crate::data_types::read_value;
 use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
@@ -91,10 +92,13 @@ pub fn apply<'a>(
         |old: SiblingRef<'a>| SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old };
     let newest = stored.values().filter(is_read).filter(is_live).max_by_key(|old| old.hlc);
     let note = newest.map(|old| encode_touch(&touch(old))).unwrap_or_default();
+    let states = touch_typed_values(&stored, change, expiry, now)?;
     let mut siblings = SiblingList::new();
     for old in stored.siblings() {
         superseded.outlast(old.expiry);
-        if is_read(&old) && is_live(&old) {
+        if let Some((_, value)) = states.iter().find(|(dot, _)| *dot == old.dot) {
+            siblings.push(SiblingRef { value, ..touch(old) });
+        } else if is_read(&old) && is_live(&old) {
             siblings.push(touch(old));
         } else if !old.is_touch_marker() {
             siblings.push(old);
@@ -114,6 +118,25 @@ pub fn apply<'a>(
     object::encode(&context, &siblings, &superseded, into)?;
     applied.dot = Some(dot);
     Ok(applied)
+}
+
+/// The new states of the typed siblings that the client has read beside plain values. A Redis client
+/// sees only the latter, and would get the typed value after their expiry.
+fn touch_typed_values(
+    stored: &ObjectRef<'_>,
+    change: &Change<'_>,
+    expiry: Expiry,
+    now: u64,
+) -> Result<Vec<(Dot, Vec<u8>)>, ChangeError> {
+    let is_read = |old: &SiblingRef<'_>| {
+        old.typed && change.has_seen(old.dot) && !old.expiry.has_passed(now / 1000)
+    };
+    if !stored.values().any(|old| is_read(&old)) || read_value(stored, now / 1000)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let touch =
+        |old: SiblingRef<'_>| Some((old.dot, touch_state(&old, expiry, Hlc::from_micros(now))?));
+    Ok(stored.values().filter(is_read).filter_map(touch).collect())
 }
 
 fn build_marker(dot: Dot, expiry: Expiry, value: &[u8]) -> SiblingRef<'_> {

@@ -9,7 +9,7 @@ use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::touch;
 use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
 use crate::data_types::conversion::{Conversion, Origin};
-use crate::data_types::numbers::{add_later_increments, has_default_expiry};
+use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
     self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
 };
@@ -212,7 +212,7 @@ impl<'a> Subject<'a> {
                         has_default_expiry(&self.object, number, self.write.ttl)
                     });
                 let change = self.build_change(expiry.filter(|_| !is_default));
-                let conversion = self.prepare_conversion(&draft, &mut parts);
+                let conversion = self.prepare_conversion(&draft, &mut parts)?;
                 let parts = (&parts[..], conversion);
                 data_types::apply_parts(self.object, &change, parts, self.describe_issuer(), into)
             }
@@ -224,26 +224,25 @@ impl<'a> Subject<'a> {
         &self,
         draft: &Draft,
         parts: &mut [Option<Mutation>],
-    ) -> Option<Conversion> {
-        let (start, (number, _)) = (draft.converted()?, self.find_newest()?);
-        let mut origin = Origin::of(number)?;
+    ) -> Result<Option<Conversion>, MutationError> {
+        let number = self.find_newest().and_then(|(it, _)| Some((it, Origin::of(it)?)));
+        let (Some(start), Some((number, mut origin))) = (draft.converted(), number) else {
+            return Ok(None);
+        };
         let mut retains_after = None;
         if self.find_typed().is_some() {
             let assignment = Some(Mutation::assign(start.to_string()));
-            // A sum that has reached a bound cannot be split again.
-            let is_exact = ![i64::MIN, i64::MAX].contains(&start);
-            match parts.iter_mut().find(|part| is_exact && **part == assignment) {
-                Some(part) => {
-                    *part = Some(Mutation::assign(number.value));
-                    retains_after = Some(number.hlc);
-                }
-                None => origin.sibling = None,
-            }
+            // Beyond 64 bits, number and increments would not add up to the client's result.
+            let sum = sum_number(&self.object, number, self.now_millis());
+            let is_exact = sum.is_none_or(|sum| sum == start.into());
+            let part = parts.iter_mut().find(|part| is_exact && **part == assignment);
+            *part.ok_or(MutationError::Overflow)? = Some(Mutation::assign(number.value));
+            retains_after = Some(number.hlc);
         }
         if draft.is_touched() {
             origin.hlc = self.stamp.to_hlc().max(Hlc(self.object.latest_hlc().0.saturating_add(1)));
         }
-        Some(Conversion { origin, retains_after })
+        Ok(Some(Conversion { origin, retains_after }))
     }
 
     fn describe_issuer(&self) -> (Issuer, Surroundings) {

@@ -5,7 +5,8 @@
 //! the counter. The latest choice of an expiry wins, so the copies converge.
 //!
 //! A plain tombstone does not record what it has deleted. So the merge that first brings it to the
-//! counter gives it the origin's hash as a value. Readers then leave out the counter's start.
+//! counter gives it a value: the origin's hash, and those of the [joined](super::joined) increments
+//! that it has ended. Readers then leave out these and the counter's start.
 
 use coronet_probe::{Bug, seeded};
 
@@ -26,7 +27,7 @@ pub(crate) struct Origin {
     /// Each touch advances it.
     pub hlc: Hlc,
     pub hash: u64,
-    /// Its dot and expiry; `None` if the counter's start includes other writes, and so must stay.
+    /// Its dot and expiry; without them the counter's start always stays.
     pub sibling: Option<(Dot, Expiry)>,
 }
 
@@ -66,8 +67,12 @@ pub(crate) fn is_converted(sibling: &SiblingRef<'_>) -> bool {
     find_origin(sibling).is_some()
 }
 
+fn find_state<'a>(sibling: &SiblingRef<'a>) -> Option<TypedState<'a>> {
+    sibling.typed.then(|| decode_state(sibling.value))?.ok()
+}
+
 fn find_origin(counter: &SiblingRef<'_>) -> Option<Origin> {
-    counter.typed.then(|| decode_state(counter.value))?.ok()?.origin
+    find_state(counter)?.origin
 }
 
 pub(crate) fn is_plain_deletion(sibling: &SiblingRef<'_>) -> bool {
@@ -76,14 +81,23 @@ pub(crate) fn is_plain_deletion(sibling: &SiblingRef<'_>) -> bool {
 
 /// The value for the tombstones of `copy`, if it has superseded a number without converting it, and
 /// `merged` has the counter of that number.
-pub(crate) fn encode_deletion(copy: &ObjectRef<'_>, merged: &[SiblingRef<'_>]) -> Option<[u8; 8]> {
+pub(crate) fn encode_deletion(copy: &ObjectRef<'_>, merged: &[SiblingRef<'_>]) -> Option<Vec<u8>> {
     copy.siblings().find(is_plain_deletion)?;
-    let is_ended = |origin: &Origin| {
+    let seen = copy.context();
+    let is_ended = |origin: Origin| {
         let mut own = copy.siblings().filter_map(|it| Origin::of(&it).or_else(|| find_origin(&it)));
-        origin.sibling.is_some_and(|(dot, _)| copy.context().contains(dot))
+        origin.sibling.is_some_and(|(dot, _)| seen.contains(dot))
             && own.all(|it| it.hash != origin.hash)
     };
-    merged.iter().filter_map(find_origin).filter(is_ended).max().map(|it| it.hash.to_le_bytes())
+    let counters = merged.iter().filter_map(find_state);
+    let counter =
+        counters.filter(|it| it.origin.is_some_and(is_ended)).max_by_key(|it| it.origin)?;
+    let own: Vec<_> = copy.siblings().filter_map(|it| find_state(&it)).collect();
+    let joined = counter.joined.iter().filter(|(dot, _)| {
+        seen.contains(**dot) && !own.iter().any(|state| state.has_increment(**dot))
+    });
+    let hashes = [counter.origin?.hash].into_iter().chain(joined.map(|(_, it)| it.hash));
+    Some(hashes.flat_map(u64::to_le_bytes).collect())
 }
 
 /// Whether the write of a typed sibling has left no plain value with this dot. To have seen the dot is
@@ -97,7 +111,8 @@ fn has_superseded(sibling: &SiblingRef<'_>, state: &TypedState<'_>, dot: Dot) ->
     (is_mutation && state.seen.contains(dot)) || deletions.any(|it| it.seen.contains(dot))
 }
 
-/// Removes the start of each counter whose number another sibling has deleted, or let expire.
+/// Removes the start of each counter whose number another sibling has deleted, or let expire,
+/// and the joined increments that have ended with it.
 pub(super) fn remove_ended_starts(
     object: &ObjectRef<'_>,
     states: &mut [(SiblingRef<'_>, TypedState<'_>)],
@@ -107,24 +122,44 @@ pub(super) fn remove_ended_starts(
         let Some(Origin { hash, sibling: Some((dot, expiry)), .. }) = counter.origin else {
             continue;
         };
-        let is_deleted =
-            object.siblings().any(|it| is_plain_deletion(&it) && it.value == hash.to_le_bytes());
+        let is_deleted = |hash: u64| {
+            let mut deletions = object.siblings().filter(is_plain_deletion);
+            deletions.any(|it| it.value.as_chunks().0.contains(&hash.to_le_bytes()))
+        };
         // A value that began after the expiry has not removed the number, which may be extended.
-        let is_replaced = states.iter().any(|(sibling, other)| {
+        let successors = states.iter().filter(|(sibling, other)| {
             has_superseded(sibling, other, dot)
                 && !other.lifetime.expired.contains(dot)
                 && !expiry.has_passed(other.lifetime.born)
                 && !other.has_value(START_PATH)
         });
+        let successors: Vec<_> = successors.map(|(_, state)| state).collect();
         let touches = object.siblings().filter_map(|it| decode_touch(&it));
-        let has_expired = touches.filter(|it| it.0 == hash).max().is_some_and(|(_, latest)| {
-            states.iter().all(|(_, any)| any.expiry < Some(latest))
+        let passed = touches.filter(|it| it.0 == hash).max().filter(|(_, latest)| {
+            states.iter().all(|(_, any)| any.expiry < Some(*latest))
                 && latest.expiry.has_passed(counter.lifetime.written)
         });
-        if (is_deleted || is_replaced || has_expired) && !seeded(Bug::ConversionRetainsDeleted) {
-            states[at].1.entries.retain(|key, _| key.path != START_PATH);
+        let is_ended = is_deleted(hash) || !successors.is_empty() || passed.is_some();
+        if !is_ended || seeded(Bug::ConversionRetainsDeleted) {
+            continue;
         }
+        let ended = counter.joined.iter().filter(|(dot, joined)| {
+            is_deleted(joined.hash)
+                || successors.iter().any(|it| it.seen.contains(**dot) && !it.has_increment(**dot))
+                || passed.is_some_and(|(_, it)| !it.expiry.has_passed(joined.hlc.micros() / 1000))
+        });
+        let ended: Vec<Dot> = ended.map(|(dot, _)| *dot).collect();
+        states[at].1.entries.retain(|key, _| key.path != START_PATH);
+        states[at].1.remove_joined_increments(&ended, object.latest_hlc());
     }
+}
+
+/// The state of a typed sibling after the touch of a plain value beside it. `now`: the wall clock.
+pub(crate) fn touch_state(typed: &SiblingRef<'_>, expiry: Expiry, now: Hlc) -> Option<Vec<u8>> {
+    let mut state = find_state(typed)?;
+    let last = state.expiry.map_or(typed.hlc, |chosen| chosen.chosen_at.max(typed.hlc));
+    state.expiry = Some(ChosenExpiry { chosen_at: now.max(Hlc(last.0.saturating_add(1))), expiry });
+    Some(encode_state(&state))
 }
 
 /// The new expiry and state of a counter; `None` unless it has missed a touch among `siblings`.

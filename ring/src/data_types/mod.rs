@@ -18,14 +18,15 @@
 //! are folded into one *share* per actor. A *consolidation* moves the entries of many actors under
 //! one dot.
 //!
-//! Invariants: only a [`conversion`] revises a sibling, and copies that have seen the same writes
-//! have the same bytes. The vector of an object retains every actor that has an entry. Of twin
-//! increments, all replicas count the same one.
+//! Invariants: only the touch of a plain value revises a sibling ([`conversion`]), and copies that
+//! have seen the same writes have the same bytes. The vector of an object retains every actor that
+//! has an entry. Of twin increments, all replicas count the same one.
 
 mod codec;
 mod consolidation;
 pub(crate) mod conversion;
 mod excerpt;
+mod joined;
 mod lifetime;
 mod mutation;
 mod notes;

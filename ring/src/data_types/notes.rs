@@ -13,9 +13,11 @@
 //! | 5, 6, 7 | its anchor, its step, the last combined anchor | |
 //! | 8 confirmation | that of its deduction | counter u64, path |
 //! | 9 origin | that of the number, or none | timestamp u64, hash u64; with a dot, expiry u64 |
+//! | 10 joined increment | its own | hash u64, timestamp u64, amount i64 |
 
 use super::consolidation::{Consolidation, Phase};
 use super::conversion::Origin;
+use super::joined::JoinedIncrement;
 use super::lifetime::Lifetime;
 use super::shares::Deduction;
 use super::state::{EntryKey, Removal, TypedState};
@@ -31,6 +33,7 @@ const KIND_STEP: u8 = 6;
 const KIND_COMBINED_AT: u8 = 7;
 const KIND_CONFIRMATION: u8 = 8;
 const KIND_ORIGIN: u8 = 9;
+const KIND_JOINED: u8 = 10;
 
 pub(super) struct Note {
     pub dots: VersionVector,
@@ -73,6 +76,10 @@ pub(super) fn list_notes(state: &TypedState<'_>) -> Vec<Note> {
             dot.as_slice(),
             &[&hlc.0.to_le_bytes(), &hash.to_le_bytes(), expiry.as_slice().as_flattened()],
         );
+        for (dot, JoinedIncrement { hash, hlc, amount }) in &state.joined {
+            let fields = [*hash, hlc.0, amount.cast_unsigned()].map(u64::to_le_bytes);
+            push(KIND_JOINED, &[*dot], &[fields.as_flattened()]);
+        }
     }
     notes
 }
@@ -111,6 +118,11 @@ pub(super) fn read_notes<'a>(notes: Vec<Removal<'a>>, state: &mut TypedState<'a>
                 let (hlc, hash) = (Hlc(fields.u64()?), fields.u64()?);
                 state.origin =
                     Some(Origin { hlc, hash, sibling: dot.zip(fields.u64().map(Expiry)) });
+            }
+            KIND_JOINED => {
+                let (hash, hlc) = (fields.u64()?, Hlc(fields.u64()?));
+                let amount = fields.u64()?.cast_signed();
+                state.joined.insert(dot?, JoinedIncrement { hash, hlc, amount });
             }
             _ => {}
         }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use coronet_probe::{Bug, seeded};
 
+use super::joined::COUNTER_PATH;
 use super::state::{Content, Entry, Removal, TypedState, clamp_count, sum_amounts};
-use super::value::{DataType, parse_integer};
+use super::value::parse_integer;
 use crate::{Dot, Expiry, Hlc, ObjectRef, SiblingRef};
 
 /// How far a timestamp may be ahead of the wall clock, from which a time to live counts.
@@ -52,14 +53,22 @@ pub fn add_later_increments(
     number: &SiblingRef<'_>,
     now: u64,
 ) -> Option<Vec<u8>> {
+    let count = clamp_count(sum_number(object, number, now)?).to_string().into_bytes();
+    (count != number.value).then_some(count)
+}
+
+/// The sum that [`add_later_increments`] limits to 64 bits.
+pub(crate) fn sum_number(
+    object: &ObjectRef<'_>,
+    number: &SiblingRef<'_>,
+    now: u64,
+) -> Option<i128> {
     if number.typed || seeded(Bug::LaterIncrementsHidden) {
         return None;
     }
     let start = parse_integer(number.value)?;
     let state = TypedState::load(object, now).ok()?;
-    let later = sum_amounts(state.list_later_increments(number.hlc));
-    let count = clamp_count(later.saturating_add(start.into()));
-    (count != start).then(|| count.to_string().into_bytes())
+    Some(sum_amounts(state.list_later_increments(number.hlc)).saturating_add(start.into()))
 }
 
 impl<'a> TypedState<'a> {
@@ -69,7 +78,7 @@ impl<'a> TypedState<'a> {
         let is_later = move |token_hash| {
             receipts.values().all(|it| it.token_hash != token_hash || it.hlc > number)
         };
-        self.list_entries(&[DataType::Counter as u8]).filter(move |(key, content)| {
+        self.list_entries(COUNTER_PATH).filter(move |(key, content)| {
             matches!(content, Content::Increment(_))
                 && receipts.get(&key.dot).is_some_and(|receipt| is_later(receipt.token_hash))
         })

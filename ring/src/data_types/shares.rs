@@ -47,7 +47,7 @@ impl<'a> Shares<'a> {
         self.confirmations.entry(key).and_modify(|old| *old = counter.min(*old)).or_insert(counter);
     }
 
-    fn insert_deduction(&mut self, key: EntryKey<'a>, new: Deduction) {
+    pub fn insert_deduction(&mut self, key: EntryKey<'a>, new: Deduction) {
         self.deductions.entry(key).and_modify(|old| *old = new.min(*old)).or_insert(new);
     }
 

@@ -8,6 +8,7 @@ use coronet_probe::{Bug, seeded};
 use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
 use super::consolidation::Consolidation;
 use super::conversion::{Origin, remove_ended_starts};
+use super::joined::JoinedIncrement;
 use super::lifetime::Lifetime;
 use super::mutation::MAX_PATH_FIELDS;
 use super::path::read_step;
@@ -101,6 +102,8 @@ pub(super) struct TypedState<'a> {
     pub shares: Shares<'a>,
     pub consolidation: Option<Consolidation>,
     pub origin: Option<Origin>,
+    /// Part of the origin, and meaningless without one.
+    pub joined: BTreeMap<Dot, JoinedIncrement>,
 }
 
 impl<'a> TypedState<'a> {
@@ -170,7 +173,9 @@ impl<'a> TypedState<'a> {
         self.removals.extend(other.removals);
         self.receipts.merge(other.receipts);
         self.expiry = self.expiry.max(other.expiry);
-        self.origin = self.origin.max(other.origin);
+        if (other.origin, other.joined.len()) > (self.origin, self.joined.len()) {
+            (self.origin, self.joined) = (other.origin, other.joined);
+        }
     }
 
     fn cancel_twins(&mut self) {

@@ -156,6 +156,7 @@ pub(crate) fn apply_parts(
             write.update_lifetime();
             write.state.expiry = None;
             write.state.origin = origin;
+            write.state.record_joined_increments();
         }
     }
     write.consolidate_actors();

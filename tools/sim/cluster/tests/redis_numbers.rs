@@ -76,21 +76,77 @@ fn deletion_in_a_minority_removes_the_number_from_its_counter() {
     check_partition(Bug::ConversionRetainsDeleted, &cases);
 }
 
-#[test]
-fn deletion_in_a_minority_removes_a_number_with_the_increments_beside_it() {
+/// Each key has the number, and beside it a counter with 500 from before and 3 from after the SET.
+fn start_with_increments_beside(number: i64, keys: usize) -> Script {
     let mut script = Script::start_without_stale_nodes();
     script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
     isolate(&mut script, 0);
-    for (host, command) in [(1, "INCRBY k 500"), (0, "SET k 10"), (1, "INCRBY k 3")] {
-        script.redis(host, command);
+    let steps = [(1, "INCRBY", 500), (0, "SET", number), (1, "INCRBY", 1), (1, "INCRBY", 2)];
+    for (host, command, operand) in steps {
+        (0..keys).for_each(|key| drop(script.redis(host, &format!("{command} {key} {operand}"))));
         script.world.run_for(Duration::from_secs(1));
     }
     script.heal();
-    isolate(&mut script, 0);
-    assert_eq!(script.redis(0, "DEL k"), "1");
-    assert_eq!(["INCR k", "GET k"].map(|command| script.redis(1, command)), ["14", "14"]);
-    script.heal();
-    assert_eq!(script.redis(0, "GET k"), "1");
+    script
+}
+
+#[test]
+fn minority_ends_a_number_with_the_increments_beside_it() {
+    let cases = [
+        ("DEL #", 0),
+        ("SET # text;DEL #", 0),
+        ("DEL #;SET # 7;DEL #", 0),
+        ("SET # text;DEL #;INCRBY # 1000", 1000),
+        ("PEXPIRE # 300", 0),
+        ("EXPIRE # 9000", 13),
+    ];
+    // After 32 further increments, the first ones are part of a share.
+    let found = [1, 40].map(|increments| {
+        let mut script = start_with_increments_beside(10, cases.len());
+        isolate(&mut script, 0);
+        for (key, (commands, _)) in cases.iter().enumerate() {
+            for command in commands.replace('#', &key.to_string()).split(';') {
+                script.redis(0, command);
+            }
+            script.world.run_for(Duration::from_secs(1));
+            for count in 14..14 + increments {
+                assert_eq!(script.redis(1, &format!("INCR {key}")), count.to_string());
+            }
+        }
+        script.heal();
+        std::array::from_fn(|key| {
+            let [read, next] = ["GET", "INCR"].map(|command| {
+                script.redis(0, &format!("{command} {key}")).parse::<i64>().unwrap()
+            });
+            assert_eq!(next, read + 1);
+            read - increments
+        })
+    });
+    assert_eq!(found, [cases.map(|(_, left)| left); 2]);
+}
+
+#[test]
+fn change_of_expiry_applies_to_a_number_and_to_the_counter_beside_it() {
+    let mut script = start_with_increments_beside(10, 2);
+    for command in ["EXPIRE 0 5", "EXPIRE 1 5", "PERSIST 1"] {
+        assert_eq!(script.redis(0, command), "1");
+    }
+    script.settle();
+    let commands = ["GET 0", "INCR 0", "GET 1", "INCR 1"];
+    assert_eq!(commands.map(|it| script.redis(1, it)), ["$-1", "1", "13", "14"]);
+}
+
+#[test]
+fn deletion_in_a_minority_removes_a_number_at_the_bound() {
+    for (number, reply, left) in [(i64::MAX - 3, ":", "-1"), (i64::MAX - 1, "-ERR", "$-1")] {
+        let mut script = start_with_increments_beside(number, 1);
+        isolate(&mut script, 0);
+        script.redis(0, "DEL 0");
+        let decrement = script.world.sim.block_on(script.exchange_redis(1, "DECR 0"));
+        script.heal();
+        assert_eq!(script.redis(0, "GET 0"), left);
+        assert!(decrement.starts_with(reply), "{decrement}");
+    }
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Script {
         self.world.sim.block_on(self.send(host, request, header, token))
     }
 
-    async fn send(
+    pub async fn send(
         &self,
         host: usize,
         request: &Request<'_>,
@@ -129,11 +129,15 @@ impl Script {
         reply
     }
 
-    /// Returns the value in the reply, which must be no error.
-    pub async fn send_redis(&self, host: usize, command: &str) -> String {
+    pub async fn exchange_redis(&self, host: usize, command: &str) -> String {
         let env = self.world.sim.node_env("clients");
         let node = self.world.directory.borrow()[host].clone().unwrap();
-        let reply = call_redis(&env, node, command).await.unwrap();
+        call_redis(&env, node, command).await.unwrap()
+    }
+
+    /// Returns the value in the reply, which must be no error.
+    pub async fn send_redis(&self, host: usize, command: &str) -> String {
+        let reply = self.exchange_redis(host, command).await;
         assert!(!reply.starts_with('-'), "{command}: {reply}");
         reply.lines().last().unwrap().trim_start_matches([':', '+']).to_owned()
     }
