@@ -41,6 +41,7 @@ pub mod resolve;
 pub mod restore;
 pub mod second_step;
 pub mod superseded;
+pub mod token_clock;
 pub mod touch;
 pub mod update;
 pub mod vector;

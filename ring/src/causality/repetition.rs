@@ -7,6 +7,7 @@ use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef, Token};
 use super::pinned::PINNED_AGE_MICROS;
 use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
+use super::token_clock::TokenClock;
 use super::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
 };
@@ -24,7 +25,7 @@ pub enum Repetition {
 }
 
 impl Repetition {
-    /// Pins the token in `object`, the result of `applied`. `now`: the wall clock in microseconds.
+    /// Pins the token in `object`, the result of `applied`.
     ///
     /// # Errors
     /// [`ChangeError::TooOld`] if the write was not recognized, but may have been applied before.
@@ -33,7 +34,7 @@ impl Repetition {
         self,
         stored: Option<&[u8]>,
         (change, applied): (&Change<'_>, &AppliedChange),
-        now: u64,
+        now: TokenClock,
         object: &mut Vec<u8>,
     ) -> Result<(), ChangeError> {
         // Receipts cover the retries of mutations.
@@ -59,7 +60,12 @@ impl Repetition {
         Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
     }
 
-    fn pin_token(self, superseded: &mut SupersededWrites, (token, hlc): (&Token, Hlc), now: u64) {
+    fn pin_token(
+        self,
+        superseded: &mut SupersededWrites,
+        (token, hlc): (&Token, Hlc),
+        now: TokenClock,
+    ) {
         superseded.pin(token, hlc, now);
         if self == Repetition::GivenToken {
             // A step of the clock would pass any expiry, and only a retry is then refused by its age.
@@ -87,11 +93,11 @@ impl Repetition {
         self,
         known: &SupersededWrites,
         change: &Change<'_>,
-        now: u64,
+        now: TokenClock,
     ) -> bool {
         let (forgotten, first) = match (self, change.attempt) {
             (Repetition::GivenToken, _) => {
-                (known.forgotten_pinned(), now.saturating_sub(RETRY_HORIZON_MICROS))
+                (known.forgotten_pinned(now), now.wall_micros.saturating_sub(RETRY_HORIZON_MICROS))
             }
             (Repetition::Retry, Some(attempt)) => (known.forgotten(), attempt.first),
             (Repetition::Retry, None) | (Repetition::Failover, _) => return false,
@@ -114,15 +120,15 @@ pub fn can_spare_twin(stored: Option<&[u8]>, change: &Change<'_>) -> bool {
 }
 
 /// Lets the other attempts of a conditional write find its token in `object`, whatever the write
-/// has done and however soon its value expires. `now`: the wall clock in microseconds.
+/// has done and however soon its value expires.
 pub(crate) fn remember_token(
     object: &mut Vec<u8>,
     (token, hlc): (&Token, Hlc),
     repetition: Option<Repetition>,
-    now: u64,
+    now: TokenClock,
 ) -> Result<(), ChangeError> {
     let decoded = ObjectRef::skim(object)?;
-    let until = Expiry(now.saturating_add(PINNED_AGE_MICROS) / 1000);
+    let until = Expiry(now.wall_micros.saturating_add(PINNED_AGE_MICROS) / 1000);
     let is_carried = decoded.siblings().any(|sibling| sibling.token == Some(token));
     if is_carried && repetition.is_none() && decoded.expiry() >= until {
         return Ok(());

@@ -14,6 +14,7 @@ use super::object::{ObjectRef, Token};
 use super::repetition::Repetition;
 use super::resolve::{Conflicts, select_visible};
 use super::superseded::{MAX_TOKENS, TOKEN_AGE_MICROS};
+use super::token_clock::TokenClock;
 use super::update::{AppliedChange, Attempt, Change, ChangeError, apply};
 use crate::ids::Actor;
 
@@ -175,7 +176,8 @@ fn context_of_one_attempt_hides_the_other_in_any_order_of_merges() {
     let retry = build_old_write(11);
     let applied = second.apply_write(11, &retry);
     let object = second.stored.as_mut().unwrap();
-    Repetition::Retry.guard_write(None, (&retry, &applied), 11 * SECOND, object).unwrap();
+    let now = TokenClock { wall_micros: 11 * SECOND, ..TokenClock::default() };
+    Repetition::Retry.guard_write(None, (&retry, &applied), now, object).unwrap();
     for seen in [first.context(), second.context()] {
         let mut later = Replica::new(3);
         later.apply_write(12, &build_later_writes(&seen, 12)[2]);

@@ -31,6 +31,7 @@
 //! | 6 | for each twin of a second step that has a client's token, ascending: its dot, and that of the first step |
 //! | 7 | for each sibling with ancestors, ascending: its position u16, a count u16 and that many vector entries; none stand for the object's vector |
 //! | 8 | for each touched write, ascending: XXH3-64 of its token u64, number of touches u64, expiry u64 |
+//! | 9 | a count u16 and that many clocks u64; then for each pinned token: the position of its clock u16, seconds u32 |
 
 mod recent;
 mod touches;
@@ -47,6 +48,7 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{MAX_SIBLINGS, ObjectRef, SiblingRef, Token};
 use super::pinned::{Fate, PINNED_AGE_MICROS, PinnedToken, PinnedTokens};
+use super::token_clock::TokenClock;
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{ExtensionError, ExtensionWriter};
@@ -70,6 +72,7 @@ const EXTENSION_DROPPED: u8 = 5;
 const EXTENSION_TWINS: u8 = 6;
 const EXTENSION_ANCESTRY: u8 = 7;
 const EXTENSION_TOUCHES: u8 = 8;
+const EXTENSION_READINGS: u8 = 9;
 
 /// Encoded size of a token: time u64, hash u64, flags u8.
 const ENTRY_BYTES: usize = 17;
@@ -197,24 +200,29 @@ impl SupersededWrites {
         known.map(|known| known.find_fate(pinned)).max(pinned)
     }
 
-    /// Remembers a token beyond [`MAX_TOKENS`] and beyond the expiry of the values. `now`: the wall
-    /// clock in microseconds.
-    pub(super) fn pin(&mut self, token: &Token, written: Hlc, now: u64) {
-        let token = PinnedToken { hash: xxh3_64(token), written, fate: Fate::Applied };
-        self.pinned.get_or_insert_default().insert(token);
-        self.outlast(Expiry(now.saturating_add(PINNED_AGE_MICROS) / 1000));
+    /// Remembers a token beyond [`MAX_TOKENS`] and beyond the expiry of the values.
+    pub(super) fn pin(&mut self, token: &Token, written: Hlc, now: TokenClock) {
+        let TokenClock { wall_micros, reading, .. } = now;
+        let pinned = self.pinned.get_or_insert_default();
+        pinned.adopt(reading);
+        pinned.insert(PinnedToken { hash: xxh3_64(token), written, fate: Fate::Applied, reading });
+        self.outlast(Expiry(wall_micros.saturating_add(PINNED_AGE_MICROS) / 1000));
     }
 
-    /// Whether a write with a pinned token may still be repeated. `now`: the wall clock in
-    /// microseconds.
-    pub fn can_be_repeated(&self, now: u64) -> bool {
-        let newest = self.pinned.as_ref().and_then(|pinned| pinned.find_newest());
-        newest.is_some_and(|written| now < written.micros().saturating_add(PINNED_AGE_MICROS))
+    /// Whether a write with a pinned token may still be repeated.
+    pub fn can_be_repeated(&self, now: TokenClock) -> bool {
+        self.pinned.as_ref().and_then(|pinned| pinned.find_newest()).is_some_and(|written| {
+            now.is_unsteady || now.wall_micros < written.micros().saturating_add(PINNED_AGE_MICROS)
+        })
     }
 
     /// Timestamp up to which pinned tokens may have been dropped early.
-    pub(super) fn forgotten_pinned(&self) -> Hlc {
-        self.pinned.as_ref().map_or(Hlc(0), |pinned| pinned.forgotten())
+    pub(super) fn forgotten_pinned(&self, now: TokenClock) -> Hlc {
+        match &self.pinned {
+            None => Hlc(0),
+            Some(pinned) if now.is_unsteady && pinned.is_overflowing() => Hlc(u64::MAX),
+            Some(pinned) => pinned.forgotten(),
+        }
     }
 
     /// Retains the object at least until this time.
@@ -351,6 +359,7 @@ impl SupersededWrites {
             }
             EXTENSION_ANCESTRY => Ancestry::is_valid(body),
             EXTENSION_TOUCHES => Touches::is_valid(body),
+            EXTENSION_READINGS => PinnedTokens::has_valid_readings(body),
             _ => return Ok(false),
         };
         if is_valid { Ok(true) } else { Err(ExtensionError::Malformed(kind)) }
@@ -376,6 +385,7 @@ impl SupersededWrites {
             EXTENSION_TWINS => self.twins = read_twins(body).collect(),
             EXTENSION_ANCESTRY => self.ancestry = Ancestry::read(body, object),
             EXTENSION_TOUCHES => self.touches = Touches::read(body),
+            EXTENSION_READINGS => self.pinned.iter_mut().for_each(|it| it.read_readings(body)),
             _ => {}
         }
     }
@@ -422,6 +432,9 @@ impl SupersededWrites {
         }
         if !self.touches.is_empty() {
             extensions.push(EXTENSION_TOUCHES, |into| self.touches.write(into));
+        }
+        if let Some(pinned) = self.pinned.as_ref().filter(|pinned| pinned.has_readings()) {
+            extensions.push(EXTENSION_READINGS, |into| pinned.write_readings(into));
         }
     }
 }

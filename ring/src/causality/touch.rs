@@ -3,6 +3,12 @@
 //! A value retains its dot, so whatever supersedes it also ends the change. Its timestamp advances
 //! by one tick, which decides between two copies of the same dot. Digests and contexts notice only
 //! dots, so the change also leaves a [marker](SiblingRef::is_touch_marker) with a new one.
+//!
+//! An extension in doubt may be on one replica only. The others must not drop a replacement of the
+//! value before that replica drops the value, so a *reservation* first makes W of them retain the
+//! object. The expiry of a marker says how far that holds.
+
+use coronet_probe::{Bug, seeded};
 
 use super::dot::Dot;
 use super::expiry::Expiry;
@@ -15,6 +21,14 @@ use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
 const MAX_FRESH_AGE_MICROS: u64 = 400_000;
+
+/// A reservation exceeds its lifetime by one part in this many, to cover the next extensions.
+const LIFETIME_PER_MARGIN: u64 = 4;
+
+/// The result of a touch that has only made a reservation.
+pub const RESERVED: i64 = 0;
+/// Likewise, but a silent replica may have applied the touch.
+pub const RESERVED_IN_DOUBT: i64 = -1;
 
 /// Whether the write is a touch of plain values: a mutation without bytes.
 #[inline]
@@ -46,6 +60,9 @@ pub fn can_cover_extension(
 /// Gives the plain values that the client has read a new expiry, and appends the object to `into`.
 /// Values that were replaced since the read count as touched just before. Without an expiry or a
 /// context nothing changes. `now`: the wall clock in microseconds.
+///
+/// With `if_unchanged`, an extension beyond the last reservation only makes a new one. Once that is
+/// acknowledged, the caller sends the touch without the flag.
 ///
 /// # Errors
 /// [`ChangeError::Changed`] if this replica lacks what was read, or if that has expired or may have
@@ -87,12 +104,30 @@ pub fn apply<'a>(
     if is_overtaken || last_expiry.has_passed(now / 1000) {
         return Err(ChangeError::Changed);
     }
+    let is_extension =
+        stored.values().filter(is_read).filter(is_live).any(|old| old.expiry < expiry);
+    let markers = stored.siblings().filter(SiblingRef::is_touch_marker);
+    let reserved = markers.map(|marker| marker.expiry).max().filter(|until| *until >= expiry);
+    let marker_expiry = match reserved {
+        None if is_extension && change.if_unchanged && !seeded(Bug::ExtensionNotReserved) => {
+            encode_reservation(&stored, add_margin(expiry, now), into)?;
+            let is_failover = change.kind == WriteKind::RetriedMutation;
+            applied.result = Some(if is_failover { RESERVED_IN_DOUBT } else { RESERVED });
+            return Ok(applied);
+        }
+        // A lasting marker would keep the object alive if an expiring value replaced the touched one.
+        _ if expiry == Expiry::NEVER => last_expiry,
+        None if is_extension => stored.expiry().clamp(expiry, add_margin(expiry, now)),
+        None => expiry,
+        Some(until) => until.min(add_margin(expiry, now)),
+    };
     let mut superseded = stored.superseded();
     let touch =
         |old: SiblingRef<'a>| SiblingRef { hlc: Hlc(old.hlc.0.saturating_add(1)), expiry, ..old };
     let newest = stored.values().filter(is_read).filter(is_live).max_by_key(|old| old.hlc);
-    let note = newest.map(|old| encode_touch(&touch(old))).unwrap_or_default();
-    let states = touch_typed_values(&stored, change, expiry, now)?;
+    let newest = touch(newest.ok_or(ChangeError::Changed)?);
+    let note = encode_touch(&newest);
+    let states = touch_typed_values(&stored, change, &newest, now)?;
     let mut siblings = SiblingList::new();
     for old in stored.siblings() {
         superseded.outlast(old.expiry);
@@ -105,12 +140,7 @@ pub fn apply<'a>(
         }
     }
     let (context, dot) = issue_dot(stored.context(), change, last_dot)?;
-    // A lasting marker would keep the object alive if an expiring value replaced the touched one.
-    siblings.push(build_marker(
-        dot,
-        if expiry == Expiry::NEVER { last_expiry } else { expiry },
-        &note,
-    ));
+    siblings.push(build_marker(dot, marker_expiry, &note));
     siblings.sort_unstable_by_key(|sibling| sibling.dot);
     superseded.touches.record(stored.siblings().filter(is_read).filter(is_live), expiry);
     superseded.apply_touches(&mut siblings);
@@ -120,12 +150,28 @@ pub fn apply<'a>(
     Ok(applied)
 }
 
+fn add_margin(expiry: Expiry, now: u64) -> Expiry {
+    Expiry(expiry.0.saturating_add(expiry.0.saturating_sub(now / 1000) / LIFETIME_PER_MARGIN))
+}
+
+fn encode_reservation(
+    stored: &ObjectRef<'_>,
+    until: Expiry,
+    into: &mut Vec<u8>,
+) -> Result<(), ChangeError> {
+    let siblings: SiblingList<'_> = stored.siblings().collect();
+    let mut superseded = stored.superseded();
+    superseded.outlast(until);
+    superseded.prune_tokens(&siblings);
+    Ok(object::encode(&stored.context(), &siblings, &superseded, into)?)
+}
+
 /// The new states of the typed siblings that the client has read beside plain values. A Redis client
 /// sees only the latter, and would get the typed value after their expiry.
 fn touch_typed_values(
     stored: &ObjectRef<'_>,
     change: &Change<'_>,
-    expiry: Expiry,
+    touched: &SiblingRef<'_>,
     now: u64,
 ) -> Result<Vec<(Dot, Vec<u8>)>, ChangeError> {
     let is_read = |old: &SiblingRef<'_>| {
@@ -134,8 +180,7 @@ fn touch_typed_values(
     if !stored.values().any(|old| is_read(&old)) || read_value(stored, now / 1000)?.is_none() {
         return Ok(Vec::new());
     }
-    let touch =
-        |old: SiblingRef<'_>| Some((old.dot, touch_state(&old, expiry, Hlc::from_micros(now))?));
+    let touch = |old: SiblingRef<'_>| Some((old.dot, touch_state(&old, touched)?));
     Ok(stored.values().filter(is_read).filter_map(touch).collect())
 }
 

@@ -6,8 +6,11 @@ use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
 use super::operation::Write;
 use super::request::{Action, Condition, ConditionalWrite};
+use crate::causality::token_clock::TokenClock;
 use crate::causality::touch;
-use crate::causality::update::{self, AppliedChange, Change, ChangeError, WriteKind, WriteTime};
+use crate::causality::update::{
+    self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
+};
 use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
@@ -20,14 +23,19 @@ use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
 pub(super) struct Stamp {
     /// The write gets the next dot.
     pub last_dot: Dot,
-    pub wall_micros: u64,
+    pub clock: TokenClock,
     pub stable_point: Hlc,
 }
 
 impl Stamp {
+    pub(super) fn to_attempt(self, write: &Write) -> Attempt {
+        let (now, stable_point) = (self.clock.wall_micros, self.stable_point.micros());
+        Attempt { first: write.first_attempt, now, stable_point }
+    }
+
     /// Under a slow clock, a rebuild would mistake a write before the stable point for a ghost.
     pub(super) fn to_hlc(self) -> Hlc {
-        Hlc::from_micros(self.wall_micros).max(Hlc(self.stable_point.0.saturating_add(1)))
+        Hlc::from_micros(self.clock.wall_micros).max(Hlc(self.stable_point.0.saturating_add(1)))
     }
 }
 
@@ -46,7 +54,8 @@ impl<'a> Subject<'a> {
         object: ObjectRef<'a>,
         stamp: Stamp,
     ) -> Result<Self, ObjectError> {
-        let values = data_types::read_siblings(&object, write.conflicts, stamp.wall_micros / 1000)?;
+        let values =
+            data_types::read_siblings(&object, write.conflicts, stamp.clock.wall_micros / 1000)?;
         Ok(Subject { write, stamp, object, values })
     }
 
@@ -55,7 +64,7 @@ impl<'a> Subject<'a> {
     }
 
     fn now_millis(&self) -> u64 {
-        self.stamp.wall_micros / 1000
+        self.stamp.clock.wall_micros / 1000
     }
 
     fn stored(&self) -> Option<&'a [u8]> {
@@ -137,7 +146,12 @@ impl<'a> Subject<'a> {
     }
 
     fn build_change(&self, expiry: Option<Expiry>) -> Change<'a> {
+        let rules = self.write.plain_rules;
+        let if_unchanged = rules.is_some_and(|rules| rules.if_unchanged);
         Change {
+            attempt: rules.map(|_| self.stamp.to_attempt(self.write)),
+            if_unchanged,
+            context: if_unchanged.then_some(&self.write.context),
             token: Some(&self.write.token),
             replace: self.write.conflicts == Conflicts::LastWriteWins,
             ttl: self.write.ttl,
@@ -246,7 +260,7 @@ impl<'a> Subject<'a> {
     }
 
     fn describe_issuer(&self) -> (Issuer, Surroundings) {
-        let Stamp { last_dot, wall_micros, .. } = self.stamp;
+        let (last_dot, wall_micros) = (self.stamp.last_dot, self.stamp.clock.wall_micros);
         let now = self.stamp.to_hlc();
         let Write { max_value_bytes, can_have_imports, surroundings, .. } = *self.write;
         let issuer = Issuer { last_dot, now, max_value_bytes, can_have_imports };
@@ -265,7 +279,7 @@ impl<'a> Subject<'a> {
         change: Change<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
-        let Stamp { last_dot, wall_micros, .. } = self.stamp;
+        let (last_dot, wall_micros) = (self.stamp.last_dot, self.stamp.clock.wall_micros);
         let now = self.stamp.to_hlc();
         let mut seen = self.object.context();
         if touch::is_touch(&change) {

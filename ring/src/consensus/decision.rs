@@ -39,7 +39,7 @@ pub(super) fn decide_write(
     stamp: Stamp,
     refusals: &mut Vec<Refusal>,
 ) -> Decision {
-    let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.wall_micros };
+    let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.clock.wall_micros };
     let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
     let Some(request) = ConditionalWrite::decode(&write.body) else {
         return Decision::without_change(Err(ReplicaError::Invalid));
@@ -48,7 +48,8 @@ pub(super) fn decide_write(
     let decision = decision.unwrap_or_else(|error| Decision::without_change(Err(error.into())));
     let is_negative = match &decision.result {
         Ok(verdict) => verdict.written.is_none(),
-        Err(error) => *error != ReplicaError::TooOld,
+        // A plain mutation that was refused may succeed later.
+        Err(error) => *error != ReplicaError::TooOld && write.plain_rules.is_none(),
     };
     while refusals.len() > MIN_REFUSALS && refusals[0].at.abs_diff(refusal.at) > TOKEN_AGE_MICROS {
         refusals.remove(0);
@@ -73,11 +74,7 @@ impl Trial<'_> {
     fn run(&self, is_refused: bool) -> Result<Decision, ChangeError> {
         let Trial { write, request, current, stamp } = self;
         let subject = Subject::new(write, *current, *stamp)?;
-        let attempt = Attempt {
-            first: write.first_attempt,
-            now: stamp.wall_micros,
-            stable_point: stamp.stable_point.micros(),
-        };
+        let attempt = stamp.to_attempt(write);
         let change =
             Change { token: Some(&write.token), attempt: Some(attempt), ..Change::default() };
         if let Some(earlier) = find_earlier_attempt(current, &current.superseded(), &change)
@@ -105,7 +102,7 @@ impl Trial<'_> {
             let verdict = write.repetition.is_none().then(|| self.build_verdict(Some(applied)));
             return Ok(Decision::without_change(Ok(verdict.ok_or(ChangeError::TooOld)?)));
         }
-        remember_token(&mut object, (&write.token, applied.hlc), write.repetition, attempt.now)?;
+        remember_token(&mut object, (&write.token, applied.hlc), write.repetition, stamp.clock)?;
         Ok(Decision { result: Ok(self.build_verdict(Some(applied))), object: Some(object) })
     }
 
@@ -133,7 +130,11 @@ impl Trial<'_> {
                 let has_clock_fallen = first > now.saturating_add(LATE_WRITE_AGE_MICROS);
                 let is_collected = (first..now).contains(&stable_point);
                 (repetition == Repetition::Retry && (has_clock_fallen || is_collected))
-                    || repetition.can_be_forgotten(&self.current.superseded(), change, now)
+                    || repetition.can_be_forgotten(
+                        &self.current.superseded(),
+                        change,
+                        self.stamp.clock,
+                    )
             })
     }
 
@@ -148,7 +149,7 @@ impl Trial<'_> {
         Verdict {
             written,
             found: (is_wanted && !found.is_empty()).then(|| found.to_vec()),
-            tested_at: self.stamp.wall_micros / 1000,
+            tested_at: self.stamp.clock.wall_micros / 1000,
         }
     }
 }

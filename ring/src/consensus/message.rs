@@ -104,6 +104,8 @@ pub struct Promise {
     pub highest: Ballot,
     pub wall_micros: u64,
     pub stable_point: Hlc,
+    /// See [`TokenClock`](crate::causality::token_clock::TokenClock). A last byte 1, or none.
+    pub is_time_unsteady: bool,
 }
 
 impl Promise {
@@ -116,6 +118,7 @@ impl Promise {
         for number in [self.highest, self.wall_micros, self.stable_point.0] {
             write_u64(number, &mut bytes);
         }
+        bytes.extend(self.is_time_unsteady.then_some(1));
         ReplicaResponse::Copy(Some(bytes))
     }
 
@@ -127,6 +130,7 @@ impl Promise {
             highest: reader.u64()?,
             wall_micros: reader.u64()?,
             stable_point: Hlc(reader.u64()?),
+            is_time_unsteady: reader.u8() == Some(1),
         })
     }
 }

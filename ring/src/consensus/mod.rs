@@ -44,7 +44,7 @@ pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use handover::{HandoverRequest, RegisterPage};
 pub use message::{Forward, Promise, Step};
-pub use operation::{Operation, Verdict, Write, Written};
+pub use operation::{Operation, PlainRules, Verdict, Write, Written};
 pub use promises::Promises;
 pub use proposer::Proposer;
 pub use register::{Ballot, Content, Register};

@@ -41,6 +41,13 @@ pub struct Write {
     pub can_have_imports: bool,
     /// The time in it is ignored.
     pub surroundings: Surroundings,
+    pub plain_rules: Option<PlainRules>,
+}
+
+/// The client has sent a plain mutation, which is refused if it is late and would undo others.
+#[derive(Debug, Clone, Copy)]
+pub struct PlainRules {
+    pub if_unchanged: bool,
 }
 
 /// Between nodes, a context is bound to no key and no secret.
@@ -75,6 +82,7 @@ impl Operation {
         write_optional(write.expiry.map(|expiry| expiry.0), into);
         write_optional(write.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
         write_u64(write.max_value_bytes as u64, into);
+        into.extend(write.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
@@ -104,6 +112,7 @@ impl Write {
             expiry: read_optional(reader)?.map(Expiry),
             ttl: read_optional(reader)?.map(Duration::from_millis),
             max_value_bytes: reader.u64()?.try_into().ok()?,
+            plain_rules: reader.u8().map(|flag| PlainRules { if_unchanged: flag != 0 }),
             conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
             can_have_imports,
             surroundings,

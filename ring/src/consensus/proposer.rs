@@ -221,7 +221,7 @@ impl Proposer {
         }
         match response {
             Some(ReplicaResponse::Refused(error)) if error.is_final() => {
-                return self.reply(to_failure(error), effects);
+                return self.reply(self.to_failure(error, world), effects);
             }
             Some(ReplicaResponse::Refused(ReplicaError::NotReplica)) => {}
             Some(ReplicaResponse::Refused(error)) => {
@@ -327,10 +327,12 @@ impl Proposer {
             }
             Progress::Decided(result) => {
                 let acks = round.votes().summarize();
-                effects.push(Effect::Reply(
-                    result.map_or_else(to_failure, |it| it.into_outcome(acks)),
-                ));
-                if !round.votes().has_pending() {
+                let has_pending = round.votes().has_pending();
+                effects.push(Effect::Reply(match result {
+                    Ok(verdict) => verdict.into_outcome(acks),
+                    Err(error) => self.to_failure(error, world),
+                }));
+                if !has_pending {
                     self.finish(effects);
                 } else if let Phase::Running(round) =
                     std::mem::replace(&mut self.phase, Phase::Done)
@@ -363,6 +365,17 @@ impl Proposer {
         self.reply(RequestOutcome::Failed(error), effects);
     }
 
+    /// No register remembers the refusal of a plain mutation, so its lost attempt can still succeed.
+    fn to_failure(&self, error: ReplicaError, world: &World<'_>) -> RequestOutcome {
+        let is_plain =
+            self.task.operation.write.as_ref().is_some_and(|it| it.plain_rules.is_some());
+        let required = saturate_to_u8(world.replicas.replicas.len() / 2 + 1);
+        RequestOutcome::Failed(match is_plain && self.has_lost_attempt {
+            true => CoordinationError::InDoubt { acknowledgments: 0, required },
+            false => CoordinationError::Refused(error),
+        })
+    }
+
     fn reply(&mut self, outcome: RequestOutcome, effects: &mut Vec<Effect>) {
         self.phase = Phase::Done;
         effects.extend([Effect::Reply(outcome), Effect::Done]);
@@ -378,10 +391,6 @@ impl Proposer {
         self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
-}
-
-fn to_failure(error: ReplicaError) -> RequestOutcome {
-    RequestOutcome::Failed(CoordinationError::Refused(error))
 }
 
 /// Whether the replica may take part in the next round.

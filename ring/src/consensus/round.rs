@@ -10,6 +10,7 @@ use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
 use super::survey::Survey;
 use super::votes::{Vote, Votes};
+use crate::causality::token_clock::{ClockId, TokenClock};
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros};
@@ -28,13 +29,15 @@ const MAX_NARROW_BYTES: usize = 64 << 10;
 pub struct Ballots {
     pub(super) actor: Actor,
     last: Ballot,
+    /// Names [`World::now`], from the first promise on.
+    clock: Option<ClockId>,
     pub(super) recent_keys: RecentKeys,
 }
 
 impl Ballots {
     /// The actor must be new.
     pub fn new(actor: Actor) -> Self {
-        Ballots { actor, last: 0, recent_keys: RecentKeys::new() }
+        Ballots { actor, last: 0, clock: None, recent_keys: RecentKeys::new() }
     }
 }
 
@@ -146,7 +149,10 @@ impl Round {
                     Some(it) if it.register.ballot >= self.register.ballot => {
                         (Vote::Outbid, it.register.ballot.max(it.highest))
                     }
-                    Some(it @ Promise { highest, .. }) => (Vote::Promised(it), highest),
+                    Some(it @ Promise { highest, .. }) => {
+                        ballots.clock.get_or_insert(ClockId::new(it.wall_micros, ballots.actor));
+                        (Vote::Promised(it), highest)
+                    }
                     None => (Vote::Lost, 0),
                 }
             }
@@ -228,9 +234,10 @@ impl Round {
         }
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
+        let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
         let stamp = Stamp {
             last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
-            wall_micros: survey.wall_micros(),
+            clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
             stable_point: survey.stable_point(),
         };
         let mut changed = None;
@@ -304,7 +311,7 @@ impl Task {
             return Ok(Decision::without_change(Ok(Verdict {
                 written: None,
                 found,
-                tested_at: stamp.wall_micros / 1000,
+                tested_at: stamp.clock.wall_micros / 1000,
             })));
         };
         let current = current.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;

@@ -73,6 +73,10 @@ impl<'a> Survey<'a> {
         self.promises().map(|promise| promise.wall_micros).fold(self.latest.wall_micros, u64::min)
     }
 
+    pub(super) fn is_time_unsteady(&self) -> bool {
+        self.promises().any(|promise| promise.is_time_unsteady)
+    }
+
     pub(super) fn stable_point(&self) -> Hlc {
         self.promises().map(|promise| promise.stable_point).max().unwrap_or_default()
     }

@@ -3,9 +3,9 @@
 use super::*;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
-use crate::coordinate::message::ReplicaResponse;
+use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::{Peer, ReplicaSet};
+use crate::coordinate::quorum::{CoordinationError, Peer, ReplicaSet};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
 /// Reads a key in cycle 9.
@@ -168,4 +168,24 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             assert_eq!(find_forward(effects), (!is_completed).then_some((leader, true)));
         });
     }
+}
+
+#[test]
+fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt() {
+    with_proposer(|_, world| {
+        world.me = NodeId(3);
+        let plain_rules = Some(PlainRules { if_unchanged: true });
+        let write = Some(Write { plain_rules, ..Write::default() });
+        let operation = Operation { write, ..Operation::default() };
+        let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
+        let effects = &mut Vec::new();
+        proposer.tick(world, effects);
+        for response in [None, Some(ReplicaResponse::Refused(ReplicaError::Changed))] {
+            let (leader, _) = find_forward(effects).unwrap();
+            effects.clear();
+            proposer.on_response(leader, response, world, effects);
+        }
+        let error = CoordinationError::InDoubt { acknowledgments: 0, required: 2 };
+        assert_eq!(effects[0], Effect::Reply(RequestOutcome::Failed(error)));
+    });
 }

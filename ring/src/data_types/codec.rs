@@ -226,6 +226,8 @@ pub(super) fn read_list<'a, T, List: FromIterator<T>>(
 mod tests {
     use super::*;
     use crate::data_types::consolidation::{Consolidation, Phase};
+    use crate::data_types::conversion::Origin;
+    use crate::data_types::joined::JoinedIncrement;
     use crate::data_types::lifetime::Lifetime;
     use crate::data_types::shares::{Deduction, Shares};
     use crate::fixed_bytes::pin_bytes;
@@ -263,6 +265,16 @@ mod tests {
         let key = EntryKey { path: b"path", dot: Dot::new(Actor(1), 2) };
         state.shares.confirmations.insert(key, 3);
         let bytes = pin_bytes("typed.notes.confirmation", &encode_state(&state));
+        assert_eq!(decode_state(&bytes), Ok(state));
+    }
+
+    #[test]
+    fn joined_increment_has_fixed_bytes() {
+        let origin = Some(Origin { hlc: Hlc(1), hash: 2, sibling: None });
+        let increment = JoinedIncrement { hash: 5, hlc: Hlc(6), amount: -7 };
+        let joined = [(Dot::new(Actor(3), 4), increment)].into();
+        let state = TypedState { origin, joined, ..TypedState::default() };
+        let bytes = pin_bytes("typed.notes.joined", &encode_state(&state));
         assert_eq!(decode_state(&bytes), Ok(state));
     }
 

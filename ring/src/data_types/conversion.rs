@@ -136,7 +136,10 @@ pub(super) fn remove_ended_starts(
         let successors: Vec<_> = successors.map(|(_, state)| state).collect();
         let touches = object.siblings().filter_map(|it| decode_touch(&it));
         let passed = touches.filter(|it| it.0 == hash).max().filter(|(_, latest)| {
-            states.iter().all(|(_, any)| any.expiry < Some(*latest))
+            let was_beside = |state: &TypedState<'_>| {
+                state.expiry == Some(*latest) && state.origin.is_none_or(|it| it.hash != hash)
+            };
+            states.iter().all(|(_, any)| any.expiry < Some(*latest) || was_beside(any))
                 && latest.expiry.has_passed(counter.lifetime.written)
         });
         let is_ended = is_deleted(hash) || !successors.is_empty() || passed.is_some();
@@ -154,12 +157,11 @@ pub(super) fn remove_ended_starts(
     }
 }
 
-/// The state of a typed sibling after the touch of a plain value beside it. `now`: the wall clock.
-pub(crate) fn touch_state(typed: &SiblingRef<'_>, expiry: Expiry, now: Hlc) -> Option<Vec<u8>> {
-    let mut state = find_state(typed)?;
-    let last = state.expiry.map_or(typed.hlc, |chosen| chosen.chosen_at.max(typed.hlc));
-    state.expiry = Some(ChosenExpiry { chosen_at: now.max(Hlc(last.0.saturating_add(1))), expiry });
-    Some(encode_state(&state))
+/// The state of a typed sibling after the touch of a plain value beside it. The expiry has the rank
+/// of that in the marker, so that it loses against the same choices.
+pub(crate) fn touch_state(typed: &SiblingRef<'_>, touched: &SiblingRef<'_>) -> Option<Vec<u8>> {
+    let expiry = Some(ChosenExpiry { chosen_at: touched.hlc, expiry: touched.expiry });
+    Some(encode_state(&TypedState { expiry, ..find_state(typed)? }))
 }
 
 /// The new expiry and state of a counter; `None` unless it has missed a touch among `siblings`.
@@ -270,6 +272,39 @@ mod tests {
             let value = read_value(&ObjectRef::decode(&merged).unwrap(), 1).unwrap();
             assert_eq!(value, Some(TypedValue::Counter(count)));
         }
+    }
+
+    #[test]
+    fn touch_ends_a_number_with_a_counter_beside_it_unless_a_longer_one_is_concurrent() {
+        let [number, converted] = convert_number(true);
+        let increment = |stored: Option<&[u8]>, actor, micros| {
+            let (last_dot, now) = (last_dot(actor), Hlc::from_micros(micros));
+            let issuer = Issuer { last_dot, now, max_value_bytes: 1000, can_have_imports: false };
+            let (kind, value) = (WriteKind::Mutation, Mutation::increment(100).encode());
+            let change = Change { kind, value: Some(&value), ..Change::default() };
+            let around =
+                Surroundings { wall_micros: micros, can_write_notes: true, ..Default::default() };
+            let mut object = Vec::new();
+            crate::data_types::apply_in(stored, &change, issuer, around, &mut object).unwrap();
+            object
+        };
+        let touch = |copy: &[u8], actor, expiry| {
+            let (context, expiry) = (ObjectRef::decode(copy).unwrap().context(), Expiry(expiry));
+            let change =
+                Change { context: Some(&context), expiry: Some(expiry), ..Change::default() };
+            let mut touched = Vec::new();
+            touch::apply(Some(copy), &change, last_dot(actor), 9000, &mut touched).unwrap();
+            touched
+        };
+        let read = |copies: &[&[u8]]| {
+            let merged = merge_all(copies.iter().copied()).unwrap().unwrap();
+            read_value(&ObjectRef::decode(&merged).unwrap(), 300).unwrap()
+        };
+        let both = merge_all([&increment(None, 3, 2000)[..], &number]).unwrap().unwrap();
+        let (shorter, longer) = (touch(&both, 3, 100), touch(&number, 4, 900));
+        assert_eq!(read(&[&shorter, &longer, &converted]), Some(TypedValue::Counter(111)));
+        let after_expiry = increment(Some(&converted), 2, 200_000);
+        assert_eq!(read(&[&shorter, &after_expiry]), Some(TypedValue::Counter(101)));
     }
 
     #[test]

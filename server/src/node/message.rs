@@ -322,7 +322,8 @@ pub struct ClientReply {
     /// Hash of key and keyspace, to which causal contexts are bound.
     pub hash: u64,
     pub conflicts: Conflicts,
-    /// Prefix of a listing, to which its cursor is bound; or the encoded selection of a GET.
+    /// Prefix of a listing, to which its cursor is bound; the encoded selection of a GET; or the
+    /// frame of a MUTATE that is to be spread after its agreement.
     pub prefix: Vec<u8>,
 }
 

@@ -211,6 +211,10 @@ crate::named_enum! {
         ConversionDropsTouch = "conversion-drops-touch",
         /// The first INCR of a string undoes a deletion that it has missed.
         ConversionRetainsDeleted = "conversion-retains-deleted",
+        /// A replica extends a value before the others know how long to retain its replacement.
+        ExtensionNotReserved = "extension-not-reserved",
+        /// One replica applies a mutation that its application can repeat on the others.
+        GivenTokenNotAgreed = "given-token-not-agreed",
         /// A data directory that has missed a run of its node counts as complete.
         MissedRunIgnored = "missed-run-ignored",
         /// The read before INCR or HSET misses what their write overlaps.

@@ -133,7 +133,8 @@ pub(super) struct WriteOptions {
     pub(super) w: Quorum,
     /// `None` applies the keyspace's time to live.
     pub(super) expiry: Option<Expiry>,
-    /// Refuse the write if another client has written the key since the context was read.
+    /// Refuse the write if another client has written the key since the context was read. For a
+    /// touch: first make a reservation, if it needs one.
     pub(super) if_unchanged: bool,
     /// Change only the expiry of what the context covers.
     pub(super) is_touch: bool,

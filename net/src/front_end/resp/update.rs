@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
+use coronet_ring::causality::touch::{RESERVED, RESERVED_IN_DOUBT};
 use coronet_ring::consensus::{Action, Condition};
 
 use super::atomic::{AtomicWrite, WriteReply};
@@ -62,6 +63,12 @@ pub(super) struct UpdateTask {
     sent_at: u64,
     /// The error of a touch that may have been applied: the reply, unless another one succeeds.
     doubt: Option<String>,
+    /// The context and expiry of a touch that may only make a reservation.
+    sent_touch: Option<(Vec<u8>, Option<Expiry>)>,
+    /// A silent replica may have applied the touch for which another has made the reservation.
+    has_silent_touch: bool,
+    /// W replicas retain the key until its new expiry.
+    is_reserved: bool,
     /// False once a replica of release 4d45d51d has refused a touch.
     can_touch: bool,
     result: Option<Result<bool, String>>,
@@ -80,6 +87,9 @@ impl UpdateTask {
             sent_set: None,
             sent_at: 0,
             doubt: None,
+            sent_touch: None,
+            has_silent_touch: false,
+            is_reserved: false,
             can_touch: true,
             result: None,
         }
@@ -103,7 +113,8 @@ impl UpdateTask {
         let id = reply.header.request_id;
         let can_retry = self.attempts < MAX_ATTEMPTS;
         let can_repeat = requests.now.saturating_sub(self.sent_at) < MAX_REPEAT_AGE_MICROS;
-        let is_missed = || MutateReply::decode(reply.body).is_ok_and(|touch| touch.result == 0);
+        let read_result = || MutateReply::decode(reply.body).ok().map(|touch| touch.result);
+        let is_missed = || read_result() == Some(0);
         match (self.step, reply.header.status) {
             (Step::Wait, _) | (Step::RepairingRead, Status::Error(_)) => {
                 self.read_key(id, requests)
@@ -157,6 +168,12 @@ impl UpdateTask {
                     self.result = Some(Err(format!("ERR invalid reply: {error}; report this bug")));
                 }
             },
+            (Step::Touch, _) if matches!(read_result(), Some(RESERVED | RESERVED_IN_DOUBT)) => {
+                self.is_reserved = true;
+                self.has_silent_touch = read_result() == Some(RESERVED_IN_DOUBT);
+                let (context, expiry) = self.sent_touch.take().unwrap_or_default();
+                self.send_change(id, &context, expiry, requests);
+            }
             (Step::TypedTouch, _) if is_missed() && can_retry => self.repair_key(id, requests),
             (Step::TypedTouch, _) if is_missed() => {
                 let text = "ERR the replica does not have the value yet: retry";
@@ -165,6 +182,10 @@ impl UpdateTask {
             (Step::Touch | Step::TypedTouch | Step::Delete | Step::Write | Step::Repeat, _) => {
                 self.result = Some(Ok(true));
             }
+        }
+        if self.has_silent_touch && matches!(self.result, Some(Err(_) | Ok(false))) {
+            let cause = "a silent replica may have changed the expiry: read the key";
+            self.result = Some(Err(format!("ERR {}: {cause}", ErrorCode::InDoubt)));
         }
         if matches!(self.result, Some(Err(_))) && self.doubt.is_some() {
             self.result = self.doubt.take().map(Err);
@@ -246,7 +267,7 @@ impl UpdateTask {
         let replace = self.update.value.is_some() && self.attempts >= MAX_ATTEMPTS;
         let options = WriteOptions {
             expiry,
-            if_unchanged: !replace,
+            if_unchanged: !(replace || (self.step == Step::Touch && self.is_reserved)),
             is_touch: self.step == Step::Touch,
             replace,
             ..WriteOptions::default()
@@ -255,6 +276,8 @@ impl UpdateTask {
         self.sent_at = write.at;
         if self.update.value.is_some() {
             self.sent_set = Some(SentSet { write, context: context.to_vec(), expiry });
+        } else if !self.is_reserved {
+            self.sent_touch = Some((context.to_vec(), expiry));
         }
     }
 

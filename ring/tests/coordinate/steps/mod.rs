@@ -1,13 +1,16 @@
 //! Second steps, touches and pinned tokens, on the copies of one key.
 
 mod ancestors;
+mod reservations;
 mod retries;
+mod token_ages;
 mod twins;
 
 use coronet_ring::anti_entropy::leaves::compute_digest;
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
+use coronet_ring::causality::token_clock::{ClockId, TokenClock};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, WriteKind, apply,
@@ -25,6 +28,8 @@ struct Replica {
     last_dot: Dot,
     stored: Option<Vec<u8>>,
     clock: u64,
+    /// By `clock`.
+    started_at: u64,
 }
 
 fn start_replicas() -> [Replica; 3] {
@@ -32,6 +37,7 @@ fn start_replicas() -> [Replica; 3] {
         last_dot: Dot { actor: Actor(n), counter: 0 },
         stored: None,
         clock: NOW,
+        started_at: 0,
     })
 }
 
@@ -51,7 +57,10 @@ impl Replica {
         let applied =
             apply(stored, change, self.last_dot, Hlc::from_micros(self.clock), &mut object)?;
         if let Some(repetition) = repetition {
-            repetition.guard_write(stored, (change, &applied), self.clock, &mut object)?;
+            let uptime = self.clock - self.started_at;
+            let reading = ClockId::new(self.started_at, self.last_dot.actor).read(uptime);
+            let now = TokenClock::new(self.clock, reading, uptime < 60_000_000);
+            repetition.guard_write(stored, (change, &applied), now, &mut object)?;
         }
         self.stored = Some(object);
         Ok(applied)
@@ -247,32 +256,15 @@ fn retry_whose_token_may_be_forgotten_is_refused() {
 }
 
 #[test]
-fn given_tokens_beyond_the_limit_are_refused_until_the_oldest_may_be_forgotten() {
-    let [mut a, ..] = start_replicas();
-    let write = |a: &mut Replica, n: u128| {
-        a.write(&build_blind(&n.to_le_bytes()), Some(Repetition::GivenToken)).map(|it| it.is_retry)
-    };
-    (0..=4096).for_each(|n| assert_eq!(write(&mut a, n), Ok(false)));
-    assert_eq!([write(&mut a, 0), write(&mut a, 1)], [Err(ChangeError::TooOld), Ok(true)]);
-    a.clock += 71_000_000;
-    assert_eq!(write(&mut a, 5000), Ok(false));
-    // One long gap may be a step of the clock.
-    assert_eq!(write(&mut a, 2), Ok(true));
-    for n in 5001..5010 {
-        a.clock += 10_000_000;
-        assert_eq!(write(&mut a, n), Ok(false));
-    }
-    assert!(a.bytes().len() < 400);
-}
-
-#[test]
 fn preface_and_pinned_token_have_fixed_bytes() {
     let [mut a, ..] = start_replicas();
     let change = build_blind(&[1; 16]);
     let applied = a.write(&change, Some(Repetition::Retry)).unwrap();
     let [one, hlc, first] = [1, applied.hlc.0, NOW + 1].map(u64::to_le_bytes);
     let hash = xxhash_rust::xxh3::xxh3_64(&[1; 16]).to_le_bytes();
-    assert!(a.bytes().ends_with(&[&[4, 25, 0, 0, 0][..], &[0; 8], &hash, &hlc, &[0]].concat()));
+    let pinned = [&[4, 25, 0, 0, 0][..], &[0; 8], &hash, &hlc, &[0]].concat();
+    let readings = [&[9, 16, 0, 0, 0, 1, 0][..], &one, &[0, 0], &4600_u32.to_le_bytes()].concat();
+    assert!(a.bytes().ends_with(&[pinned, readings].concat()));
     let mut preface = Preface::new(Some(Repetition::Retry));
     preface.first_step = FirstStep::describe(&change, &applied);
     preface.copies = vec![b"copy"];

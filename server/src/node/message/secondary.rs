@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::consensus::Operation;
 use coronet_ring::coordinate::Micros;
@@ -19,6 +20,8 @@ use crate::node::replica_sets::PlacementView;
 pub struct ClusterTime {
     pub(crate) base: TimeBase,
     pub(crate) is_confirmed: bool,
+    /// When a node last returned, which may have had another time.
+    pub(crate) linked_at: Nanos,
 }
 
 /// The first five go to other cores; the released `CoreMessage` can get no further variant.

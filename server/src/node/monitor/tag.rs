@@ -18,8 +18,10 @@ pub struct RequestTag {
     /// R or W, as the client has sent it.
     pub(crate) quorum: Quorum,
     pub(crate) is_explained: bool,
-    /// A conditional write or a linearizable read.
+    /// A proposer decides the request.
     pub(crate) is_linearizable: bool,
+    /// A majority has the mutation already.
+    pub(crate) is_agreed: bool,
     /// A front end reads the reply.
     pub(crate) is_translated: bool,
     /// That front end serves a Redis client.

@@ -42,6 +42,12 @@ pub(super) struct RequestError {
 }
 
 impl RequestError {
+    pub(super) fn not_spread() -> Self {
+        let text = "a majority has the mutation, but fewer nodes or racks than requested have \
+                    confirmed it: repeat it with the same token";
+        Self::new(ErrorCode::InDoubt, text)
+    }
+
     pub(super) fn new(code: ErrorCode, text: impl Into<Cow<'static, str>>) -> Self {
         RequestError { code, retry_after_ms: 0, text: text.into() }
     }

@@ -17,6 +17,7 @@ use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::requests::{call_redis, connect};
 use coronet_sim_cluster::cluster::world::{Host, PARTITIONS, World};
+use futures_util::future::{join, join_all};
 
 /// Long enough to mark a node as stale, to collect a tombstone, or to rebuild a node.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
@@ -218,6 +219,31 @@ impl Script {
             self.world.peer_network.cut(host, other);
             self.world.peer_network.cut(other, host);
         }
+    }
+
+    /// Cuts host 0 off while each of the requests `0..count` is at another stage. Request `count`
+    /// runs first, to show how long one takes.
+    pub fn interrupt_requests<T>(&self, count: u32, send: impl AsyncFn(u32) -> T) -> Vec<T> {
+        let mut even = self.world.normal_conditions;
+        (even.delay, even.late) = (1000, 0);
+        self.world.peer_network.heal(even);
+        // Responses that are under way still arrive, and let host 0 take its next step alone.
+        (1..3).for_each(|from| self.world.peer_network.slow_down(from, 0, 20));
+        let env = &self.world.sim.node_env("clients");
+        let start = env.now();
+        self.world.sim.block_on(send(count));
+        let span = env.now().since(start) * 2;
+        let requests = join_all((0..count).map(async |number| {
+            env.sleep(span * number / count).await;
+            send(number).await
+        }));
+        let cut = async {
+            env.sleep(span).await;
+            (1..3).for_each(|to| self.world.peer_network.cut(0, to));
+            env.sleep(span).await;
+            self.cut_off(0);
+        };
+        self.world.sim.block_on(join(requests, cut)).0
     }
 
     pub fn heal(&mut self) {

@@ -22,6 +22,7 @@ pub struct ClockDriver<E: NodeEnv> {
     clock: ClusterClock,
     /// What the data cores were told last.
     published: Option<ClusterTime>,
+    linked_at: Nanos,
     next_query: Nanos,
     last_queried: NodeId,
     /// The log says that this node's clock is wrong.
@@ -36,6 +37,7 @@ impl<E: NodeEnv> ClockDriver<E> {
             me,
             data_cores,
             published: None,
+            linked_at: Nanos(0),
             next_query: Nanos(0),
             last_queried: me,
             has_warned: false,
@@ -78,6 +80,9 @@ impl<E: NodeEnv> ClockDriver<E> {
             send_message(from, ClockMessage::Response(response), links);
         }
         let ClockMessage::Response(response) = message else { return false };
+        if self.clock.peer_offset(from).is_none() {
+            self.linked_at = self.env.now();
+        }
         self.clock.on_response(from, response, now);
         true
     }
@@ -109,7 +114,11 @@ impl<E: NodeEnv> ClockDriver<E> {
     pub fn choose_time(&mut self, nodes: usize, links: &mut PeerLinks) -> Option<i64> {
         let before = self.clock.time();
         self.clock.choose_time(nodes, to_micros(self.env.now()));
-        let time = ClusterTime { base: self.clock.time(), is_confirmed: self.clock.is_confirmed() };
+        let time = ClusterTime {
+            base: self.clock.time(),
+            is_confirmed: self.clock.is_confirmed(),
+            linked_at: self.linked_at,
+        };
         if self.published.replace(time) != Some(time) {
             for core in (0..self.data_cores).map(CoreId) {
                 self.env.send(core, CoreMessage::Secondary(SecondaryMessage::Time(time)));

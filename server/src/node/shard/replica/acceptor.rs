@@ -124,7 +124,9 @@ impl<E: NodeEnv> Acceptor<E> {
         promise.copy = copy.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
         promise.highest = store.registers().highest_ballot();
-        promise.wall_micros = store.engine().wall_micros();
+        let clock = store.dots().read_token_clock();
+        promise.wall_micros = clock.wall_micros;
+        promise.is_time_unsteady = clock.is_unsteady;
         promise.stable_point = store.garbage().stable_point();
         Ok(promise.to_response())
     }

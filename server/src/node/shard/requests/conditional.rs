@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutBody, PutReply, Request};
-use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader};
+use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, RequestFlags};
 use coronet_ring::CausalContext;
-use coronet_ring::consensus::{Condition, ConditionalWrite, Operation, Verdict, Write};
+use coronet_ring::consensus::{
+    Action, Condition, ConditionalWrite, Operation, PlainRules, Verdict, Write,
+};
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::upgrade::ClusterVersion;
 
+use super::agreed::Agreement;
+use super::outcome::write_put_reply;
 use super::parsed_write::find_repetition;
 use super::read::write_reply;
 use super::router::{RoutedRequest, Router};
@@ -69,29 +73,46 @@ impl<E: NodeEnv> Conditionals<E> {
             let text = "a conditional request waits for a majority on any racks: omit the racks";
             return Err(RequestError::new(ErrorCode::InvalidArgument, text));
         }
-        let mut operation = Operation::default();
-        operation.n = keyspace.n;
+        let routed = RoutedRequest { request, keyspace, key };
+        let mut write = None;
         if let Request::Put(put) = &request.body {
-            operation.write =
-                Some(self.parse_write(&RoutedRequest { request, keyspace, key }, put)?);
+            write = Some(self.parse_write(&routed, put)?);
             count(&self.context.counters().puts);
         } else {
             count(&self.context.counters().gets);
         }
-        let request = ConsensusRequest {
-            client: Some(request.build_client_reply(keyspace, key.hash, reply)),
-            keyspace: keyspace.id,
-            leaf: key.leaf,
-            key: key.key.to_vec(),
-            deadline: compute_deadline(request.header, reply.to.arrived),
-            operation,
-        };
+        let request = build_request(&routed, reply, write);
         if self.context.cluster_version() > ClusterVersion::FIRST {
             self.router.start_proposer(request);
         } else {
             let waiting = Rc::clone(self).wait_for_version(request, reply.clone());
             self.context.env().spawn(TaskClass::Foreground, waiting);
         }
+        Ok(ReplyState::Pending)
+    }
+
+    /// Runs a MUTATE that needs [agreement](super::agreed).
+    pub(super) fn execute_mutation(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        reply: &mut PendingReply,
+        agreement: Agreement,
+    ) -> Result<ReplyState, RequestError> {
+        let Request::Mutate(put) = routed.request.body else {
+            let text = "the request is not a mutation: report this as a bug";
+            return Err(RequestError::new(ErrorCode::Internal, text));
+        };
+        let value = &ConditionalWrite::new(Condition::Always, Action::Mutate(put.value)).encode();
+        let mut write = self.parse_write(routed, &PutBody { value, ..put })?;
+        let if_unchanged = routed.request.header.flags.contains(RequestFlags::IF_UNCHANGED);
+        write.plain_rules = Some(PlainRules { if_unchanged });
+        count(&self.context.counters().mutations);
+        reply.to.tag.is_linearizable = true;
+        let mut request = build_request(routed, reply, Some(write));
+        if let (Some(client), Agreement::BeforeSpread) = (&mut request.client, agreement) {
+            client.prefix = routed.request.frame.to_vec();
+        }
+        self.router.start_proposer(request);
         Ok(ReplyState::Pending)
     }
 
@@ -146,6 +167,25 @@ impl<E: NodeEnv> Conditionals<E> {
     }
 }
 
+fn build_request<E: NodeEnv>(
+    routed: &RoutedRequest<'_, E>,
+    reply: &PendingReply,
+    write: Option<Write>,
+) -> ConsensusRequest {
+    let RoutedRequest { request, keyspace, key } = *routed;
+    let mut operation = Operation::default();
+    operation.n = keyspace.n;
+    operation.write = write;
+    ConsensusRequest {
+        client: Some(request.build_client_reply(keyspace, key.hash, reply)),
+        keyspace: keyspace.id,
+        leaf: key.leaf,
+        key: key.key.to_vec(),
+        deadline: compute_deadline(request.header, reply.to.arrived),
+        operation,
+    }
+}
+
 /// Writes nothing and returns `None` if object or context cannot be encoded.
 pub(super) fn write_verdict(
     reply: &PendingReply,
@@ -168,6 +208,10 @@ pub(super) fn write_verdict(
                 written.context.encode(view.hash, view.context_secret, &mut context).ok()?;
             }
         }
+    }
+    if reply.to.op == Op::Mutate.to_u8() {
+        write_put_reply(header, written?.hlc, &context, out);
+        return Some(());
     }
     let mut frame = FrameWriter::reply(out, header);
     let written = written.map(|written| PutReply { hlc: written.hlc, context: &context });

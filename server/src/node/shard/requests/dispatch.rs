@@ -1,9 +1,12 @@
 //! Admits requests and routes them to a handler on this core or on the core that owns the key.
 
 use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
-use coronet_net::{ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFrame, Status};
+use coronet_net::{
+    ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFlags, RequestFrame, Status,
+};
 
 use super::Requests;
+use super::agreed::choose_agreement;
 use super::router::RoutedRequest;
 use super::write::Pass;
 use crate::node::message::ReplyAddress;
@@ -21,6 +24,7 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
+            let error = if reply.to.tag.is_agreed { RequestError::not_spread() } else { error };
             reply.write_error(&error, out);
             ReplyState::Written
         });
@@ -64,6 +68,12 @@ impl<E: NodeEnv> Requests<E> {
                 match self.router.route_key(&keyspace, key, reply) {
                     Some(key) => {
                         let routed = RoutedRequest { request, keyspace: &keyspace, key };
+                        if request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
+                            && !reply.to.tag.is_agreed
+                            && let Some(agreement) = choose_agreement(&self.context, &routed)
+                        {
+                            return self.conditionals.execute_mutation(&routed, reply, agreement);
+                        }
                         self.writes.execute_write(&routed, reply, Pass::First)
                     }
                     None => self.router.forward_request(request, reply),

@@ -9,6 +9,7 @@
 //! Invariants: a request that was accepted gets exactly one reply, unless its connection closes. A
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
 
+mod agreed;
 mod checkpoint_files;
 mod conditional;
 mod dispatch;

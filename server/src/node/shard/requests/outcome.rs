@@ -2,7 +2,7 @@
 
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
-use coronet_net::{ErrorCode, FrameWriter, ReplyHeader, Status};
+use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
 use coronet_ring::coordinate::preface::strip_note;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
@@ -25,6 +25,12 @@ impl<E: NodeEnv> Requests<E> {
                 return self.multi_gets.on_key_read(multi_get, index, outcome);
             }
         };
+        if client.reply.to.op == Op::Mutate.to_u8()
+            && !client.prefix.is_empty()
+            && matches!(outcome, RequestOutcome::Written { .. })
+        {
+            return self.writes.spread_mutation(&client.prefix, client.reply.clone());
+        }
         if matches!(&outcome, RequestOutcome::Failed(CoordinationError::InDoubt { .. })) {
             count(&self.context.counters().in_doubt);
         }
@@ -75,7 +81,12 @@ impl<E: NodeEnv> Requests<E> {
                     write_failure(&error, acks, out);
                 }
             }
-            RequestOutcome::Failed(error) if is_linearizable => {
+            RequestOutcome::Failed(error) if client.reply.to.tag.is_agreed => {
+                write_failure(&RequestError::not_spread(), &count_known_acks(error), out);
+            }
+            RequestOutcome::Failed(error)
+                if is_linearizable && client.reply.to.op != Op::Mutate.to_u8() =>
+            {
                 write_failure(&describe_failure(error), &count_known_acks(error), out);
             }
             RequestOutcome::Written { context, hlc, acks, .. } => {
@@ -137,7 +148,7 @@ impl<E: NodeEnv> Requests<E> {
 }
 
 #[inline]
-fn write_put_reply(header: &ReplyHeader, hlc: Hlc, context: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_put_reply(header: &ReplyHeader, hlc: Hlc, context: &[u8], out: &mut Vec<u8>) {
     let mut frame = FrameWriter::reply(out, header);
     PutReply::write(frame.body(), hlc, |into| into.extend_from_slice(context));
     frame.finish();

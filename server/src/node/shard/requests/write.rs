@@ -3,7 +3,7 @@
 //! If the partition has other replicas, the control core gets the new object and collects the rest
 //! of the quorum.
 
-mod cold;
+mod second_pass;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -38,8 +38,8 @@ use crate::node::{BlindWrites, NodeEnv, PendingReply};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
     First,
-    /// See [`cold`].
-    AfterRead,
+    /// See [`second_pass`].
+    Second,
 }
 
 /// How far this core has come as the issuing replica.
@@ -104,8 +104,10 @@ impl<E: NodeEnv> Writes<E> {
                 ));
             }
         };
-        let write = self.parse_write(routed, context, reply)?;
-        if pass == Pass::First {
+        let mut write = self.parse_write(routed, context, reply)?;
+        if reply.to.tag.is_agreed {
+            write.kind = WriteKind::RetriedMutation;
+        } else if pass == Pass::First {
             self.count_write(&write, value);
         }
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;

@@ -27,6 +27,8 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::LaterIncrementsHidden,
         Bug::ConversionDropsTouch,
         Bug::ConversionRetainsDeleted,
+        Bug::ExtensionNotReserved,
+        Bug::GivenTokenNotAgreed,
         Bug::MissedRunIgnored,
         Bug::ReadBeforeWriteTooSmall,
         Bug::FlushLosesSums,

@@ -69,6 +69,10 @@ impl<E: NodeEnv> Actors<E> {
         Ok(actors)
     }
 
+    pub(super) fn first(&self) -> Actor {
+        self.incarnation.into()
+    }
+
     async fn load_successors(&self) -> Result<()> {
         let Ok(records) = self.engine.keyspace(ACTORS) else { return Ok(()) };
         let mut scan = records.scan(ScanRange::default()).await?;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use coronet_lsm::Engine;
 use coronet_lsm::env::Nanos;
 use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
+use coronet_ring::causality::token_clock::{ClockId, TokenClock};
 use coronet_ring::time::TimeBase;
-use coronet_ring::{Hlc, HybridClock};
+use coronet_ring::{Actor, Hlc, HybridClock};
 
 use crate::node::message::ClusterTime;
 use crate::node::{NodeEnv, to_micros};
@@ -19,20 +20,22 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) struct ShardClock {
     hybrid: HybridClock,
     next_warning: Nanos,
-    /// The cluster time has had this base since the start or its last step.
+    id: ClockId,
+    /// The cluster time has had this base since the start, its last step, or the last new link.
     steady: (TimeBase, Nanos),
 }
 
 impl ShardClock {
-    pub(super) fn new(wall_micros: u64, now: Nanos) -> Self {
+    pub(super) fn new(wall_micros: u64, now: Nanos, owner: Actor) -> Self {
+        let id = ClockId::new(wall_micros, owner);
         let steady = (TimeBase::new(wall_micros, to_micros(now)), now);
-        ShardClock { hybrid: HybridClock::default(), next_warning: Nanos(0), steady }
+        ShardClock { hybrid: HybridClock::default(), next_warning: Nanos(0), id, steady }
     }
 
-    /// Whether all writes that may still be repeated are from after the start and the last step.
-    pub(super) fn is_steady(&mut self, wall_micros: u64, now: Nanos) -> bool {
+    pub(super) fn read(&mut self, wall_micros: u64, now: Nanos) -> TokenClock {
         self.record_base(TimeBase::new(wall_micros, to_micros(now)), now);
-        now.since(self.steady.1) > Duration::from_micros(RETRY_HORIZON_MICROS)
+        let is_unsteady = now.since(self.steady.1) <= Duration::from_micros(RETRY_HORIZON_MICROS);
+        TokenClock::new(wall_micros, self.id.read(to_micros(now)), is_unsteady)
     }
 
     fn record_base(&mut self, base: TimeBase, now: Nanos) {
@@ -77,6 +80,7 @@ impl ShardClock {
             self.hybrid = HybridClock::default();
         }
         self.record_base(time.base, now);
+        self.steady.1 = self.steady.1.max(time.linked_at);
         engine.set_wall_micros(now, time.base.read(to_micros(now)));
         if time.is_confirmed {
             engine.keep_expired_for(Duration::ZERO);

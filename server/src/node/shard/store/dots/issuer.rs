@@ -81,7 +81,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             return self.dots.apply_change(self.keyspace, self.entry, change, object);
         };
         let applied = self.dots.apply_change(self.keyspace, self.entry, change, object)?;
-        let now = self.dots.engine.wall_micros();
+        let now = self.dots.read_token_clock();
         repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
         Ok(applied)
     }
@@ -156,7 +156,12 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             .trim_write(object, &mut applied)?;
         if let Some(repetition) = preface.repetition {
             let change = Change { token: step.token(), ..Change::default() };
-            repetition.guard_write(stored, (&change, &applied), now, object)?;
+            repetition.guard_write(
+                stored,
+                (&change, &applied),
+                self.dots.read_token_clock(),
+                object,
+            )?;
         }
         Ok(applied)
     }

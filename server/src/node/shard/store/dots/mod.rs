@@ -22,6 +22,7 @@ use std::rc::Rc;
 
 use coronet_lsm::Engine;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
 };
@@ -57,12 +58,13 @@ impl<E: NodeEnv> Dots<E> {
         expiring: &Rc<ExpiringKeyspaces>,
         actors: Actors<E>,
     ) -> Self {
+        let clock = ShardClock::new(engine.wall_micros(), context.env().now(), actors.first());
         Dots {
             context: Rc::clone(context),
             engine: engine.clone(),
             garbage: Rc::clone(garbage),
             expiring: Rc::clone(expiring),
-            clock: RefCell::new(ShardClock::new(engine.wall_micros(), context.env().now())),
+            clock: RefCell::new(clock),
             actors,
         }
     }
@@ -90,11 +92,8 @@ impl<E: NodeEnv> Dots<E> {
         self.clock.borrow_mut().adopt_time(&self.engine, time, self.context.env().now());
     }
 
-    /// The wall clock by which tokens age; 0 while it may have skipped their time.
-    pub(super) fn read_token_clock(&self) -> u64 {
-        let wall_micros = self.engine.wall_micros();
-        let is_steady = self.clock.borrow_mut().is_steady(wall_micros, self.context.env().now());
-        if is_steady { wall_micros } else { 0 }
+    pub fn read_token_clock(&self) -> TokenClock {
+        self.clock.borrow_mut().read(self.engine.wall_micros(), self.context.env().now())
     }
 
     /// The actor of the partition and the engine's last sequence number, which is at least as high
@@ -139,6 +138,9 @@ impl<E: NodeEnv> Dots<E> {
         let max_value_bytes = self.context.limits().max_value_bytes;
         let mut applied = match data_types::is_typed_write(stored, change) {
             true if touch::is_touch(change) => {
+                // A single copy needs no reservation.
+                let if_unchanged = change.if_unchanged && self.context.has_peers();
+                let change = &Change { if_unchanged, ..*change };
                 touch::apply(stored, change, last_dot, wall_micros, into)?
             }
             true => {

@@ -2,6 +2,7 @@
 
 use coronet_lsm::WriteBatch;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::collection::garbage::strip_garbage;
 use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::{Dot, ObjectRef};
@@ -31,7 +32,7 @@ impl DueObject<'_> {
         index: &GarbageIndex<E>,
         batch: &mut WriteBatch,
         has_stale_nodes: bool,
-        wall_micros: u64,
+        now: TokenClock,
     ) -> Option<Vec<u8>> {
         if seeded(Bug::RewrittenKeyCollected) {
             return Some(Vec::new());
@@ -46,7 +47,7 @@ impl DueObject<'_> {
         }
         match is_unchanged {
             // Short cycles end before an application's last repetition.
-            true if self.object.superseded().can_be_repeated(wall_micros) => {
+            true if self.object.superseded().can_be_repeated(now) => {
                 self.renew_candidate(index, batch);
                 None
             }

@@ -1,5 +1,7 @@
+//! Executes a write a second time, from its frame.
+//!
 //! A write whose stored object is on disk stays on this core while that is read into the cache, so
-//! that it can take the fast path.
+//! that it can take the fast path. A mutation on which a majority has agreed goes to more nodes.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -38,6 +40,16 @@ impl<E: NodeEnv> Writes<E> {
         });
     }
 
+    /// Runs on the core of the connection, which has got the outcome of the agreement.
+    pub fn spread_mutation(self: &Rc<Self>, frame: &[u8], mut reply: PendingReply) {
+        reply.is_forwarded = false;
+        reply.to.tag.is_linearizable = false;
+        reply.to.tag.is_agreed = true;
+        if self.repeat_write(frame, &mut reply).is_err() {
+            self.connections.send_error(&reply, &RequestError::not_spread());
+        }
+    }
+
     /// Starts from the frame: the age of the write, its keyspace and its replicas may have changed.
     fn repeat_write(
         self: &Rc<Self>,
@@ -63,8 +75,10 @@ impl<E: NodeEnv> Writes<E> {
         self.router.check_serving(request, reply)?;
         let keyspace =
             &self.store.keyspaces().require_keyspace(frame.header.effective_keyspace())?;
-        let key = request.body.key().and_then(|key| self.router.route_key(keyspace, key, reply));
-        let routed = RoutedRequest { request, keyspace, key: key.ok_or_else(malformed)? };
-        self.execute_write(&routed, reply, Pass::AfterRead).map(drop)
+        let key = request.body.key().ok_or_else(malformed)?;
+        let Some(key) = self.router.route_key(keyspace, key, reply) else {
+            return self.router.forward_request(request, reply).map(drop);
+        };
+        self.execute_write(&RoutedRequest { request, keyspace, key }, reply, Pass::Second).map(drop)
     }
 }

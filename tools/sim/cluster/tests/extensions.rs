@@ -1,0 +1,79 @@
+//! Extensions that some replicas miss until the old expiry has passed (decision 0070).
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::RequestHeader;
+use coronet_net::codec::{GetReply, PutBody, Request};
+use coronet_probe::Bug;
+
+use crate::script::{START_TIME, Script, check_trap};
+
+const KEYS: u32 = 60;
+
+fn interrupt_extensions(script: &Script, command: &str) {
+    let replies = script.interrupt_requests(KEYS, async |key| {
+        script.exchange_redis(0, &command.replace('#', &key.to_string())).await
+    });
+    assert!(replies.iter().any(|reply| reply.contains("in doubt")), "{replies:?}");
+}
+
+#[test]
+fn extension_in_doubt_does_not_bring_a_replaced_value_back() {
+    // The last one is within the reservation of the one before.
+    for (before, extension) in
+        [("GET #", "PERSIST #"), ("GET #", "EXPIRE # 9000"), ("EXPIRE # 200", "EXPIRE # 245")]
+    {
+        check_trap(Bug::ExtensionNotReserved, |script| {
+            for key in 0..=KEYS {
+                script.redis(0, &format!("SET {key} old EX 100"));
+                script.redis(0, &before.replace('#', &key.to_string()));
+            }
+            let start = script.world.hosts[0].env.now();
+            interrupt_extensions(script, extension);
+            script.world.run_for(START_TIME * 3);
+            (0..KEYS).for_each(|key| drop(script.redis(1, &format!("SET {key} new EX 1"))));
+            let passed = script.world.hosts[0].env.now().since(start);
+            script.world.run_for(Duration::from_secs(205) - passed);
+            script.heal();
+            let back =
+                (0..KEYS).filter(|key| script.redis(0, &format!("GET {key}")) != "$-1").count();
+            println!("{extension}: {back} values are back");
+            back == 0
+        });
+    }
+}
+
+/// The context and the values.
+fn read(script: &Script, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
+    let request = Request::Get { key };
+    let body = script.call(0, &request, &RequestHeader::new(request.op(), 0)).body;
+    let found = GetReply::decode(&body).unwrap();
+    (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
+}
+
+/// Host 0 cannot tell the two keys apart once they have expired.
+#[test]
+fn write_after_the_old_expiry_ends_a_value_whose_extension_it_does_not_overlap() {
+    let keys = ["expired", "replaced"];
+    let mut script = Script::start_without_stale_nodes();
+    script.alter_default_keyspace(&[("r", "available"), ("w", "available")]);
+    keys.iter().for_each(|key| drop(script.redis(0, &format!("SET {key} old EX 20"))));
+    script.world.run_for(START_TIME);
+    script.cut_off(0);
+    script.world.run_for(START_TIME * 3);
+    assert_eq!(keys.map(|key| script.redis(1, &format!("PERSIST {key}"))), ["1"; 2]);
+    script.redis(0, "SET replaced other EX 1");
+    script.settle();
+    for key in keys.map(str::as_bytes) {
+        let (context, _) = read(&script, key);
+        assert_eq!(
+            coronet_ring::causality::context::count_entries(&context),
+            0,
+            "no trace is left"
+        );
+        script.write(0, &Request::Put(PutBody { key, context: &context, value: b"new" }), None);
+    }
+    script.heal();
+    assert_eq!(keys.map(|key| read(&script, key.as_bytes()).1), [[b"new"]; 2]);
+}
