@@ -37,6 +37,7 @@ pub mod merge;
 pub mod object;
 mod pinned;
 pub mod repetition;
+pub mod reservation;
 pub mod resolve;
 pub mod restore;
 pub mod second_step;

@@ -106,6 +106,17 @@ impl Repetition {
     }
 }
 
+/// A refusal says that nothing was written, which is wrong if the object knows the token.
+#[cold]
+pub fn guard_refusal(
+    stored: Option<&[u8]>,
+    change: &Change<'_>,
+    error: ChangeError,
+) -> ChangeError {
+    let find_attempt = || ObjectRef::decode(stored?).ok()?.superseded().find(change.token?);
+    if find_attempt().is_some() { ChangeError::TooOld } else { error }
+}
+
 /// Whether the write would leave a value that may be another attempt of one that its client has
 /// seen. The context names that one by its dot, and only a copy that has the dot knows its token.
 pub fn can_spare_twin(stored: Option<&[u8]>, change: &Change<'_>) -> bool {

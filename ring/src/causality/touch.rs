@@ -3,10 +3,6 @@
 //! A value retains its dot, so whatever supersedes it also ends the change. Its timestamp advances
 //! by one tick, which decides between two copies of the same dot. Digests and contexts notice only
 //! dots, so the change also leaves a [marker](SiblingRef::is_touch_marker) with a new one.
-//!
-//! An extension in doubt may be on one replica only. The others must not drop a replacement of the
-//! value before that replica drops the value, so a *reservation* first makes W of them retain the
-//! object. The expiry of a marker says how far that holds.
 
 use coronet_probe::{Bug, seeded};
 
@@ -14,6 +10,7 @@ use super::dot::Dot;
 use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::object::{self, ObjectRef, SiblingList, SiblingRef};
+use super::reservation::{self, RESERVED, RESERVED_IN_DOUBT, add_margin};
 use super::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
 use crate::data_types::conversion::{encode_touch, is_converted, touch_state};
 use crate::data_types::read_value;
@@ -21,14 +18,6 @@ use crate::ids::Actor;
 
 /// An older touch may have been repeated on another replica, and followed by the next one.
 const MAX_FRESH_AGE_MICROS: u64 = 400_000;
-
-/// A reservation exceeds its lifetime by one part in this many, to cover the next extensions.
-const LIFETIME_PER_MARGIN: u64 = 4;
-
-/// The result of a touch that has only made a reservation.
-pub const RESERVED: i64 = 0;
-/// Likewise, but a silent replica may have applied the touch.
-pub const RESERVED_IN_DOUBT: i64 = -1;
 
 /// Whether the write is a touch of plain values: a mutation without bytes.
 #[inline]
@@ -106,11 +95,9 @@ pub fn apply<'a>(
     }
     let is_extension =
         stored.values().filter(is_read).filter(is_live).any(|old| old.expiry < expiry);
-    let markers = stored.siblings().filter(SiblingRef::is_touch_marker);
-    let reserved = markers.map(|marker| marker.expiry).max().filter(|until| *until >= expiry);
-    let marker_expiry = match reserved {
+    let marker_expiry = match reservation::find_confirmed(&stored).filter(|it| *it >= expiry) {
         None if is_extension && change.if_unchanged && !seeded(Bug::ExtensionNotReserved) => {
-            encode_reservation(&stored, add_margin(expiry, now), into)?;
+            reservation::encode(&stored, add_margin(expiry, now), into)?;
             let is_failover = change.kind == WriteKind::RetriedMutation;
             applied.result = Some(if is_failover { RESERVED_IN_DOUBT } else { RESERVED });
             return Ok(applied);
@@ -148,22 +135,6 @@ pub fn apply<'a>(
     object::encode(&context, &siblings, &superseded, into)?;
     applied.dot = Some(dot);
     Ok(applied)
-}
-
-fn add_margin(expiry: Expiry, now: u64) -> Expiry {
-    Expiry(expiry.0.saturating_add(expiry.0.saturating_sub(now / 1000) / LIFETIME_PER_MARGIN))
-}
-
-fn encode_reservation(
-    stored: &ObjectRef<'_>,
-    until: Expiry,
-    into: &mut Vec<u8>,
-) -> Result<(), ChangeError> {
-    let siblings: SiblingList<'_> = stored.siblings().collect();
-    let mut superseded = stored.superseded();
-    superseded.outlast(until);
-    superseded.prune_tokens(&siblings);
-    Ok(object::encode(&stored.context(), &siblings, &superseded, into)?)
 }
 
 /// The new states of the typed siblings that the client has read beside plain values. A Redis client

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
-use coronet_ring::causality::touch::{RESERVED, RESERVED_IN_DOUBT};
+use coronet_ring::causality::reservation::{RESERVED, RESERVED_IN_DOUBT};
 use coronet_ring::consensus::{Action, Condition};
 
 use super::atomic::{AtomicWrite, WriteReply};
@@ -216,8 +216,9 @@ impl UpdateTask {
         let value = newest.as_ref().and_then(read_string).map(Cow::into_owned);
         let written_at = newest.map(|sibling| sibling.hlc.micros());
         // One command must not change the expiry of two values.
-        if self.doubt.is_some() && (value != self.old || written_at != self.written_at) {
-            self.result = self.doubt.take().map(Err);
+        let is_in_doubt = self.doubt.is_some() || self.has_silent_touch;
+        if is_in_doubt && (value != self.old || written_at != self.written_at) {
+            self.result = Some(self.doubt.take().map_or(Ok(false), Err));
             return;
         }
         self.old = value;

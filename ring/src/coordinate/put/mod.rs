@@ -19,6 +19,7 @@
 //! has a token: then the write may get two dots, but readers see it once.
 
 mod probe;
+mod reservations;
 mod rounds;
 mod slots;
 mod start;
@@ -98,7 +99,7 @@ impl PutCoordinator {
         if self.phase.is_done() {
             return;
         }
-        if self.collect_copy(at, &mut response) {
+        if self.collect_copy(at, &mut response, effects) {
             return self.advance_request(now, effects);
         }
         if !matches!(response, ReplicaResponse::Applied { stored: false, .. }) {
@@ -113,7 +114,8 @@ impl PutCoordinator {
             }
             ReplicaResponse::Stored if self.applied.is_some() => {
                 let slot = &self.slots[at];
-                let is_early = slot.is_in_doubt() && (slot.successor.is_some() || self.is_blind());
+                let is_early = slot.is_in_doubt()
+                    && (slot.successor.is_some() || self.round == Round::Spread || self.is_blind());
                 if slot.state != SlotState::Failed && !is_early {
                     self.slots[at].state = SlotState::Stored;
                 }
@@ -329,7 +331,7 @@ impl PutCoordinator {
                 mark(Mark::WriteHasTwoDots);
                 self.send_merge(at, effects);
             }
-            if at == self.issuer && stored {
+            if at == self.issuer && stored && self.round != Round::Spread {
                 self.slots[at].state = SlotState::Stored;
             }
             return;
@@ -423,10 +425,15 @@ impl PutCoordinator {
             match self.round {
                 Round::Probe => self.advance_probe(now, effects),
                 Round::Lookup { missing } => self.advance_lookup(missing, now, effects),
-                Round::FirstStep | Round::SecondStep { .. } => {}
+                Round::FirstStep
+                | Round::BeforeSpread
+                | Round::Spread
+                | Round::SecondStep { .. } => {}
             }
             self.ensure_lasting_copy(effects);
-            let is_acknowledged = self.is_acknowledged() && !self.start_second_step(now, effects);
+            let is_acknowledged = self.is_acknowledged()
+                && !self.start_second_step(now, effects)
+                && !self.spread_reservation(effects);
             let is_possible = is_acknowledged || self.is_quorum(SlotState::is_usable);
             match &self.applied {
                 Some(applied) if is_acknowledged => {

@@ -25,6 +25,9 @@ pub(super) enum Round {
         missing: usize,
     },
     FirstStep,
+    /// The first step has met a [reservation](super::reservations).
+    BeforeSpread,
+    Spread,
     /// `removed`: the result of the first step of a removal.
     SecondStep {
         has_token: bool,
@@ -54,7 +57,7 @@ impl Round {
     }
 }
 
-fn read_result(reply: &[u8]) -> Option<i64> {
+pub(super) fn read_result(reply: &[u8]) -> Option<i64> {
     reply.try_into().ok().map(i64::from_le_bytes)
 }
 
@@ -109,7 +112,7 @@ impl PutCoordinator {
         match self.round {
             Round::FirstStep if !is_informed => self.start_lookup(now, effects),
             Round::FirstStep if !self.is_apply_pending() => self.send_apply(now, effects),
-            Round::Probe | Round::FirstStep | Round::Lookup { .. } | Round::SecondStep { .. } => {}
+            _ => {}
         }
     }
 
@@ -183,13 +186,21 @@ impl PutCoordinator {
 
     /// Takes reports and the responses to reads; false for any other response.
     #[inline]
-    pub(super) fn collect_copy(&mut self, at: usize, response: &mut ReplicaResponse) -> bool {
+    pub(super) fn collect_copy(
+        &mut self,
+        at: usize,
+        response: &mut ReplicaResponse,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
         let is_report = is_report(response);
         let slot = &mut self.slots[at];
         match response {
             ReplicaResponse::Applied { object, .. } if is_report => {
-                let is_needed = self.round == Round::FirstStep && !self.phase.has_replied();
-                if is_needed && self.is_blind() && !self.copies.contains(object) {
+                let is_needed = matches!(self.round, Round::FirstStep | Round::BeforeSpread)
+                    && !self.phase.has_replied();
+                if is_needed && !self.is_blind() {
+                    self.compare_reservations(object, effects);
+                } else if is_needed && !self.copies.contains(object) {
                     self.copies.push(std::mem::take(object));
                 }
             }

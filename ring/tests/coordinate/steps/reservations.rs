@@ -1,6 +1,16 @@
-//! When an extension first needs a reservation.
+//! When an extension first needs a reservation, and how a write carries one on.
+
+use coronet_ring::NodeId;
+use coronet_ring::causality::reservation::RESERVED;
+use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::preface::build_report;
+use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 
 use super::*;
+use crate::coordinate::world::build_put_request;
 
 impl Replica {
     /// Returns the result of a touch with this lifetime.
@@ -30,9 +40,9 @@ fn sliding_expiry_takes_four_reservations_per_lifetime_and_never_exceeds_the_las
     for _ in 0..100 {
         issuer.clock += 1_000_000;
         let before = issuer.find_value_expiry();
-        if issuer.extend(100, true) == touch::RESERVED {
+        if issuer.extend(100, true) == RESERVED {
             assert_eq!(issuer.find_value_expiry(), before);
-            assert_eq!(issuer.extend(100, true), touch::RESERVED, "it may have no quorum");
+            assert_eq!(issuer.extend(100, true), RESERVED, "it may have no quorum");
             reservations += 1;
             other.merge(&issuer);
             assert_eq!(issuer.extend(100, false), 1);
@@ -41,4 +51,47 @@ fn sliding_expiry_takes_four_reservations_per_lifetime_and_never_exceeds_the_las
         assert!(issuer.find_value_expiry() <= other.object().expiry());
     }
     assert_eq!(reservations, 4);
+}
+
+#[test]
+fn write_with_a_context_replies_once_w_replicas_have_the_reservation_that_it_has_met() {
+    let [mut issuer, mut other, _] = start_replicas();
+    let expiry = Some(Expiry(NOW / 1000 + 1000));
+    issuer.write(&Change { expiry, ..build_blind(&[1; 16]) }, None).unwrap();
+    other.merge(&issuer);
+    assert_eq!(other.extend(100, true), RESERVED);
+    issuer.write(&Change { expiry, ..build_blind(&[2; 16]) }, None).unwrap();
+    other.merge(&issuer);
+
+    let replicas = (1..=3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
+    let replicas = ReplicaSet { replicas, ..ReplicaSet::default() };
+    let request = build_put_request(b"value", QuorumSize::Quorum, QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &replicas, 0, &mut Vec::new());
+    let mut respond = |from, response| {
+        let mut effects = Vec::new();
+        put.on_response(NodeId(from), response, 0, &mut effects);
+        effects
+    };
+    let (object, context) = (issuer.bytes().to_vec(), Vec::new());
+    respond(
+        1,
+        ReplicaResponse::Applied {
+            object,
+            delta: None,
+            context,
+            hlc: Hlc(1),
+            siblings: 1,
+            stored: true,
+        },
+    );
+    respond(2, build_report(other.bytes().to_vec()));
+    let is_spread = |effect: &Effect| matches!(effect, Effect::Send { request: ReplicaRequest::Merge { object, .. }, .. } if object == other.bytes());
+    assert_eq!(
+        Vec::from_iter(respond(2, ReplicaResponse::Stored).iter().map(is_spread)),
+        [true; 3]
+    );
+    // The first response of node 3 is for the object without the reservation.
+    assert_eq!([2, 3].map(|from| respond(from, ReplicaResponse::Stored).len()), [0, 0]);
+    let last = respond(3, ReplicaResponse::Stored);
+    assert!(matches!(last[0], Effect::Reply(RequestOutcome::Written { .. })));
 }

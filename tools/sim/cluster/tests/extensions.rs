@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::RequestHeader;
 use coronet_net::codec::{GetReply, PutBody, Request};
+use coronet_net::{Op, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
+use coronet_ring::Expiry;
 
 use crate::script::{START_TIME, Script, check_trap};
 
@@ -50,6 +51,53 @@ fn read(script: &Script, key: &[u8]) -> (Vec<u8>, Vec<Vec<u8>>) {
     let body = script.call(0, &request, &RequestHeader::new(request.op(), 0)).body;
     let found = GetReply::decode(&body).unwrap();
     (found.context().to_vec(), found.iter().map(|it| it.value.to_vec()).collect())
+}
+
+fn put(script: &Script, host: usize, context: &[u8], flags: RequestFlags, seconds: u64) -> Status {
+    let expiry = Some(Expiry(script.world.hosts[host].env.wall_micros() / 1000 + seconds * 1000));
+    let header = RequestHeader { flags, expiry, ..RequestHeader::new(Op::Put, 0) };
+    let request = Request::Put(PutBody { key: b"k", context, value: b"new" });
+    script.call(host, &request, &header).header.status
+}
+
+/// Only host 1 sees both the reservation of host 0 and the replacement of host 2, and then fails.
+fn read_without_common_replica(is_blind: bool, is_replaced_first: bool) -> Vec<Vec<u8>> {
+    let mut script = Script::start_configured("N=3", 3600, None, |host| {
+        (host.settings_mut().repair_rate, host.settings_mut().max_hint_bytes) = (0, 0);
+    });
+    // With a dot of its own, host 2 reads no other replica before a write.
+    script.redis(2, "SET k old EX 40");
+    script.world.run_for(START_TIME);
+    let (context, _) = read(&script, b"k");
+    script.world.peer_network.cut(0, 2);
+    script.world.peer_network.cut(2, 0);
+    script.world.run_for(START_TIME * 3);
+    let mut is_reserved = false;
+    for is_replacement in [is_replaced_first, !is_replaced_first] {
+        if is_replacement {
+            let context = if is_blind { &[] } else { &context[..] };
+            assert_eq!(put(&script, 2, context, RequestFlags::NONE, 5), Status::Ok);
+        } else {
+            let flags = RequestFlags::TOUCH | RequestFlags::IF_UNCHANGED;
+            is_reserved = put(&script, 0, &context, flags, 9000) == Status::Ok;
+        }
+    }
+    assert!(is_reserved || is_replaced_first);
+    if is_reserved {
+        put(&script, 0, &context, RequestFlags::TOUCH, 9000);
+    }
+    script.world.stop_process(1, false);
+    script.world.run_for(Duration::from_secs(40));
+    script.heal();
+    read(&script, b"k").1
+}
+
+#[test]
+fn any_majority_retains_the_replacement_of_an_extended_value() {
+    let cases = [(true, false), (false, false), (true, true), (false, true)];
+    let values =
+        cases.map(|(is_blind, is_first)| read_without_common_replica(is_blind, is_first).len());
+    assert_eq!(values, [0; 4]);
 }
 
 /// Host 0 cannot tell the two keys apart once they have expired.

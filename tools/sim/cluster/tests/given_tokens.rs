@@ -189,3 +189,14 @@ fn late_or_outdated_assignment_undoes_no_later_one() {
     }
     assert_eq!(script.redis(0, "HGET k f"), "later");
 }
+
+#[test]
+fn repetition_of_an_overwritten_increment_is_not_called_unapplied() {
+    let script = Script::start_without_stale_nodes();
+    for (key, w) in [(1, 1), (2, 2)] {
+        let send = || script.world.sim.block_on(increment(&script, 0, key, w)).map(|it| it.0);
+        assert_eq!(send(), Ok(1000));
+        script.redis(0, &format!("SET {key} text"));
+        assert_eq!(send(), Err(ErrorCode::TooOld));
+    }
+}

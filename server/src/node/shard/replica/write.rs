@@ -70,7 +70,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         Ok(object)
     }
 
-    /// Shows the coordinator the merged copy if it has siblings that `incoming` has not seen.
+    /// Shows the coordinator the merged copy if it has siblings that `incoming` has not seen, or a
+    /// reservation beyond its expiry.
     fn report_copy(
         &self,
         key: &[u8],
@@ -82,7 +83,9 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         // A removal from a typed value would spread the ghosts that it leaves.
         let can_spread_ghosts = incoming.siblings().any(|sibling| sibling.typed)
             && self.store.is_incomplete(to_partition(key), &self.options.keyspace);
-        if can_spread_ghosts || copy.siblings().all(|sibling| seen.contains(sibling.dot)) {
+        let is_covered = copy.siblings().all(|sibling| seen.contains(sibling.dot))
+            && copy.expiry() <= incoming.expiry();
+        if can_spread_ghosts || is_covered {
             return Ok(());
         }
         let control = self

@@ -2,7 +2,7 @@
 //! or as the second step of a blind write.
 
 use coronet_ring::causality::merge::merge_all;
-use coronet_ring::causality::repetition::{Repetition, can_spare_twin};
+use coronet_ring::causality::repetition::{Repetition, can_spare_twin, guard_refusal};
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
@@ -80,7 +80,8 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let Some(repetition) = repetition else {
             return self.dots.apply_change(self.keyspace, self.entry, change, object);
         };
-        let applied = self.dots.apply_change(self.keyspace, self.entry, change, object)?;
+        let applied = self.dots.apply_change(self.keyspace, self.entry, change, object);
+        let applied = applied.map_err(|error| guard_refusal(self.entry.stored, change, error))?;
         let now = self.dots.read_token_clock();
         repetition.guard_write(self.entry.stored, (change, &applied), now, object)?;
         Ok(applied)
