@@ -60,6 +60,19 @@ impl Repetition {
         Ok(object::encode(&unpinned.context(), &siblings, &superseded, object)?)
     }
 
+    /// A failover whose earlier attempt may have expired counts its time to live from that attempt,
+    /// so that it need not be refused.
+    pub fn limit_lifetime<'a>(self, change: &Change<'a>) -> Change<'a> {
+        let is_limited = self == Repetition::Failover
+            && change.kind == WriteKind::Plain
+            && self.can_have_expired(change);
+        let first = change.attempt.filter(|_| is_limited).map(|it| Hlc::from_micros(it.first));
+        Change {
+            expiry: first.map(|it| Expiry::after(it, change.ttl)).or(change.expiry),
+            ..*change
+        }
+    }
+
     fn pin_token(
         self,
         superseded: &mut SupersededWrites,
@@ -79,6 +92,8 @@ impl Repetition {
         let expiry = match (self, change.expiry) {
             // The first is pinned from the start. The second would expire with its earlier attempt.
             (Repetition::GivenToken, _) | (Repetition::Failover, Some(_)) => return false,
+            // A deletion stays until it is collected.
+            (Repetition::Failover, None) if change.value.is_none() => return false,
             (_, Some(chosen)) => chosen,
             (_, None) => Expiry::after(Hlc::from_micros(now), change.ttl),
         };

@@ -100,3 +100,17 @@ fn replica_has_the_bytes_of_an_issuer_that_has_adopted_old_tokens() {
         assert_eq!(other.bytes(), issuer.bytes(), "write {n}");
     }
 }
+
+#[test]
+fn failover_with_a_short_time_to_live_expires_with_its_first_attempt() {
+    let attempt = Some(Attempt { first: NOW - SECOND / 2, now: NOW, stable_point: 0 });
+    for (value, millis, left) in
+        [(Some(&b"v"[..]), 600, 100), (Some(b"v"), 900, 900), (None, 600, 600)]
+    {
+        let [mut a, ..] = start_replicas();
+        let ttl = Some(std::time::Duration::from_millis(millis));
+        let change = Change { value, ttl, attempt, ..build_blind(&[1; 16]) };
+        a.write(&Repetition::Failover.limit_lifetime(&change), Some(Repetition::Failover)).unwrap();
+        assert_eq!(a.object().find_only_sibling().unwrap().expiry, Expiry(NOW / 1000 + left));
+    }
+}

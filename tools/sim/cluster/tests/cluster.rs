@@ -244,6 +244,11 @@ fn write_succeeds_although_a_change_begins_right_after_another() {
 }
 
 #[test]
+fn write_with_a_short_time_to_live_passes_a_silent_replica() {
+    check_seed(37_003_275);
+}
+
+#[test]
 fn library_leaves_a_node_that_is_full_and_partly_cut_off() {
     check_seed(31_000_809);
 }

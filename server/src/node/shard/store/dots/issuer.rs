@@ -80,6 +80,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let Some(repetition) = repetition else {
             return self.dots.apply_change(self.keyspace, self.entry, change, object);
         };
+        let change = &repetition.limit_lifetime(change);
         let applied = self.dots.apply_change(self.keyspace, self.entry, change, object);
         let applied = applied.map_err(|error| guard_refusal(self.entry.stored, change, error))?;
         let now = self.dots.read_token_clock();
