@@ -5,6 +5,7 @@
 //! of them retain the object. The expiry of a touch's marker says how far that holds.
 
 use super::expiry::Expiry;
+use super::hlc::Hlc;
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
 
 /// A reservation exceeds its lifetime by one part in this many, to cover the next extensions.
@@ -14,6 +15,8 @@ const LIFETIME_PER_MARGIN: u64 = 4;
 pub const RESERVED: i64 = 0;
 /// Likewise, but a silent replica may have applied the touch.
 pub const RESERVED_IN_DOUBT: i64 = -1;
+/// Tells the reply to a reservation from that to a mutation with the same result.
+pub(crate) const TIMESTAMP: Hlc = Hlc(0);
 
 /// `now`: the wall clock in microseconds.
 pub(super) fn add_margin(expiry: Expiry, now: u64) -> Expiry {

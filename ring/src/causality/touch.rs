@@ -98,6 +98,7 @@ pub fn apply<'a>(
     let marker_expiry = match reservation::find_confirmed(&stored).filter(|it| *it >= expiry) {
         None if is_extension && change.if_unchanged && !seeded(Bug::ExtensionNotReserved) => {
             reservation::encode(&stored, add_margin(expiry, now), into)?;
+            applied.hlc = reservation::TIMESTAMP;
             let is_failover = change.kind == WriteKind::RetriedMutation;
             applied.result = Some(if is_failover { RESERVED_IN_DOUBT } else { RESERVED });
             return Ok(applied);
@@ -105,8 +106,9 @@ pub fn apply<'a>(
         // A lasting marker would keep the object alive if an expiring value replaced the touched one.
         _ if expiry == Expiry::NEVER => last_expiry,
         None if is_extension => stored.expiry().clamp(expiry, add_margin(expiry, now)),
-        None => expiry,
-        Some(until) => until.min(add_margin(expiry, now)),
+        // Simultaneous touches of a sliding expiry can shorten it a little.
+        Some(until) if last_expiry <= add_margin(expiry, now) => until.min(add_margin(expiry, now)),
+        _ => expiry,
     };
     let mut superseded = stored.superseded();
     let touch =

@@ -19,9 +19,9 @@ impl PutCoordinator {
         let [Ok(own), Ok(report)] = [&applied.object[..], report].map(ObjectRef::decode) else {
             return;
         };
-        // A mutation can have the same results, but leaves no plain value.
-        let is_replaced = (own.values().filter(|value| !value.typed))
-            .any(|value| report.siblings().all(|sibling| sibling.dot != value.dot));
+        let is_replaced = applied.hlc == reservation::TIMESTAMP
+            && (own.values().filter(|value| !value.typed))
+                .any(|value| report.siblings().all(|sibling| sibling.dot != value.dot));
         match read_result(&applied.context) {
             Some(RESERVED) if is_replaced => {
                 self.fail_request(CoordinationError::Refused(ReplicaError::Changed), effects);

@@ -53,6 +53,43 @@ fn sliding_expiry_takes_four_reservations_per_lifetime_and_never_exceeds_the_las
     assert_eq!(reservations, 4);
 }
 
+/// Node 1 has applied a write. Returns a function that takes the responses of the others.
+fn coordinate(
+    issuer: &Replica,
+    context: Vec<u8>,
+    hlc: Hlc,
+) -> impl FnMut(u128, ReplicaResponse) -> Vec<Effect> {
+    let replicas = (1..=3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
+    let replicas = ReplicaSet { replicas, ..ReplicaSet::default() };
+    let request = build_put_request(b"value", QuorumSize::Quorum, QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &replicas, 0, &mut Vec::new());
+    let mut respond = move |from, response| {
+        let mut effects = Vec::new();
+        put.on_response(NodeId(from), response, 0, &mut effects);
+        effects
+    };
+    let object = issuer.bytes().to_vec();
+    respond(
+        1,
+        ReplicaResponse::Applied { object, delta: None, context, hlc, siblings: 1, stored: true },
+    );
+    respond
+}
+
+#[test]
+fn replaced_value_fails_a_reservation_but_no_repeated_mutation_with_the_same_result() {
+    let [mut issuer, mut other, _] = start_replicas();
+    issuer.put(1);
+    other.merge(&issuer);
+    other.put(2);
+    let is_refused = [Hlc(0), Hlc(1)].map(|hlc| {
+        let mut respond = coordinate(&issuer, RESERVED.to_le_bytes().to_vec(), hlc);
+        let effects = respond(2, build_report(other.bytes().to_vec()));
+        matches!(effects[..], [Effect::Reply(RequestOutcome::Failed(_))])
+    });
+    assert_eq!(is_refused, [true, false]);
+}
+
 #[test]
 fn write_with_a_context_replies_once_w_replicas_have_the_reservation_that_it_has_met() {
     let [mut issuer, mut other, _] = start_replicas();
@@ -63,27 +100,7 @@ fn write_with_a_context_replies_once_w_replicas_have_the_reservation_that_it_has
     issuer.write(&Change { expiry, ..build_blind(&[2; 16]) }, None).unwrap();
     other.merge(&issuer);
 
-    let replicas = (1..=3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
-    let replicas = ReplicaSet { replicas, ..ReplicaSet::default() };
-    let request = build_put_request(b"value", QuorumSize::Quorum, QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &replicas, 0, &mut Vec::new());
-    let mut respond = |from, response| {
-        let mut effects = Vec::new();
-        put.on_response(NodeId(from), response, 0, &mut effects);
-        effects
-    };
-    let (object, context) = (issuer.bytes().to_vec(), Vec::new());
-    respond(
-        1,
-        ReplicaResponse::Applied {
-            object,
-            delta: None,
-            context,
-            hlc: Hlc(1),
-            siblings: 1,
-            stored: true,
-        },
-    );
+    let mut respond = coordinate(&issuer, Vec::new(), Hlc(1));
     respond(2, build_report(other.bytes().to_vec()));
     let is_spread = |effect: &Effect| matches!(effect, Effect::Send { request: ReplicaRequest::Merge { object, .. }, .. } if object == other.bytes());
     assert_eq!(
