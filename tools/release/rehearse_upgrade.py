@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Upgrades a cluster of an earlier release node by node, under load, on loopback.
 
-One node goes back and forward again, then the cluster version is raised. A second region and both
-relays stay on the earlier release. Exits with 0 if no request fails, every acknowledged write is in
-both regions, and the earlier release can neither start on a member nor join after the raise.
+One node goes back and forward again. If the later programs support a higher cluster version, it is
+raised, and the earlier release must then neither start on a member nor join; otherwise it must do
+both. A second region and both relays stay on the earlier release. Exits with 0 if all that holds, no
+request fails, and every acknowledged write is in both regions.
 """
 
 import argparse
 import json
+import operator
 import os
 import subprocess
 import sys
@@ -87,6 +89,13 @@ class Node:
         done = self.call(programs, "status --json")
         return json.loads(done.stdout) if done.returncode == 0 else None
 
+    def read_versions(self, programs: Path) -> tuple[int, int] | None:
+        """The cluster version, and the highest one that any node supports."""
+        if not (status := self.read_status(programs)) or status["cluster_version"] is None:
+            return None
+        supported = [node["supported_version"] for node in status["nodes"]]
+        return None if None in supported else (status["cluster_version"], max(supported))
+
 
 class Load:
     """Clients with default settings that write, read back and count."""
@@ -156,39 +165,59 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
         wait_until(f"{node.address} runs {programs}", lambda: all(n.read_status(new) for n in east))
         load.wait_for_writes()
 
+    def wait_for_versions(what: str, nodes: list[Node], is_expected: Callable[[int, int], bool]) -> tuple[int, int]:
+        seen: set[tuple[int, int] | None] = set()
+
+        def is_agreed() -> bool:
+            seen.clear()
+            seen.update(node.read_versions(new) for node in nodes)
+            return len(seen) == 1 and all(versions and is_expected(*versions) for versions in seen)
+
+        wait_until(what, is_agreed)
+        return next(filter(None, seen))
+
+    # A new cluster raises its version by itself, some seconds after it begins to serve.
+    version, _ = wait_for_versions("the old release uses its newest version", east, operator.eq)
+    wait_for_versions("so does the other region", [west], operator.eq)
     pair(first, addresses, west.address)
     pair(west, west.address, addresses)
     load = Load(addresses)
     cleanup.callback(load.stop)
     load.wait_for_writes()
-    version = first.read_status(new)["cluster_version"]
     install(first, new)
+    _, newest = wait_for_versions("it reports its versions", [first], lambda used, _: used == version)
+    has_raise = newest > version
+    print(f"cluster version {version}: {f'a raise to {newest}' if has_raise else 'no raise'} follows")
     install(second, new)
     print(third.call(new, "status").stdout, end="")
-    refusal = first.call(new, "cluster upgrade --yes")
-    require(refusal.returncode and third.address in refusal.stderr, f"an early raise: {refusal}")
+    early = first.call(new, "cluster upgrade --yes")
+    is_refused = early.returncode != 0 and third.address in early.stderr
+    require(is_refused if has_raise else early.returncode == 0, f"an early raise: {early}")
     install(third, new)
     install(first, old)
     install(first, new)
     raised = second.call(new, "cluster upgrade --yes")
     require(raised.returncode == 0, f"the raise: {raised}")
 
-    def is_raised(node: Node) -> bool:
-        status = node.read_status(new)
-        return bool(status and status["cluster_version"] > version)
+    def wait_for_newest(what: str, nodes: list[Node]) -> None:
+        wait_for_versions(what, nodes, lambda used, _: used == newest)
 
-    wait_until("all nodes use the new version", lambda: all(map(is_raised, east)))
+    wait_for_newest(f"all nodes use version {newest}", east)
     load.wait_for_writes()
-    third.restart(old)
-    require(third.process.wait(WAIT_SECONDS) != 0, "the old release starts after the raise")
-    print(third.read_log().splitlines()[-1])
+    if has_raise:
+        third.restart(old)
+        require(third.process.wait(WAIT_SECONDS) != 0, "the old release starts after the raise")
+        print(third.read_log().splitlines()[-1])
+    else:
+        install(third, old)
     install(third, new)
 
     joiner = Node(work, cleanup, port + 40, f'join = "{first.address}"')
     joiner.start(old)
-    wait_until("the old release cannot join", lambda: "upgrade" in joiner.read_log())
-    joiner.restart(new)
-    wait_until("the new one can", lambda: all(map(is_raised, [joiner, *east])))
+    if has_raise:
+        wait_until("the old release cannot join", lambda: "upgrade" in joiner.read_log())
+        joiner.restart(new)
+    wait_for_newest(f"the {'new' if has_raise else 'old'} release joins", [joiner, *east])
     moved = first.call(old, "cluster commit --wait")
     require(moved.returncode == 0, f"a change by the old coronet: {moved}")
     load.wait_for_writes()
