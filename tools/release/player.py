@@ -49,6 +49,8 @@ class Player:
                 return protocols.exchange_http(sandbox.addresses["http1"], *request_words)
             case ["resp", *command]:
                 return [json.dumps(protocols.exchange_resp(sandbox.addresses["resp1"], command))]
+            case ["resp-session", *commands]:
+                return protocols.exchange_resp_session(sandbox.addresses["resp1"], commands)
             case ["resp-members", *command]:
                 return list_members(protocols.exchange_resp(sandbox.addresses["resp1"], command), "reply")
         self._act(words)

@@ -82,11 +82,22 @@ def read_resp(stream: BufferedRWPair) -> Any:
     raise StepError(f"the reply is not RESP: {line!r}")
 
 
+def send_resp(stream: BufferedRWPair, words: list[str]) -> Any:
+    stream.write((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
+    stream.flush()
+    return read_resp(stream)
+
+
 def exchange_resp(address: tuple[str, int], words: list[str]) -> Any:
     with connect(address) as stream:
-        stream.write((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
-        stream.flush()
-        return read_resp(stream)
+        return send_resp(stream, words)
+
+
+def exchange_resp_session(address: tuple[str, int], commands: list[str]) -> Iterator[str]:
+    """The number keeps equal replies apart."""
+    with connect(address) as stream:
+        for number, command in enumerate(commands, 1):
+            yield f"reply {number} = {json.dumps(send_resp(stream, command.split()))}"
 
 
 def list_metrics(text: str) -> Iterator[str]:
@@ -109,13 +120,21 @@ def list_events(response: http.client.HTTPResponse) -> Iterator[str]:
                 return
 
 
+def fetch_etag(address: tuple[str, int], path: str) -> str:
+    with closing(http.client.HTTPConnection(*address, timeout=TIMEOUT_SECONDS)) as connection:
+        connection.request("HEAD", path)
+        if etag := connection.getresponse().getheader("ETag"):
+            return etag
+    raise StepError(f"{path} has no ETag: write the key first")
+
+
 def exchange_http(address: tuple[str, int], method: str, path: str, body: str = "", *headers: str) -> Iterator[str]:
     with closing(http.client.HTTPConnection(*address, timeout=TIMEOUT_SECONDS)) as connection:
         connection.request(method, path, body or None, dict(header.split(":", 1) for header in headers))
         response = connection.getresponse()
         kind = response.headers.get_content_type()
         yield f"status {response.status}, {kind}"
-        yield from (f"header {name}" for name in ("Context", "Acks") if name in response.headers)
+        yield from (f"header {name}" for name in ("Context", "Acks", "ETag") if name in response.headers)
         if kind == "text/event-stream":
             yield from list_events(response)
         elif path == "/metrics":

@@ -16,7 +16,7 @@ import legacy
 import names
 from checksums import FIXED_BYTES, RELEASES, add_sums
 from player import Player
-from protocols import encode_request
+from protocols import encode_request, fetch_etag
 from sandbox import RECORDING_HOST, Programs, Sandbox, StepError, open_sandbox
 from transcript import Step, find_missing, format_steps, parse_documents, parse_steps
 
@@ -31,12 +31,12 @@ VOLATILE = re.compile(
 
 
 def trim_stored_files(directory: Path) -> None:
-    """Removes locks, and the zero pages with which WAL segments are preallocated."""
+    """Removes locks, the space that a backup repository reserves for them, and the zero pages of WAL segments."""
     for path in list(directory.rglob("*")):
         if path.suffix in (".wal", ".log"):
             used = path.read_bytes().rstrip(b"\0")
             path.write_bytes(used + bytes(-len(used) % PAGE_BYTES))
-        if path.is_file() and (path.name == "LOCK" or path.stat().st_size == 0):
+        if path.is_file() and (path.name in ("LOCK", "reserve#0") or path.stat().st_size == 0):
             path.unlink()
 
 
@@ -49,11 +49,14 @@ class Recorder:
         ]
         example = sandbox.run(["coronetd", "example-config"]).stdout
         self._is_first_release = not example
+        self._earlier_releases = bool(example) + (["coronet", "import"] in self._commands)
+        """Counted by a command that each release has added."""
         self._settings = dict(re.findall(r"^#(\S+) = (.*)", example, re.M)) or legacy.SETTINGS
 
     def _read_script(self, script: Path) -> list[str]:
-        """A step that starts with `+` is left out for release 57a38a05."""
-        text = re.sub(r"^\+ (.*)", "" if self._is_first_release else r"\1", script.read_text(), flags=re.M)
+        """A step that starts with n times `+` is left out for the first n releases."""
+        text = re.sub(rf"^\+{{{self._earlier_releases + 1},}} .*", "", script.read_text(), flags=re.M)
+        text = re.sub(r"^\++ ", "", text, flags=re.M)
         for word, old in legacy.OLD_WORDS.items() if self._is_first_release else []:
             text = text.replace(word, old)
         return [line for step in parse_steps(text) for line in self._expand_step(step.line)]
@@ -77,14 +80,19 @@ class Recorder:
             player = Player(sandbox, self._release)
             stored = sandbox.directory / "stored"
             (stored / "tokens").mkdir(parents=True)
-            for line in self._read_script(HERE / "store.txt"):
+            for step in self._read_script(HERE / "store.txt"):
+                line = insert_tokens(step, stored)
                 match shlex.split(line):
                     case ["save", name, member, *command]:
-                        output = sandbox.run(command).stdout
-                        token = output.strip() if member == "-" else parse_documents(output)[-1][member]
+                        result = sandbox.run(command)
+                        if result.returncode:
+                            raise StepError(f"{line}\n  exit code {result.returncode}\n{result.stderr}")
+                        token = result.stdout.strip() if member == "-" else parse_documents(result.stdout)[-1][member]
                         (stored / "tokens" / name).write_text(token)
+                    case ["save-etag", name, path]:
+                        (stored / "tokens" / name).write_text(fetch_etag(sandbox.addresses["http1"], path))
                     case _:
-                        player.play(Step(insert_tokens(line, stored)))
+                        player.play(Step(line))
             trim_stored_files(stored)
             shutil.copytree(stored, self._release / "stored")
 
