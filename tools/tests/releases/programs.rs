@@ -36,6 +36,7 @@ macro_rules! releases {
 releases! {
     release_57a38a05: "../../../server/tests/releases/57a38a05/programs/mod.rs",
     release_4d45d51d: "../../../server/tests/releases/4d45d51d/programs/mod.rs",
+    release_62c3319b: "../../../server/tests/releases/62c3319b/programs/mod.rs",
 }
 
 impl Release {
@@ -74,6 +75,10 @@ impl Release {
 
     fn run_programs(&self) {
         let cluster = cluster::Cluster::start::<3>(3);
+        // Conditional writes need cluster version 2, which a new cluster takes after its bootstrap.
+        for client in (0..3).map(|index| cluster.connect_client(index)) {
+            cluster::wait_until("conditions work", || client.get_linearizable(b"ready").is_ok());
+        }
         let addresses = cluster.addresses().join(",");
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         for &(name, _) in self.programs {
@@ -91,6 +96,7 @@ impl Release {
                 "shopping_cart" => (&*addresses, "milk"),
                 "merge_function" => (&*addresses, r#"{"bread", "butter", "eggs"}"#),
                 "cache_invalidation" => (&*addresses, "3.50, 3.50, 3.90"),
+                "lease" => (&*addresses, "ann with number 1 is fenced off and has lost the lease"),
                 _ => panic!("add the argument and the output of {name} here"),
             };
             self.run(name, &[argument], expected);
