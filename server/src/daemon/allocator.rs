@@ -45,8 +45,8 @@ pub(super) fn disable_purge() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, -1) };
 }
 
-/// Leaves it to [`prefault`](super::prefault) to ask for huge pages. That thread may get no CPU for
-/// seconds, and a core that touches a new arena meanwhile would wait for each huge page. Has no
+/// Leaves it to [`prefault`](super::prefault) to ask for huge pages. That thread may fall behind,
+/// and a core that touches a new arena meanwhile would wait for each huge page. Has no
 /// effect where the kernel uses huge pages `always`.
 ///
 /// Call it before other threads start.

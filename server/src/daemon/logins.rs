@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::node::access::{PasswordVerdict, User, UserDirectory, Users};
 use crate::node::{ConnId, CoreMessage};
-use crate::rt::{Mailbox, RtEnv, spawn_helper};
+use crate::rt::{Mailbox, RtEnv, give_way, spawn_helper};
 use crate::security::password::{check_digest, check_hash};
 use crate::security::{FairQueue, ReloadCell};
 
@@ -54,6 +54,7 @@ fn run_checks(arrivals: &Receiver<PasswordCheck>) {
         }
         let Some(check) = waiting.pop() else { return };
         check.send_verdict(check.compute_verdict());
+        give_way();
     }
 }
 

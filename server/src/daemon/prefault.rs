@@ -3,14 +3,15 @@
 //! The kernel clears a page when a core first touches it, while all requests of that core wait: for
 //! a huge page 0.1 ms on bare metal, but 6 ms on a virtual machine whose host has to find the
 //! memory. Without huge pages, reads from a large cache take a third longer. Therefore cores get
-//! small pages on first touch, and a thread that runs only on idle CPUs populates huge pages ahead
-//! of the allocator (`docs/decisions/0016-prefaulted-memory.md`).
+//! small pages on first touch, and a helper thread populates huge pages ahead of the allocator
+//! (`docs/decisions/0016-prefaulted-memory.md`).
 
 use std::ops::Range;
 use std::time::Duration;
 
 use super::allocator::bytes_in_use;
 use crate::config::memory::read_memory_limit;
+use crate::rt::{give_way, spawn_helper};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Prefaulting starts at 32 MiB in use, so that tools, tests and empty nodes skip it.
@@ -27,17 +28,14 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 const MIN_ARENA_BYTES: usize = 512 << 20;
 
 /// If the thread cannot start, pages are populated on first touch.
-pub(super) fn start_thread() {
+pub(super) fn start_thread(core_cpus: &[usize]) {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
-        let _ = std::thread::Builder::new()
-            .name("prefault".to_owned())
-            .spawn(|| populate_ahead(arenas));
+        let _ = spawn_helper("prefault", core_cpus, || _ = populate_ahead(arenas));
     }
 }
 
 fn populate_ahead(mut arenas: Vec<Arena>) -> Option<()> {
-    set_idle_priority();
     let limit = usize::try_from(read_memory_limit()).unwrap_or(usize::MAX);
     let mut last_used = 0;
     loop {
@@ -54,6 +52,7 @@ fn populate_ahead(mut arenas: Vec<Arena>) -> Option<()> {
             missing = missing.saturating_sub(arena.populated);
             while missing > 0 && arena.populated < arena.range.len() {
                 missing = missing.saturating_sub(arena.populate_next()?);
+                give_way();
             }
         }
     }
@@ -131,15 +130,6 @@ fn parse_arena(line: &str) -> Option<Range<usize>> {
     let private = fields.next()? == "rw-p";
     let anonymous = fields.nth(2)? == "0" && fields.next().is_none();
     (private && anonymous && to.checked_sub(from)? >= MIN_ARENA_BYTES).then_some(from..to)
-}
-
-/// Gives this thread the lowest priority. If the kernel refuses, the priority stays normal.
-#[allow(unsafe_code)]
-fn set_idle_priority() {
-    // SAFETY: plain data, for which all zeros is valid.
-    let parameters: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: changes only this thread; `parameters` outlives the call.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const parameters) };
 }
 
 #[cfg(test)]

@@ -1,19 +1,26 @@
 //! Threads for work that would delay a core, and the mailbox for their results.
+//!
+//! Invariant: no thread has a lower priority than the cores. All share the locks of the allocator
+//! and of the address space, and a busy CPU would not run the holder while a core waits for it.
+//! Helpers [`give_way`] instead.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::core::{Envelope, ProcessState};
 use super::env::RtEnv;
 use super::executor::available_cpus;
 use crate::node::{CoreId, CoreMessage};
 
-/// A helper gets 1/4 of a CPU that it shares with a busy core. At idle priority, a node under full
-/// load would let logins and peer links time out.
-const HELPER_NICENESS: libc::c_int = 5;
+/// Beside one busy core, a helper that pauses twice as long as it has waited gets 1/4 of the CPU.
+const PAUSE_PER_WAIT: u32 = 2;
+/// Logins and peer links must not time out on a node under full load.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
-/// Starts a thread on the CPUs outside `core_cpus`; if there are none, with a lower priority
-/// on all. Call it on the main thread, which is not pinned.
+/// Starts a thread on the CPUs outside `core_cpus`; if there are none, on all. Call it on the main
+/// thread, which is not pinned.
 pub fn spawn_helper(
     name: &str,
     core_cpus: &[usize],
@@ -22,26 +29,41 @@ pub fn spawn_helper(
     let mut spare_cpus = available_cpus();
     spare_cpus.retain(|cpu| !core_cpus.contains(cpu));
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        avoid_cores(&spare_cpus);
+        if !spare_cpus.is_empty() {
+            restrict_to(&spare_cpus);
+        }
         work();
     });
     thread.map(drop)
 }
 
-/// If the kernel refuses, the thread's affinity and priority stay unchanged.
+/// If the kernel refuses, the thread's affinity stays unchanged.
 #[allow(unsafe_code)]
-fn avoid_cores(spare_cpus: &[usize]) {
-    if spare_cpus.is_empty() {
-        // SAFETY: no memory is passed. On Linux it affects only the calling thread.
-        unsafe { libc::nice(HELPER_NICENESS) };
-        return;
-    }
+fn restrict_to(cpus: &[usize]) {
     // SAFETY: all zeros is the empty set, the CPUs come from such a set, and the size is its own.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
-        spare_cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
         libc::sched_setaffinity(0, size_of_val(&set), &raw const set);
     }
+}
+
+/// Pauses a helper that competes for its CPU. Call it between two pieces of work, without a lock.
+pub(crate) fn give_way() {
+    thread_local! {
+        static WAITED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    }
+    std::thread::yield_now();
+    let Some(waited) = read_cpu_wait() else { return };
+    std::thread::sleep((waited.saturating_sub(WAITED.get()) * PAUSE_PER_WAIT).min(MAX_PAUSE));
+    // The wait for the CPU after the pause must not cause the next pause.
+    WAITED.set(read_cpu_wait().unwrap_or(waited));
+}
+
+/// How long this thread has been ready to run without a CPU.
+fn read_cpu_wait() -> Option<Duration> {
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 /// Sends messages to one core from any thread.

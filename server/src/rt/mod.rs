@@ -66,6 +66,7 @@ mod watchdog;
 pub use env::RtEnv;
 pub use executor::{CoreContext, Cores, CoresConfig, RtError, Stopper};
 pub use file::RtFile;
+pub(crate) use helper::give_way;
 pub use helper::{Mailbox, spawn_helper};
 pub use log::{flush_log, install_log, log_line, log_to_file, log_to_standard_error, reopen_log};
 pub use serve::{ConnectionHandler, NetStats, ServeOptions};

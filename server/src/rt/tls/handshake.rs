@@ -20,8 +20,8 @@ use crate::node::access::{Principal, RefusalLog, format_audit_line};
 use crate::node::{ConnKind, CoreId, DIAL_TIMEOUT};
 use crate::rt::core::{Envelope, ProcessState};
 use crate::rt::listener::{configure_accepted, raise_backlog};
-use crate::rt::log_line;
 use crate::rt::refusals::{MAX_REFUSALS, REFUSAL_TIMEOUT, describe_limit, encode_refusal};
+use crate::rt::{give_way, log_line};
 use crate::security::certificate::CertificateInfo;
 use crate::security::{FairQueue, NodeTls, ReloadCell, unix_seconds};
 
@@ -128,6 +128,7 @@ impl Handshaker {
             // Yields, so that a connection storm on this port does not starve running handshakes
             // and other ports.
             tokio::task::yield_now().await;
+            give_way();
         }
     }
 
