@@ -291,7 +291,7 @@ fn compute_ratio(part: u64, total: u64) -> f64 {
 
 /// SSTables probed and skipped by point reads, per level. Kept outside [`Counters`], so that a read
 /// touches few cache lines.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeCounters {
     probes: [Cell<u64>; LEVELS],
     skips: [Cell<u64>; LEVELS],
@@ -304,6 +304,13 @@ impl ProbeCounters {
 
     pub fn record_filter_skip(&self, level: usize) {
         self.skips[level].set(self.skips[level].get() + 1);
+    }
+
+    pub fn reset_to(&self, earlier: &ProbeCounters) {
+        for level in 0..LEVELS {
+            self.probes[level].set(earlier.probes[level].get());
+            self.skips[level].set(earlier.skips[level].get());
+        }
     }
 
     pub fn write_to(&self, stats: &mut EngineStats) {

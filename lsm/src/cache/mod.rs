@@ -249,6 +249,15 @@ impl BlockCache {
         insert(&mut blocks, key, cached, bytes);
     }
 
+    pub(crate) fn hits_and_misses(&self) -> (u64, u64) {
+        (self.hits.get(), self.misses.get())
+    }
+
+    pub(crate) fn reset_hits_and_misses(&self, (hits, misses): (u64, u64)) {
+        self.hits.set(hits);
+        self.misses.set(misses);
+    }
+
     /// Counts the bytes of a read that follows a miss.
     pub(crate) fn record_load(&self, bytes: u64) {
         self.loaded_bytes.set(self.loaded_bytes.get() + bytes);

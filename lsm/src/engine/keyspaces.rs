@@ -190,6 +190,19 @@ impl<E: Env> Keyspace<E> {
         self.tree.get_cached(key, Seq(u64::MAX), f)
     }
 
+    /// Leaves the point reads of `repeat` out of the statistics, because they have counted before.
+    #[doc(hidden)]
+    pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
+        self.tree.repeat_reads(repeat)
+    }
+
+    /// Estimates the sum of `measure(key, value)` over the newest, visible entries in SSTables, from
+    /// a sample of 256 blocks. A blob counts with its whole key and value.
+    #[doc(hidden)]
+    pub async fn estimate_live_bytes(&self, measure: fn(&[u8], &[u8]) -> usize) -> Result<u64> {
+        self.tree.estimate_live_bytes(measure).await
+    }
+
     /// See [`Engine::get`].
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.tree.get(key, self.engine.visible_seq()).await

@@ -7,7 +7,7 @@ use crate::blob::Caching;
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos};
 use crate::histogram::Histogram;
-use crate::stats::EngineStats;
+use crate::stats::{EngineStats, ProbeCounters};
 use crate::table::{Hit, Lookup, Table};
 use crate::version::{LiveTable, Version};
 use crate::{EntryKind, Millis, Result, Seq, key_hash};
@@ -35,6 +35,20 @@ pub enum CachedRead<R, F> {
 enum Attempt<R, F, E: Env> {
     Done(R),
     NeedsIo(F, DiskRead<E>),
+}
+
+/// What follows if the value is not in memory.
+#[derive(Clone, Copy)]
+enum OnMiss {
+    Read,
+    /// The attempt counts as nothing: a caller that needs the value starts a read, which counts.
+    GiveUp,
+}
+
+/// The counters that a search in the SSTables changes.
+struct LookupCounts {
+    probes: ProbeCounters,
+    cache: (u64, u64),
 }
 
 /// Result of a search in the SSTables that does no I/O.
@@ -102,7 +116,7 @@ impl<E: Env> KeyspaceTree<E> {
     where
         F: FnOnce(Option<&[u8]>) -> R,
     {
-        Ok(match self.try_get(key, at, || self.engine.now(), f)? {
+        Ok(match self.try_get(key, at, || self.engine.now(), OnMiss::GiveUp, f)? {
             Attempt::Done(result) => CachedRead::Done(result),
             Attempt::NeedsIo(f, _) => CachedRead::NeedsIo(f),
         })
@@ -113,6 +127,7 @@ impl<E: Env> KeyspaceTree<E> {
         key: &[u8],
         at: Seq,
         now: impl FnOnce() -> Millis,
+        on_miss: OnMiss,
         f: F,
     ) -> Result<Attempt<R, F, E>>
     where
@@ -149,6 +164,7 @@ impl<E: Env> KeyspaceTree<E> {
             self.count_get(true);
             return Ok(Attempt::Done(f(entry.visible_at(now))));
         }
+        let counts = self.save_lookup_counts();
         let found = self.versions.with(|version| self.search_tables(version, key, hash, at))?;
         let attempt = match found {
             TableLookup::Found(hit) => {
@@ -161,7 +177,11 @@ impl<E: Env> KeyspaceTree<E> {
             TableLookup::NeedsIo(read) => Attempt::NeedsIo(f, read),
             TableLookup::Blob(table, hit) => self.try_get_blob(table, hit, now(), f)?,
         };
-        self.count_get(matches!(attempt, Attempt::Done(_)));
+        match (&attempt, on_miss) {
+            (Attempt::Done(_), _) => self.count_get(true),
+            (Attempt::NeedsIo(..), OnMiss::Read) => self.count_get(false),
+            (Attempt::NeedsIo(..), OnMiss::GiveUp) => self.restore_lookup_counts(&counts),
+        }
         Ok(attempt)
     }
 
@@ -193,7 +213,7 @@ impl<E: Env> KeyspaceTree<E> {
         F: FnOnce(Option<&[u8]>) -> R,
     {
         let now = self.engine.now();
-        match self.try_get(key, at, || now, f)? {
+        match self.try_get(key, at, || now, OnMiss::Read, f)? {
             Attempt::Done(result) => Ok(result),
             Attempt::NeedsIo(f, read) => {
                 Ok(f(self.finish_get(key, ReadTime { at, now }, read).await?.as_visible(now)))
@@ -204,7 +224,7 @@ impl<E: Env> KeyspaceTree<E> {
     /// The newest value as of `at`. A blob from disk is not copied again.
     pub async fn get(&self, key: &[u8], at: Seq) -> Result<Option<Vec<u8>>> {
         let now = self.engine.now();
-        match self.try_get(key, at, || now, |value| value.map(<[u8]>::to_vec))? {
+        match self.try_get(key, at, || now, OnMiss::Read, |value| value.map(<[u8]>::to_vec))? {
             Attempt::Done(value) => Ok(value),
             Attempt::NeedsIo(_, read) => {
                 Ok(self.finish_get(key, ReadTime { at, now }, read).await?.into_visible(now))
@@ -237,7 +257,7 @@ impl<E: Env> KeyspaceTree<E> {
         let now = self.engine.now();
         let mut missing = Vec::new();
         for (n, key) in keys.iter().enumerate() {
-            match self.try_get(key, at, || now, |value| value.map(<[u8]>::to_vec))? {
+            match self.try_get(key, at, || now, OnMiss::Read, |value| value.map(<[u8]>::to_vec))? {
                 Attempt::Done(value) => deliver(n, value),
                 Attempt::NeedsIo(_, read) => missing.push((n, read)),
             }
@@ -385,6 +405,26 @@ impl<E: Env> KeyspaceTree<E> {
         };
         version.quarantine.check_key(self.dir(), key, newest)?;
         Ok(found)
+    }
+
+    /// Leaves the point reads of `repeat` out of the statistics.
+    pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
+        let counts = self.save_lookup_counts();
+        let mut gets = (0, 0, 0);
+        self.stats.update(|stats| gets = (stats.gets, stats.gets_cached, stats.row_cache_hits));
+        let result = repeat();
+        self.stats.update(|stats| (stats.gets, stats.gets_cached, stats.row_cache_hits) = gets);
+        self.restore_lookup_counts(&counts);
+        result
+    }
+
+    fn save_lookup_counts(&self) -> LookupCounts {
+        LookupCounts { probes: self.probes.clone(), cache: self.cache.hits_and_misses() }
+    }
+
+    fn restore_lookup_counts(&self, counts: &LookupCounts) {
+        self.probes.reset_to(&counts.probes);
+        self.cache.reset_hits_and_misses(counts.cache);
     }
 
     fn count_row_cache_hit(&self) {

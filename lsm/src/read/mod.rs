@@ -19,6 +19,7 @@ mod cursor;
 mod cursor_options;
 mod get;
 mod group_prefetch;
+mod live_bytes;
 mod loser_tree;
 mod merge;
 mod range;

@@ -5,13 +5,16 @@ use serde::Deserialize;
 
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
-use crate::report::{ClockStatus, Concern, ReportKind, VersionStatus, VoterStatus};
+use crate::report::{
+    ClockStatus, Concern, KeyspaceStorage, ReportKind, VersionStatus, VoterStatus,
+};
 
 #[derive(Deserialize)]
 struct StatusDocument {
     versions: Option<VersionStatus>,
     clocks: Option<ClockStatus>,
     voters: Option<VoterStatus>,
+    storage: Option<Vec<KeyspaceStorage>>,
     concerns: Option<Vec<Concern>>,
 }
 
@@ -32,6 +35,13 @@ impl Client {
     /// release of that node does not report it.
     pub async fn concerns(&self) -> Result<Option<Vec<Concern>>, ClientError> {
         Ok(self.fetch_status_document().await?.concerns)
+    }
+
+    /// Reads the compaction policy and the amplification of each keyspace, on the node that this
+    /// client connected to first. Empty if that node runs a release before 0.2.0.
+    #[doc(hidden)]
+    pub async fn keyspace_storage(&self) -> Result<Vec<KeyspaceStorage>, ClientError> {
+        Ok(self.fetch_status_document().await?.storage.unwrap_or_default())
     }
 
     async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {

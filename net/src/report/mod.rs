@@ -10,6 +10,7 @@ mod concern;
 mod explanation;
 mod settings;
 mod status;
+mod storage;
 mod versions;
 mod voters;
 
@@ -21,6 +22,10 @@ pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
     RepairStatus, RingStatus, SlowRequest,
 };
+#[doc(hidden)]
+pub use storage::{KeyspaceStorage, WriteAmplification};
+#[doc(hidden)]
+pub use versions::StatusDocument;
 pub use versions::{NodeRelease, VersionStatus};
 pub use voters::{Voter, VoterStatus};
 

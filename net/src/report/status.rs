@@ -106,7 +106,7 @@ pub struct KeyspaceStatus {
     pub memtable_bytes: u64,
     pub table_bytes: u64,
     pub compaction_debt_bytes: u64,
-    /// Counts SSTable writes since the node started.
+    /// Bytes written to the device per byte of keys and values, since the node started.
     pub write_amplification: f64,
 }
 

@@ -3,7 +3,7 @@
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
-use super::{ClockStatus, Concern, NodeStatus, VoterStatus};
+use super::{ClockStatus, Concern, KeyspaceStorage, NodeStatus, VoterStatus};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,14 +28,23 @@ pub struct NodeRelease {
 }
 
 /// The document of [`ReportKind::Status`](super::ReportKind::Status).
+#[doc(hidden)]
 #[derive(Serialize)]
-struct StatusDocument<'a> {
+pub struct StatusDocument<'a> {
     #[serde(flatten)]
-    status: &'a NodeStatus,
-    versions: &'a VersionStatus,
-    clocks: &'a ClockStatus,
-    concerns: &'a [Concern],
-    voters: &'a VoterStatus,
+    pub status: &'a NodeStatus,
+    pub versions: &'a VersionStatus,
+    pub clocks: &'a ClockStatus,
+    pub concerns: &'a [Concern],
+    pub voters: &'a VoterStatus,
+    pub storage: &'a [KeyspaceStorage],
+}
+
+impl StatusDocument<'_> {
+    pub fn encode(&self) -> String {
+        // Strings and numbers can always be encoded.
+        serde_json::to_string(self).unwrap_or_default()
+    }
 }
 
 impl VersionStatus {
@@ -56,9 +65,7 @@ impl VersionStatus {
         concerns: &[Concern],
         voters: &VoterStatus,
     ) -> String {
-        // Strings and numbers can always be encoded.
-        serde_json::to_string(&StatusDocument { status, versions: self, clocks, concerns, voters })
-            .unwrap_or_default()
+        StatusDocument { status, versions: self, clocks, concerns, voters, storage: &[] }.encode()
     }
 }
 

@@ -15,6 +15,7 @@ use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
 use super::control_layout::{ControlId, ControlLayout};
+use super::counters::ClientStats;
 use super::legacy::write_counters;
 use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
 use super::monitor::{CoreCondition, CpuSample, Health};
@@ -71,6 +72,7 @@ struct StatsCollection {
     reply_to: ReplyAddress,
     pending_cores: usize,
     sum: CoreStats,
+    clients: ClientStats,
     cpu_micros: BTreeMap<CoreId, u64>,
 }
 
@@ -106,6 +108,12 @@ impl<E: NodeEnv> Control<E> {
 
     pub fn cluster(&self) -> &Cluster<E> {
         &self.cluster
+    }
+
+    pub(super) fn on_client_stats(&self, collection: u64, clients: &ClientStats) {
+        if let Some(collection) = self.state.borrow_mut().collections.get_mut(&collection) {
+            collection.clients.add(clients);
+        }
     }
 
     pub fn on_message(&self, message: ControlMessage) {
@@ -226,10 +234,14 @@ impl<E: NodeEnv> State<E> {
         self.last_collection += 1;
         let collection = self.last_collection;
         let pending_cores = self.cores.len();
-        let sum = CoreStats::default();
-        let cpu_micros = BTreeMap::new();
-        self.collections
-            .insert(collection, StatsCollection { reply_to, pending_cores, sum, cpu_micros });
+        let empty = StatsCollection {
+            reply_to,
+            pending_cores,
+            sum: CoreStats::default(),
+            clients: ClientStats::default(),
+            cpu_micros: BTreeMap::new(),
+        };
+        self.collections.insert(collection, empty);
         for core in (0..self.layout.data_cores).map(CoreId) {
             self.env.send(core, CoreMessage::CollectStats { collection });
         }
@@ -253,12 +265,13 @@ impl<E: NodeEnv> State<E> {
         if collection.pending_cores > 0 {
             return;
         }
-        let Some(StatsCollection { reply_to, sum, cpu_micros, .. }) = self.collections.remove(&id)
+        let Some(StatsCollection { reply_to, sum, clients, cpu_micros, .. }) =
+            self.collections.remove(&id)
         else {
             return;
         };
         let stuck = self.cores.values().filter(|core| core.is_stuck).count();
-        let mut counters = sum.to_named_counters();
+        let mut counters = sum.name_counters(&clients);
         counters.push(("node.data_cores".to_owned(), self.layout.data_cores.into()));
         counters.push(("node.control_cores".to_owned(), self.layout.control_cores.into()));
         counters.push(("node.stuck_cores".to_owned(), stuck as u64));

@@ -118,6 +118,11 @@ impl<E: NodeEnv> NodeCore<E> {
                     cluster.on_page_fetched(page.0, page.1);
                 }
             }
+            (CoreMessage::Secondary(SecondaryMessage::ClientStats { collection, clients }), _) => {
+                if let Some(control) = self.control() {
+                    control.on_client_stats(collection, &clients);
+                }
+            }
             (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
                 self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
             }

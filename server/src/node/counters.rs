@@ -206,6 +206,37 @@ impl CoreStats {
     }
 }
 
+/// Keys and values of one keyspace as clients see them, without metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClientBytes {
+    /// Of the writes that this replica has stored since its start.
+    pub written: u64,
+    /// Of the current values in SSTables; an estimate.
+    pub live: u64,
+}
+
+/// The divisors of the amplification, of one core or summed over several.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ClientStats {
+    pub keyspaces: BTreeMap<KeyspaceId, ClientBytes>,
+    /// Written to keyspaces that were dropped since.
+    pub dropped_bytes: u64,
+    /// Cores that are renewing their estimates of the live bytes.
+    pub running_estimates: u64,
+}
+
+impl ClientStats {
+    pub fn add(&mut self, other: &ClientStats) {
+        for (id, theirs) in &other.keyspaces {
+            let ours = self.keyspaces.entry(*id).or_default();
+            ours.written += theirs.written;
+            ours.live += theirs.live;
+        }
+        self.dropped_bytes += other.dropped_bytes;
+        self.running_estimates += other.running_estimates;
+    }
+}
+
 /// The work of one control core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CoordinationCounters {

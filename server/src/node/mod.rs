@@ -14,6 +14,8 @@
 
 pub mod access;
 mod admin;
+#[doc(hidden)]
+pub mod amplification;
 mod cluster;
 mod control;
 mod control_layout;

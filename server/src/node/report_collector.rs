@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::report::{ReportKind, SettingStatus};
+use coronet_net::report::{ReportKind, SettingStatus, StatusDocument};
 use coronet_ring::CoreId;
 
-use super::monitor::{ClusterReport, CoreReport, Health, concerns, metrics, status};
+use super::monitor::{ClusterReport, CoreReport, Health, NodeUsage, concerns, metrics, status};
 use super::{CoreMessage, NodeEnv, ReplyAddress};
 use crate::config::Config;
 
@@ -86,29 +86,28 @@ impl Collector {
     pub fn send_replies(&mut self, env: &impl NodeEnv, cluster: &ClusterReport, health: &Health) {
         let mut cores = std::mem::take(&mut self.reports);
         cores.sort_by_key(|report| report.core);
-        let status = status::summarize_reports(&cores, cluster, health);
+        let usage = NodeUsage::sum(&cores, cluster);
+        let status = status::summarize_reports(&cores, cluster, health, &usage);
         let concerns = concerns::list_concerns(&cores, cluster, health, env.certificate_expiry());
         let mut metrics = None;
         for ReportRequest { reply_to, kind } in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
                 let render = || {
-                    metrics::render_metrics(
-                        &cores,
-                        cluster,
-                        health,
-                        &status,
-                        env.certificate_expiry(),
-                    )
+                    let expiry = env.certificate_expiry();
+                    metrics::render_metrics(&cores, cluster, health, &status, expiry)
+                        + &usage.render_metrics()
                 };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
-                let json = cluster.versions.encode_with_concerns(
-                    &status,
-                    &cluster.clocks,
-                    &concerns,
-                    &cluster.voters,
-                );
-                send_text(env, &reply_to, &json);
+                let document = StatusDocument {
+                    status: &status,
+                    versions: &cluster.versions,
+                    clocks: &cluster.clocks,
+                    concerns: &concerns,
+                    voters: &cluster.voters,
+                    storage: &usage.list_storage(),
+                };
+                send_text(env, &reply_to, &document.encode());
             }
         }
     }

@@ -1,22 +1,38 @@
 //! The names under which clients and operators see the counters (`docs/internals/PROTOCOL.md`,
 //! "STATS").
 
-use coronet_lsm::EngineStats;
 use coronet_lsm::histogram::Histogram;
 use coronet_lsm::stats::LEVELS;
+use coronet_lsm::{EngineStats, KeyspaceId};
 
-use super::counters::CoreStats;
+use super::amplification::Usage;
+use super::counters::{ClientBytes, ClientStats, CoreStats};
 
 impl CoreStats {
+    /// These counters lack what clients have written, so the engine's figures stand in for it.
     pub fn to_named_counters(&self) -> Vec<(String, u64)> {
+        let guess = |(id, stats): (&KeyspaceId, &EngineStats)| {
+            (*id, ClientBytes { written: stats.user_bytes, live: stats.last_level_bytes })
+        };
+        let keyspaces = self.keyspaces.iter().map(guess).collect();
+        self.name_counters(&ClientStats { keyspaces, ..ClientStats::default() })
+    }
+
+    pub(super) fn name_counters(&self, clients: &ClientStats) -> Vec<(String, u64)> {
         let mut named = NamedCounters::default();
         self.node.fields().for_each(|(name, value)| named.push("node", name, value));
         for (op, latency) in self.latencies.by_op() {
             named.push_latency(&format!("latency.{op}"), latency);
         }
         named.push_engine("engine", &self.engine);
+        let node = Usage::of_node(self, clients);
+        named.push_amplification("engine", &node);
+        node.fields().for_each(|(name, value)| named.push(Usage::GROUP, name, value));
+        named.push(Usage::GROUP, "running_estimates", clients.running_estimates);
         for (id, stats) in &self.keyspaces {
-            named.push_keyspace(&format!("keyspace.{id}"), stats);
+            let bytes = clients.keyspaces.get(id).copied().unwrap_or_default();
+            let usage = Usage::of_keyspace(stats, bytes).with_share_of(&node);
+            named.push_keyspace(&format!("keyspace.{id}"), stats, &usage);
         }
         named.0
     }
@@ -33,6 +49,17 @@ impl NamedCounters {
     /// STATS sends integers, so ratios are sent as percentages.
     fn push_ratio(&mut self, group: &str, name: &str, ratio: f64) {
         self.push(group, &format!("{name}_percent"), (ratio * 100.0).round() as u64);
+    }
+
+    /// A ratio without a divisor is 0.
+    fn push_amplification(&mut self, group: &str, usage: &Usage) {
+        for (name, ratio) in [
+            ("write_amplification", usage.write_amplification().map(|write| write.total)),
+            ("read_amplification", usage.read_amplification()),
+            ("space_amplification", usage.space_amplification()),
+        ] {
+            self.push_ratio(group, name, ratio.unwrap_or(0.0));
+        }
     }
 
     /// Adds the count, three quantiles and the non-empty buckets.
@@ -63,9 +90,6 @@ impl NamedCounters {
                 self.push(group, &format!("{name}_{quantile}_micros"), micros);
             }
         }
-        self.push_ratio(group, "write_amplification", engine.write_amplification());
-        self.push_ratio(group, "read_amplification", engine.read_amplification());
-        self.push_ratio(group, "space_amplification", engine.space_amplification());
         self.push_ratio(group, "cache_hit_rate", engine.cache_hit_rate());
         self.push_ratio(group, "filter_skip_rate", engine.filter_skip_rate());
         self.push_ratio(group, "scan_filter_skip_rate", engine.scan_filter_skip_rate());
@@ -88,8 +112,10 @@ impl NamedCounters {
     }
 
     /// Adds the engine's counters of one keyspace, without unused levels.
-    fn push_keyspace(&mut self, group: &str, stats: &EngineStats) {
+    fn push_keyspace(&mut self, group: &str, stats: &EngineStats, usage: &Usage) {
         for (name, value) in [
+            ("client_bytes", usage.client_bytes),
+            ("live_bytes", usage.live_bytes),
             ("entries_written", stats.entries_written),
             ("user_bytes", stats.user_bytes),
             ("flush_bytes", stats.flush_bytes),
@@ -111,10 +137,9 @@ impl NamedCounters {
         ] {
             self.push(group, name, value);
         }
-        // SSTables only: the keyspaces share WAL and manifest.
-        self.push_ratio(group, "table_write_amplification", stats.table_write_amplification());
-        self.push_ratio(group, "read_amplification", stats.read_amplification());
-        self.push_ratio(group, "space_amplification", stats.space_amplification());
+        self.push_amplification(group, usage);
+        let tables = usage.write_amplification().map(|write| write.flushes + write.compactions);
+        self.push_ratio(group, "table_write_amplification", tables.unwrap_or(0.0));
         self.push_ratio(group, "filter_skip_rate", stats.filter_skip_rate());
         self.push_ratio(group, "compression_ratio", stats.compression_ratio());
         for level in 0..LEVELS {

@@ -13,7 +13,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::ClientReply;
 use super::batch::{ControlBatch, DataBatch};
-use crate::node::counters::CoordinationCounters;
+use crate::node::counters::{ClientStats, CoordinationCounters};
 use crate::node::replica_sets::PlacementView;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +37,11 @@ pub enum SecondaryMessage {
     Consensus(Box<ConsensusRequest>),
     /// For the primary control core.
     PageFetched(Box<(PageCall, ReplicaResponse)>),
+    /// For the primary control core, ahead of the other counters of a data core.
+    ClientStats {
+        collection: u64,
+        clients: Box<ClientStats>,
+    },
     /// Sends the request of a transfer or rebuild, so that this core receives and decodes the page.
     FetchPage(Box<(PageCall, ReplicaRequest)>),
     /// Comes through every data core, ahead of the requests that the core has begun under this

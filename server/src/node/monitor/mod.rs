@@ -26,14 +26,16 @@ mod requests;
 mod slow_log;
 pub(super) mod status;
 mod tag;
+mod usage;
 
 pub(super) use core_load::CpuSample;
 pub use health::CoreCondition;
 pub(super) use health::Health;
 pub(super) use hot_keys::{CountedKey, HotKeys, LargestValues, Sampler};
 pub use report::CoreReport;
-pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog};
+pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog, StoreReport};
 pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
 pub use tag::RequestTag;
 pub(super) use tag::{KeyStart, ReplyGroup, RequestResult};
+pub(super) use usage::NodeUsage;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coronet_lsm::CompactionPolicy;
 use coronet_lsm::env::Nanos;
 use coronet_net::report::{
     ClockStatus, Concern, MemberStatus, RingStatus, VersionStatus, VoterStatus,
@@ -13,7 +14,7 @@ use super::hot_keys::{CountedKey, LargestValues};
 use super::requests::RequestStats;
 use super::slow_log::SlowLog;
 use crate::node::counters::CoordinationCounters;
-use crate::node::counters::{CoreStats, NodeStats};
+use crate::node::counters::{ClientStats, CoreStats, NodeStats};
 
 #[derive(Debug)]
 pub struct CoreReport {
@@ -26,7 +27,15 @@ pub struct CoreReport {
     pub(crate) most_written: Vec<CountedKey>,
     pub(crate) largest: LargestValues,
     pub(crate) slow_log: SlowLog,
-    pub(crate) hints: BTreeMap<NodeId, HintBacklog>,
+    pub(crate) store: StoreReport,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoreReport {
+    pub clients: ClientStats,
+    /// A tree retains its policy while the definition of its keyspace names none.
+    pub policies: BTreeMap<KeyspaceId, CompactionPolicy>,
+    pub hints: BTreeMap<NodeId, HintBacklog>,
 }
 
 impl CoreReport {

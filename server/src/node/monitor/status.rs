@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use coronet_lsm::EngineStats;
 use coronet_lsm::histogram::Histogram;
 use coronet_net::report::{
-    HintStatus, HotKey, KeyspaceStatus, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest,
+    HintStatus, HotKey, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest,
 };
 
 use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
 use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
-use super::{ClusterReport, CoreReport, Health, LargestValues, RequestResult};
+use super::{ClusterReport, CoreReport, Health, LargestValues, NodeUsage, RequestResult};
 use crate::node::counters::TimedOp;
 use crate::node::to_micros;
 
@@ -18,6 +17,7 @@ pub(crate) fn summarize_reports(
     cores: &[CoreReport],
     cluster: &ClusterReport,
     health: &Health,
+    usage: &NodeUsage<'_>,
 ) -> NodeStatus {
     let equal_at = cluster.counter("replicas_equal_at");
     NodeStatus {
@@ -41,7 +41,7 @@ pub(crate) fn summarize_reports(
                 .map(|core| core.node_stats().incomplete_partitions)
                 .sum(),
         },
-        keyspaces: sum_keyspaces(cores, cluster),
+        keyspaces: usage.list_keyspaces(),
         most_read: combine_hot_keys(cores, cluster, |core| &core.most_read),
         most_written: combine_hot_keys(cores, cluster, |core| &core.most_written),
         largest_values: combine_largest_values(cores, cluster),
@@ -68,7 +68,7 @@ fn sum_requests(cores: &[CoreReport], op: TimedOp) -> OpStatus {
 
 fn sum_hints(cores: &[CoreReport]) -> Vec<HintStatus> {
     let mut targets: BTreeMap<_, HintStatus> = BTreeMap::new();
-    for (target, backlog) in cores.iter().flat_map(|core| &core.hints) {
+    for (target, backlog) in cores.iter().flat_map(|core| &core.store.hints) {
         let sum = targets.entry(target).or_default();
         sum.target = target.to_string();
         sum.hints += backlog.hints;
@@ -76,24 +76,6 @@ fn sum_hints(cores: &[CoreReport]) -> Vec<HintStatus> {
         sum.age_seconds = sum.age_seconds.max(backlog.age_seconds);
     }
     targets.into_values().collect()
-}
-
-fn sum_keyspaces(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<KeyspaceStatus> {
-    let keyspaces = cluster.keyspaces.iter().map(|(id, name)| {
-        let mut sum = EngineStats::default();
-        let parts = cores
-            .iter()
-            .filter_map(|core| core.stats.keyspaces.get(&coronet_lsm::KeyspaceId(id.0)));
-        parts.for_each(|part| sum.add(part));
-        KeyspaceStatus {
-            name: name.clone(),
-            memtable_bytes: sum.memtable_bytes,
-            table_bytes: sum.table_bytes,
-            compaction_debt_bytes: sum.compaction_debt_bytes,
-            write_amplification: sum.table_write_amplification(),
-        }
-    });
-    keyspaces.collect()
 }
 
 fn combine_hot_keys(

@@ -4,8 +4,9 @@ use std::rc::Rc;
 
 use super::{Shard, ShardInner};
 use crate::node::message::SecondaryMessage;
+use crate::node::monitor::StoreReport;
 use crate::node::replica_sets::PlacementView;
-use crate::node::{ControlMessage, CoreMessage, CpuSample, NodeEnv};
+use crate::node::{ControlId, ControlMessage, CoreMessage, CpuSample, NodeEnv};
 
 impl<E: NodeEnv> Shard<E> {
     /// Requests of other cores wait until the first placement view has arrived.
@@ -35,6 +36,10 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Placement(view) => self.adopt_placement(view),
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
+                let clients = Box::new(inner.live_bytes.collect_client_stats(&stats));
+                let primary = context.config().control_layout().address_of(ControlId::PRIMARY);
+                let message = SecondaryMessage::ClientStats { collection, clients };
+                context.env().send(primary, CoreMessage::Secondary(message));
                 let cpu_micros = context.env().cpu_micros().map(|micros| (context.me(), micros));
                 context.send_to_control(ControlMessage::CoreStats {
                     collection,
@@ -44,7 +49,13 @@ impl<E: NodeEnv> Shard<E> {
             }
             CoreMessage::Admin { job, task } => inner.admin_tasks.start_admin_task(job, task),
             CoreMessage::CollectReport => {
-                connections.send_report(self.stats(), store.hint_counts().list_backlogs());
+                let stats = self.stats();
+                let stored = StoreReport {
+                    clients: inner.live_bytes.collect_client_stats(&stats),
+                    policies: store.keyspaces().list_policies(),
+                    hints: store.hint_counts().list_backlogs(),
+                };
+                connections.send_report(stats, stored);
             }
             CoreMessage::ExplainedSteps { to, steps } => {
                 connections.add_explained_steps(&to, steps)

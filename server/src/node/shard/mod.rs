@@ -74,7 +74,9 @@ use crate::node::{CoreMessage, CoreStats, NodeEnv};
 use connections::Connections;
 use context::Context;
 use intake::{Intake, Startup};
-use maintenance::{AdminTasks, Cleanup, Collector, DamageRepair, Handoff, Sweeper};
+use maintenance::{
+    AdminTasks, Cleanup, Collector, DamageRepair, Handoff, LiveBytesEstimator, Sweeper,
+};
 use replica::Replica;
 use requests::Requests;
 use store::{CommitWaiter, Store};
@@ -95,6 +97,7 @@ struct ShardInner<E: NodeEnv> {
     collector: Rc<Collector<E>>,
     damage_repair: Rc<DamageRepair<E>>,
     sweeper: Rc<Sweeper<E>>,
+    live_bytes: Rc<LiveBytesEstimator<E>>,
     admin_tasks: Rc<AdminTasks<E>>,
     startup: Rc<Startup<E>>,
     intake: Intake<E>,
@@ -212,6 +215,7 @@ impl<E: NodeEnv> ShardInner<E> {
             collector: Rc::new(Collector::new(&context, &store, &cleanup)),
             damage_repair: Rc::new(DamageRepair::new(&context, &store)),
             sweeper: Rc::new(Sweeper::new(&context, &store)),
+            live_bytes: Rc::new(LiveBytesEstimator::new(&context, store.keyspaces())),
             admin_tasks: Rc::new(AdminTasks::new(&context, &store)),
             intake: Intake::new(&context, store.engine(), &connections, &requests, &startup),
             early_messages: RefCell::default(),

@@ -1,20 +1,19 @@
 //! Observes the requests of this core's connections, for [`crate::node::monitor`].
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::Request;
 use coronet_net::{Op, ReplyFlags, ReplyFrame, RequestFlags};
-use coronet_ring::{KeyspaceId, NodeId};
+use coronet_ring::KeyspaceId;
 
 use super::Connections;
 use super::connection::Connection;
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
-    CoreReport, CountedKey, HintBacklog, HotKeys, KeyStart, LargestValues, ReplyGroup,
-    RequestResult, RequestStats, RequestTag, Sampler, SlowLog,
+    CoreReport, CountedKey, HotKeys, KeyStart, LargestValues, ReplyGroup, RequestResult,
+    RequestStats, RequestTag, Sampler, SlowLog, StoreReport,
 };
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
@@ -199,7 +198,7 @@ impl<E: NodeEnv> Connections<E> {
         }
     }
 
-    pub fn send_report(&self, stats: CoreStats, hints: BTreeMap<NodeId, HintBacklog>) {
+    pub fn send_report(&self, stats: CoreStats, store: StoreReport) {
         let monitor = self.monitor.borrow();
         let window = self.context.env().now().since(monitor.previous_window_start);
         self.context.send_to_control(ControlMessage::CoreReport(Box::new(CoreReport {
@@ -211,7 +210,7 @@ impl<E: NodeEnv> Connections<E> {
             most_written: monitor.writes.list_candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
-            hints,
+            store,
         })));
     }
 

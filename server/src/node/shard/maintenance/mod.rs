@@ -6,6 +6,7 @@
 //! | [`Cleanup`] | deletes objects that this node does not serve | the running sweep |
 //! | [`Collector`] | collects garbage, once per cycle | how far it has collected |
 //! | [`DamageRepair`] | drops damaged keys that other replicas can restore | the running repair |
+//! | [`LiveBytesEstimator`] | samples SSTables for the space amplification | its pause |
 //! | [`AdminTasks`] | executes the commands of an operator | nothing |
 //!
 //! A message of the control core or a tick starts a task. The collector uses the cleanup, which
@@ -18,6 +19,7 @@ mod cleanup;
 mod collector;
 mod damage_repair;
 mod handoff;
+mod live_bytes;
 mod sweeper;
 
 pub(super) use admin::AdminTasks;
@@ -25,4 +27,5 @@ pub(super) use cleanup::Cleanup;
 pub(super) use collector::Collector;
 pub(super) use damage_repair::DamageRepair;
 pub(super) use handoff::Handoff;
+pub(super) use live_bytes::LiveBytesEstimator;
 pub(super) use sweeper::Sweeper;

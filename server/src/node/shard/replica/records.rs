@@ -135,7 +135,8 @@ impl<E: NodeEnv> Replica<E> {
     ) -> Option<()> {
         let AdmittedRecord { rpc_id, keyspace, engine_key: key, head } = *record;
         let object = ObjectRef::decode(bytes).ok()?;
-        let written = object.find_only_sibling()?.hlc;
+        let sibling = object.find_only_sibling()?;
+        let written = sibling.hlc;
         if is_worn(bytes)
             || (self.store.is_key_locked(keyspace.id, key) && !seeded(Bug::RecordIgnoresKeyLock))
         {
@@ -158,6 +159,7 @@ impl<E: NodeEnv> Replica<E> {
         let options = BatchOptions { logging, hint_for: None, durability };
         let write = ObjectWrite { decoded: Some(&object), ..write };
         self.store.queue_response(self.store.write_object(keyspace, write, options).ok()?, rpc_id);
+        keyspace.client_data.record_write(key, sibling.value.len());
         if seeded(Bug::RecordAnsweredEarly) {
             self.context.send_answer(rpc_id, Answer::Stored);
         }

@@ -66,6 +66,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             ObjectWrite::new(self.store.engine(), key, &object, stored),
             Logging::Logged,
         )?;
+        let value_bytes = write.value.as_ref().map_or(0, Vec::len);
+        self.options.keyspace.client_data.record_write(key, value_bytes);
         self.context.send_response(self.options.rpc_id, applied);
         Ok(object)
     }
@@ -155,6 +157,9 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             false => self.store.choose_logging(&self.options.keyspace, key, latest),
         };
         self.store_copy(write, logging)?;
+        if merged != MergeOutcome::Unchanged {
+            self.options.keyspace.client_data.record_merge(key, own.as_ref(), &incoming_object);
+        }
         Ok(if object.is_empty() { incoming } else { object })
     }
 

@@ -150,7 +150,9 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         };
         let durability = self.write.options.durability;
         let options = BatchOptions { logging: Logging::Logged, hint_for: None, durability };
-        self.store.write_object(self.keyspace, write, options)
+        let written = self.store.write_object(self.keyspace, write, options)?;
+        self.keyspace.client_data.record_write(&scratch.key, self.value.map_or(0, <[u8]>::len));
+        Ok(written)
     }
 }
 

@@ -15,10 +15,12 @@ use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
+use super::client_data::ClientData;
 use super::feed::{FeedLogs, interrupt_feed, switch_off_feed};
 use super::incomplete::IncompletePartitions;
 use super::reader::TreeReader;
 use super::sums::scramble_sums;
+use crate::node::counters::{ClientStats, add};
 use crate::node::keyspaces::{EngineSettings, read_quorums};
 use crate::node::map::{Map, new_map};
 use crate::node::message::DefinitionResult;
@@ -40,6 +42,8 @@ pub(in crate::node::shard) struct OpenKeyspace<E: NodeEnv> {
     pub conflicts: Conflicts,
     pub settings: EngineSettings,
     pub feed: Option<Rc<FeedLogs<E>>>,
+    /// Outlasts changes of the definition.
+    pub client_data: Rc<ClientData>,
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
@@ -90,6 +94,8 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
     removals: Cell<u64>,
+    /// Bytes that clients have written to keyspaces that were dropped since.
+    dropped_client_bytes: Cell<u64>,
 }
 
 impl<E: NodeEnv> Keyspaces<E> {
@@ -116,6 +122,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             conflicts,
             settings,
             feed: None,
+            client_data: Rc::default(),
         };
         Ok(Keyspaces {
             context: Rc::clone(context),
@@ -127,6 +134,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             queue: RefCell::default(),
             is_applying: Cell::new(false),
             removals: Cell::new(0),
+            dropped_client_bytes: Cell::new(0),
         })
     }
 
@@ -160,6 +168,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             conflicts: definition.conflicts,
             settings: EngineSettings { ttl, feed_bytes, ..default.settings.clone() },
             feed: default.feed.clone(),
+            client_data: Rc::clone(&default.client_data),
         });
     }
 
@@ -208,6 +217,19 @@ impl<E: NodeEnv> Keyspaces<E> {
         })
     }
 
+    pub fn collect_client_stats(&self) -> ClientStats {
+        let count = |open: Rc<OpenKeyspace<E>>| (open.tree.id(), open.client_data.snapshot());
+        ClientStats {
+            keyspaces: self.all().into_iter().map(count).collect(),
+            dropped_bytes: self.dropped_client_bytes.get(),
+            running_estimates: 0,
+        }
+    }
+
+    pub fn list_policies(&self) -> BTreeMap<KeyspaceId, CompactionPolicy> {
+        self.all().into_iter().map(|open| (open.id, open.tree.policy())).collect()
+    }
+
     pub fn count_removals(&self) -> u64 {
         self.removals.get()
     }
@@ -223,7 +245,9 @@ impl<E: NodeEnv> Keyspaces<E> {
 
     /// Stops serving the keyspace, then deletes its data.
     async fn remove(&self, id: KeyspaceId) -> coronet_lsm::Result<()> {
-        self.others.borrow_mut().remove(&id.0);
+        if let Some(open) = self.others.borrow_mut().remove(&id.0) {
+            add(&self.dropped_client_bytes, open.client_data.snapshot().written);
+        }
         self.removals.update(|count| count + 1);
         self.dropped.borrow_mut().insert(id, Deletion::Pending);
         for tree in [id.feed_id(), id].map(to_engine_id) {
@@ -313,6 +337,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             conflicts: definition.conflicts,
             settings,
             feed,
+            client_data: self.get(id).map(|open| Rc::clone(&open.client_data)).unwrap_or_default(),
         });
         match keyspace.id {
             KeyspaceId::DEFAULT => *self.default.borrow_mut() = keyspace,

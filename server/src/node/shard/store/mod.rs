@@ -10,6 +10,7 @@
 //! Updates of one key run one after the other (`key_locks`). A dot is never issued twice (`dots`).
 //! A partition is marked `incomplete` before its damaged keys are dropped (`quarantine`).
 
+mod client_data;
 mod commits;
 mod dots;
 mod expiring;

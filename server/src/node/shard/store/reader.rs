@@ -121,6 +121,11 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.get_with(key, |_| ())
     }
 
+    /// Runs `repeat` after a [`Self::load`], which has counted as its read.
+    pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
+        self.0.repeat_reads(repeat)
+    }
+
     pub(super) fn get_latest(&self, key: &[u8]) -> impl Future<Output = Result<Option<Vec<u8>>>> {
         self.0.get_latest(key)
     }

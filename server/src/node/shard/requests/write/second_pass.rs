@@ -34,7 +34,7 @@ impl<E: NodeEnv> Writes<E> {
         let writes = Rc::clone(self);
         self.context.env().spawn(TaskClass::Foreground, async move {
             select(pin!(tree.load(&engine_key)), pin!(writes.context.env().sleep(timeout))).await;
-            if let Err(error) = writes.repeat_write(&frame, &mut reply) {
+            if let Err(error) = tree.repeat_reads(|| writes.repeat_write(&frame, &mut reply)) {
                 writes.connections.send_error(&reply, &error);
             }
         });
