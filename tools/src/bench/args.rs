@@ -68,21 +68,40 @@ pub struct CompareArgs {
 #[derive(Debug, Default)]
 pub(crate) struct AddedArgs {
     cassandra: Option<String>,
+    /// With `--steady`, how long the write amplification may take to settle.
+    pub settle_limit: Option<Duration>,
 }
 
 impl AddedArgs {
-    fn define() -> [clap::Arg; 1] {
-        [clap::Arg::new("cassandra")
+    fn define() -> [clap::Arg; 3] {
+        let cassandra = clap::Arg::new("cassandra")
             .long("cassandra")
             .value_name("HOST:PORT,..")
             .help("Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes")
             .group("other_server")
-            .conflicts_with_all(REPLICATION_OPTIONS)]
+            .conflicts_with_all(REPLICATION_OPTIONS);
+        let steady = clap::Arg::new("steady")
+            .long("steady")
+            .action(clap::ArgAction::SetTrue)
+            .help("Store every key, and overwrite the keys until the write amplification has settled. Exits with code 8 if it does not")
+            .conflicts_with_all(["load_only", "raw"]);
+        let settle_limit = clap::Arg::new("settle_limit")
+            .long("settle-limit")
+            .value_name("TIME")
+            .value_parser(parse_period)
+            .default_value("1h")
+            .help("Wait at most this long for the write amplification to settle")
+            .requires("steady");
+        [steady, settle_limit, cassandra]
     }
 
     /// `matches` are those of the command that contains [`RunArgs`].
     pub fn from_matches(matches: &clap::ArgMatches) -> Self {
-        AddedArgs { cassandra: matches.get_one("cassandra").cloned() }
+        let limit = matches.get_one("settle_limit").filter(|_| matches.get_flag("steady"));
+        AddedArgs {
+            cassandra: matches.get_one("cassandra").cloned(),
+            settle_limit: limit.copied().map(Duration::from_secs_f64),
+        }
     }
 
     pub fn apply_to(&self, mut job: Job) -> Result<Job, CliError> {
@@ -344,6 +363,10 @@ impl RunArgs {
         }
     }
 
+    pub(super) fn has_limit(&self) -> bool {
+        self.seconds.is_some() || self.requests.is_some() || self.p99.is_some()
+    }
+
     /// The measurements in order. The pairs of R and W take turns, so that drift affects all.
     pub fn plan_measurements(&self) -> Vec<Plan> {
         let fill = self.plan_fill();
@@ -355,6 +378,7 @@ impl RunArgs {
         let time = seconds.map(Duration::from_secs_f64);
         let plan = |&quorums| Plan {
             is_fill: false,
+            only_overwrites: false,
             rate: self.rate,
             time,
             requests: self.requests,
@@ -448,6 +472,8 @@ mod tests {
     fn option_without_meaning_for_the_server_is_refused() {
         for options in [
             "--wait 1",
+            "--settle-limit 5m",
+            "--steady --load-only",
             "--resp a:1 --wait 0",
             "--resp a:1 --raw b:1",
             "--resp a:1 --quorums 1/1",

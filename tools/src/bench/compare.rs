@@ -14,6 +14,8 @@ const SLICES_PER_RUN: usize = 5;
 const MIN_CHANGE_PERCENT: f64 = 3.0;
 /// Exceeds [`MIN_CHANGE_PERCENT`], because slices do not show what varies from run to run.
 const MIN_SLICE_CHANGE_PERCENT: f64 = 10.0;
+/// An interval that shows no change but reaches beyond this factor is inconclusive.
+const MAX_HIDDEN_FACTOR: f64 = 1.25;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
@@ -208,8 +210,15 @@ impl Comparison {
         for metric in [Metric::Throughput].into_iter().chain(latencies).chain([Metric::ServerCpu]) {
             let a = metric.collect_samples(a, uses_slices);
             let b = metric.collect_samples(b, uses_slices);
-            let Some(ratio) = Ratio::estimate(&a, &b) else { continue };
+            let Some(mut ratio) = Ratio::estimate(&a, &b) else { continue };
             let verdict = metric.judge_ratio(&ratio, threshold);
+            ratio.inconclusive = verdict == Verdict::NoDifference
+                && ratio.high.max(1.0 / ratio.low) > MAX_HIDDEN_FACTOR;
+            if ratio.inconclusive {
+                let note = "an inconclusive figure is so noisy that it could hide a change of 25 %: \
+                            add runs, or make them longer";
+                self.add_note(note.to_owned());
+            }
             self.verdict = self.verdict.combine_with(verdict);
             let quorums = quorums.to_owned();
             self.rows.push(Row { quorums, metric: metric.name(), ratio, verdict });
@@ -238,6 +247,9 @@ impl Comparison {
 
     pub fn describe_verdict(&self) -> &'static str {
         match self.verdict {
+            Verdict::NoDifference if self.rows.iter().any(|row| row.ratio.inconclusive) => {
+                "inconclusive, the runs are too noisy"
+            }
             Verdict::NoDifference => "no difference",
             Verdict::Better => "B is better",
             Verdict::Worse => "B is worse",
@@ -255,7 +267,7 @@ impl Comparison {
                 format_number(ratio.b),
                 percent(ratio.b / ratio.a),
                 format!("{} to {}", percent(ratio.low), percent(ratio.high)),
-                <&str>::from(*verdict).to_owned(),
+                if ratio.inconclusive { "inconclusive" } else { (*verdict).into() }.to_owned(),
             ]);
             table.highlight_if(*verdict != Verdict::NoDifference);
         }
@@ -290,6 +302,20 @@ mod tests {
             judge_runs(&build_runs(&[100.0; 3]), &build_runs(&[102.0; 3])),
             Verdict::NoDifference
         );
+    }
+
+    #[test]
+    fn large_change_with_a_wide_interval_is_inconclusive() {
+        let describe = |rates: &[f64]| {
+            let base = build_runs(&[99.0, 100.0, 101.0]);
+            compare_runs(&base, &build_runs(rates), None).unwrap().format_text()
+        };
+        let noisy = describe(&[110.0, 500.0, 2000.0]);
+        assert!(
+            noisy.contains("verdict: inconclusive") && !noisy.contains("no difference"),
+            "{noisy}"
+        );
+        assert!(!describe(&[100.0, 101.0, 102.0]).contains("inconclusive"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Token};
 use serde::{Deserialize, Serialize};
 
+use super::alarm::Alarm;
 use super::connection::{READ_BUFFER_BYTES, Request};
 use super::driver::{BenchError, Driver, Op, Outcome, WireRequest};
 use super::keys::{KeyFormat, Values};
@@ -17,9 +18,6 @@ use super::workload::Workload;
 
 /// Timeouts and replaced connections are noticed at most 20 ms late.
 const UPKEEP_INTERVAL_NANOS: u64 = 20_000_000;
-/// The loop spins instead of sleeping for the last 2 ms before a scheduled send, because epoll
-/// sleeps in whole milliseconds.
-const MAX_SPIN_NANOS: u64 = 2_000_000;
 /// After 32 draws per core without a key that it owns, a core is sent another core's key.
 const MAX_DRAWS_PER_CORE: usize = 32;
 /// With fewer than 256 keys per core, one source serves all connections, and the server forwards
@@ -59,10 +57,20 @@ impl Setup {
     }
 }
 
+/// Requests of the parent that arrive during a phase.
+#[derive(Default)]
+pub struct Signals {
+    /// Ends this phase and all later ones early.
+    pub is_interrupted: AtomicBool,
+    /// Ends this phase as its time limit would.
+    pub is_phase_complete: AtomicBool,
+}
+
 pub struct Generator<D: Driver> {
     driver: D,
     setup: Setup,
     pool: Pool<D>,
+    alarm: Alarm,
     /// One key source per server core.
     sources: Vec<KeySource>,
     format: KeyFormat,
@@ -91,6 +99,8 @@ impl<D: Driver> Generator<D> {
         };
         Ok(Generator {
             driver,
+            alarm: Alarm::register(&pool.poll)
+                .map_err(|e| BenchError::io("creating a timer", e))?,
             pool,
             sources: (0..cores).map(source).collect(),
             format: KeyFormat::new(&setup.prefix, workload.key_size as usize),
@@ -104,11 +114,11 @@ impl<D: Driver> Generator<D> {
         })
     }
 
-    /// Runs a phase until all its requests have ended. `stop` ends the window early.
+    /// Runs a phase until all its requests have ended.
     pub fn run(
         &mut self,
         plan: Plan,
-        stop: &AtomicBool,
+        signals: &Signals,
         mut on_interval: impl FnMut(Interval),
     ) -> Result<PhaseResult, BenchError> {
         self.driver.set_quorums(plan.quorums);
@@ -124,12 +134,14 @@ impl<D: Driver> Generator<D> {
                 next_upkeep = now + UPKEEP_INTERVAL_NANOS;
                 self.maintain_connections(now, &mut phase)?;
                 if !phase.is_stopping {
-                    phase.result.ended_early = self.find_reason_to_end(now, &phase, stop);
+                    phase.result.ended_early = self.find_reason_to_end(now, &phase, signals);
                 }
             }
             if !phase.is_stopping {
                 phase.end_interval(now).into_iter().for_each(&mut on_interval);
-                if self.is_window_over(now, &phase) {
+                if self.is_window_over(now, &phase)
+                    || signals.is_phase_complete.load(Ordering::Relaxed)
+                {
                     phase.end_window(now).into_iter().for_each(&mut on_interval);
                 }
             }
@@ -165,8 +177,8 @@ impl<D: Driver> Generator<D> {
     }
 
     /// A phase without a time limit would wait forever for a server that stays down.
-    fn find_reason_to_end(&self, now: u64, phase: &Phase, stop: &AtomicBool) -> Option<String> {
-        if stop.load(Ordering::Relaxed) {
+    fn find_reason_to_end(&self, now: u64, phase: &Phase, signals: &Signals) -> Option<String> {
+        if signals.is_interrupted.load(Ordering::Relaxed) {
             return Some("interrupted".to_owned());
         }
         let stalled_seconds =
@@ -204,20 +216,25 @@ impl<D: Driver> Generator<D> {
     fn process_events(
         &mut self,
         events: &mut Events,
-        now: u64,
+        last_send: u64,
         phase: &mut Phase,
     ) -> Result<(), BenchError> {
         let rate = phase.plan.rate.filter(|_| phase.can_issue());
-        let timeout = match rate.map(|rate| phase.next_send(rate).saturating_sub(now)) {
-            // A request is overdue, so all connections are full until a reply arrives.
-            None | Some(0) => UPKEEP_INTERVAL_NANOS,
-            Some(wait) => wait.saturating_sub(MAX_SPIN_NANOS).min(UPKEEP_INTERVAL_NANOS),
-        };
+        let mut timeout = UPKEEP_INTERVAL_NANOS;
+        // If a request was left overdue, all connections are full until a reply arrives.
+        if let Some(due) = rate.map(|rate| phase.next_send(rate)).filter(|due| *due > last_send) {
+            let now = self.now();
+            if due > now {
+                self.alarm.set(due, now).map_err(|e| BenchError::io("setting a timer", e))?;
+            } else {
+                timeout = 0;
+            }
+        }
         match self.pool.poll.poll(events, Some(Duration::from_nanos(timeout))) {
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => return Ok(()),
             other => other.map_err(|e| BenchError::io("waiting for replies", e))?,
         }
-        for event in &*events {
+        for event in events.iter().filter(|event| event.token() != Alarm::TOKEN) {
             let Token(index) = event.token();
             let is_closed = event.is_read_closed() || event.is_error();
             let received =
@@ -275,7 +292,7 @@ impl<D: Driver> Generator<D> {
             return false;
         }
         let core = self.pool.core_of(index);
-        let Some((op, key)) = self.select_operation(core, phase.plan.is_fill) else { return false };
+        let Some((op, key)) = self.select_operation(core, &phase.plan) else { return false };
         let wire = match op {
             Op::Get | Op::Rmw => WireRequest::Get,
             Op::Put => {
@@ -297,13 +314,16 @@ impl<D: Driver> Generator<D> {
 
     /// Selects the next operation and writes its key to `self.key`. Skips keys that `core` does not
     /// own, so that the server forwards no request.
-    fn select_operation(&mut self, core: usize, is_fill: bool) -> Option<(Op, u64)> {
+    fn select_operation(&mut self, core: usize, plan: &Plan) -> Option<(Op, u64)> {
         let cores = self.sources.len();
         let source = &mut self.sources[core];
-        let mut draws_left = if is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };
+        let mut draws_left = if plan.is_fill { usize::MAX } else { MAX_DRAWS_PER_CORE * cores };
         loop {
-            let (op, key) =
-                if is_fill { (Op::Put, source.next_to_fill()?) } else { source.draw_operation() };
+            let (op, key) = match plan {
+                Plan { is_fill: true, .. } => (Op::Put, source.next_to_fill()?),
+                Plan { only_overwrites: true, .. } => (Op::Put, source.draw_stored_key()),
+                Plan { .. } => source.draw_operation(),
+            };
             self.format.write(key, &mut self.key);
             draws_left -= 1;
             if cores == 1 || draws_left == 0 || self.driver.owner(&self.key) == core {

@@ -100,7 +100,7 @@ fn build_setup(keys: u64, value_size: usize) -> Setup {
 fn run_plan(addr: &str, setup: Setup, plan: Plan) -> PhaseResult {
     let mut generator = Generator::open(RespDriver::new(addr), setup).unwrap();
     let plan = Plan { interval: Duration::from_secs(1), ..plan };
-    generator.run(plan, &AtomicBool::new(false), drop).unwrap()
+    generator.run(plan, &Signals::default(), drop).unwrap()
 }
 
 fn plan_fill() -> Plan {
@@ -142,6 +142,29 @@ fn missing_and_wrong_values_are_counted_separately() {
     assert_eq!(read().errors["wrong-content"], 1);
     store.lock().unwrap().insert(b"k:000000000000".to_vec(), vec![0; 21]);
     assert_eq!(read().errors["wrong-length"], 1);
+}
+
+#[test]
+fn open_loop_sleeps_between_its_requests() {
+    let count_sleeps = || {
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        count.unwrap().trim().parse::<u64>().unwrap()
+    };
+    let (addr, _store) = start_server(0);
+    let before = count_sleeps();
+    run_plan(&addr, build_setup(10, 10), Plan { rate: Some(1000.0), ..plan_requests(1000) });
+    assert!(count_sleeps() - before > 50);
+}
+
+#[test]
+fn overwrites_add_no_key_whatever_the_workload() {
+    let (addr, store) = start_server(0);
+    let mut setup = build_setup(10, 10);
+    setup.workload.mix = Mix { read: 50, insert: 50, ..READS };
+    let result = run_plan(&addr, setup, Plan { only_overwrites: true, ..plan_requests(300) });
+    assert_eq!(result.recorder.summarize_op(Op::Put).unwrap().count, 300);
+    assert_eq!(store.lock().unwrap().len(), 10);
 }
 
 #[test]
@@ -201,7 +224,7 @@ fn run_against_silent_or_refusing_server_ends() {
         generator.setup.timeout = Duration::from_millis(50);
         generator
     };
-    let stop = AtomicBool::new(false);
+    let stop = Signals::default();
     let silent = open(&start_failing_server(false).0).run(plan_requests(4), &stop, drop).unwrap();
     assert_eq!(silent.recorder.errors["timeout"], 4);
     let refused = open(&start_server(u32::MAX).0).run(plan_fill(), &stop, drop).unwrap();

@@ -6,20 +6,26 @@
 //! memcached, etcd, Cassandra or the raw baseline. The processes return histograms, which the
 //! parent adds up, while its `sampler` reads the counters of the nodes. Each measurement becomes a
 //! [`report::Report`], from which text, JSON, the `page` and the verdict of `compare` are derived.
+//! Its `details` add the `environment`, and the `amplification` if `settling` finds that it holds.
 //!
 //! In an open loop latency is measured from the scheduled send time, so a stalled server is charged
-//! for all requests that were due while it stood still (no coordinated omission).
+//! for all requests that were due while it stood still (no coordinated omission). The generator
+//! sleeps until its `alarm` rings, because a spinning thread delays the kernel's work on its CPU.
 //!
 //! Invariant: every request that is sent ends as one success or one error. A connection that breaks
 //! or stays silent fails its requests and is replaced (`pool`, `dialer`); the run continues.
 
+mod alarm;
+pub(crate) mod amplification;
 pub mod args;
 mod cassandra;
 pub mod compare;
 mod connection;
 mod coronet;
+pub(crate) mod details;
 mod dialer;
 pub mod driver;
+mod environment;
 mod etcd;
 mod generator;
 pub mod histogram;
@@ -40,6 +46,7 @@ mod search;
 mod series;
 pub mod server_side;
 pub mod session;
+mod settling;
 mod source;
 mod statistics;
 mod stream;

@@ -1,11 +1,15 @@
 //! The HTML pages of runs and of comparisons.
 
+mod amplification;
+
 use std::collections::BTreeSet;
 
 use coronet_net::text::format_count;
 
 use super::compare::{Comparison, list_distinct_quorums};
+use super::details::Details;
 use super::driver::Op;
+use super::environment::Environment;
 use super::histogram::format_micros;
 use super::report::Report;
 use super::sampler::NodeSample;
@@ -19,6 +23,11 @@ const GAP: (f64, f64) = (f64::NAN, f64::NAN);
 type Group<'a> = (String, Vec<&'a Report>);
 
 pub fn render_runs(runs: &[Report]) -> String {
+    render_detailed_runs(runs, &vec![Details::default(); runs.len()])
+}
+
+/// `details` has those of each run.
+pub(crate) fn render_detailed_runs(runs: &[Report], details: &[Details]) -> String {
     let mut page = Page::new("Coronet benchmark");
     let loads = runs.iter().map(|run| format!("{}: {}", run.workload.name, run.describe_load()));
     for load in BTreeSet::from_iter(loads) {
@@ -27,23 +36,36 @@ pub fn render_runs(runs: &[Report]) -> String {
     for command in BTreeSet::from_iter(runs.iter().map(|run| &run.command)) {
         page.add_code(command);
     }
-    for warning in BTreeSet::from_iter(runs.iter().flat_map(Report::collect_warnings)) {
-        page.add_callout(&warning);
+    if let ([run], [details]) = (runs, details) {
+        add_headline(&mut page, run, details);
     }
-    if let [run] = runs {
-        add_headline(&mut page, run);
+    let pairs = || runs.iter().zip(details);
+    for warning in BTreeSet::from_iter(pairs().flat_map(|(run, its)| its.collect_warnings(run))) {
+        page.add_callout(&format!("Warning: {warning}."));
+    }
+    for note in BTreeSet::from_iter(pairs().flat_map(|(run, its)| its.collect_notes(run))) {
+        page.add_paragraph(&format!("Note: {note}."));
     }
     add_searches(&mut page, runs);
     page.add_heading("Latency").add_table(&build_latency_table(runs));
     add_distributions(&mut page, &group_by_quorums("", runs));
     add_client_series(&mut page, runs);
     add_failures(&mut page, runs);
+    amplification::add_section(&mut page, name_runs(runs).map(|(name, _)| name).zip(details));
     add_servers(&mut page, runs);
     add_overhead(&mut page, runs);
+    add_environments(&mut page, "Environment", details);
     page.render()
 }
 
 pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
+    render_detailed_comparison(comparison, [(a, &[]), (b, &[])])
+}
+
+pub(crate) fn render_detailed_comparison(
+    comparison: &Comparison,
+    [(a, a_details), (b, b_details)]: [(&[Report], &[Details]); 2],
+) -> String {
     let mut page = Page::new("Coronet benchmark: B against A");
     page.add_callout(&format!("Verdict: {}", comparison.describe_verdict()))
         .add_table(&comparison.build_table());
@@ -61,7 +83,30 @@ pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) ->
     }
     page.add_chart(&throughput);
     add_distributions(&mut page, &groups);
+    let name = |side| (1..).map(move |number| format!("{side} {number}"));
+    amplification::add_section(&mut page, name("A").zip(a_details).chain(name("B").zip(b_details)));
+    add_environments(&mut page, "Environment of A", a_details);
+    add_environments(&mut page, "Environment of B", b_details);
     page.render()
+}
+
+/// Each fact is listed with all values that the runs have.
+fn add_environments(page: &mut Page, title: &str, details: &[Details]) {
+    let mut facts: Vec<(&str, Vec<String>)> = Vec::new();
+    let environments = details.iter().flat_map(|details| &details.environment);
+    for (name, value) in environments.flat_map(Environment::list_facts) {
+        match facts.iter_mut().find(|(known, _)| *known == name) {
+            Some((_, values)) if values.contains(&value) => {}
+            Some((_, values)) => values.push(value),
+            None => facts.push((name, vec![value])),
+        }
+    }
+    if !facts.is_empty() {
+        page.add_heading(title);
+    }
+    for (name, values) in facts {
+        page.add_paragraph(&format!("{name}: {}", values.join("; ")));
+    }
 }
 
 fn select_runs<'a>(runs: &'a [Report], pair: &str) -> Vec<&'a Report> {
@@ -79,11 +124,14 @@ fn name_runs(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
     (1..).zip(runs).map(|(number, run)| (format!("{number}: {}", run.quorums), run))
 }
 
-fn add_headline(page: &mut Page, run: &Report) {
-    let p99: Vec<_> = run.ops().map(|(op, of)| (format!("{op} p99"), of.latency().p99)).collect();
+fn add_headline(page: &mut Page, run: &Report, details: &Details) {
+    let queued = if run.is_queueing() { ", with queueing" } else { "" };
+    let p99: Vec<_> =
+        run.ops().map(|(op, of)| (format!("{op} p99{queued}"), of.latency().p99)).collect();
     let mut figures = vec![("requests/s", format_number(run.throughput))];
     figures.extend(p99.iter().map(|(name, micros)| (name.as_str(), format_micros(*micros))));
     figures.push(("failed requests", run.failed().to_string()));
+    figures.extend(amplification::list_tiles(details));
     page.add_figures(&figures);
 }
 
@@ -252,9 +300,6 @@ fn build_server_table(runs: &[Report]) -> Table {
     let mut table = Table::new(&[
         "run",
         "CPU us per request",
-        "write amplification",
-        "SSTables per read",
-        "space amplification",
         "block cache hits, %",
         "write delay, ms",
         "write stall, ms",
@@ -263,9 +308,6 @@ fn build_server_table(runs: &[Report]) -> Table {
         let storage = run.storage.as_ref();
         let figures = [
             run.server.as_ref().map(|cpu| cpu.micros_per_request),
-            storage.and_then(|storage| storage.write_amplification),
-            storage.and_then(|storage| storage.read_amplification),
-            storage.and_then(|storage| storage.space_amplification),
             storage.and_then(|storage| Some(storage.cache_hit_rate? * 100.0)),
             storage.map(|storage| storage.write_delay_ms),
             storage.map(|storage| storage.write_stall_ms),
@@ -322,8 +364,8 @@ fn add_overhead(page: &mut Page, runs: &[Report]) {
         ]);
     }
     page.add_heading("Overhead of the generator").add_table(&table).add_paragraph(
-        "An open loop spins until a request is due, so its CPU time is mostly waiting. Its send \
-         lag, the time from due to sent, is part of the latencies above.",
+        "An open loop sleeps until a request is due. Its send lag, the time from due to sent, is \
+         part of the latencies above.",
     );
 }
 

@@ -34,6 +34,8 @@ impl Part {
 pub struct Plan {
     /// Write each key once instead of running the workload.
     pub is_fill: bool,
+    /// Overwrite stored keys instead of running the workload.
+    pub(super) only_overwrites: bool,
     /// Requests per second of an open loop; `None` runs a closed loop.
     pub rate: Option<f64>,
     /// Stop after this time.
@@ -79,6 +81,8 @@ pub struct PhaseResult {
     pub sent_bytes: u64,
     pub received_bytes: u64,
     pub cpu_micros: u64,
+    /// Time in which the generator was ready to run and had no CPU.
+    pub(super) cpu_wait_micros: u64,
     pub events: Vec<Event>,
     /// Why the plan was not completed.
     pub ended_early: Option<String>,
@@ -95,6 +99,7 @@ impl PhaseResult {
         self.sent_bytes += other.sent_bytes;
         self.received_bytes += other.received_bytes;
         self.cpu_micros += other.cpu_micros;
+        self.cpu_wait_micros += other.cpu_wait_micros;
         self.ended_early = self.ended_early.take().or(other.ended_early);
         let known = self.events.len();
         for event in other.events {

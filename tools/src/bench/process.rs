@@ -1,4 +1,4 @@
-//! CPU time of a process, read from `/proc`.
+//! CPU time and disk writes of a process, read from `/proc`.
 
 use std::fs;
 
@@ -13,6 +13,20 @@ pub fn read_cpu_micros(pid: u32) -> Result<u64, BenchError> {
     parse_cpu_ticks(&text)
         .map(|cpu_ticks| cpu_ticks * 1_000_000 / rustix::param::clock_ticks_per_second().max(1))
         .ok_or_else(|| BenchError::Refused(format!("{path} has an unknown format: run on Linux")))
+}
+
+/// How long the calling thread has been ready to run without a CPU; 0 if the kernel does not tell.
+pub(super) fn read_cpu_wait_micros() -> u64 {
+    let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    text.split(' ').nth(1).and_then(|nanos| nanos.parse::<u64>().ok()).unwrap_or(0) / 1000
+}
+
+/// Bytes that a process has sent to devices, without pages that it deleted before their writeback.
+/// `None` if it has ended, or belongs to another user.
+pub(super) fn read_written_bytes(pid: u32) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    let find = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+    Some(find("write_bytes: ")?.saturating_sub(find("cancelled_write_bytes: ")?))
 }
 
 /// User plus system ticks. The command name may contain spaces and parentheses, so fields are

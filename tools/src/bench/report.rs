@@ -154,6 +154,11 @@ impl Report {
         warnings
     }
 
+    /// Whether requests mostly wait for each other, because a closed loop keeps several in flight.
+    pub(super) fn is_queueing(&self) -> bool {
+        self.rate.is_none() && self.connections * self.depth > 1
+    }
+
     pub fn has_missed_objective(&self) -> bool {
         self.search.as_ref().is_some_and(|search| search.best_rate.is_none())
     }
@@ -167,11 +172,14 @@ impl Report {
     pub fn format_text(&self) -> String {
         let mut out = String::new();
         // Writing to a String cannot fail.
-        let _ = self.write_text(&mut out);
+        let _ = self.write_figures(&mut out);
+        out.extend(
+            self.collect_warnings().iter().map(|warning| format!("warning     {warning}\n")),
+        );
         out
     }
 
-    fn write_text(&self, out: &mut String) -> std::fmt::Result {
+    pub(super) fn write_figures(&self, out: &mut String) -> std::fmt::Result {
         if let Some(fill) = &self.fill {
             let rate = fill.keys as f64 / fill.seconds.max(1e-9);
             writeln!(
@@ -210,10 +218,7 @@ impl Report {
         for Event { at, node, what } in &self.events {
             writeln!(out, "event       {at:.1} s  {node}  {what}")?;
         }
-        self.write_work(out)?;
-        self.collect_warnings()
-            .iter()
-            .try_for_each(|warning| writeln!(out, "warning     {warning}"))
+        self.write_work(out)
     }
 
     fn write_work(&self, out: &mut String) -> std::fmt::Result {

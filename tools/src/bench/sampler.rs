@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -56,6 +57,21 @@ fn compute_cpu_percent(growth: &Counters, seconds: f64) -> BTreeMap<String, f64>
 pub struct Sampler {
     stop: Sender<()>,
     thread: JoinHandle<Readings>,
+    window: Arc<Mutex<Window>>,
+}
+
+/// The counters of nodes at the start of a measurement, and their growth since.
+#[derive(Clone, Default)]
+pub struct Window {
+    pub start: Counters,
+    pub growth: Counters,
+}
+
+impl Window {
+    fn add(&mut self, other: &Window) {
+        self.start.add(&other.start);
+        self.growth.add(&other.growth);
+    }
 }
 
 impl Sampler {
@@ -66,12 +82,14 @@ impl Sampler {
     }
 
     fn start(addr: &str, last: Option<(Counters, Instant)>, interval: Duration) -> Sampler {
+        let start = last.as_ref().map(|(counters, _)| counters.clone()).unwrap_or_default();
+        let window = Arc::new(Mutex::new(Window { start, growth: Counters::default() }));
         let mut readings = Readings {
             addr: addr.to_owned(),
             started: Instant::now(),
             interval,
             last,
-            total: Counters::default(),
+            window: Arc::clone(&window),
             seconds: 0.0,
             series: Vec::new(),
         };
@@ -83,17 +101,25 @@ impl Sampler {
             readings.take_reading();
             readings
         });
-        Sampler { stop, thread }
+        Sampler { stop, thread, window }
     }
 
-    /// Returns the work of each node, and the growth of the counters summed over all nodes.
-    pub fn finish_all(samplers: Vec<Sampler>) -> (Vec<NodeWork>, Counters) {
+    /// The sum over all nodes, as of the last reading of each.
+    pub fn sum_windows(samplers: &[Sampler]) -> Window {
+        let mut sum = Window::default();
+        samplers.iter().for_each(|sampler| sum.add(&lock(&sampler.window)));
+        sum
+    }
+
+    /// Returns the work of each node, and the sum of their counters.
+    pub fn finish_all(samplers: Vec<Sampler>) -> (Vec<NodeWork>, Window) {
         samplers.iter().for_each(|sampler| _ = sampler.stop.send(()));
         let mut nodes = Vec::new();
-        let mut total = Counters::default();
+        let mut total = Window::default();
         for readings in samplers.into_iter().filter_map(|sampler| sampler.thread.join().ok()) {
-            total.add(&readings.total);
-            let cpu_percent = compute_cpu_percent(&readings.total, readings.seconds);
+            let window = lock(&readings.window).clone();
+            total.add(&window);
+            let cpu_percent = compute_cpu_percent(&window.growth, readings.seconds);
             let unoptimized =
                 readings.last.as_ref().is_some_and(|(last, _)| last.get("node.unoptimized") > 0);
             let Readings { addr, series, .. } = readings;
@@ -101,6 +127,10 @@ impl Sampler {
         }
         (nodes, total)
     }
+}
+
+fn lock(window: &Mutex<Window>) -> MutexGuard<'_, Window> {
+    window.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn read_node(addr: &str) -> Option<(Counters, Instant)> {
@@ -112,8 +142,8 @@ struct Readings {
     started: Instant,
     interval: Duration,
     last: Option<(Counters, Instant)>,
-    total: Counters,
-    /// The time that `total` covers.
+    window: Arc<Mutex<Window>>,
+    /// The time that `window` covers.
     seconds: f64,
     series: Vec<Option<NodeSample>>,
 }
@@ -124,7 +154,7 @@ impl Readings {
         let Some((after, now)) = read_node(&self.addr) else { return self.series.push(None) };
         let Some((before, then)) = self.last.replace((after.clone(), now)) else { return };
         let seconds = (now - then).as_secs_f64();
-        self.total.add_growth(&before, &after);
+        lock(&self.window).growth.add_growth(&before, &after);
         self.seconds += seconds;
         if now - then < self.interval / 4 {
             return; // the rest of the run is too short for meaningful rates

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use coronet_lsm::histogram::Histogram;
+use coronet_server::node::amplification::Usage;
 use serde::{Deserialize, Serialize};
 
 use super::histogram::format_micros;
@@ -11,6 +12,11 @@ use super::histogram::format_micros;
 /// The counters in [`Storage`] that are current sizes, not totals.
 const SIZE_GAUGES: [&str; 3] =
     ["engine.table_bytes", "engine.last_level_bytes", "engine.compaction_debt_bytes"];
+
+fn is_gauge(name: &str) -> bool {
+    let is_of_usage = |(group, field)| group == Usage::GROUP && Usage::GAUGES.contains(&field);
+    SIZE_GAUGES.contains(&name) || name.split_once('.').is_some_and(is_of_usage)
+}
 
 /// Counters that STATS returned, of one node or summed over several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +39,7 @@ impl Counters {
         let has_restarted = after.get("node.bytes_sent") < before.get("node.bytes_sent");
         for (name, &value) in &after.0 {
             let total = self.0.entry(name.clone()).or_default();
-            if SIZE_GAUGES.contains(&name.as_str()) {
+            if is_gauge(name) {
                 *total = value;
             } else {
                 *total +=
@@ -47,6 +53,11 @@ impl Counters {
         self.0.iter().filter_map(|(name, &micros)| {
             Some((name.strip_prefix("core.")?.strip_suffix(".cpu_micros")?, micros))
         })
+    }
+
+    /// `None` for other servers, and for nodes of a release before 0.2.0.
+    pub(crate) fn read_usage(&self) -> Option<Usage> {
+        Usage::from_counters(Usage::GROUP, |name| self.0.get(name).copied())
     }
 
     /// Returns 0 if the server has no counter of this name.
@@ -78,7 +89,8 @@ pub struct Storage {
     pub manifest_bytes: u64,
     /// Sum of the WAL, preallocation, flush, compaction and manifest bytes.
     pub device_bytes: u64,
-    /// `device_bytes` per user byte.
+    /// `device_bytes` per byte of keys and values, also if the measurement is too short for the
+    /// ratio to hold.
     pub write_amplification: Option<f64>,
     /// Bytes written to the SSTables of each level, starting at level 0.
     pub level_written_bytes: Vec<u64>,
@@ -94,7 +106,7 @@ pub struct Storage {
     pub read_amplification: Option<f64>,
     /// Size of all SSTables at the end of the measurement.
     pub table_bytes: u64,
-    /// `table_bytes` per byte in the last levels.
+    /// `table_bytes` per byte of live keys and values.
     pub space_amplification: Option<f64>,
     pub cache_hit_rate: Option<f64>,
     /// Share of SSTables that point reads skipped because of a filter.
@@ -181,6 +193,17 @@ impl Storage {
         let latency = ["get", "put", "delete", "multi_get", "list"].into_iter().filter_map(|op| {
             Some((op.to_owned(), delta.compute_latency(&format!("latency.{op}"))?))
         });
+        // The nodes of earlier releases have only the engine's divisors.
+        let of_engine = Usage {
+            client_bytes: user_bytes,
+            gets: engine("gets"),
+            table_probes: probes,
+            table_bytes: end("table_bytes"),
+            live_bytes: end("last_level_bytes"),
+            ..Usage::default()
+        };
+        let start = before.read_usage().unwrap_or_default();
+        let usage = after.read_usage().map_or(of_engine, |end| end.since(&start));
         Some(Storage {
             user_bytes,
             wal_bytes,
@@ -189,7 +212,7 @@ impl Storage {
             compaction_bytes,
             manifest_bytes,
             device_bytes,
-            write_amplification: compute_ratio(device_bytes, user_bytes),
+            write_amplification: usage.per_client_byte(device_bytes),
             level_written_bytes: levels.map(|name| delta.get(&name)).collect(),
             block_read_bytes,
             scan_read_bytes,
@@ -199,9 +222,9 @@ impl Storage {
                 + scan_read_bytes
                 + compaction_read_bytes
                 + scrub_bytes,
-            read_amplification: compute_ratio(probes, engine("gets")),
+            read_amplification: usage.read_amplification(),
             table_bytes: end("table_bytes"),
-            space_amplification: compute_ratio(end("table_bytes"), end("last_level_bytes")),
+            space_amplification: usage.space_amplification(),
             cache_hit_rate: compute_ratio(hits, hits + misses),
             filter_skip_rate: compute_ratio(skips, skips + probes),
             scan_filter_skip_rate: compute_ratio(scan_skips, scan_skips + scan_probes),
@@ -213,11 +236,11 @@ impl Storage {
         })
     }
 
-    /// Appends the summary that `coronet bench` prints.
+    /// Appends the summary that `coronet bench` prints, without the amplification.
     pub fn write_text(&self, out: &mut String) -> std::fmt::Result {
         write!(
             out,
-            "storage     {:.1} MiB from users, {:.1} MiB written (WAL {:.1}, preallocation {:.1}, \
+            "storage     {:.1} MiB of records, {:.1} MiB written (WAL {:.1}, preallocation {:.1}, \
              flush {:.1}, compaction {:.1}, manifest {:.1})",
             to_mib(self.user_bytes),
             to_mib(self.device_bytes),
@@ -227,7 +250,6 @@ impl Storage {
             to_mib(self.compaction_bytes),
             to_mib(self.manifest_bytes),
         )?;
-        write_ratio(out, ", write amplification", self.write_amplification)?;
         write!(
             out,
             "\n  read      {:.1} MiB (point reads {:.1}, scans {:.1}, compaction {:.1}, scrub \
@@ -238,14 +260,12 @@ impl Storage {
             to_mib(self.compaction_read_bytes),
             to_mib(self.scrub_bytes),
         )?;
-        write_ratio(out, ", SSTables per read", self.read_amplification)?;
         let percent = |rate: f64| rate * 100.0;
         write_ratio(out, ", cache hits %", self.cache_hit_rate.map(percent))?;
         write_ratio(out, ", filtered %", self.filter_skip_rate.map(percent))?;
         let scans = self.scan_filter_skip_rate.map(percent);
         write_ratio(out, ", filtered in scans %", scans)?;
         write!(out, "\n  space     {:.1} MiB of SSTables", to_mib(self.table_bytes))?;
-        write_ratio(out, ", space amplification", self.space_amplification)?;
         writeln!(
             out,
             "\n  waits     write delay {:.0} ms, write stall {:.0} ms; compaction paced {:.0} ms, \
@@ -327,9 +347,7 @@ mod tests {
         assert_eq!(storage.latency, BTreeMap::from([("get".to_owned(), latency)]));
         let mut text = String::new();
         storage.write_text(&mut text).unwrap();
-        for part in
-            ["write amplification 3.00", "cache hits % 75.00", "p99 1.02 ms", "write stall 2 ms"]
-        {
+        for part in ["cache hits % 75.00", "p99 1.02 ms", "write stall 2 ms"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
     }

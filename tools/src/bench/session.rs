@@ -1,11 +1,16 @@
 //! Runs the phases of a benchmark and turns each measurement into a report.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
+use coronet_net::client::ClientError;
 
+use super::amplification::Meter;
 use super::args::RunArgs;
+use super::details::Details;
 use super::driver::{BenchError, Op};
+use super::environment::Environment;
 use super::phase::{PhaseResult, Plan};
 use super::process::read_cpu_micros;
 use super::record::OpFigures;
@@ -16,110 +21,226 @@ use super::series::{MAX_SAMPLES, Sample, compute_median_p99};
 use super::server_side::{Counters, Storage};
 use super::worker::{Job, Protocol};
 use super::workers::Workers;
+use crate::common::{format_command_line, format_time, interrupt};
 
 pub struct Session<'a> {
     args: &'a RunArgs,
     job: Job,
     workers: Workers,
     needs_fill: bool,
+    /// With `--steady`, how long the write amplification may take to settle.
+    settle_limit: Option<Duration>,
+    /// What all measurements have in common.
+    shared: Details,
+}
+
+const DEBT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Other clients may keep up a compaction debt.
+const MAX_DEBT_POLLS: usize = 300;
+
+/// When a phase ends.
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    AsPlanned,
+    /// Earlier, once it has overwritten the data and the WAL has its final size.
+    Aged,
+    /// Earlier, once its write amplification has settled.
+    Settled,
 }
 
 impl Session<'_> {
     pub fn open(job: Job, args: &RunArgs) -> Result<Session<'_>, BenchError> {
         args.server_pid.iter().try_for_each(|&pid| read_cpu_micros(pid).map(drop))?;
-        Ok(Session { args, workers: Workers::start(&job, &args.pin)?, job, needs_fill: args.load })
+        Ok(Session {
+            args,
+            workers: Workers::start(&job, &args.pin)?,
+            job,
+            needs_fill: args.load,
+            settle_limit: None,
+            shared: Details::default(),
+        })
+    }
+
+    /// Fails if the nodes would refuse every request of a measurement.
+    pub(crate) fn inspect_environment(&mut self) -> Result<(), ClientError> {
+        let plans = self.args.plan_measurements();
+        self.shared.environment = Some(Environment::inspect(&self.job, &plans)?);
+        Ok(())
+    }
+
+    /// Returns false if nothing counts what the servers write.
+    pub(crate) fn require_steady_state(&mut self, settle_limit: Duration) -> bool {
+        self.needs_fill = true;
+        self.settle_limit = Some(settle_limit);
+        let (_, window) = Sampler::finish_all(self.start_samplers(settle_limit));
+        Meter::start(&self.job.setup.workload, &self.args.server_pid).can_measure(&window)
     }
 
     /// Runs one measurement or search, after the fill if that is still due. If the fill ends early,
     /// the report is that of the fill.
     pub fn run(&mut self, plan: Plan) -> Result<Report, BenchError> {
-        let mut fill = None;
-        if self.needs_fill {
-            self.needs_fill = false;
-            let report = self.measure_phase(self.args.plan_fill())?;
-            if report.ended_early.is_some() {
-                return Ok(report);
-            }
-            fill = Some(Fill { seconds: report.seconds, keys: report.keys });
-        }
-        let report = match self.args.p99 {
-            Some(micros) => {
-                find_highest_rate(micros, |rate| self.measure_phase(Plan { rate, ..plan }))?
-            }
-            None => self.measure_phase(plan)?,
-        };
-        Ok(Report { fill, ..report })
+        Ok(self.run_with_details(plan)?.0)
     }
 
-    fn measure_phase(&mut self, plan: Plan) -> Result<Report, BenchError> {
+    pub(crate) fn run_with_details(&mut self, plan: Plan) -> Result<(Report, Details), BenchError> {
+        let mut fill = None;
+        if std::mem::take(&mut self.needs_fill) {
+            for (name, plan, end) in self.plan_preparation() {
+                let (report, details) = self.measure_phase(name, plan, end)?;
+                if report.ended_early.is_some() {
+                    return Ok((report, details));
+                }
+                fill.get_or_insert(Fill { seconds: report.seconds, keys: report.keys });
+                if end == End::Settled {
+                    self.shared.steady = details.steady;
+                    self.shared.overwrites = details.amplification;
+                }
+            }
+            if self.settle_limit.is_some() && plan.rate.is_some() {
+                self.wait_for_compactions();
+            }
+        }
+        let (report, details) = match self.args.p99 {
+            Some(micros) => self.search_rate(micros, plan)?,
+            None if self.measures_until_settled() => {
+                self.measure_plan(Plan { time: self.settle_limit, ..plan }, End::Settled)?
+            }
+            None => self.measure_plan(plan, End::AsPlanned)?,
+        };
+        Ok((Report { fill, ..report }, details))
+    }
+
+    /// Inserts let a tree grow, so its amplification never settles.
+    fn measures_until_settled(&self) -> bool {
+        let mix = &self.job.setup.workload.mix;
+        let can_settle = mix.update + mix.read_modify_write > 0 && mix.insert == 0;
+        self.settle_limit.is_some() && can_settle && !self.args.has_limit()
+    }
+
+    /// The first overwrite of the data replaces the tree of a fill by one that has garbage.
+    fn plan_preparation(&self) -> Vec<(&'static str, Plan, End)> {
+        let fill = self.args.plan_fill();
+        let mut phases = vec![("fill", fill, End::AsPlanned)];
+        if self.settle_limit.is_some() {
+            let time = self.settle_limit;
+            let overwrites = Plan { is_fill: false, only_overwrites: true, time, ..fill };
+            phases.push(("age", overwrites, End::Aged));
+            if !self.measures_until_settled() {
+                phases.push(("settle", overwrites, End::Settled));
+            }
+        }
+        phases
+    }
+
+    /// The backlog of overwrites at full speed is no part of the steady state at a fixed rate.
+    fn wait_for_compactions(&self) {
+        for _ in 0..MAX_DEBT_POLLS {
+            let (_, window) = Sampler::finish_all(self.start_samplers(DEBT_POLL_INTERVAL));
+            if window.start.get("engine.compaction_debt_bytes") == 0 || interrupt::is_requested() {
+                return;
+            }
+            std::thread::sleep(DEBT_POLL_INTERVAL);
+        }
+    }
+
+    fn search_rate(&mut self, micros: f64, plan: Plan) -> Result<(Report, Details), BenchError> {
+        let mut trials = Vec::new();
+        let report = find_highest_rate(micros, |rate| {
+            let (report, details) = self.measure_plan(Plan { rate, ..plan }, End::AsPlanned)?;
+            trials.push((rate, details));
+            Ok(report)
+        })?;
+        let shown = trials.into_iter().rfind(|(rate, _)| *rate == report.rate);
+        Ok((report, shown.map(|(_, details)| details).unwrap_or_default()))
+    }
+
+    fn measure_plan(&mut self, plan: Plan, end: End) -> Result<(Report, Details), BenchError> {
+        if plan.is_fill {
+            return self.measure_phase("fill", plan, end);
+        }
         let mut earlier_events = Vec::new();
-        if self.args.warmup > 0.0 && !plan.is_fill {
+        if self.args.warmup > 0.0 {
             let time = Some(Duration::from_secs_f64(self.args.warmup));
-            let (warmup, _) = self.run_phase("warm-up", Plan { time, requests: None, ..plan })?;
-            earlier_events = warmup.events;
+            let warmup = Plan { time, requests: None, ..plan };
+            earlier_events = self.measure_phase("warm-up", warmup, End::AsPlanned)?.0.events;
             earlier_events.iter_mut().for_each(|event| event.at = 0.0);
         }
+        let (mut report, details) = self.measure_phase("measure", plan, end)?;
+        report.events.splice(..0, earlier_events);
+        Ok((report, details))
+    }
+
+    fn start_samplers(&self, interval: Duration) -> Vec<Sampler> {
         let has_counters =
             matches!(self.job.protocol, Protocol::Coronet(_)) && !self.job.setup.is_cassandra;
-        let nodes = if has_counters { &self.workers.nodes[..] } else { &[] };
-        let samplers = Sampler::start_all(nodes, plan.interval);
+        Sampler::start_all(if has_counters { &self.workers.nodes } else { &[] }, interval)
+    }
+
+    fn measure_phase(
+        &mut self,
+        name: &str,
+        plan: Plan,
+        end: End,
+    ) -> Result<(Report, Details), BenchError> {
+        let samplers = self.start_samplers(plan.interval);
         let cpu_before = self.read_server_cpu();
         let started = Instant::now();
-        let name = if plan.is_fill { "fill" } else { "measure" };
-        let (mut result, series) = self.run_phase(name, plan)?;
+        let total = if plan.is_fill { Some(self.job.key_count()) } else { plan.requests };
+        let mut progress = Progress { name, time: plan.time, total, at: 0.0, done: 0.0 };
+        let mut meter = Meter::start(&self.job.setup.workload, &self.args.server_pid);
+        let mut series = Vec::new();
+        let mut is_complete = false;
+        let result = self.workers.run(plan, |interval| {
+            let sample = Sample::new(progress.at + interval.seconds, interval);
+            progress.advance(&sample);
+            if !is_complete {
+                meter.record_interval(&sample, &Sampler::sum_windows(&samplers));
+                is_complete = match end {
+                    End::AsPlanned => false,
+                    End::Aged => meter.is_aged(),
+                    End::Settled => meter.is_settled(),
+                };
+            }
+            if !self.args.quiet {
+                eprintln!("{}", progress.format_line(&sample, end, &meter));
+            }
+            if series.len() < MAX_SAMPLES {
+                series.push(sample);
+            }
+            if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
         let seconds = started.elapsed().as_secs_f64();
         let process_micros =
             self.read_server_cpu().zip(cpu_before).map(|(a, b)| a.saturating_sub(b));
-        let (nodes, growth) = Sampler::finish_all(samplers);
+        let (nodes, window) = Sampler::finish_all(samplers);
         let core_micros =
-            growth.cpu_by_core().map(|(_, micros)| micros).reduce(u64::saturating_add);
-        result.events.splice(..0, earlier_events);
+            window.growth.cpu_by_core().map(|(_, micros)| micros).reduce(u64::saturating_add);
         // The CPU times cover the whole phase, so they are divided by all of its requests.
         let requests = (result.recorder.successes() + result.recorder.error_count()).max(1) as f64;
         let cpu = |micros: u64| Cpu {
             percent: micros as f64 / 1e4 / seconds,
             micros_per_request: micros as f64 / requests,
         };
-        Ok(Report {
+        let cpu_wait_us = result.cpu_wait_micros as f64 / requests;
+        let report = Report {
             request_bytes: result.sent_bytes as f64 / requests,
             reply_bytes: result.received_bytes as f64 / requests,
             generator: cpu(result.cpu_micros),
             server: process_micros.or(core_micros).map(cpu),
-            storage: Storage::between(&Counters::default(), &growth),
+            storage: Storage::between(&Counters::default(), &window.growth),
             nodes,
             ..add_results(self.describe_settings(plan), result, series)
-        })
+        };
+        let amplification = meter.finish(&window, &report);
+        let is_settled = amplification.as_ref().is_some_and(|it| it.write.is_some());
+        let steady = if end == End::Settled { Some(is_settled) } else { self.shared.steady };
+        Ok((report, Details { amplification, steady, cpu_wait_us, ..self.shared.clone() }))
     }
 
     /// `None` without `--server-pid`, and if one of the processes has ended.
     fn read_server_cpu(&self) -> Option<u64> {
         self.args.server_pid.first()?;
         self.args.server_pid.iter().map(|&pid| read_cpu_micros(pid).ok()).sum()
-    }
-
-    fn run_phase(
-        &mut self,
-        name: &str,
-        plan: Plan,
-    ) -> Result<(PhaseResult, Vec<Sample>), BenchError> {
-        let total = if plan.is_fill { Some(self.job.key_count()) } else { plan.requests };
-        let mut series = Vec::new();
-        let mut at = 0.0;
-        let mut done = 0.0;
-        let result = self.workers.run(plan, |interval| {
-            at += interval.seconds;
-            let sample = Sample::new(at, interval);
-            done += sample.throughput * sample.seconds;
-            if !self.args.quiet {
-                let by_time = plan.time.map_or(0.0, |time| at / time.as_secs_f64());
-                let share = total.map_or(0.0, |total| done / total as f64).max(by_time).min(1.0);
-                eprintln!("{name:<7} {:>3.0} % {}", share * 100.0, sample.format_progress());
-            }
-            if series.len() < MAX_SAMPLES {
-                series.push(sample);
-            }
-        })?;
-        Ok((result, series))
     }
 
     /// Leaves the figures at their defaults; `add_results` sets them.
@@ -134,9 +255,8 @@ impl Session<'_> {
             Protocol::Etcd => "etcd",
             Protocol::Raw { .. } => "raw",
         };
-        let arguments = std::env::args_os().skip(1).map(|word| format!(" {}", word.display()));
         Report {
-            command: format!("coronet{}", arguments.collect::<String>()),
+            command: format_command_line(),
             target: target.to_owned(),
             addr: self.job.addr.clone(),
             loop_kind: if plan.rate.is_some() { "open" } else { "closed" }.to_owned(),
@@ -150,6 +270,40 @@ impl Session<'_> {
             value_size: workload.value_size as usize,
             read_percent: workload.mix.read,
             ..Report::default()
+        }
+    }
+}
+
+struct Progress<'a> {
+    name: &'a str,
+    time: Option<Duration>,
+    /// Requests of the phase, if it has that limit.
+    total: Option<u64>,
+    at: f64,
+    done: f64,
+}
+
+impl Progress<'_> {
+    fn advance(&mut self, sample: &Sample) {
+        self.at = sample.at;
+        self.done += sample.throughput * sample.seconds;
+    }
+
+    fn format_line(&self, sample: &Sample, end: End, meter: &Meter<'_>) -> String {
+        let (name, rates) = (self.name, sample.format_progress());
+        match end {
+            End::AsPlanned => {}
+            End::Aged => return format!("{name:<13} {rates}  {}", meter.describe_aging()),
+            End::Settled => return format!("{name:<13} {rates}  {}", meter.describe_settling()),
+        }
+        let by_time = self.time.map_or(0.0, |time| self.at / time.as_secs_f64());
+        let share = self.total.map_or(0.0, |total| self.done / total as f64).max(by_time).min(1.0);
+        let line = format!("{name:<7} {:>3.0} % {rates}", share * 100.0);
+        match Duration::try_from_secs_f64(self.at / share - self.at) {
+            Ok(left) if self.time.is_none() && left.as_secs() > 0 => {
+                format!("{line}  about {} left", format_time(left))
+            }
+            Ok(_) | Err(_) => line,
         }
     }
 }

@@ -34,6 +34,11 @@ impl KeySource {
         self.unfilled.is_empty() && self.retry.is_empty()
     }
 
+    /// A key of the fill, with the distribution of the workload's updates.
+    pub fn draw_stored_key(&mut self) -> u64 {
+        self.operations.draw_updated_key() % self.keys
+    }
+
     #[inline]
     pub fn draw_operation(&mut self) -> (Op, u64) {
         let (operation, key) = self.operations.draw_operation();

@@ -16,6 +16,8 @@ pub struct Ratio {
     pub b: f64,
     pub low: f64,
     pub high: f64,
+    /// The interval includes both no change and a large one.
+    pub(super) inconclusive: bool,
 }
 
 impl Ratio {
@@ -35,6 +37,7 @@ impl Ratio {
             b: b.mean.exp(),
             low: (b.mean - a.mean - margin).exp(),
             high: (b.mean - a.mean + margin).exp(),
+            inconclusive: false,
         })
     }
 }

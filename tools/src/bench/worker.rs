@@ -11,10 +11,10 @@ use super::cassandra::CassandraDriver;
 use super::coronet::{CoronetDriver, RequestSettings};
 use super::driver::{BenchError, Driver};
 use super::etcd::EtcdDriver;
-use super::generator::{Generator, Setup};
+use super::generator::{Generator, Setup, Signals};
 use super::memcached::MemcachedDriver;
 use super::phase::{PhaseResult, Plan};
-use super::process::read_cpu_micros;
+use super::process::{read_cpu_micros, read_cpu_wait_micros};
 use super::raw::RawDriver;
 use super::record::Interval;
 use super::resp::RespDriver;
@@ -60,7 +60,17 @@ pub enum Update {
     Failed { message: String, is_unavailable: bool },
 }
 
-static STOP: AtomicBool = AtomicBool::new(false);
+/// What the parent sends. It encloses [`WorkerCommand`], whose variants are released.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Input {
+    /// Ends the current phase as its time limit would.
+    CompletePhase,
+    #[serde(untagged)]
+    Command(WorkerCommand),
+}
+
+static SIGNALS: Signals =
+    Signals { is_interrupted: AtomicBool::new(false), is_phase_complete: AtomicBool::new(false) };
 
 pub fn serve_commands() {
     let (sender, commands) = channel();
@@ -77,8 +87,14 @@ pub fn serve_commands() {
 fn read_commands(sender: &Sender<WorkerCommand>) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line) {
-            Ok(WorkerCommand::Stop) => STOP.store(true, Ordering::Relaxed),
-            Ok(command) => drop(sender.send(command)),
+            Ok(Input::CompletePhase) => SIGNALS.is_phase_complete.store(true, Ordering::Relaxed),
+            Ok(Input::Command(WorkerCommand::Stop)) => {
+                SIGNALS.is_interrupted.store(true, Ordering::Relaxed);
+            }
+            Ok(Input::Command(command)) => {
+                SIGNALS.is_phase_complete.store(false, Ordering::Relaxed);
+                drop(sender.send(command));
+            }
             Err(_) => break,
         }
     }
@@ -126,8 +142,10 @@ fn run_plans<D: Driver>(
     send_update(&Update::Opened { nodes });
     while let Ok(WorkerCommand::Run(plan)) = commands.recv() {
         let cpu_before = read_cpu_micros(std::process::id())?;
+        let wait_before = read_cpu_wait_micros();
         let on_interval = |interval| send_update(&Update::Interval(Box::new(interval)));
-        let mut result = generator.run(plan, &STOP, on_interval)?;
+        let mut result = generator.run(plan, &SIGNALS, on_interval)?;
+        result.cpu_wait_micros = read_cpu_wait_micros().saturating_sub(wait_before);
         result.cpu_micros = read_cpu_micros(std::process::id())?.saturating_sub(cpu_before);
         send_update(&Update::Done(Box::new(result)));
     }

@@ -1,6 +1,7 @@
 //! Starts the generator processes, runs phases on all of them and adds up their results.
 
 use std::io::{BufRead, BufReader};
+use std::ops::ControlFlow;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use super::driver::BenchError;
 use super::phase::{PhaseResult, Plan};
 use super::record::Interval;
-use super::worker::{Job, Update, WorkerCommand, write_line};
+use super::worker::{Input, Job, Update, WorkerCommand, write_line};
 use crate::common::interrupt;
 use crate::common::login::Login;
 
@@ -39,10 +40,14 @@ impl Worker {
         Ok(Worker { child, updates })
     }
 
-    fn send_command(&mut self, command: &WorkerCommand) {
-        if let Some(input) = &mut self.child.stdin {
+    fn send_command(&mut self, command: WorkerCommand) {
+        self.send_input(&Input::Command(command));
+    }
+
+    fn send_input(&mut self, input: &Input) {
+        if let Some(pipe) = &mut self.child.stdin {
             // `receive_update` reports a dead worker when its output closes.
-            let _ = write_line(input, command);
+            let _ = write_line(pipe, input);
         }
     }
 }
@@ -71,7 +76,7 @@ impl Workers {
             job.cpu = cpus.next().map(|&cpu| cpu.into());
             let mut worker =
                 Worker::spawn().map_err(|e| BenchError::io("starting a generator process", e))?;
-            worker.send_command(&WorkerCommand::Open(Box::new(job)));
+            worker.send_command(WorkerCommand::Open(Box::new(job)));
             all.workers.push(worker);
         }
         for index in 0..all.workers.len() {
@@ -82,12 +87,13 @@ impl Workers {
         Ok(all)
     }
 
+    /// `on_interval` can complete the phase before the limits of its plan.
     pub fn run(
         &mut self,
         plan: Plan,
-        mut on_interval: impl FnMut(&Interval),
+        mut on_interval: impl FnMut(&Interval) -> ControlFlow<()>,
     ) -> Result<PhaseResult, BenchError> {
-        self.workers.iter_mut().for_each(|worker| worker.send_command(&WorkerCommand::Run(plan)));
+        self.workers.iter_mut().for_each(|worker| worker.send_command(WorkerCommand::Run(plan)));
         let mut total = PhaseResult::default();
         let mut running: Vec<usize> = (0..self.workers.len()).collect();
         loop {
@@ -107,16 +113,16 @@ impl Workers {
             if running.is_empty() {
                 return Ok(total);
             }
-            on_interval(&sum);
+            if on_interval(&sum).is_break() {
+                self.workers.iter_mut().for_each(|worker| worker.send_input(&Input::CompletePhase));
+            }
         }
     }
 
     fn receive_update(&mut self, index: usize) -> Result<Update, BenchError> {
         let line = loop {
             if interrupt::is_requested() {
-                self.workers
-                    .iter_mut()
-                    .for_each(|worker| worker.send_command(&WorkerCommand::Stop));
+                self.workers.iter_mut().for_each(|worker| worker.send_command(WorkerCommand::Stop));
             }
             match self.workers[index].updates.recv_timeout(INTERRUPT_POLL_INTERVAL) {
                 Ok(line) => break line,

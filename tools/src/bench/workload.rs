@@ -233,6 +233,10 @@ impl Operations {
         (operation, key)
     }
 
+    pub(super) fn draw_updated_key(&mut self) -> u64 {
+        self.picker.next_update()
+    }
+
     pub fn draw_scan_length(&mut self) -> u32 {
         1 + self.random.draw_below(self.max_scan_length.into()) as u32
     }

@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use coronet_net::text::read_text;
+use serde::Deserialize;
 
 use super::{print, print_json};
 use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
+use crate::bench::details::Details;
 use crate::bench::driver::BenchError;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
@@ -24,42 +26,54 @@ pub fn run(
     match &args.command {
         None => {
             let job = added.apply_to(args.run.build_job(addr, keyspace)?)?;
-            return run_measurements(job, &args.run);
+            return run_measurements(job, &args.run, added);
         }
         Some(BenchCommand::Compare(args)) => return compare_files(args),
         Some(BenchCommand::Page { runs }) => {
-            print(page::render_runs(&read_runs(runs)?).as_bytes())?
+            let (runs, details) = read_runs(runs)?;
+            print(page::render_detailed_runs(&runs, &details).as_bytes())?
         }
         Some(BenchCommand::Worker) => worker::serve_commands(),
     }
     Ok(Exit::Ok)
 }
 
-fn run_measurements(job: worker::Job, args: &RunArgs) -> Result<Exit, CliError> {
+fn run_measurements(job: worker::Job, args: &RunArgs, added: &AddedArgs) -> Result<Exit, CliError> {
     let mut session = Session::open(job, args)?;
+    session.inspect_environment()?;
+    if added.settle_limit.is_some_and(|limit| !session.require_steady_state(limit)) {
+        return Err(CliError::usage(
+            "--steady needs a count of the bytes that the servers write: use nodes of release \
+             0.2.0 or later, or pass --server-pid for local processes of the same user",
+        ));
+    }
     let mut runs = Vec::new();
+    let mut all_details = Vec::new();
     // Reports a wrong path before the run starts.
     write_page(args.html.as_deref(), || page::render_runs(&runs))?;
     interrupt::defer_signals();
     for plan in args.plan_measurements() {
-        let report = session.run(plan)?;
+        let (report, details) = session.run_with_details(plan)?;
         if args.json {
-            print_json(&report)?;
-            for warning in report.collect_warnings().iter().filter(|_| !args.quiet) {
+            print_json(&details.to_json(&report))?;
+            for warning in details.collect_warnings(&report).iter().filter(|_| !args.quiet) {
                 anstream::eprintln!("coronet: warning: {warning}");
             }
         } else {
             let separator = if runs.is_empty() { "" } else { "\n" };
-            print(format!("{separator}{}", report.format_text()).as_bytes())?;
+            print(format!("{separator}{}", details.format_text(&report)).as_bytes())?;
         }
         let is_last = report.ended_early.is_some() || interrupt::is_requested();
         runs.push(report);
-        write_page(args.html.as_deref(), || page::render_runs(&runs))?;
+        all_details.push(details);
+        write_page(args.html.as_deref(), || page::render_detailed_runs(&runs, &all_details))?;
         if is_last {
             break;
         }
     }
-    Ok(runs.iter().map(to_exit).find(|exit| *exit != Exit::Ok).unwrap_or(Exit::Ok))
+    let is_unsettled = all_details.iter().any(|details| details.steady == Some(false));
+    let failure = runs.iter().map(to_exit).find(|exit| *exit != Exit::Ok);
+    Ok(failure.unwrap_or(if is_unsettled { Exit::Data } else { Exit::Ok }))
 }
 
 fn to_exit(run: &Report) -> Exit {
@@ -76,15 +90,17 @@ fn to_exit(run: &Report) -> Exit {
 }
 
 fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
-    let a = read_runs(&args.a)?;
-    let b = read_runs(&args.b)?;
+    let (a, a_details) = read_runs(&args.a)?;
+    let (b, b_details) = read_runs(&args.b)?;
     let comparison = compare_runs(&a, &b, args.threshold).map_err(CliError::usage)?;
     if args.json {
         print_json(&comparison)?;
     } else {
         print(comparison.format_text().as_bytes())?;
     }
-    write_page(args.html.as_deref(), || page::render_comparison(&comparison, &a, &b))?;
+    write_page(args.html.as_deref(), || {
+        page::render_detailed_comparison(&comparison, [(&a, &a_details), (&b, &b_details)])
+    })?;
     Ok(match comparison.verdict {
         Verdict::NoDifference | Verdict::Better => Exit::Ok,
         Verdict::Worse | Verdict::Mixed => Exit::Data,
@@ -92,16 +108,21 @@ fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
 }
 
 /// Fails with the code of invalid arguments, because code 8 is the verdict "worse".
-fn read_runs(path: &Path) -> Result<Vec<Report>, CliError> {
+fn read_runs(path: &Path) -> Result<(Vec<Report>, Vec<Details>), CliError> {
     let invalid = |why: &dyn std::fmt::Display| {
         let path = path.display();
         CliError::usage(format!("cannot read {path}: {why}; create it with `coronet bench --json`"))
     };
     let text = read_text(path).map_err(|e| invalid(&e))?;
     let runs = serde_json::Deserializer::from_str(&text).into_iter();
-    let runs: Result<Vec<_>, _> = runs.map(|run| legacy::bench::decode_report(run?)).collect();
+    let decode = |run: serde_json::Result<serde_json::Value>| {
+        let run = run?;
+        let details = Details::deserialize(&run);
+        Ok((legacy::bench::decode_report(run)?, details?))
+    };
+    let runs: serde_json::Result<(Vec<_>, Vec<_>)> = runs.map(decode).collect();
     let runs = runs.map_err(|e| invalid(&e))?;
-    if runs.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
+    if runs.0.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
 }
 
 fn write_page(path: Option<&Path>, render: impl FnOnce() -> String) -> Result<(), CliError> {

@@ -168,12 +168,25 @@ pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, Cli
         }
         KeyspaceCommand::Ls(args) => (client.keyspaces().await?, args.json),
     };
+    let policies = match command {
+        KeyspaceCommand::Ls(_) => fetch_policies(client).await,
+        _ => Policies::new(),
+    };
     if json {
-        keyspaces.iter().try_for_each(|keyspace| print_json(&KeyspaceJson::of(keyspace)))?;
+        keyspaces.iter().try_for_each(|it| print_json(&KeyspaceJson::of(it, &policies)))?;
     } else {
-        print(format_keyspaces(&keyspaces).as_bytes())?;
+        print(format_keyspaces(&keyspaces, &policies).as_bytes())?;
     }
     Ok(Exit::Ok)
+}
+
+/// The compaction policy in use, by the name of the keyspace.
+type Policies = BTreeMap<String, String>;
+
+/// Empty if the node is of an earlier release, or the user may not read its status.
+async fn fetch_policies(client: &Client) -> Policies {
+    let keyspaces = client.keyspace_storage().await.unwrap_or_default().into_iter();
+    keyspaces.filter(|it| !it.compaction.is_empty()).map(|it| (it.name, it.compaction)).collect()
 }
 
 #[derive(Serialize)]
@@ -182,22 +195,26 @@ struct KeyspaceJson<'a> {
     id: String,
     version: u64,
     settings: BTreeMap<&'a str, &'a str>,
+    /// The policy in use, also if `settings` name none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compaction: Option<&'a String>,
 }
 
 impl<'a> KeyspaceJson<'a> {
-    fn of(keyspace: &'a KeyspaceInfo) -> Self {
+    fn of(keyspace: &'a KeyspaceInfo, policies: &'a Policies) -> Self {
         let settings = keyspace.settings.iter();
         KeyspaceJson {
             name: &keyspace.name,
             id: keyspace.id.to_string(),
             version: keyspace.version,
             settings: settings.map(|(name, value)| (name.as_str(), value.as_str())).collect(),
+            compaction: policies.get(&keyspace.name),
         }
     }
 }
 
 /// One line per keyspace.
-fn format_keyspaces(keyspaces: &[KeyspaceInfo]) -> String {
+fn format_keyspaces(keyspaces: &[KeyspaceInfo], policies: &Policies) -> String {
     let width = keyspaces.iter().map(|keyspace| keyspace.name.len()).max().unwrap_or(0);
     let mut table = String::new();
     for keyspace in keyspaces {
@@ -205,6 +222,10 @@ fn format_keyspaces(keyspaces: &[KeyspaceInfo]) -> String {
         let _ = write!(table, "{:<width$}", keyspace.name);
         for (name, value) in &keyspace.settings {
             let _ = write!(table, "  {name}={value}");
+        }
+        let has_policy = keyspace.settings.iter().any(|(name, _)| name == "compaction");
+        if let Some(policy) = policies.get(&keyspace.name).filter(|_| !has_policy) {
+            let _ = write!(table, "  compaction={policy}");
         }
         table.push('\n');
     }
@@ -226,7 +247,10 @@ mod tests {
             name: name.to_owned(),
             settings: vec![pair("n", "3"), pair("compaction", "tiered(fanout=6)")],
         };
-        let table = format_keyspaces(&[keyspace("default"), keyspace("x")]);
+        let policies = Policies::from([pair("default", "leveled"), pair("x", "leveled")]);
+        let unset = KeyspaceInfo { settings: vec![pair("n", "3")], ..keyspace("x") };
+        assert_eq!(format_keyspaces(&[unset], &policies), "x  n=3  compaction=leveled\n");
+        let table = format_keyspaces(&[keyspace("default"), keyspace("x")], &policies);
         let rest = "  n=3  compaction=tiered(fanout=6)\n";
         assert_eq!(table, format!("default{rest}x      {rest}"));
     }

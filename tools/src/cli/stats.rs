@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
@@ -10,12 +11,17 @@ use coronet_ring::KeyspaceId;
 
 use super::options::StatsArgs;
 use super::{print, print_json};
+use crate::bench::amplification::Amplification;
 use crate::bench::server_side::{Counters, Storage};
 use crate::common::exit::{CliError, Exit};
 use crate::legacy;
 
+const ESTIMATE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After 1 s the last estimates are shown.
+const MAX_ESTIMATE_POLLS: usize = 20;
+
 pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {
-    let mut stats = client.stats().await?;
+    let mut stats = read_with_estimates(client).await?;
     if args.json {
         let counters: BTreeMap<_, _> =
             stats.counters.iter().map(|(name, value)| (name, value)).collect();
@@ -36,6 +42,19 @@ pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliE
         print(out.as_bytes())?;
     }
     Ok(Exit::Ok)
+}
+
+/// A reading starts the estimates of the live bytes that are out of date; a later one has them.
+async fn read_with_estimates(client: &Client) -> Result<StatsReply, CliError> {
+    let mut stats = client.stats().await?;
+    for _ in 0..MAX_ESTIMATE_POLLS {
+        if stats.get("usage.running_estimates").unwrap_or(0) == 0 {
+            break;
+        }
+        tokio::time::sleep(ESTIMATE_POLL_INTERVAL).await;
+        stats = client.stats().await?;
+    }
+    Ok(stats)
 }
 
 /// One line per counter, in the server's order.
@@ -73,13 +92,13 @@ const LEVEL_COLUMNS: [(&str, &str); 7] = [
 /// Column title and counter.
 const KEYSPACE_COLUMNS: [(&str, &str); 8] = [
     ("entries", "entries_written"),
-    ("MiB written", "user_bytes"),
+    ("MiB of clients", "client_bytes"),
     ("MiB flushed", "flush_bytes"),
     ("MiB compacted", "compaction_write_bytes"),
-    ("write amp", "table_write_amplification_percent"),
+    ("write amp", "write_amplification_percent"),
     ("MiB", "table_bytes"),
     ("space amp", "space_amplification_percent"),
-    ("SSTables/read", "read_amplification_percent"),
+    ("read amp", "read_amplification_percent"),
 ];
 
 struct Page<'a> {
@@ -119,6 +138,11 @@ impl Page<'_> {
         let now = Counters::new(self.stats.counters.iter().cloned());
         if let Some(storage) = Storage::between(&Counters::default(), &now) {
             storage.write_text(self.out)?;
+        }
+        if let Some(usage) = now.read_usage() {
+            let amplification = Amplification::of_node(&usage);
+            amplification.write_text(self.out, "writes", "since the start of the node")?;
+            amplification.write_reads_and_space(self.out)?;
         }
         self.write_damage()?;
         let levels = self.list_numbers("engine.level", |rest| rest.split_once('_').map(|(n, _)| n));
@@ -218,6 +242,7 @@ impl Page<'_> {
                 let value = self.get(&counter(*row, name));
                 let text = match *head {
                     head if head.starts_with("MiB") => format_mebibytes(value),
+                    _ if name.ends_with("_percent") && value == 0 => "-".to_owned(),
                     _ if name.ends_with("_percent") => format!("{:.2}", value as f64 / 100.0),
                     _ => value.to_string(),
                 };
@@ -256,13 +281,15 @@ mod tests {
             ("node.puts", 12),
             ("engine.user_bytes", 1 << 20),
             ("engine.wal_bytes", 3 << 20),
+            ("usage.client_bytes", 1 << 19),
+            ("usage.wal_bytes", 3 << 20),
             ("engine.level0_written_bytes", 0),
             ("engine.level0_bytes", 0),
             ("engine.level1_tables", 4),
             ("engine.level1_written_bytes", 2 << 20),
             ("engine.quarantined_ranges", 3),
             ("keyspace.0.entries_written", 7),
-            ("keyspace.12.table_write_amplification_percent", 250),
+            ("keyspace.12.write_amplification_percent", 250),
             ("latency.put.upto_127_micros", 12),
         ]);
         let mut out = String::new();
@@ -272,11 +299,11 @@ mod tests {
             out.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(rows.contains(&vec!["1", "4", "0", "0.0", "2.0", "0.0", "0", "0"]), "{out}");
         assert!(!rows.iter().any(|row| row[..] == ["0", "0", "0", "0.0", "0.0", "0.0", "0", "0"]));
-        let first = ["default", "7", "0.0", "0.0", "0.0", "0.00", "0.0", "0.00", "0.00"];
+        let first = ["default", "7", "0.0", "0.0", "0.0", "-", "0.0", "-", "-"];
         assert!(rows.iter().any(|row| row[..] == first), "{out}");
-        let twelfth = ["(internal-12)", "0", "0.0", "0.0", "0.0", "2.50", "0.0", "0.00", "0.00"];
+        let twelfth = ["(internal-12)", "0", "0.0", "0.0", "0.0", "2.50", "0.0", "-", "-"];
         assert!(rows.iter().any(|row| row[..] == twelfth), "{out}");
-        for part in ["12 puts", "write amplification 3.00", "p99 127", "3 key ranges"] {
+        for part in ["12 puts", "write amplification 6.00", "p99 127", "3 key ranges"] {
             assert!(out.contains(part), "{part} is not in\n{out}");
         }
     }

@@ -7,3 +7,6 @@ pub mod html;
 pub mod interrupt;
 pub mod json_bytes;
 pub mod login;
+mod wording;
+
+pub(crate) use wording::{describe_hardware, format_command_line, format_time, quote_word};

@@ -96,7 +96,7 @@ pub struct ExperimentArgs {
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub struct GridArgs {
-    /// Try these compaction strategies. Defaults to all three without --runs.
+    /// Try these compaction strategies. Defaults to the first three without --runs.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub strategy: Vec<Strategy>,
     /// Add strategies between leveled and tiered, with this many sorted runs per level.

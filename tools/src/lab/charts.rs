@@ -28,10 +28,11 @@ pub fn build_trade_off_chart(
 
     let memtables = data_bytes as f64 / base.memtable_bytes as f64;
     let max_fanout = rows.iter().map(|row| row.configuration.fanout).fold(10, u32::max);
-    for (color, strategy) in Strategy::NAMED.into_iter().enumerate() {
+    let has_theory = axes.iter().all(|metric| Metric::AMPLIFICATIONS.contains(metric));
+    for (color, strategy) in Strategy::NAMED.into_iter().enumerate().filter(|_| has_theory) {
         let curve = (2..=max_fanout)
             .map(|fanout| point(&theory::predict_figures(strategy, fanout, memtables)));
-        chart.add(Series::dashed("", curve).with_color(color));
+        chart.add(Series::dashed(&format!("{}, theory", strategy.name()), curve).with_color(color));
     }
 
     let mut strategies = Vec::new();
@@ -52,6 +53,9 @@ pub fn build_trade_off_chart(
 }
 
 fn format_label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
+    if configuration.strategy == Strategy::Default {
+        return "default".to_owned();
+    }
     let mut parts = vec![format!("T={}", configuration.fanout)];
     parts.extend(configuration.tuning.list_differences(base));
     parts.join(" ")

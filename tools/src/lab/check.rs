@@ -21,14 +21,19 @@ pub fn run(target: Target<'_>, args: &CheckArgs) -> Result<Verdict, LabError> {
         runs.push(figures);
     }
     let measured = Figures::compute_median(runs.iter()).ok_or(LabError::NoRuns)?;
-    Ok(compare_figures(&predicted.figures, &measured, args.tolerance))
+    let mut verdict = compare_figures(&predicted.figures, &measured, args.tolerance);
+    if measured.has_fallen_behind(results.experiment.rate) {
+        verdict.text += "The node fell behind the rate, or its compactions had a backlog.\n";
+    }
+    Ok(verdict)
 }
 
 fn compare_figures(predicted: &Figures, measured: &Figures, tolerance: u32) -> Verdict {
     let within = format!("within {tolerance} %");
     let mut table = Table::new(&["", "predicted", "measured", "deviation", &within]);
     let mut is_positive = true;
-    for metric in Metric::HEADLINE {
+    // The results of earlier releases lack some metrics.
+    for metric in Metric::HEADLINE.into_iter().filter(|metric| !predicted.get(*metric).is_nan()) {
         let difference = measured.get(metric) - predicted.get(metric);
         let percent = 100.0 * difference / predicted.get(metric).max(1e-3);
         let is_within = percent.abs() <= f64::from(tolerance);

@@ -26,7 +26,9 @@ pub enum LabError {
     Locked(PathBuf),
     #[error("{path} has results of another {what}: remove it, or choose another --out")]
     OtherResults { path: PathBuf, what: &'static str },
-    #[error("the lab has not finished: run `coronet lab` with the same --out first")]
+    #[error(
+        "the lab has not finished, or gave no advice: run `coronet lab` with the same --out first"
+    )]
     NoRuns,
     #[error("the keyspace has keys that the lab did not write: create one and pass --keyspace")]
     ForeignKeys,

@@ -1,16 +1,17 @@
 //! The configurations to compare, and their keyspace settings.
 
-use coronet_lsm::{CompactionPolicy, LevelShape, TreePolicy};
+use coronet_lsm::{CompactionPolicy, LevelShape, Options, TreePolicy};
 use serde::{Deserialize, Serialize};
 
 use super::LabError;
 use super::args::GridArgs;
+use crate::common::quote_word;
 
 pub const MIN_MEMTABLE_BYTES: u64 = 64 << 10;
 /// Size of memtables and SSTables on a node with default settings.
 pub const FULL_SIZE_BYTES: u64 = 64 << 20;
 /// Flushes that are compacted together. Half the default, so that little data gives a deep tree.
-pub const LEVEL0_RUNS: u32 = 2;
+const LEVEL0_RUNS: u32 = 2;
 /// Data size in memtables. Fills the last level to between 2/3 and 4/5 at fanouts of 3, 4 and 8.
 const MEMTABLES_OF_DATA: u64 = 72;
 const MAX_CONFIGURATIONS: u64 = 1_000;
@@ -22,6 +23,8 @@ pub enum Strategy {
     #[value(alias = "lazy_leveled")]
     LazyLeveled,
     Tiered,
+    /// The settings of a new keyspace, with the lab's memtable.
+    Default,
     /// This many sorted runs in every level.
     #[value(skip)]
     Runs(u32),
@@ -35,6 +38,7 @@ impl Strategy {
             Strategy::Leveled => "leveled".to_owned(),
             Strategy::LazyLeveled => "lazy-leveled".to_owned(),
             Strategy::Tiered => "tiered".to_owned(),
+            Strategy::Default => "default".to_owned(),
             Strategy::Runs(runs) => format!("{runs} runs per level"),
         }
     }
@@ -46,9 +50,27 @@ impl Strategy {
             Strategy::Leveled => (1, 1),
             Strategy::LazyLeveled => (tiered, 1),
             Strategy::Tiered => (tiered, tiered),
+            Strategy::Default => (default_tree().levels[0].runs, default_tree().last_runs),
             Strategy::Runs(runs) => (runs, runs),
         }
     }
+
+    /// Flushes that are compacted together.
+    pub fn level0_runs(self) -> u32 {
+        if self == Strategy::Default { default_tree().level0_runs } else { LEVEL0_RUNS }
+    }
+}
+
+/// The policy of a new keyspace.
+pub fn default_policy() -> CompactionPolicy {
+    Options::default().compaction
+}
+
+fn default_tree() -> TreePolicy {
+    let CompactionPolicy::Tree(tree) = default_policy() else {
+        unreachable!("the default policy drops no data");
+    };
+    tree
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,13 +149,35 @@ impl Tuning {
 
 impl Configuration {
     pub fn new(strategy: Strategy, fanout: u32, tuning: &Tuning, base: &Tuning) -> Configuration {
+        if strategy == Strategy::Default {
+            return Configuration::of_new_keyspace(base);
+        }
         let mut parts = vec![format!("{} T={fanout}", strategy.name())];
         parts.extend(tuning.list_differences(base));
         Configuration { name: parts.join(", "), strategy, fanout, tuning: tuning.clone() }
     }
 
-    /// Levels have the same capacities under all strategies, as theory assumes.
+    fn of_new_keyspace(base: &Tuning) -> Configuration {
+        let options = Options::default();
+        let tuning = Tuning {
+            table_bytes: base.memtable_bytes,
+            filter_bits: options.filter_bits_per_key,
+            blob_threshold: options.blob_threshold as u64,
+            ..base.clone()
+        };
+        let name = format!("default ({})", default_policy());
+        let fanout = default_tree().levels[0].fanout;
+        Configuration { name, strategy: Strategy::Default, fanout, tuning }
+    }
+
+    /// Levels have the same capacities under all other strategies, as theory assumes.
     fn to_policy(&self) -> CompactionPolicy {
+        if self.strategy == Strategy::Default {
+            let full = default_tree();
+            let level1_bytes = full.level1_bytes / FULL_SIZE_BYTES * self.tuning.memtable_bytes;
+            let table_bytes = self.tuning.table_bytes;
+            return CompactionPolicy::Tree(TreePolicy { level1_bytes, table_bytes, ..full });
+        }
         let (runs, last_runs) = self.strategy.max_runs(self.fanout);
         let batch_bytes = self.tuning.memtable_bytes * u64::from(LEVEL0_RUNS);
         CompactionPolicy::Tree(TreePolicy {
@@ -193,7 +237,7 @@ fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
     let fanouts: &[u32] = if is_quick { &[4, 8] } else { &[3, 4, 6, 8, 10] };
     let runs: &[u32] = if is_quick { &[3] } else { &[2, 3, 5] };
     let tuned: &[Strategy] = if is_quick { &[Strategy::LazyLeveled] } else { &Strategy::NAMED };
-    let mut grid = Vec::new();
+    let mut grid = vec![Configuration::of_new_keyspace(base)];
     for &fanout in fanouts {
         grid.extend(Strategy::NAMED.map(|named| Configuration::new(named, fanout, base, base)));
     }
@@ -218,7 +262,16 @@ fn build_combinations(args: &GridArgs, base: &Tuning) -> Result<Vec<Configuratio
     vary_field(&mut grid, &args.blob_threshold, |c| &mut c.tuning.blob_threshold)?;
     vary_field(&mut grid, &args.fanout, |c| &mut c.fanout)?;
     vary_field(&mut grid, &strategies, |c| &mut c.strategy)?;
-    Ok(grid.iter().map(|c| Configuration::new(c.strategy, c.fanout, &c.tuning, base)).collect())
+    let mut named = Vec::new();
+    // The default has no parameters, so all its combinations are one.
+    for configuration in
+        grid.iter().map(|c| Configuration::new(c.strategy, c.fanout, &c.tuning, base))
+    {
+        if !named.contains(&configuration) {
+            named.push(configuration);
+        }
+    }
+    Ok(named)
 }
 
 /// Replaces each configuration by one per distinct value, if there are any.
@@ -253,18 +306,6 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-fn is_shell_safe(c: char) -> bool {
-    c.is_ascii_alphanumeric() || "-_./,:=".contains(c)
-}
-
-/// Adds quotes only if a shell would interpret the word.
-pub fn quote_word(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(is_shell_safe) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,6 +317,15 @@ mod tests {
                 assert_eq!(configuration.to_settings()[0].1.parse(), Ok(configuration.to_policy()));
             }
         }
+    }
+
+    #[test]
+    fn default_at_full_size_is_the_policy_of_a_new_keyspace() {
+        let strategy = vec![Strategy::Default];
+        let args = GridArgs { strategy, fanout: vec![3, 5], ..Default::default() };
+        let [default] = &build_grid(&args, 20 << 20, true).unwrap()[..] else { panic!() };
+        assert_eq!(default.to_full_size().to_policy(), default_policy());
+        assert!(build_grid(&GridArgs::default(), 20 << 20, true).unwrap().contains(default));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::LabError;
+use crate::common::describe_hardware;
 
 /// A device is quiet if it transfers at most [`MAX_QUIET_SECTORS`] of 512 bytes in this time.
 const QUIET_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,17 +24,11 @@ pub struct Machine {
 
 impl Machine {
     pub fn describe(server: &Path) -> Result<Machine, LabError> {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let cpuinfo = read("/proc/cpuinfo");
-        let model = cpuinfo.lines().find_map(|l| l.strip_prefix("model name")?.split_once(": "));
-        let model = model.map_or("unknown processor", |(_, model)| model);
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let kernel = read("/proc/sys/kernel/osrelease");
         let checksum = coronet_crc::crc32c(&fs::read(server).map_err(LabError::file(server))?);
         let build = if cfg!(debug_assertions) { "debug" } else { "release" };
         let version = env!("CARGO_PKG_VERSION");
         Ok(Machine {
-            hardware: format!("{cpus} x {model}, Linux {}", kernel.trim()),
+            hardware: describe_hardware(),
             server: format!("coronetd {version}, {build} build, CRC-32C {checksum:08x}"),
         })
     }

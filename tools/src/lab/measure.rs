@@ -3,9 +3,12 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use coronet_lsm::CompactionPolicy;
 use coronet_lsm::stats::LEVELS;
 use coronet_net::client::Client;
 use coronet_net::codec::TraceRecord;
+use coronet_ring::KeyspaceId;
+use coronet_server::node::amplification::Usage;
 
 use super::LabError;
 use super::experiment::Experiment;
@@ -111,7 +114,8 @@ async fn wait_for_compaction(client: &Client) -> Result<(), LabError> {
     while started.elapsed() < SETTLE_TIMEOUT {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let now = Snapshot::take(client).await?;
-        if !now.has_backlog && now.written_bytes == before.written_bytes {
+        let is_idle = now.keyspace.since(&before.keyspace).device_bytes() == 0;
+        if is_idle && now.keyspace.compaction_debt_bytes == 0 && !now.has_immutable_memtables {
             return Ok(());
         }
         before = now;
@@ -125,7 +129,8 @@ async fn measure_steady_state(
     requests: impl Iterator<Item = TraceRecord>,
     pace: Pace,
 ) -> Result<Figures, LabError> {
-    let mut samples = TreeSamples::default();
+    let level0_trigger = fetch_level0_trigger(client).await?;
+    let mut samples = TreeSamples { level0_trigger, ..TreeSamples::default() };
     let before = Snapshot::take(client).await?;
     let sent = tokio::select! {
         sent = sender.send_requests(requests, pace) => sent?,
@@ -136,23 +141,36 @@ async fn measure_steady_state(
 
     let user_bytes = sent.written_bytes as f64;
     let requests = sent.rate() * sent.elapsed.as_secs_f64();
+    let usage = after.usage_since(&before);
+    let write = usage.write_amplification().unwrap_or_default();
     let figures = [
-        (Metric::Writes, compute_ratio(after.written_bytes - before.written_bytes, user_bytes)),
+        (Metric::Writes, write.flushes + write.compactions),
+        (Metric::WriteAmplification, write.total),
+        (Metric::Wal, write.wal),
+        (Metric::Flushes, write.flushes),
+        (Metric::Compactions, write.compactions),
+        (Metric::Metadata, write.metadata),
+        (Metric::Backlog, 100.0 * samples.backlogs / samples.count),
         (Metric::Reads, samples.runs / samples.count),
         (Metric::Space, samples.space / samples.count),
         (Metric::PeakSpace, samples.peak_space),
-        (
-            Metric::Probes,
-            compute_ratio(after.probes - before.probes, after.lookups - before.lookups),
-        ),
+        (Metric::Probes, usage.read_amplification().unwrap_or(0.0)),
         (Metric::DiskReads, compute_ratio(after.read_bytes - before.read_bytes, requests) / 1024.0),
-        (Metric::Levels, after.last_level),
+        (Metric::Levels, after.runs.iter().rposition(|runs| *runs > 0.0).unwrap_or(0) as f64),
         (Metric::Turnover, compute_ratio(user_bytes, sender.live_bytes() as f64)),
         (Metric::Rate, sent.rate()),
         (Metric::Stalls, after.stall_millis - before.stall_millis),
     ];
     let latencies = Metric::PERCENTILES.map(|(metric, at)| (metric, sent.latency_millis(at)));
     Ok(Figures(figures.into_iter().chain(latencies).collect()))
+}
+
+/// Infinite for a policy without levels.
+async fn fetch_level0_trigger(client: &Client) -> Result<f64, LabError> {
+    let keyspaces = client.keyspace_storage().await?;
+    let own = keyspaces.iter().find(|it| KeyspaceId::of(&it.name) == client.keyspace_id());
+    let policy = own.and_then(|own| own.compaction.parse::<CompactionPolicy>().ok());
+    Ok(policy.and_then(|policy| Some(policy.tree()?.level0_runs)).map_or(f64::INFINITY, f64::from))
 }
 
 fn compute_ratio(part: f64, total: f64) -> f64 {
@@ -162,7 +180,10 @@ fn compute_ratio(part: f64, total: f64) -> f64 {
 /// Sums over time: runs and space rise and fall with each compaction.
 #[derive(Default)]
 struct TreeSamples {
+    /// More runs in level 0 are a backlog.
+    level0_trigger: f64,
     count: f64,
+    backlogs: f64,
     runs: f64,
     space: f64,
     peak_space: f64,
@@ -177,24 +198,24 @@ impl TreeSamples {
     }
 
     fn add(&mut self, snapshot: &Snapshot, sender: &Sender) {
-        let space = compute_ratio(snapshot.stored_bytes, sender.live_bytes() as f64);
+        // The sender knows exactly what the node estimates.
+        let usage = Usage { live_bytes: sender.live_bytes(), ..snapshot.keyspace };
+        let space = usage.space_amplification().unwrap_or(0.0);
         self.count += 1.0;
-        self.runs += snapshot.runs;
+        self.backlogs += f64::from(snapshot.runs[0] > self.level0_trigger);
+        self.runs += snapshot.runs.iter().sum::<f64>();
         self.space += space;
         self.peak_space = self.peak_space.max(space);
     }
 }
 
-/// Counters of the keyspace; stalls and reads from the device are those of the node.
+/// Stalls and reads from the device are those of the node.
 struct Snapshot {
-    written_bytes: f64,
-    stored_bytes: f64,
-    has_backlog: bool,
+    node: Usage,
+    keyspace: Usage,
+    has_immutable_memtables: bool,
     read_bytes: f64,
-    runs: f64,
-    last_level: f64,
-    lookups: f64,
-    probes: f64,
+    runs: [f64; LEVELS],
     stall_millis: f64,
 }
 
@@ -205,21 +226,30 @@ impl Snapshot {
             Some(value) => Ok(value as f64),
             None => Err(LabError::NoCounter(name)),
         };
+        let usage = |group: &str| {
+            Usage::from_counters(group, |name| stats.get(name))
+                .ok_or_else(|| LabError::NoCounter(format!("{group}.client_bytes")))
+        };
         let engine = |name: &str| find(format!("engine.{name}"));
-        let own = |name: &str| find(format!("keyspace.{}.{name}", client.keyspace_id().0));
-        // Levels that were never used have no counters.
-        let runs: [f64; LEVELS] =
-            std::array::from_fn(|level| own(&format!("level{level}_runs")).unwrap_or(0.0));
+        let own = format!("keyspace.{}", client.keyspace_id().0);
+        let mut node = usage(Usage::GROUP)?;
+        // A node creates the segments of its WAL only once, and a run is too short to outlast that.
+        node.wal_bytes -= engine("wal_preallocated_bytes")? as u64;
         Ok(Snapshot {
-            written_bytes: own("flush_bytes")? + own("compaction_write_bytes")?,
-            stored_bytes: own("table_bytes")?,
-            has_backlog: own("compaction_debt_bytes")? + engine("immutable_memtables")? > 0.0,
+            node,
+            keyspace: usage(&own)?,
+            has_immutable_memtables: engine("immutable_memtables")? > 0.0,
             read_bytes: engine("block_read_bytes")? + engine("scan_read_bytes")?,
-            runs: runs.iter().sum(),
-            last_level: runs.iter().rposition(|runs| *runs > 0.0).unwrap_or(0) as f64,
-            lookups: own("gets")?,
-            probes: own("table_probes")?,
+            // Levels that were never used have no counters.
+            runs: std::array::from_fn(|level| {
+                find(format!("{own}.level{level}_runs")).unwrap_or(0.0)
+            }),
             stall_millis: (engine("write_delay_micros")? + engine("write_stall_micros")?) / 1e3,
         })
+    }
+
+    fn usage_since(&self, before: &Snapshot) -> Usage {
+        let window = self.keyspace.since(&before.keyspace).with_debt_since(&before.keyspace);
+        window.with_share_of(&self.node.since(&before.node))
     }
 }

@@ -6,17 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::html::format_number;
 
+const MAX_BACKLOG_PERCENT: f64 = 15.0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Metric {
     /// Bytes that flushes and compactions write per byte of keys and values.
     Writes,
+    /// The write amplification: [`Metric::Writes`], the WAL and metadata.
+    WriteAmplification,
+    Wal,
+    Flushes,
+    Compactions,
+    Metadata,
+    /// Percent of the time in which level 0 had more runs than start a compaction.
+    Backlog,
     /// Sorted runs, averaged over time.
     Reads,
     /// Bytes on disk per byte of live keys and values, averaged over time.
     Space,
     PeakSpace,
-    /// SSTables per lookup whose filter does not exclude the key.
+    /// The read amplification: SSTables per lookup whose filter does not exclude the key.
     Probes,
     /// KiB that requests read from the device, per request.
     DiskReads,
@@ -40,8 +50,16 @@ pub enum Metric {
 
 impl Metric {
     pub const AMPLIFICATIONS: [Metric; 3] = [Metric::Writes, Metric::Reads, Metric::Space];
-    pub const HEADLINE: [Metric; 5] =
-        [Metric::Writes, Metric::Reads, Metric::Space, Metric::P99, Metric::Throughput];
+    pub const HEADLINE: [Metric; 6] = [
+        Metric::Writes,
+        Metric::Reads,
+        Metric::Space,
+        Metric::WriteAmplification,
+        Metric::P99,
+        Metric::Throughput,
+    ];
+    pub const WRITE_PARTS: [Metric; 4] =
+        [Metric::Wal, Metric::Flushes, Metric::Compactions, Metric::Metadata];
     pub const PERCENTILES: [(Metric, f64); 5] = [
         (Metric::P50, 50.0),
         (Metric::P90, 90.0),
@@ -52,11 +70,17 @@ impl Metric {
 
     pub fn title(self) -> &'static str {
         match self {
-            Metric::Writes => "write amp.",
-            Metric::Reads => "read amp.",
+            Metric::Writes => "SSTable writes",
+            Metric::WriteAmplification => "write amp.",
+            Metric::Wal => "WAL",
+            Metric::Flushes => "flushes",
+            Metric::Compactions => "compactions",
+            Metric::Metadata => "metadata",
+            Metric::Backlog => "backlog (%)",
+            Metric::Reads => "sorted runs",
             Metric::Space => "space amp.",
             Metric::PeakSpace => "peak space amp.",
-            Metric::Probes => "SSTables probed per lookup",
+            Metric::Probes => "read amp.",
             Metric::DiskReads => "KiB read per request",
             Metric::Levels => "levels",
             Metric::Turnover => "turnover",
@@ -103,9 +127,11 @@ impl Figures {
         Some(medians)
     }
 
-    /// Whether the node served at least 95 % of the requested rate.
-    pub fn has_sustained_rate(&self, rate: u64) -> bool {
-        self.get(Metric::Rate) >= rate as f64 * 0.95
+    /// Whether the node served less than 95 % of the rate, or compactions had a backlog. They then
+    /// run in larger batches than the configuration says, and write less.
+    pub fn has_fallen_behind(&self, rate: u64) -> bool {
+        self.get(Metric::Rate) < rate as f64 * 0.95
+            || self.get(Metric::Backlog) > MAX_BACKLOG_PERCENT
     }
 }
 

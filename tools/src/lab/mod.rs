@@ -31,7 +31,7 @@ pub mod trace;
 pub use args::LabArgs;
 pub use error::LabError;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anstream::eprintln;
 use args::{LabCommand, RunArgs};
@@ -45,8 +45,8 @@ use page::Report;
 use results::{Results, ResultsDir, Run};
 use source::Source;
 
-use crate::common::interrupt;
 use crate::common::login::Login;
+use crate::common::{format_time, interrupt};
 
 const CONFIRMING_ROUNDS: usize = 3;
 
@@ -95,15 +95,15 @@ fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
     }
 
     let rows = results.build_rows(&grid);
-    let choice =
-        args.objective.choose_row(&rows, results.experiment.rate).ok_or(LabError::NoRuns)?;
-    results.chosen = Some(choice.configuration().clone());
+    let choice = args.objective.choose_row(&rows, results.experiment.rate);
+    let is_positive = choice.as_ref().is_some_and(|choice| choice.missed.is_empty());
+    results.chosen = choice.as_ref().map(|choice| choice.configuration().clone());
     dir.store_results(&results)?;
     let report =
         Report { results: &results, rows: &rows, objective: &args.objective, choice, keyspace };
     let path = dir.store_page(&report.render_html())?;
     let text = format!("{}\npage: {}\n", report.format_text(), path.display());
-    Ok(Verdict { text, is_positive: report.choice.missed.is_empty() })
+    Ok(Verdict { text, is_positive })
 }
 
 struct Runner<'a> {
@@ -149,12 +149,5 @@ impl Runner<'_> {
             dir.store_results(results)?;
         }
         Ok(())
-    }
-}
-
-fn format_time(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ ..3600 => format!("{} min {:02} s", seconds / 60, seconds % 60),
-        seconds => format!("{} h {:02} min", seconds / 3600, seconds / 60 % 60),
     }
 }

@@ -27,10 +27,10 @@ pub struct Objective {
     /// Limit space amplification.
     #[arg(long, value_name = "FACTOR", value_parser = parse_positive)]
     space: Option<f64>,
-    /// Limit write amplification.
+    /// Limit the part of the write amplification that flushes and compactions cause.
     #[arg(long, value_name = "FACTOR", value_parser = parse_positive)]
     writes: Option<f64>,
-    /// Limit read amplification, the number of sorted runs.
+    /// Limit the number of sorted runs.
     #[arg(long, value_name = "RUNS", value_parser = parse_positive)]
     reads: Option<f64>,
 }
@@ -79,28 +79,25 @@ impl Objective {
         limits.into_iter().filter_map(|(metric, limit)| Some((metric, limit?)))
     }
 
-    /// The limits that a row exceeds, each with the factor. Sustaining the rate is always required.
-    fn find_excesses(&self, Row { figures, .. }: &Row, rate: u64) -> Vec<(Metric, f64)> {
+    /// The limits that a row exceeds, each with the factor.
+    fn find_excesses(&self, Row { figures, .. }: &Row) -> Vec<(Metric, f64)> {
         let factors = self.limits().map(|(metric, limit)| (metric, figures.get(metric) / limit));
-        let mut excesses: Vec<_> = factors.filter(|(_, factor)| *factor > 1.0).collect();
-        if !figures.has_sustained_rate(rate) {
-            excesses.push((Metric::Rate, rate as f64 / figures.get(Metric::Rate)));
-        }
-        excesses
+        factors.filter(|(_, factor)| *factor > 1.0).collect()
     }
 
     pub fn is_met(&self, row: &Row, rate: u64) -> bool {
-        self.find_excesses(row, rate).is_empty()
+        !row.figures.has_fallen_behind(rate) && self.find_excesses(row).is_empty()
     }
 
-    /// `None` without rows.
+    /// `None` if all rows have fallen behind.
     pub fn choose_row<'a>(&self, rows: &'a [Row], rate: u64) -> Option<Choice<'a>> {
-        let excess = |row| self.find_excesses(row, rate).iter().map(|(_, by)| by).product::<f64>();
+        let excess = |row| self.find_excesses(row).iter().map(|(_, by)| by).product::<f64>();
         let goal = |row: &Row| row.figures.get(self.goal());
         let row = rows
             .iter()
+            .filter(|row| !row.figures.has_fallen_behind(rate))
             .min_by(|a, b| excess(a).total_cmp(&excess(b)).then(goal(a).total_cmp(&goal(b))))?;
-        let missed = self.find_excesses(row, rate).into_iter().map(|(metric, _)| metric).collect();
+        let missed = self.find_excesses(row).into_iter().map(|(metric, _)| metric).collect();
         Some(Choice { row, missed })
     }
 }
@@ -151,6 +148,15 @@ mod tests {
         let mut rows = build_rows();
         rows[2].figures.0.insert(Metric::Rate, 80.0);
         assert_eq!(choose_row(&rows, None), (Strategy::LazyLeveled, vec![]));
+    }
+
+    #[test]
+    fn runs_with_a_backlog_give_no_advice() {
+        let mut rows = build_rows();
+        rows[2].figures.0.insert(Metric::Backlog, 60.0);
+        assert!(!Objective::default().is_met(&rows[2], 100));
+        assert_eq!(choose_row(&rows, None), (Strategy::LazyLeveled, vec![]));
+        assert!(Objective::default().choose_row(&rows[2..3], 100).is_none());
     }
 
     #[test]

@@ -4,20 +4,28 @@ use indicatif::HumanBytes;
 
 use super::charts::build_trade_off_chart;
 use super::experiment::Experiment;
-use super::grid::{FULL_SIZE_BYTES, Tuning, format_size, quote_word};
+use super::grid::{FULL_SIZE_BYTES, Strategy, Tuning, default_policy, format_size};
+use super::machine::Machine;
 use super::metric::Metric;
 use super::objective::{Choice, Objective, is_on_frontier};
 use super::results::{Results, Row};
 use super::theory::{self, MIN_TURNOVER};
+use crate::common::format_command_line;
 use crate::common::html::{Page, Table};
 
 pub struct Report<'a> {
     pub results: &'a Results,
     pub rows: &'a [Row],
     pub objective: &'a Objective,
-    pub choice: Choice<'a>,
+    /// `None` if every configuration fell behind.
+    pub choice: Option<Choice<'a>>,
     /// The keyspace that the recommended command names.
     pub keyspace: &'a str,
+}
+
+struct Command {
+    note: String,
+    line: String,
 }
 
 impl Report<'_> {
@@ -25,11 +33,12 @@ impl Report<'_> {
         let mut lines = vec![self.build_table(&Metric::HEADLINE).format_text()];
         lines.extend(self.compare_with_theory());
         lines.extend(self.collect_warnings());
+        lines.push(self.describe_default());
         lines.push(format!("\n{}", self.format_verdict()));
-        lines.push(format!("  {}", self.choice.configuration().format_command(self.keyspace)));
-        if let Some((note, command)) = self.scale_to_full_size() {
-            lines.push(format!("{note}\n  {command}"));
-        }
+        let (production, measured) = self.list_commands();
+        lines.extend(production.map(|Command { note, line }| format!("{note}\n\n{line}\n")));
+        // Scripts find the measured settings by their indentation.
+        lines.extend(measured.map(|Command { note, line }| format!("{note}\n  {line}")));
         lines.join("\n")
     }
 
@@ -49,41 +58,67 @@ impl Report<'_> {
     }
 
     fn format_verdict(&self) -> String {
-        let Choice { row, missed } = &self.choice;
+        let rate = self.experiment().rate;
+        let Some(Choice { row, missed }) = &self.choice else {
+            return format!(
+                "No advice: at {rate} requests/s every configuration fell behind, so the figures \
+                 do not hold. Lower --rate, or use an idle machine; choose another --out."
+            );
+        };
         let name = &row.configuration.name;
         if missed.is_empty() {
             return format!("For {}: use {name}.", self.objective);
         }
         format!(
-            "No configuration fits ({}, at {} requests/s). Closest is {name}, with {}.",
+            "No configuration fits ({}, at {rate} requests/s). Closest is {name}, with {}.",
             self.objective,
-            self.experiment().rate,
             row.figures.describe(missed)
         )
     }
 
-    /// A note and a command, if the lab's tree is a scale model.
-    fn scale_to_full_size(&self) -> Option<(String, String)> {
-        let chosen = self.choice.configuration();
+    fn describe_default(&self) -> String {
+        let is_default = |row: &&Row| row.configuration.strategy == Strategy::Default;
+        let name = format!("A new keyspace has the policy `{}`", default_policy());
+        match self.rows.iter().find(is_default) {
+            Some(row) => format!("{name}: {}.", row.figures.describe(&Metric::AMPLIFICATIONS)),
+            None => format!("{name}; add `default` to --strategy to measure it, too."),
+        }
+    }
+
+    /// The first command is safe in production; the second has the sizes of a scale model.
+    fn list_commands(&self) -> (Option<Command>, Option<Command>) {
+        let Some(chosen) = self.choice.as_ref().map(Choice::configuration) else {
+            return (None, None);
+        };
         let factor = FULL_SIZE_BYTES as f64 / chosen.tuning.memtable_bytes as f64;
         let data_bytes = self.experiment().data_bytes;
+        let measured = chosen.format_command(self.keyspace);
+        if factor <= 1.0 {
+            let note =
+                format!("These sizes were measured with {} per core:", HumanBytes(data_bytes));
+            return (None, Some(Command { note, line: measured }));
+        }
         let note = format!(
-            "These sizes suit {} per core. The same tree for {} per core (scaled, not measured):",
-            HumanBytes(data_bytes),
+            "In production, set that shape with the default sizes; the figures are those of {} per core:",
             HumanBytes((data_bytes as f64 * factor) as u64)
         );
-        (factor > 1.0).then(|| (note, chosen.to_full_size().format_command(self.keyspace)))
+        let production =
+            Command { note, line: chosen.to_full_size().format_command(self.keyspace) };
+        let note = format!(
+            "Only on a test node, for `coronet lab check`: the measured sizes, which suit {}.",
+            HumanBytes(data_bytes)
+        );
+        (Some(production), Some(Command { note, line: measured }))
     }
 
     fn collect_warnings(&self) -> Vec<String> {
-        let Row { configuration, figures } = self.choice.row;
         let rate = self.experiment().rate;
         let mut warnings = Vec::new();
-        let slow = self.rows.iter().filter(|row| !row.figures.has_sustained_rate(rate)).count();
-        if slow > 0 {
+        let behind = self.rows.iter().filter(|row| row.figures.has_fallen_behind(rate)).count();
+        if behind > 0 {
             warnings.push(format!(
-                "{slow} of the configurations fell behind {rate} requests/s, so their figures are \
-                 not comparable: lower --rate."
+                "{behind} of the configurations fell behind {rate} requests/s or had a backlog of \
+                 compactions, so their figures do not hold and they are not recommended: lower --rate."
             ));
         }
         let runs = self.rows.iter().flat_map(|row| self.results.runs_of(&row.configuration));
@@ -94,6 +129,9 @@ impl Report<'_> {
                  programs may have affected the latencies. Repeat the lab on a quiet machine."
             ));
         }
+        let Some(Row { configuration, figures }) = self.choice.as_ref().map(|it| it.row) else {
+            return warnings;
+        };
         if figures.get(Metric::Turnover) < MIN_TURNOVER {
             warnings.push(format!(
                 "The requests wrote only {} times the data, too little for a steady state of \
@@ -112,7 +150,8 @@ impl Report<'_> {
     }
 
     fn compare_with_theory(&self) -> Vec<String> {
-        let comparisons = theory::compare_strategies(self.rows);
+        let valid = self.list_valid_rows();
+        let comparisons = theory::compare_strategies(&valid);
         if comparisons.is_empty() {
             return Vec::new();
         }
@@ -126,30 +165,41 @@ impl Report<'_> {
         lines
     }
 
+    /// The rows that have not fallen behind.
+    fn list_valid_rows(&self) -> Vec<Row> {
+        let rate = self.experiment().rate;
+        self.rows.iter().filter(|row| !row.figures.has_fallen_behind(rate)).cloned().collect()
+    }
+
     fn build_table(&self, metrics: &[Metric]) -> Table {
         let mut header = vec!["configuration", "frontier", "fits"];
         header.extend(metrics.iter().map(|metric| metric.title()));
         let mut table = Table::new(&header);
         let mark = |is_marked: bool| if is_marked { "yes" } else { "" }.to_owned();
+        let rate = self.experiment().rate;
+        let valid = self.list_valid_rows();
         for row in self.rows {
+            let is_valid = !row.figures.has_fallen_behind(rate);
             let mut cells = vec![
                 row.configuration.name.clone(),
-                mark(is_on_frontier(row, self.rows, &Metric::AMPLIFICATIONS)),
-                mark(self.objective.is_met(row, self.experiment().rate)),
+                mark(is_valid && is_on_frontier(row, &valid, &Metric::AMPLIFICATIONS)),
+                if is_valid { mark(self.objective.is_met(row, rate)) } else { "behind".to_owned() },
             ];
             cells.extend(metrics.iter().map(|metric| row.figures.format(*metric)));
-            table.add_row(cells).highlight_if(row == self.choice.row);
+            table.add_row(cells).highlight_if(self.choice.as_ref().is_some_and(|it| it.row == row));
         }
         table
     }
 
     fn add_recommendation(&self, page: &mut Page) {
-        let Row { configuration, figures } = self.choice.row;
         page.add_callout(&self.format_verdict());
-        page.add_figures(&Metric::HEADLINE.map(|metric| (metric.title(), figures.format(metric))));
-        page.add_code(&configuration.format_command(self.keyspace));
-        if let Some((note, command)) = self.scale_to_full_size() {
-            page.add_paragraph(&note).add_code(&command);
+        if let Some(Choice { row, .. }) = &self.choice {
+            page.add_figures(&Metric::HEADLINE.map(|it| (it.title(), row.figures.format(it))));
+        }
+        page.add_paragraph(&self.describe_default());
+        let (production, measured) = self.list_commands();
+        for Command { note, line } in production.into_iter().chain(measured) {
+            page.add_paragraph(&note).add_code(&line);
         }
         for warning in self.collect_warnings() {
             page.add_callout(&warning);
@@ -160,14 +210,18 @@ impl Report<'_> {
         page.add_heading("The trade-off").add_paragraph(
             "Lower left is better; T is the fanout. Dashed curves are theory, from T=2, where the \
              strategies meet. The gray line joins the best of each chart. In the tables, a \
-             configuration is on the frontier if no other beats it in write, read and space \
-             amplification at once.",
+             configuration is on the frontier if no other beats it in SSTable writes, sorted runs \
+             and space at once. The charts omit configurations that fell behind.",
         );
         // Compression or more memory beat any strategy, and would hide how the strategies compare.
         let data_bytes = self.experiment().data_bytes;
-        let mut shapes = self.rows.to_vec();
-        shapes.retain(|row| row.configuration.tuning == Tuning::base(data_bytes));
-        if (2..self.rows.len()).contains(&shapes.len()) {
+        let valid = self.list_valid_rows();
+        let mut shapes = valid.clone();
+        shapes.retain(|Row { configuration, .. }| {
+            configuration.tuning == Tuning::base(data_bytes)
+                || configuration.strategy == Strategy::Default
+        });
+        if (2..valid.len()).contains(&shapes.len()) {
             for (name, metric) in [("reads", Metric::Reads), ("space", Metric::Space)] {
                 let title = format!("Strategies alone: {name} against writes");
                 page.add_chart(&build_trade_off_chart(
@@ -184,16 +238,22 @@ impl Report<'_> {
             ("Space against reads", [Metric::Reads, Metric::Space]),
             ("Tail latency against writes", [Metric::Writes, Metric::P99]),
         ] {
-            page.add_chart(&build_trade_off_chart(title, axes, self.rows, data_bytes));
+            page.add_chart(&build_trade_off_chart(title, axes, &valid, data_bytes));
         }
         let details = [Metric::PeakSpace, Metric::Probes, Metric::DiskReads, Metric::Levels];
         page.add_table(&self.build_table(&[&Metric::AMPLIFICATIONS[..], &details].concat()));
+        page.add_heading("Write amplification").add_paragraph(
+            "Bytes written to the device per byte of keys and values, and their parts. Each commit \
+             fills a page of the WAL, so that part depends on the rate and not on the configuration.",
+        );
+        let total = [Metric::WriteAmplification];
+        page.add_table(&self.build_table(&[&total[..], &Metric::WRITE_PARTS].concat()));
     }
 
     fn add_latency(&self, page: &mut Page) {
         let mut metrics = vec![Metric::Rate];
         metrics.extend(Metric::PERCENTILES.map(|(metric, _)| metric));
-        metrics.extend([Metric::Stalls, Metric::Throughput, Metric::BurstStalls]);
+        metrics.extend([Metric::Backlog, Metric::Stalls, Metric::Throughput, Metric::BurstStalls]);
         page.add_heading("Latency, stalls and throughput").add_paragraph(
             "Latency counts from when a request was due. The burst follows the measured phase, \
              with 64 requests in flight. Stalls are the time in which the engine slowed writers.",
@@ -235,10 +295,10 @@ impl Report<'_> {
         page.add_heading("Method").add_paragraph(&format!(
             "Each run starts an empty node, loads the data, waits for compaction, warms up with {} \
              requests and measures {}. Unless its name says otherwise, a configuration has a \
-             memtable of {}, SSTables of {}, {} filter bits, no compression and no blobs. Write \
-             amplification is bytes of flushes and compactions per byte of keys and values, \
-             without the WAL. Read amplification is the number of sorted runs. Space amplification \
-             is bytes on disk per byte of live keys and values, without the WAL. The last two are \
+             memtable of {}, SSTables of {}, {} filter bits, no compression and no blobs. SSTable \
+             writes are the part of the write amplification that flushes and compactions cause. Read \
+             amplification is SSTables probed per lookup. Space amplification is bytes of SSTables \
+             and blob files per byte of live keys and values; it and the sorted runs are \
              averages over time. Of several runs the median is shown; results.json has all.",
             experiment.warmup_requests(),
             experiment.requests,
@@ -246,8 +306,9 @@ impl Report<'_> {
             format_size(base.table_bytes),
             base.filter_bits,
         ));
-        let words = std::env::args_os().skip(1).map(|word| quote_word(&word.to_string_lossy()));
-        page.add_paragraph(&format!("{}; {}. To repeat:", machine.hardware, machine.server));
-        page.add_code(&format!("coronet {}", words.collect::<Vec<_>>().join(" ")));
+        let date = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
+        let Machine { hardware, server } = machine;
+        page.add_paragraph(&format!("{hardware}; {server}; page of {date}. To repeat:"));
+        page.add_code(&format_command_line());
     }
 }

@@ -35,14 +35,14 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// Rounds to whole milliseconds, so that the generator can sleep between requests.
+    /// Requests that were due together would share the padding of the WAL, unlike real ones.
     fn compute_due_time(self, index: u64, request: &TraceRecord) -> Option<Duration> {
-        let millis = match self {
+        let micros = match self {
             Pace::Unlimited => return None,
-            Pace::Rate(rate) => index * 1000 / rate.max(1),
-            Pace::Recorded(speed) => (request.micros as f64 / 1e3 / speed) as u64,
+            Pace::Rate(rate) => index * 1_000_000 / rate.max(1),
+            Pace::Recorded(speed) => (request.micros as f64 / speed) as u64,
         };
-        Some(Duration::from_millis(millis))
+        Some(Duration::from_micros(micros))
     }
 }
 
@@ -100,8 +100,7 @@ impl Sender {
         }
         let durability = if is_durable { Durability::Durable } else { Durability::Buffered };
         let options = RequestOptions::new().timeout(REQUEST_TIMEOUT).durability(durability);
-        // Objects remember the tokens of recent writes: their size would depend on the rate.
-        let executor = Arc::new(Executor { client, options: options.without_token(), values });
+        let executor = Arc::new(Executor { client, options, values });
         Sender { executor, entry_sizes: RefCell::default(), live_bytes: Cell::new(0) }
     }
 

@@ -2,7 +2,7 @@
 //! holds.
 
 use super::experiment::{Experiment, Origin};
-use super::grid::{LEVEL0_RUNS, Strategy};
+use super::grid::Strategy;
 use super::metric::{Figures, Metric};
 use super::results::Row;
 use crate::bench::keys::Distribution;
@@ -28,7 +28,7 @@ pub fn predict_figures(strategy: Strategy, fanout: u32, memtables: f64) -> Figur
     let t = f64::from(fanout);
     let k = f64::from(upper_runs).min(t - 1.0);
     let z = f64::from(last_runs).min(t - 1.0);
-    let level0 = f64::from(LEVEL0_RUNS);
+    let level0 = f64::from(strategy.level0_runs());
     let upper_levels = ((memtables / level0).log(t) - 1.0).max(0.0);
     let writes = 1.0 + upper_levels * ((t - 1.0) / k + 1.0) / 2.0 + (t + z - 1.0) / z;
     let upper_reads = upper_levels * (k + 1.0) / 2.0 * (t - 1.0) / t;
@@ -93,9 +93,9 @@ impl Comparison<'_> {
     fn find_cause(&self, experiment: &Experiment) -> &'static str {
         let is_uniform = matches!(&experiment.origin, Origin::Workload(workload)
             if workload.distribution == Distribution::Uniform);
-        if self.has_run(|run| {
-            !run.has_sustained_rate(experiment.rate) || run.get(Metric::Stalls) > 0.0
-        }) {
+        if self
+            .has_run(|run| run.has_fallen_behind(experiment.rate) || run.get(Metric::Stalls) > 0.0)
+        {
             "The node fell behind, so level 0 collected runs and was compacted in larger batches \
              than the strategy says: lower --rate, or use a quiet machine."
         } else if self.has_run(|run| run.get(Metric::Turnover) < MIN_TURNOVER) {

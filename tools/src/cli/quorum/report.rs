@@ -121,14 +121,18 @@ impl fmt::Display for Comparison {
             )?;
         }
         writeln!(f)?;
+        if self.samples < MIN_RELIABLE_SAMPLES {
+            return writeln!(
+                f,
+                "{} samples of each quorum are too few for a reliable p99 and for advice: raise \
+                 --seconds to get {MIN_RELIABLE_SAMPLES}",
+                self.samples
+            );
+        }
         for line in self.quorums.iter().filter_map(|pair| self.describe_alternative(pair)) {
             writeln!(f, "{line}")?;
         }
-        write!(f, "{} samples of each quorum", self.samples)?;
-        if self.samples < MIN_RELIABLE_SAMPLES {
-            write!(f, ", too few for a reliable p99: raise --seconds")?;
-        }
-        writeln!(f)
+        writeln!(f, "{} samples of each quorum", self.samples)
     }
 }
 
@@ -140,13 +144,16 @@ mod tests {
     #[test]
     fn slow_third_replica_makes_small_quorums_fast_and_stale() {
         let times = [1, 2, 5].map(Duration::from_millis);
-        let samples = Samples {
+        let mut samples = Samples {
             default_r: 2,
             default_w: 2,
             reads: (1..).zip(times.map(|time| vec![time / 2])).collect(),
             writes: (1..).zip(times.map(|time| vec![time])).collect(),
             timelines: vec![WriteTimeline::new(times.to_vec())],
         };
+        let too_few = Comparison::new(&samples, Duration::from_millis(5)).to_string();
+        assert!(too_few.contains("too few") && !too_few.contains("would be"), "{too_few}");
+        samples.timelines.resize_with(MIN_RELIABLE_SAMPLES, || WriteTimeline::new(times.to_vec()));
         let text = Comparison::new(&samples, Duration::from_millis(5)).to_string();
         for line in [
             "R = 1 would be 0.50 ms faster at p99 and stale for 20.00 % of reads within 5 ms",
