@@ -73,7 +73,8 @@ LOGBACK = """<configuration>
 class Cassandra:
     """An installation."""
 
-    def __init__(self) -> None:
+    def __init__(self, overrides: dict[str, object] | None = None) -> None:
+        self.adapted = ADAPTED | (overrides or {})
         self.java, self.java_version = install.find_java()
         self.jars = install.install_cassandra()
         self.main_jar = next(self.jars.glob("cassandra-all-*.jar"))
@@ -84,13 +85,14 @@ class Cassandra:
             f"Cassandra: {self.main_jar.stem} on {self.java_version}, with jemalloc, the Corretto crypto provider,"
             f" its own hints for the JIT compiler and `{JVM_OPTIONS}`",
             f"Cassandra, from its cassandra_latest.yaml: `{json.dumps(RECOMMENDED)}`",
-            f"Cassandra, adapted to this run: `{json.dumps(ADAPTED)}`, {TOKENS_PER_NODE} evenly spaced tokens per"
+            f"Cassandra, adapted to this run: `{json.dumps(self.adapted)}`, {TOKENS_PER_NODE} evenly spaced tokens per"
             " node, no compression of the table. Its row cache and chunk cache are off, as by default.",
         ]
 
     def start(self, server: servers.Server, commit_log: str) -> None:
         for node, port in enumerate(servers.PORTS):
-            self.write_files(server.get_directory(port), build_settings(node) | COMMIT_LOGS[commit_log])
+            settings = build_settings(node) | self.adapted | COMMIT_LOGS[commit_log]
+            self.write_files(server.get_directory(port), settings)
             server.launch(self.java, "@options", port, {"LD_PRELOAD": str(self.jemalloc)})
 
         def is_ready() -> bool:
@@ -138,7 +140,6 @@ def build_settings(node: int) -> dict[str, object]:
     seeds = ",".join(f"127.0.0.1:{port + 1}" for port in servers.PORTS)
     return {
         **RECOMMENDED,
-        **ADAPTED,
         "cluster_name": "peers",
         "partitioner": "org.apache.cassandra.dht.Murmur3Partitioner",
         "endpoint_snitch": "SimpleSnitch",

@@ -105,7 +105,7 @@ class Server:
         sys.exit(f"FAILED: {message}")
 
 
-def run_bench(build, server, options, is_measured=True):
+def run_bench(build, server, options, is_measured=True, good_exits=(0,)):
     """Returns the report of a run in which every measured request succeeded and every read found its key."""
     pids = ",".join(map(str, server.pids))
     arguments = f"--addr {ADDRESS} bench --json --quiet --pin {LOAD_CPU} --server-pid {pids} {options}"
@@ -115,7 +115,7 @@ def run_bench(build, server, options, is_measured=True):
         server.fail(f"`coronet {arguments}` ended with code {run.returncode}: {run.stderr}")
     report = json.loads(run.stdout)
     problems = {
-        "exit code": run.returncode,
+        "exit code": run.returncode not in good_exits and run.returncode,
         # Storing the keys is no measurement, and it repeats a refused write until it succeeds.
         "errors": is_measured and "--load-only" not in options and report["errors"],
         "misses": report["get"] and report["get"]["missing"],
