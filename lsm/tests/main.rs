@@ -31,6 +31,7 @@ mod keyspaces;
 mod late_writes;
 mod later_keys;
 mod leaf_scans;
+mod live_bytes;
 mod memory;
 mod multi_get;
 mod policy_support;

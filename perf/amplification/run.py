@@ -28,7 +28,7 @@ LOADS = {100: (4000, 1200), 1024: (3000, 900), 65536: (200, 50)}
 STRATEGIES = ("leveled", "tiered")
 RUNS = 3
 # It has its final size in seconds.
-SMALL_WAL = {"CORONET_WRITE_WAL_SEGMENT": "2MiB"}
+SMALL_WAL = {"CORONET_WRITE_WAL_SEGMENT": "1MiB"}
 MAX_KERNEL_DEVIATION = 0.05
 MAX_SPREAD = 0.1
 MAX_LAB_DEVIATION = 0.1
@@ -56,7 +56,9 @@ def run_bench(build: Path, count: int, prediction: Prediction, options: str) -> 
     """Returns the amplification of each run."""
     with local_nodes.start_empty_nodes(build, count, settings=SMALL_WAL) as nodes:
         subprocess.run([*nodes.build_command(""), *prediction.command], check=True, stdout=subprocess.DEVNULL)
-        steady = f"--steady --settle-limit 5m --rounds {RUNS} --interval 0.25 --connections 6 --durability buffered"
+        steady = f"--steady --settle-limit 2m --rounds {RUNS} --interval 0.25 --durability buffered"
+        # The requests in flight stay well below a memtable.
+        steady += " --connections 6 --depth 2"
         return [json.loads(line)["amplification"] for line in nodes.run_bench(f"{steady} {options}").stdout.splitlines()]
 
 

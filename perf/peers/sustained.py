@@ -22,7 +22,7 @@ from loads import SETTLED_JIT_SHARE, TIME_FACTOR, VALUE_BYTES, Runner
 from report import CORONET, format_table
 from tables import UNSETTLED, format_millis
 
-CACHE_MIB = int(os.environ.get("CACHE_MIB", 16))
+CACHE_MIB = int(os.environ.get("CACHE_MIB", 8))
 SETTLE_LIMIT = os.environ.get("SETTLE_LIMIT", "10m")
 KEYS = 20 * (CACHE_MIB << 20) // VALUE_BYTES
 KEY_BYTES = 24
@@ -36,7 +36,8 @@ KVROCKS_OPTIONS = (
 )
 # By name, the percentage of reads. Reads come last, so that the others find the backlog of writes.
 LOADS = {"overwrites": 0, "half reads": 50, "reads": 100}
-SECONDS = 12 * TIME_FACTOR
+SHAPE = "--connections 24 --depth 8"
+SECONDS = 10 * TIME_FACTOR
 EXIT_UNSETTLED = 8
 
 
@@ -108,7 +109,6 @@ def sample_each_second(read: Callable[[], tuple[float, float]]) -> Iterator[list
 
 
 def measure_store(build: Path, store: Store) -> Result:
-    shape = "--connections 50 --depth 16" if store.nodes == 1 else "--connections 24 --depth 8"
     loads = {}
     with servers.Server() as server, contextlib.ExitStack() as limits:
         store.start(server)
@@ -119,7 +119,7 @@ def measure_store(build: Path, store: Store) -> Result:
             return cassandra.read_compiler_seconds(server.pids), measure_space(server, store)
 
         def run(options: str) -> Any:
-            common = f"{shape} {server.options} --keys {KEYS} --value-size {VALUE_BYTES} --seed {next(Runner.seeds)}"
+            common = f"{SHAPE} {server.options} --keys {KEYS} --value-size {VALUE_BYTES} --seed {next(Runner.seeds)}"
             return servers.run_bench(build, server, f"{common} --check {options}", good_exits=(0, EXIT_UNSETTLED))
 
         for name, read_percent in LOADS.items():
@@ -193,7 +193,7 @@ def compare(mode: str, build: Path) -> str:
         f"`perf/peers/run.py {mode}`: {KEYS:,} uniform keys with 1 KiB; each node has all of them, a cache of"
         f" {CACHE_MIB} MiB and memtables of {MEMTABLE_MIB} MiB. Every value read is verified.",
         f"The overwrites are `coronet bench --steady`; every other figure is one run of {SECONDS:g} s after them. The"
-        " peak is that of a closed loop with 800 requests in flight, or 192 on three nodes. The p99 is of an open loop.",
+        " peak is that of a closed loop with 192 requests in flight. The p99 is of an open loop.",
         f"All nodes of a store share CPU {servers.SERVER_CPU}. CPU time is that of the processes, without the JIT"
         f" compilers and the kernel's writeback;{UNSETTLED} marks a figure for which the JIT had not settled.",
         f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. It syncs each write before the reply; the peers do not.",

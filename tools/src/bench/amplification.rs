@@ -43,6 +43,9 @@ pub struct Amplification {
     pub seconds: f64,
     /// Seconds, and the write amplification from the start until then.
     pub series: Vec<(f64, f64)>,
+    /// The WAL has grown during the phase.
+    #[serde(skip)]
+    pub has_preallocation: bool,
 }
 
 impl Amplification {
@@ -172,6 +175,11 @@ impl<'a> Meter<'a> {
         format!("{turnover:.1} x the data  {state}")
     }
 
+    /// Whether new segments of the WAL spoil the figure of this phase.
+    pub fn has_preallocation(&self) -> bool {
+        self.settling.has_preallocation()
+    }
+
     pub fn is_settled(&self) -> bool {
         self.settling.find_shortfall().is_none()
     }
@@ -206,6 +214,7 @@ impl<'a> Meter<'a> {
             replication: (sent > 0.0).then(|| self.count_stored_bytes(usage.as_ref()) / sent),
             space: (self.spaces.count > 0.0).then(|| self.spaces.sum / self.spaces.count),
             peak_space: self.spaces.peak,
+            has_preallocation: self.has_preallocation(),
             turnover: self.compute_turnover(),
             seconds: self.started.elapsed().as_secs_f64(),
             series: points.map(|reading| (reading.seconds, reading.done)).collect(),
@@ -232,6 +241,7 @@ impl<'a> Meter<'a> {
             self.spaces.peak = Some(self.spaces.peak.map_or(space, |peak| peak.max(space)));
         }
         let total = |usage: Usage| usage.write_amplification().map(|write| write.total);
+        let zeros = window.growth.get("engine.wal_preallocated_bytes");
         let ratios = match counted {
             Some((start, usage)) => total(usage).zip(total(usage.with_debt_since(&start))),
             None => self.read_kernel_ratio(None).map(|ratio| (ratio, ratio)),
@@ -242,6 +252,9 @@ impl<'a> Meter<'a> {
                 turnover: self.compute_turnover(),
                 done,
                 due,
+                preallocated: counted
+                    .and_then(|(_, usage)| usage.per_client_byte(zeros))
+                    .unwrap_or(0.0),
                 tree: counted.map(|(start, usage)| TreeChange::between(&start, &usage)),
             });
         }

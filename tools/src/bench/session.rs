@@ -30,10 +30,14 @@ pub struct Session<'a> {
     needs_fill: bool,
     /// With `--steady`, how long the write amplification may take to settle.
     settle_limit: Option<Duration>,
+    needs_aging: bool,
+    agings: usize,
     /// What all measurements have in common.
     shared: Details,
 }
 
+/// After the last one, a phase has to outlast the growth of the WAL.
+const MAX_AGINGS: usize = 5;
 const DEBT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Other clients may keep up a compaction debt.
 const MAX_DEBT_POLLS: usize = 300;
@@ -44,7 +48,7 @@ enum End {
     AsPlanned,
     /// Earlier, once it has overwritten the data and the WAL has its final size.
     Aged,
-    /// Earlier, once its write amplification has settled.
+    /// Earlier, once its write amplification has settled, or a growing WAL has spoiled it.
     Settled,
 }
 
@@ -57,6 +61,8 @@ impl Session<'_> {
             job,
             needs_fill: args.load,
             settle_limit: None,
+            needs_aging: true,
+            agings: 0,
             shared: Details::default(),
         })
     }
@@ -85,26 +91,24 @@ impl Session<'_> {
     pub(crate) fn run_with_details(&mut self, plan: Plan) -> Result<(Report, Details), BenchError> {
         let mut fill = None;
         if std::mem::take(&mut self.needs_fill) {
-            for (name, plan, end) in self.plan_preparation() {
-                let (report, details) = self.measure_phase(name, plan, end)?;
+            let filled = self.measure_phase("fill", self.args.plan_fill(), End::AsPlanned)?;
+            if filled.0.ended_early.is_some() {
+                return Ok(filled);
+            }
+            fill = Some(Fill { seconds: filled.0.seconds, keys: filled.0.keys });
+            if self.settle_limit.is_some() && !self.measures_until_settled() {
+                let (report, details) = self.settle(self.plan_overwrites())?;
                 if report.ended_early.is_some() {
                     return Ok((report, details));
                 }
-                fill.get_or_insert(Fill { seconds: report.seconds, keys: report.keys });
-                if end == End::Settled {
-                    self.shared.steady = details.steady;
-                    self.shared.overwrites = details.amplification;
-                }
-            }
-            if self.settle_limit.is_some() && plan.rate.is_some() {
-                self.wait_for_compactions();
+                self.shared.steady = details.steady;
+                self.shared.overwrites = details.amplification;
+                self.wait_for_compactions(plan);
             }
         }
         let (report, details) = match self.args.p99 {
             Some(micros) => self.search_rate(micros, plan)?,
-            None if self.measures_until_settled() => {
-                self.measure_plan(Plan { time: self.settle_limit, ..plan }, End::Settled)?
-            }
+            None if self.measures_until_settled() => self.settle(plan)?,
             None => self.measure_plan(plan, End::AsPlanned)?,
         };
         Ok((Report { fill, ..report }, details))
@@ -117,23 +121,40 @@ impl Session<'_> {
         self.settle_limit.is_some() && can_settle && !self.args.has_limit()
     }
 
-    /// The first overwrite of the data replaces the tree of a fill by one that has garbage.
-    fn plan_preparation(&self) -> Vec<(&'static str, Plan, End)> {
-        let fill = self.args.plan_fill();
-        let mut phases = vec![("fill", fill, End::AsPlanned)];
-        if self.settle_limit.is_some() {
-            let time = self.settle_limit;
-            let overwrites = Plan { is_fill: false, only_overwrites: true, time, ..fill };
-            phases.push(("age", overwrites, End::Aged));
-            if !self.measures_until_settled() {
-                phases.push(("settle", overwrites, End::Settled));
+    fn plan_overwrites(&self) -> Plan {
+        let time = self.settle_limit;
+        Plan { is_fill: false, only_overwrites: true, time, ..self.args.plan_fill() }
+    }
+
+    /// Runs `plan` until its write amplification has settled. Overwrites at full speed come first:
+    /// the tree of a fill has no garbage. They are repeated if a WAL grows later, which starts with
+    /// the first record that a node writes for itself.
+    fn settle(&mut self, plan: Plan) -> Result<(Report, Details), BenchError> {
+        loop {
+            if self.needs_aging {
+                self.agings += 1;
+                let aged = self.measure_phase("age", self.plan_overwrites(), End::Aged)?;
+                if aged.0.ended_early.is_some() {
+                    return Ok(aged);
+                }
+                self.wait_for_compactions(plan);
+            }
+            let (report, details) =
+                self.measure_plan(Plan { time: self.settle_limit, ..plan }, End::Settled)?;
+            let has_grown = details.amplification.as_ref().is_some_and(|it| it.has_preallocation);
+            self.needs_aging =
+                has_grown && self.agings < MAX_AGINGS && report.ended_early.is_none();
+            if !self.needs_aging {
+                return Ok((report, details));
             }
         }
-        phases
     }
 
     /// The backlog of overwrites at full speed is no part of the steady state at a fixed rate.
-    fn wait_for_compactions(&self) {
+    fn wait_for_compactions(&self, next: Plan) {
+        if next.rate.is_none() {
+            return;
+        }
         for _ in 0..MAX_DEBT_POLLS {
             let (_, window) = Sampler::finish_all(self.start_samplers(DEBT_POLL_INTERVAL));
             if window.start.get("engine.compaction_debt_bytes") == 0 || interrupt::is_requested() {
@@ -157,6 +178,9 @@ impl Session<'_> {
     fn measure_plan(&mut self, plan: Plan, end: End) -> Result<(Report, Details), BenchError> {
         if plan.is_fill {
             return self.measure_phase("fill", plan, end);
+        }
+        if plan.only_overwrites {
+            return self.measure_phase("settle", plan, end);
         }
         let mut earlier_events = Vec::new();
         if self.args.warmup > 0.0 {
@@ -190,6 +214,7 @@ impl Session<'_> {
         let mut meter = Meter::start(&self.job.setup.workload, &self.args.server_pid);
         let mut series = Vec::new();
         let mut is_complete = false;
+        let can_age = self.agings < MAX_AGINGS;
         let result = self.workers.run(plan, |interval| {
             let sample = Sample::new(progress.at + interval.seconds, interval);
             progress.advance(&sample);
@@ -198,7 +223,7 @@ impl Session<'_> {
                 is_complete = match end {
                     End::AsPlanned => false,
                     End::Aged => meter.is_aged(),
-                    End::Settled => meter.is_settled(),
+                    End::Settled => meter.is_settled() || (can_age && meter.has_preallocation()),
                 };
             }
             if !self.args.quiet {

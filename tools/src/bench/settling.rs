@@ -6,7 +6,7 @@
 //! - The window has overwritten the data twice.
 //! - The SSTables have hardly grown, so compactions have removed what the flushes added.
 //! - The ratio has stayed close to its last value during the second half of the window.
-//! - The compactions that are due add little to it.
+//! - The compactions that are due add little to it, and so do new segments of the WAL.
 
 use std::fmt;
 
@@ -20,6 +20,8 @@ const MAX_GROWTH: f64 = 0.25;
 const MAX_SWING: f64 = 0.05;
 /// Share of the work by which the compaction debt, an estimate, may have changed.
 const MAX_DEBT: f64 = 0.02;
+/// Share of the work that may have gone to new segments of the WAL.
+const MAX_PREALLOCATION: f64 = 0.02;
 /// In the second half of the window.
 const MIN_READINGS: usize = 4;
 /// Beyond this, every other reading is dropped.
@@ -35,6 +37,8 @@ pub struct Reading {
     pub done: f64,
     /// The same with the compactions that are due.
     pub due: f64,
+    /// The part of `done` that has filled new segments of the WAL with zeros.
+    pub preallocated: f64,
     /// `None` for a server without counters.
     pub tree: Option<TreeChange>,
 }
@@ -61,13 +65,14 @@ pub enum Shortfall {
     Readings(usize),
     Swing(f64),
     Debt(f64),
+    Preallocation,
 }
 
 impl Shortfall {
     /// By how much the window has to be longer; 1 if that is unknown.
     fn factor(self) -> f64 {
         match self {
-            Shortfall::NoFlush => 1.0,
+            Shortfall::NoFlush | Shortfall::Preallocation => 1.0,
             Shortfall::Turnover(turnover) => MIN_TURNOVER / turnover,
             Shortfall::Growth(growth) => growth / MAX_GROWTH,
             Shortfall::Readings(count) => MIN_READINGS as f64 / count as f64,
@@ -87,6 +92,7 @@ impl fmt::Display for Shortfall {
             Shortfall::Growth(_) => write!(f, "the size of the SSTables still changes"),
             Shortfall::Readings(_) => write!(f, "it has too few intervals"),
             Shortfall::Swing(swing) => write!(f, "it still swings by {:.0} %", swing * 100.0),
+            Shortfall::Preallocation => write!(f, "the WAL of a new node still grows"),
             Shortfall::Debt(_) => write!(f, "the compaction debt still changes"),
         }
     }
@@ -114,6 +120,10 @@ impl Settling {
         self.list_shortfalls().into_iter().next()
     }
 
+    pub fn has_preallocation(&self) -> bool {
+        self.readings.last().is_some_and(|last| last.preallocated > last.done * MAX_PREALLOCATION)
+    }
+
     /// Assumes that the rate stays, and that swings fall in proportion to the length of the window.
     pub fn estimate_seconds_left(&self) -> f64 {
         let factor = self.list_shortfalls().into_iter().map(Shortfall::factor).fold(1.0, f64::max);
@@ -133,6 +143,7 @@ impl Settling {
         let has_turnover = last.turnover >= MIN_TURNOVER;
         let conditions = [
             (is_flushed, Shortfall::NoFlush),
+            (!self.has_preallocation(), Shortfall::Preallocation),
             (has_turnover, Shortfall::Turnover(last.turnover)),
             (growth <= MAX_GROWTH || !has_turnover, Shortfall::Growth(growth)),
             (readings >= MIN_READINGS, Shortfall::Readings(readings)),
@@ -183,7 +194,14 @@ mod tests {
             let done = 2.0 + f64::from(second / period) * merged / turnover;
             let grown_bytes = f64::from(second % period) * 100.0;
             let tree = Some(TreeChange { flushed_bytes: turnover * 1000.0, grown_bytes });
-            let reading = Reading { seconds: second.into(), turnover, done, due: done, tree };
+            let reading = Reading {
+                seconds: second.into(),
+                turnover,
+                done,
+                due: done,
+                tree,
+                preallocated: 0.0,
+            };
             settling.record(reading);
             if settling.find_shortfall().is_none() {
                 return Ok(reading);
@@ -220,6 +238,7 @@ mod tests {
                     done: 3.0,
                     due,
                     tree,
+                    preallocated: 0.0,
                 });
             }
             settling.find_shortfall()
@@ -227,6 +246,21 @@ mod tests {
         assert_eq!(judge(3.0, 1.0), None);
         assert_eq!(judge(4.5, 1.0), Some(Shortfall::Debt(0.5)));
         assert_eq!(judge(3.0, 0.0), Some(Shortfall::NoFlush));
+    }
+
+    #[test]
+    fn wal_that_grows_at_a_constant_rate_has_not_settled() {
+        let mut settling = Settling::default();
+        for turnover in (1..=20).map(f64::from) {
+            settling.record(Reading {
+                turnover,
+                done: 3.0,
+                due: 3.0,
+                preallocated: 1.0,
+                ..Reading::default()
+            });
+        }
+        assert_eq!(settling.find_shortfall(), Some(Shortfall::Preallocation));
     }
 
     #[test]
@@ -245,7 +279,14 @@ mod tests {
         let mut settling = Settling::default();
         for second in (1..=10).map(f64::from) {
             let turnover = second / 20.0;
-            settling.record(Reading { seconds: second, turnover, done: 3.0, due: 3.0, tree: None });
+            settling.record(Reading {
+                seconds: second,
+                turnover,
+                done: 3.0,
+                due: 3.0,
+                tree: None,
+                preallocated: 0.0,
+            });
         }
         assert_eq!(settling.estimate_seconds_left(), 30.0);
     }

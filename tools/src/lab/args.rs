@@ -40,7 +40,7 @@ pub struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Run a small grid over little data, in about four minutes.
+    /// Run a small grid over little data, in four to ten minutes.
     #[arg(long)]
     pub quick: bool,
     /// Write the results and the page to this directory, on the device to measure. Runs that it
@@ -77,7 +77,8 @@ pub struct ExperimentArgs {
     /// Measure this many requests in each run. Defaults to four per key.
     #[arg(long, value_parser = value_parser!(u64).range(100..=1_000_000_000))]
     pub requests: Option<u64>,
-    /// Send this many requests per second. Defaults to 4000, or fewer for large values and scans.
+    /// Send this many requests per second. Defaults to 4000, or fewer for large values and scans,
+    /// and is halved while the first runs fall behind.
     #[arg(long, value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
     /// Make this percentage of each value compressible.

@@ -153,7 +153,7 @@ fn validate_workload(workload: &Workload) -> Result<(), LabError> {
     LabError::check_limit("the number of keys", workload.keys, MAX_KEYS)
 }
 
-/// The rate does not depend on the machine, so that the experiment is repeatable elsewhere.
+/// The first rate does not depend on the machine, so that the experiment is repeatable elsewhere.
 fn choose_default_rate(requests: impl Iterator<Item = TraceRecord>, mean_entry_bytes: u64) -> u64 {
     let mut written = 1;
     let mut read = 1;

@@ -165,7 +165,7 @@ impl Configuration {
             blob_threshold: options.blob_threshold as u64,
             ..base.clone()
         };
-        let name = format!("default ({})", default_policy());
+        let name = "default".to_owned();
         let fanout = default_tree().levels[0].fanout;
         Configuration { name, strategy: Strategy::Default, fanout, tuning }
     }

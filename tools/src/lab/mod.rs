@@ -49,6 +49,9 @@ use crate::common::login::Login;
 use crate::common::{format_time, interrupt};
 
 const CONFIRMING_ROUNDS: usize = 3;
+/// A grid begins with the default and with leveled compaction, which write most.
+const CONFIGURATIONS_FOR_RATE: usize = 2;
+const MAX_RATE_HALVINGS: usize = 3;
 
 /// What a command has to print.
 pub struct Verdict {
@@ -79,10 +82,13 @@ fn run_grid(keyspace: &str, args: &RunArgs) -> Result<Verdict, LabError> {
     let grid = grid::build_grid(&args.grid, experiment.data_bytes, args.quick)?;
     let machine = Machine::describe(&node::find_server()?)?;
     let dir = ResultsDir::lock(&args.out)?;
-    let mut results = dir.resume_experiment(experiment, machine)?;
+    let mut results = dir.resume_experiment(experiment, machine, args.load.rate.is_none())?;
     eprintln!("{}", results.experiment);
     let runner = Runner { args, source, dir: &dir };
     let stored_runs = results.runs.len();
+    if args.load.rate.is_none() && stored_runs == 0 {
+        runner.find_rate(&grid, &mut results)?;
+    }
     runner.run_missing(&grid, args.rounds.into(), &mut results)?;
     // The best of several runs is probably also a lucky one.
     if results.runs.len() > stored_runs + 1
@@ -113,6 +119,41 @@ struct Runner<'a> {
 }
 
 impl Runner<'_> {
+    /// Halves the rate until this machine keeps up with the first configurations.
+    fn find_rate(&self, grid: &[Configuration], results: &mut Results) -> Result<(), LabError> {
+        let mut halvings = 0;
+        while let Some(next) =
+            grid.get(results.runs.len()).filter(|_| results.runs.len() < CONFIGURATIONS_FOR_RATE)
+        {
+            let rate = results.experiment.rate;
+            eprintln!("[at {rate} requests/s] {}", next.name);
+            let run = self.run_configuration(next, &results.experiment)?;
+            if run.figures.has_fallen_behind(rate) && halvings < MAX_RATE_HALVINGS && rate > 1 {
+                eprintln!("    the node has fallen behind: halving the rate");
+                halvings += 1;
+                results.experiment.rate /= 2;
+                results.runs.clear();
+            } else {
+                results.runs.push(run);
+            }
+        }
+        self.dir.store_results(results)
+    }
+
+    fn run_configuration(
+        &self,
+        configuration: &Configuration,
+        experiment: &Experiment,
+    ) -> Result<Run, LabError> {
+        let was_quiet = machine::wait_until_quiet(&self.args.out);
+        let node = Node::start(&self.dir.node_dir(), self.args.port, experiment, configuration)?;
+        let target = Target { addr: &node.addr, login: &Login::default(), keyspace: "default" };
+        let figures = measure::run(target, Some(configuration), experiment, &self.source)?;
+        drop(node);
+        eprintln!("    {}", figures.describe(&Metric::HEADLINE));
+        Ok(Run { configuration: configuration.clone(), figures, was_quiet })
+    }
+
     /// Rounds alternate between the configurations, so that a disturbance spoils one run of each.
     fn run_missing(
         &self,
@@ -120,7 +161,6 @@ impl Runner<'_> {
         rounds: usize,
         results: &mut Results,
     ) -> Result<(), LabError> {
-        let Runner { args, source, dir } = self;
         let mut missing = Vec::new();
         for round in 0..rounds {
             missing.extend(
@@ -138,15 +178,8 @@ impl Runner<'_> {
             let per_run = mean.unwrap_or_else(|| results.experiment.estimate_duration());
             let left = format_time(per_run * (missing.len() - done) as u32);
             eprintln!("[{}/{total}, {left} left] {}", stored + done + 1, configuration.name);
-
-            let was_quiet = machine::wait_until_quiet(&args.out);
-            let node = Node::start(&dir.node_dir(), args.port, &results.experiment, configuration)?;
-            let target = Target { addr: &node.addr, login: &Login::default(), keyspace: "default" };
-            let figures = measure::run(target, Some(configuration), &results.experiment, source)?;
-            drop(node);
-            eprintln!("    {}", figures.describe(&Metric::HEADLINE));
-            results.runs.push(Run { configuration: (*configuration).clone(), figures, was_quiet });
-            dir.store_results(results)?;
+            results.runs.push(self.run_configuration(configuration, &results.experiment)?);
+            self.dir.store_results(results)?;
         }
         Ok(())
     }

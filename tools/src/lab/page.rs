@@ -78,7 +78,7 @@ impl Report<'_> {
 
     fn describe_default(&self) -> String {
         let is_default = |row: &&Row| row.configuration.strategy == Strategy::Default;
-        let name = format!("A new keyspace has the policy `{}`", default_policy());
+        let name = format!("A new keyspace has the policy {}", default_policy());
         match self.rows.iter().find(is_default) {
             Some(row) => format!("{name}: {}.", row.figures.describe(&Metric::AMPLIFICATIONS)),
             None => format!("{name}; add `default` to --strategy to measure it, too."),

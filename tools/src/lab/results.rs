@@ -86,14 +86,20 @@ impl ResultsDir {
         self.path.join("lab-node.tmp")
     }
 
-    /// Refuses stored runs that cannot be compared with new ones.
+    /// Refuses stored runs that cannot be compared with new ones. With `can_lower_rate`, they may
+    /// have the lower rate that an earlier start has found.
     pub fn resume_experiment(
         &self,
-        experiment: Experiment,
+        mut experiment: Experiment,
         machine: Machine,
+        can_lower_rate: bool,
     ) -> Result<Results, LabError> {
         let other = |what| LabError::OtherResults { path: self.path.join(RESULTS_FILE), what };
-        match Results::read(&self.path)? {
+        let stored = Results::read(&self.path)?;
+        if let Some(stored) = stored.as_ref().filter(|_| can_lower_rate) {
+            experiment.rate = experiment.rate.min(stored.experiment.rate);
+        }
+        match stored {
             None => Ok(Results { experiment, machine, chosen: None, runs: Vec::new() }),
             Some(stored) if stored.experiment != experiment => Err(other("workload")),
             Some(stored) if stored.machine != machine => Err(other("machine or build")),

@@ -69,7 +69,9 @@ fn saved_rounds_are_compared_and_drawn_by_quorum() {
     assert_eq!(runs.lines().count(), 6);
     std::fs::write(&file, runs).unwrap();
     let text = run_line("", &format!("bench compare {0} {0}", file.display()));
-    assert!(text.contains("R=all W=all get p99") && text.ends_with("no difference\n"), "{text}");
+    assert!(text.contains("R=all W=all get p99") && text.contains("+0.0 %"), "{text}");
+    let verdict = run_line("", &format!("bench compare {0} {0} --json", file.display()));
+    assert!(verdict.starts_with(r#"{"verdict":"no difference""#), "{verdict}");
     let page = run_line("", &format!("bench page {}", file.display()));
     assert!(page.contains("Distribution of get") && page.contains("R=1 W=1"));
     assert!(!page.contains("NaN"));

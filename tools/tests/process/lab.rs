@@ -26,6 +26,19 @@ fn run_lab(addr: &str, dir: &Path, line: &str) -> String {
     all
 }
 
+/// Makes the stored runs independent of the speed of this host.
+fn set_backlog(dir: &Path, percent: f64) {
+    let path = dir.join("lab-results/results.json");
+    let mut results: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    let rate = results["experiment"]["rate"].clone();
+    for run in results["runs"].as_array_mut().unwrap() {
+        run["figures"]["backlog"] = percent.into();
+        run["figures"]["rate"] = rate.clone();
+    }
+    std::fs::write(path, results.to_string()).unwrap();
+}
+
 /// Records exactly `requests` of `load`, and returns their distributions.
 fn record_trace(addr: &str, file: &Path, requests: &str, load: impl FnOnce()) -> String {
     let mut command = build_command(addr, &["trace", "record", "--requests", requests]);
@@ -67,8 +80,10 @@ fn replay_has_the_recorded_distributions_and_the_lab_runs_it() {
     });
     assert_eq!(replayed, recorded);
 
-    let lab =
-        run_lab("", dir, "lab --trace first --strategy tiered --blob-threshold 512 --rate 500");
+    let line = "lab --trace first --strategy tiered --blob-threshold 512 --rate 500";
+    run_lab("", dir, line);
+    set_backlog(dir, 0.0);
+    let lab = run_lab("", dir, line);
     assert!(lab.contains("--compaction 'tiered(fanout=4"), "{lab}");
     let refused = run_line(&server.addr, dir, "lab check");
     assert!(decode_text(&refused.stderr).contains("keys that the lab did not write"));
@@ -83,6 +98,15 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     run_lab("", dir, &format!("{LAB} --filter-bits 1"));
     let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
     assert!(lab.contains("1 of 2 runs are stored") && !lab.contains("[1/2"), "{lab}");
+    set_backlog(dir, 60.0);
+    let behind = run_line("", dir, &format!("{LAB} --filter-bits 1,2"));
+    let text = decode_text(&behind.stdout);
+    assert!(text.contains("No advice") && !text.contains("keyspace set"), "{text}");
+    assert_eq!(behind.status.code(), Some(8));
+    set_backlog(dir, 0.0);
+    let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
+    let first = lab.lines().find(|line| line.contains("coronet keyspace set")).unwrap();
+    assert!(first.contains("--memtable 64MiB") && lab.contains("policy leveled("), "{lab}");
     let other = run_line("", dir, &format!("{LAB} --seed 2"));
     assert!(decode_text(&other.stderr).contains("results of another workload"));
 

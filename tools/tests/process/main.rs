@@ -10,6 +10,7 @@ mod proxies;
 mod support;
 
 mod admin;
+mod amplification;
 mod availability;
 mod backup;
 mod bench;

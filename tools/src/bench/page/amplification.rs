@@ -11,7 +11,7 @@ pub(super) fn list_tiles(details: &Details) -> Vec<(&'static str, String)> {
         (Some(_), _) | (None, None) => "write amplification",
     };
     let settled = details.find_settled().and_then(|settled| settled.write);
-    let too_short = measured.unsettled.as_ref().map(|_| "run too short".to_owned());
+    let too_short = measured.unsettled.as_ref().map(|_| "not settled".to_owned());
     let tiles = [
         (name, settled.map(|write| format_number(write.total)).or(too_short)),
         ("space amplification", measured.space.map(format_number)),

@@ -65,3 +65,25 @@ fn client_above_the_connection_limit_is_told_over_tls() {
         String::from_utf8_lossy(&output.stderr).contains("limits.connections")
     });
 }
+
+/// A core would wait for the locks of such a thread for as long as a busy CPU does not run it.
+#[test]
+fn no_thread_has_a_lower_priority_than_the_cores() {
+    let site = Site::create();
+    let node = site.start_node(&site.addr, &[]);
+    site.expect_success(&format!("ping {ADMIN}"));
+    let mut names = String::new();
+    let mut priorities = std::collections::BTreeSet::new();
+    for thread in std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap() {
+        let Ok(stat) = std::fs::read_to_string(thread.unwrap().path().join("stat")) else {
+            continue;
+        };
+        let (name, rest) = stat.rsplit_once(") ").unwrap();
+        let fields: Vec<_> = rest.split(' ').collect();
+        let [niceness, policy] = [16, 38].map(|field| fields[field].to_owned());
+        priorities.insert((niceness, policy));
+        names += name;
+    }
+    assert!(["(prefault", "(tls", "(logins"].iter().all(|name| names.contains(name)), "{names}");
+    assert_eq!(priorities.len(), 1, "{priorities:?}");
+}
