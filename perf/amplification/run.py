@@ -6,7 +6,7 @@
 For each size of values and each strategy, the lab predicts a node. One node and three then get the lab's
 settings and rate, and three runs of the benchmark. Exits with code 1 unless each run is within 5 % of
 /proc/PID/io, the runs agree within 10 %, and the lab is within 10 % of their mean. DIR (target/release) has
-coronet and coronetd. Takes about 12 minutes on two idle cores. TMPDIR selects the disk.
+coronet and coronetd. Takes about 20 minutes on two idle cores. TMPDIR selects the disk.
 """
 
 import json

@@ -17,7 +17,7 @@ const MIN_TURNOVER: f64 = 2.0;
 /// Growth of the SSTables per flushed byte.
 const MAX_GROWTH: f64 = 0.25;
 /// Relative distance from the last ratio.
-const MAX_SWING: f64 = 0.05;
+const MAX_SWING: f64 = 0.03;
 /// Share of the work by which the compaction debt, an estimate, may have changed.
 const MAX_DEBT: f64 = 0.02;
 /// Share of the work that may have gone to new segments of the WAL.
