@@ -51,6 +51,26 @@ fn estimate_omits_replaced_and_deleted_values_and_metadata() {
 }
 
 #[test]
+fn small_entries_between_large_ones_are_sampled_as_often() {
+    let sim = Sim::new(1);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, Options::tiny()).await;
+        let mut live = 0;
+        for n in 0..4000 {
+            let value_bytes = if env.random().is_multiple_of(5) { 1000 } else { 10 };
+            put_entry(&env, &engine, &make_key(n), &make_value(n, value_bytes)).await;
+            live += value_bytes;
+        }
+        engine.flush().await.unwrap();
+        engine.compact().await.unwrap();
+        let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
+        let estimate = tree.estimate_live_bytes(|_, value| value.len()).await.unwrap();
+        assert!((estimate as f64 / live as f64 - 1.0).abs() < 0.2, "{estimate} of {live}");
+    });
+}
+
+#[test]
 fn blobs_count_whole() {
     let (estimate, stored) = estimate_tree("tiered", 400, 4000, 1000);
     assert!(stored > 1.2 && (estimate - 1.0).abs() < 0.1, "{estimate}, {stored}");

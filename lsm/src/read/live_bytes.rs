@@ -103,11 +103,13 @@ impl<E: Env> KeyspaceTree<E> {
             entries += 1;
         }
         let step = entries.div_ceil(SAMPLED_ENTRIES_PER_BLOCK);
-        let weight = entries as f64 / entries.div_ceil(step.max(1)) as f64;
+        let weight = step as f64;
+        // The first entry of a block is mostly a large one, which did not fit into the block before.
+        let first = key_hash(&(table.info().uid.0 ^ index.offset(i)).to_le_bytes()) as usize;
         sample.blocks.sampled += index.handle(i).len as f64;
         cursor.seek_to_first(block).map_err(damaged)?;
         for n in 0..entries {
-            if let Some(entry) = cursor.entry().filter(|_| n % step == 0) {
+            if let Some(entry) = cursor.entry().filter(|_| n % step == first % step) {
                 let value = entry.visible(self.engine.now());
                 let is_visible = live.table.covers(entry.key);
                 let is_live =

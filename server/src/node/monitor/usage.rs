@@ -83,7 +83,10 @@ impl<'a> NodeUsage<'a> {
         }
         out.start_gauge("keyspace_live_bytes", "Estimate of the live keys and values in SSTables.");
         for KeyspaceUsage { name, usage, .. } in &self.keyspaces {
-            out.add_sample(&[("keyspace", name)], usage.live_bytes);
+            // Before the first estimate, a 0 would give an infinite space amplification.
+            if usage.live_bytes > 0 || usage.table_bytes == 0 {
+                out.add_sample(&[("keyspace", name)], usage.live_bytes);
+            }
         }
         out.into_text()
     }
