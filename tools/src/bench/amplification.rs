@@ -84,13 +84,13 @@ impl Amplification {
             }
         }
         if let Some(why) = &self.unsettled {
-            writeln!(out, "{label:<11} no write amplification: {why}")?;
+            writeln!(out, "{label:<11} write amplification unknown: {why}")?;
         }
         Ok(())
     }
 
     pub fn write_reads_and_space(&self, out: &mut String) -> fmt::Result {
-        if let Some(read) = self.read {
+        if let Some(read) = self.read.filter(|read| *read > 0.0) {
             writeln!(out, "reads       read amplification {read:.2}, SSTables per point read")?;
         }
         if let Some(space) = self.space {
@@ -202,6 +202,7 @@ impl<'a> Meter<'a> {
         }
         // The verdict that has completed a phase stands, whatever its last moments add.
         let was_settled = self.is_settled();
+        let had_preallocation = self.has_preallocation();
         let count = |op| report.figures(op).map_or(0, |figures| figures.count);
         self.writes = count(Op::Put) + count(Op::Rmw);
         self.deletions = count(Op::Delete);
@@ -214,7 +215,7 @@ impl<'a> Meter<'a> {
             replication: (sent > 0.0).then(|| self.count_stored_bytes(usage.as_ref()) / sent),
             space: (self.spaces.count > 0.0).then(|| self.spaces.sum / self.spaces.count),
             peak_space: self.spaces.peak,
-            has_preallocation: self.has_preallocation(),
+            has_preallocation: had_preallocation,
             turnover: self.compute_turnover(),
             seconds: self.started.elapsed().as_secs_f64(),
             series: points.map(|reading| (reading.seconds, reading.done)).collect(),
@@ -223,7 +224,12 @@ impl<'a> Meter<'a> {
         let shortfall = self.settling.find_shortfall().filter(|_| !was_settled);
         if sent == 0.0 || shortfall.is_some() {
             result.write = None;
-            result.unsettled = shortfall.filter(|_| sent > 0.0).map(|why| why.to_string());
+            let left = Duration::from_secs(self.settling.estimate_seconds_left() as u64);
+            let describe = |why| match left.is_zero() {
+                true => format!("{why}"),
+                false => format!("{why}; it needs about {} more", format_time(left)),
+            };
+            result.unsettled = shortfall.filter(|_| sent > 0.0).map(describe);
             return Some(result);
         }
         result.kernel_write = self.read_kernel_ratio(usage.as_ref());

@@ -245,7 +245,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "CPU,..", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u16).range(..1024))]
     pub pin: Vec<u16>,
-    /// Report the CPU time of these server processes.
+    /// Report the CPU time of these server processes, and their writes to the disk.
     #[arg(long, value_name = "PID,..", value_delimiter = ',')]
     pub server_pid: Vec<u32>,
     /// Seed the random keys with this number.

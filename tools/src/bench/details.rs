@@ -106,7 +106,10 @@ impl Details {
         }
         if let Some(measured) = &self.amplification {
             measured.write_text(out, "writes", &measured.describe_window())?;
-            measured.write_reads_and_space(out)?;
+            let space =
+                measured.space.is_none().then_some(&self.overwrites).and_then(Option::as_ref);
+            let Amplification { space, peak_space, .. } = *space.unwrap_or(measured);
+            Amplification { space, peak_space, ..measured.clone() }.write_reads_and_space(out)?;
         }
         for note in self.collect_notes(report) {
             writeln!(out, "note        {note}")?;

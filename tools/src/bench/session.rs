@@ -42,13 +42,13 @@ const DEBT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Other clients may keep up a compaction debt.
 const MAX_DEBT_POLLS: usize = 300;
 
-/// When a phase ends.
+/// When a phase ends. The last two also end at the limit of `--steady`.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
     AsPlanned,
-    /// Earlier, once it has overwritten the data and the WAL has its final size.
+    /// Once it has overwritten the data and the WAL has its final size.
     Aged,
-    /// Earlier, once its write amplification has settled, or a growing WAL has spoiled it.
+    /// Once its write amplification has settled, or a growing WAL has spoiled it.
     Settled,
 }
 
@@ -78,6 +78,7 @@ impl Session<'_> {
     pub(crate) fn require_steady_state(&mut self, settle_limit: Duration) -> bool {
         self.needs_fill = true;
         self.settle_limit = Some(settle_limit);
+        self.shared.steady = Some(false);
         let (_, window) = Sampler::finish_all(self.start_samplers(settle_limit));
         Meter::start(&self.job.setup.workload, &self.args.server_pid).can_measure(&window)
     }
@@ -122,8 +123,7 @@ impl Session<'_> {
     }
 
     fn plan_overwrites(&self) -> Plan {
-        let time = self.settle_limit;
-        Plan { is_fill: false, only_overwrites: true, time, ..self.args.plan_fill() }
+        Plan { is_fill: false, only_overwrites: true, ..self.args.plan_fill() }
     }
 
     /// Runs `plan` until its write amplification has settled. Overwrites at full speed come first:
@@ -139,8 +139,8 @@ impl Session<'_> {
                 }
                 self.wait_for_compactions(plan);
             }
-            let (report, details) =
-                self.measure_plan(Plan { time: self.settle_limit, ..plan }, End::Settled)?;
+            // Only a plan without a time ends early if the servers stay down.
+            let (report, details) = self.measure_plan(Plan { time: None, ..plan }, End::Settled)?;
             let has_grown = details.amplification.as_ref().is_some_and(|it| it.has_preallocation);
             self.needs_aging =
                 has_grown && self.agings < MAX_AGINGS && report.ended_early.is_none();
@@ -220,10 +220,13 @@ impl Session<'_> {
             progress.advance(&sample);
             if !is_complete {
                 meter.record_interval(&sample, &Sampler::sum_windows(&samplers));
+                let is_late = self.settle_limit.is_some_and(|it| sample.at >= it.as_secs_f64());
                 is_complete = match end {
                     End::AsPlanned => false,
-                    End::Aged => meter.is_aged(),
-                    End::Settled => meter.is_settled() || (can_age && meter.has_preallocation()),
+                    End::Aged => is_late || meter.is_aged(),
+                    End::Settled => {
+                        is_late || meter.is_settled() || (can_age && meter.has_preallocation())
+                    }
                 };
             }
             if !self.args.quiet {
@@ -247,7 +250,7 @@ impl Session<'_> {
             micros_per_request: micros as f64 / requests,
         };
         let cpu_wait_us = result.cpu_wait_micros as f64 / requests;
-        let report = Report {
+        let mut report = Report {
             request_bytes: result.sent_bytes as f64 / requests,
             reply_bytes: result.received_bytes as f64 / requests,
             generator: cpu(result.cpu_micros),
@@ -256,7 +259,12 @@ impl Session<'_> {
             nodes,
             ..add_results(self.describe_settings(plan), result, series)
         };
-        let amplification = meter.finish(&window, &report);
+        if name != "measure" && !self.args.load_only {
+            let explain = |why| format!("{why}, in the phase \"{name}\" before the measurement");
+            report.ended_early = report.ended_early.take().map(explain);
+        }
+        // The tree of a fill has no garbage.
+        let amplification = meter.finish(&window, &report).filter(|_| !plan.is_fill);
         let is_settled = amplification.as_ref().is_some_and(|it| it.write.is_some());
         let steady = if end == End::Settled { Some(is_settled) } else { self.shared.steady };
         Ok((report, Details { amplification, steady, cpu_wait_us, ..self.shared.clone() }))

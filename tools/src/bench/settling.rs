@@ -60,6 +60,7 @@ impl TreeChange {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shortfall {
     NoFlush,
+    NoWrites,
     Turnover(f64),
     Growth(f64),
     Readings(usize),
@@ -72,7 +73,7 @@ impl Shortfall {
     /// By how much the window has to be longer; 1 if that is unknown.
     fn factor(self) -> f64 {
         match self {
-            Shortfall::NoFlush | Shortfall::Preallocation => 1.0,
+            Shortfall::NoFlush | Shortfall::NoWrites | Shortfall::Preallocation => 1.0,
             Shortfall::Turnover(turnover) => MIN_TURNOVER / turnover,
             Shortfall::Growth(growth) => growth / MAX_GROWTH,
             Shortfall::Readings(count) => MIN_READINGS as f64 / count as f64,
@@ -86,11 +87,14 @@ impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Shortfall::NoFlush => write!(f, "no memtable was flushed"),
+            Shortfall::NoWrites => write!(f, "the processes of --server-pid have written nothing"),
             Shortfall::Turnover(turnover) => {
-                write!(f, "the data was overwritten {turnover:.2} times, not {MIN_TURNOVER}")
+                write!(f, "the run wrote {turnover:.2} times the data, not {MIN_TURNOVER}")
             }
             Shortfall::Growth(_) => write!(f, "the size of the SSTables still changes"),
-            Shortfall::Readings(_) => write!(f, "it has too few intervals"),
+            Shortfall::Readings(_) => {
+                write!(f, "the run has fewer than {} intervals", 2 * MIN_READINGS - 1)
+            }
             Shortfall::Swing(swing) => write!(f, "it still swings by {:.0} %", swing * 100.0),
             Shortfall::Preallocation => write!(f, "the WAL of a new node still grows"),
             Shortfall::Debt(_) => write!(f, "the compaction debt still changes"),
@@ -144,6 +148,7 @@ impl Settling {
         let conditions = [
             (is_flushed, Shortfall::NoFlush),
             (!self.has_preallocation(), Shortfall::Preallocation),
+            (last.done > 0.0, Shortfall::NoWrites),
             (has_turnover, Shortfall::Turnover(last.turnover)),
             (growth <= MAX_GROWTH || !has_turnover, Shortfall::Growth(growth)),
             (readings >= MIN_READINGS, Shortfall::Readings(readings)),

@@ -43,8 +43,8 @@ fn run_measurements(job: worker::Job, args: &RunArgs, added: &AddedArgs) -> Resu
     session.inspect_environment()?;
     if added.settle_limit.is_some_and(|limit| !session.require_steady_state(limit)) {
         return Err(CliError::usage(
-            "--steady needs a count of the bytes that the servers write: use nodes of release \
-             0.2.0 or later, or pass --server-pid for local processes of the same user",
+            "--steady needs a count of the bytes that the servers write: use the binary \
+             protocol of nodes from 0.2.0 on, or --server-pid for local processes of the same user",
         ));
     }
     let mut runs = Vec::new();

@@ -1,10 +1,12 @@
 //! The amplification of real nodes, in `coronet bench`, `coronet stats`, the status and the metrics.
 
+use std::process::Stdio;
+
 use coronet_net::client::blocking::Client;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, wait_until};
-use crate::support::{Server, run_coronet};
+use crate::support::{Server, build_command, run_coronet};
 use crate::{expect_failure, run_line, split_words, start_node};
 
 const SMALL_TREE: &str = "keyspace set default --memtable 64KiB --compaction leveled(level0=2,level1=256KiB,table=128KiB)";
@@ -67,11 +69,22 @@ fn steady_run_ends_with_a_settled_figure_and_its_parts() {
 fn run_without_a_flush_says_so_in_place_of_a_figure() {
     let (_scratch, server) = start_node();
     let text = run_line(&server.addr, &format!("{WRITES} --keys 10 --requests 100"));
-    assert!(text.contains("no write amplification: no memtable was flushed"), "{text}");
+    assert!(text.contains("write amplification unknown: no memtable was flushed"), "{text}");
     let steady = format!("{WRITES} --keys 10 --value-size 8 --rate 50 --steady --settle-limit 1s");
     let output = run_coronet(&server.addr, &split_words(&steady));
     assert_eq!(output.status.code(), Some(8));
     assert!(String::from_utf8_lossy(&output.stdout).contains("not reached the steady state"));
+}
+
+#[test]
+fn steady_run_ends_when_its_node_stays_down() {
+    let (_scratch, server) = start_node();
+    let line = format!("{WRITES} --keys 10 --value-size 8 --depth 1 --steady --timeout 2");
+    let mut bench = build_command(&server.addr, &split_words(&line));
+    let bench = bench.stdout(Stdio::piped()).spawn().unwrap();
+    wait_until("the overwrites have begun", || read_counter(&server.addr, "node.puts") > 50);
+    server.kill9();
+    assert_eq!(bench.wait_with_output().unwrap().status.code(), Some(5));
 }
 
 #[test]

@@ -48,7 +48,9 @@ pub(super) fn add_section<'a>(page: &mut Page, runs: impl Iterator<Item = (Strin
         chart.add(match &phase.unsettled {
             None => Series::line(name, points),
             Some(why) => {
-                page.add_paragraph(&format!("Run {name} has no write amplification: {why}."));
+                page.add_paragraph(&format!(
+                    "The write amplification of run {name} is unknown: {why}."
+                ));
                 Series::dashed(&format!("{name}, not settled"), points)
             }
         });
