@@ -59,7 +59,8 @@ def run_bench(build: Path, count: int, prediction: Prediction, options: str) -> 
         steady = f"--steady --settle-limit 2m --rounds {RUNS} --interval 0.25 --durability buffered"
         # The requests in flight stay well below a memtable.
         steady += " --connections 6 --depth 2"
-        return [json.loads(line)["amplification"] for line in nodes.run_bench(f"{steady} {options}").stdout.splitlines()]
+        runs = nodes.run_bench(f"{steady} {options}").stdout.splitlines()
+        return [json.loads(line)["amplification"] for line in runs]
 
 
 def check_runs(name: str, count: int, runs: list[dict[str, Any]], predicted: float) -> bool:

@@ -81,7 +81,7 @@ def start_coronet(server: servers.Server, build: Path, nodes: int) -> None:
 def measure_space(server: servers.Server, store: Store) -> float:
     """Data files per byte of live keys and values."""
     total = 0
-    for path in server.directory.rglob("*"):
+    for path in Path(str(server.directory)).rglob("*"):
         # A compaction may have deleted the file.
         with contextlib.suppress(FileNotFoundError):
             total += path.stat().st_size if path.name.endswith(store.suffixes) else 0
@@ -193,10 +193,10 @@ def compare(mode: str, build: Path) -> str:
         f"`perf/peers/run.py {mode}`: {KEYS:,} uniform keys with 1 KiB; each node has all of them, a cache of"
         f" {CACHE_MIB} MiB and memtables of {MEMTABLE_MIB} MiB. Every value read is verified.",
         f"The overwrites are `coronet bench --steady`; every other figure is one run of {SECONDS:g} s after them. The"
-        " peak is that of a closed loop with 192 requests in flight. The p99 is of an open loop.",
+        " peak is that of a closed loop with 192 requests in flight. The p99 is that of an open loop.",
         f"All nodes of a store share CPU {servers.SERVER_CPU}. CPU time is that of the processes, without the JIT"
         f" compilers and the kernel's writeback;{UNSETTLED} marks a figure for which the JIT had not settled.",
-        f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. It syncs each write before the reply; the peers do not.",
+        f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. Only Coronet syncs a write before the reply.",
         f"Kvrocks {install.CONDA_VERSIONS['kvrocks']}: its defaults and `{KVROCKS_OPTIONS}`.",
         "The peers cannot read past the page cache, so their data files are evicted from it: Kvrocks keeps 1 MiB"
         f" beside its block cache on average, and each node of Cassandra {CACHE_MIB} MiB and its indexes.",
