@@ -14,8 +14,8 @@ Cassandra also needs mvn and Java 17. The report is printed and replaces perf/re
 A failed request or a miss ends the run with exit code 1; a missed aim does not.
 
 Environment variables: ROUNDS (1; 3 for the last four modes), TIME_FACTOR (1; multiplies warm-up and measurement),
-CACHE_MIB (32; per node, with ten times as much data; for `sustained` 8, with twenty times as much),
-SETTLE_LIMIT (10m; for the write amplification of each store in `sustained`), JIT_SECONDS (120; most additional warm-up per start of
+CACHE_MIB (32; per node, with ten times as much data; for `sustained` 6, with twenty times as much),
+SETTLE_LIMIT (3m; for the write amplification of each store in `sustained`), JIT_SECONDS (120; most additional warm-up per start of
 Cassandra), EXAMPLES (a directory with bare_responder and bare_replica; without it and DIR/examples, cargo
 builds them), SCRATCH (/var/tmp; a directory on the disk to measure), SERVER_CPU (0), LOAD_CPU (1),
 PORT (17000; up to PORT + 22 are used).

@@ -22,8 +22,8 @@ from loads import SETTLED_JIT_SHARE, TIME_FACTOR, VALUE_BYTES, Runner
 from report import CORONET, format_table
 from tables import UNSETTLED, format_millis
 
-CACHE_MIB = int(os.environ.get("CACHE_MIB", 8))
-SETTLE_LIMIT = os.environ.get("SETTLE_LIMIT", "10m")
+CACHE_MIB = int(os.environ.get("CACHE_MIB", 6))
+SETTLE_LIMIT = os.environ.get("SETTLE_LIMIT", "3m")
 KEYS = 20 * (CACHE_MIB << 20) // VALUE_BYTES
 KEY_BYTES = 24
 # All stores shrink their trees alike. With a cache of 128 MiB, Coronet has its default sizes.

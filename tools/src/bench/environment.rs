@@ -8,8 +8,10 @@ use coronet_net::{ErrorCode, Quorum};
 use coronet_ring::KeyspaceId;
 use serde::{Deserialize, Serialize};
 
+use super::generator::Setup;
 use super::phase::Plan;
 use super::worker::{Job, Protocol};
+use super::workload::Mix;
 use crate::common::describe_hardware;
 use crate::common::login::Login;
 
@@ -56,7 +58,7 @@ impl Environment {
             let connected = Login::current().client_builder().connect(job.addr.as_str()).await;
             let Ok(client) = connected else { return Ok(()) };
             let client = client.keyspace(&settings.keyspace);
-            check_requests(&client, &job.setup.prefix, plans).await?;
+            check_requests(&client, &job.setup, plans).await?;
             environment.describe_nodes(&client, &settings.keyspace).await;
             Ok::<_, ClientError>(())
         };
@@ -106,8 +108,13 @@ impl Environment {
 }
 
 /// R and W have the same range, so reads can try both. Other errors may pass, and count in the run.
-async fn check_requests(client: &Client, key: &str, plans: &[Plan]) -> Result<(), ClientError> {
-    let quorums = plans.iter().flat_map(|plan| [plan.quorums.r, plan.quorums.w]);
+async fn check_requests(client: &Client, setup: &Setup, plans: &[Plan]) -> Result<(), ClientError> {
+    let Mix { read, scan, read_modify_write, .. } = setup.workload.mix;
+    let used = [read + scan + read_modify_write > 0, read + scan < 100];
+    let quorums =
+        plans.iter().flat_map(|plan| [plan.quorums.r, plan.quorums.w].into_iter().zip(used));
+    let quorums = quorums.filter_map(|(quorum, is_used)| is_used.then_some(quorum));
+    let key = &setup.prefix;
     let can_fail = |quorum: &u8| *quorum != 0 || client.keyspace_id() != KeyspaceId::DEFAULT;
     for quorum in BTreeSet::from_iter(quorums.filter(can_fail)) {
         let options = RequestOptions::new().r(Quorum(quorum));

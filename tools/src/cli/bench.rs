@@ -40,7 +40,12 @@ pub fn run(
 
 fn run_measurements(job: worker::Job, args: &RunArgs, added: &AddedArgs) -> Result<Exit, CliError> {
     let mut session = Session::open(job, args)?;
-    session.inspect_environment()?;
+    // The exit code is that of a run in which nothing succeeds.
+    if let Err(refusal) = session.inspect_environment()
+        && !legacy::switch::is_on()
+    {
+        return Err(CliError::new(Exit::Unavailable, refusal.to_string()));
+    }
     if added.settle_limit.is_some_and(|limit| !session.require_steady_state(limit)) {
         return Err(CliError::usage(
             "--steady needs a count of the bytes that the servers write: use the binary \

@@ -91,10 +91,11 @@ fn steady_run_ends_when_its_node_stays_down() {
 fn run_that_cannot_succeed_is_refused_before_it_starts() {
     let (_scratch, server) = start_node();
     for options in ["--quorums 1/1,2/2", "--w 2", "--r 3"] {
-        expect_failure(&server.addr, &format!("bench --load {options}"), 2, "out of range");
+        expect_failure(&server.addr, &format!("bench --load {options}"), 5, "out of range");
     }
     expect_failure(&server.addr, "bench --load --keyspace crats", 5, "unknown keyspace");
     assert_eq!(read_counter(&server.addr, "node.puts"), 0);
+    run_line(&server.addr, "bench --quiet --read-percent 100 --w 2 --requests 5");
 }
 
 #[test]
