@@ -327,7 +327,7 @@ async fn reply_with_unknown_request_id_is_ignored() {
 
 #[tokio::test]
 async fn connect_to_closed_port_or_malformed_address_fails() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = tokio::net::TcpListener::bind(crate::fake::allocate_address()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
     let error = Client::connect(&address).await.unwrap_err();

@@ -7,7 +7,7 @@ use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::{ErrorCode, Op, Status};
 use coronet_ring::{Epoch, NodeId, PartitionMap, PlacedNode, PlacementTable};
 
-use crate::fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest};
+use crate::fake::{FakeConn, FakeNode, NodeConfig, ReceivedRequest, allocate_address};
 
 const PARTITIONS: u32 = 64;
 const REPLICAS: u8 = 2;
@@ -37,7 +37,8 @@ impl Cluster {
         count: usize,
         act: impl Fn(usize, &ReceivedRequest) -> Action + Send + Sync + 'static,
     ) -> Self {
-        Self::start_at(&vec!["127.0.0.1:0".to_owned(); count], act).await
+        let addresses: Vec<_> = (0..count).map(|_| allocate_address()).collect();
+        Self::start_at(&addresses, act).await
     }
 
     pub async fn start_at(

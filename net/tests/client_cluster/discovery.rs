@@ -7,12 +7,12 @@ use coronet_net::client::{Client, ClientError};
 use coronet_ring::{Epoch, NodeId};
 
 use super::cluster::{Action, Cluster, find_key_on};
-use crate::fake::{FakeConn, FakeNode, NodeConfig};
+use crate::fake::{FakeConn, FakeNode, NodeConfig, allocate_address};
 
 #[tokio::test]
 async fn one_reachable_address_is_enough_to_connect() {
     let cluster = Cluster::start(2, |_, _| Action::Serve).await;
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let closed = tokio::net::TcpListener::bind(allocate_address()).await.unwrap();
     let closed_address = closed.local_addr().unwrap().to_string();
     drop(closed);
     let client = Client::connect([&closed_address, &cluster.nodes[1].address]).await.unwrap();
@@ -107,7 +107,7 @@ async fn client_finds_moved_cluster_through_a_learned_address() {
     put_until_success(&client).await;
     second.stop().await;
     // The seed address stays closed.
-    let elsewhere = ["127.0.0.1:0".to_owned(), old[1].clone(), old[2].clone()];
+    let elsewhere = [allocate_address(), old[1].clone(), old[2].clone()];
     let third = Cluster::start_at(&elsewhere, |_, _| Action::Serve).await;
     put_until_success(&client).await;
     assert!(!third.list_receivers().is_empty());

@@ -248,6 +248,14 @@ pub fn encode_frame(header: &ReplyHeader, body: impl FnOnce(&mut Vec<u8>)) -> Ve
     out
 }
 
+/// Any port of a loopback address that no other test uses. On a shared address, the node of another
+/// test could get a port that was closed, and answer in place of the node that had it.
+pub fn allocate_address() -> String {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let number = NEXT.fetch_add(1, Ordering::SeqCst);
+    format!("127.1.{}.{}:0", number / 250, number % 250 + 1)
+}
+
 pub struct FakeNode {
     pub address: String,
     accepted: Arc<AtomicUsize>,
@@ -262,7 +270,7 @@ impl FakeNode {
         F: Future<Output = ()> + Send + 'static,
         S: Fn(FakeConn) -> F + Send + Sync + 'static,
     {
-        Self::start_at("127.0.0.1:0", config, serve).await
+        Self::start_at(&allocate_address(), config, serve).await
     }
 
     pub async fn start_at<F, S>(address: &str, config: NodeConfig, serve: S) -> Self
