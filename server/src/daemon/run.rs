@@ -36,7 +36,9 @@ use crate::node::{
     read_stored_cluster, store_cluster_view,
 };
 use crate::rt::executor::available_cpus;
-use crate::rt::preflight::{StartResources, prepare_start};
+use crate::rt::preflight::{
+    StartResources, count_open_tables, prepare_start, read_open_files_limit,
+};
 use crate::rt::{self, CoreContext, CoresConfig, RtEnv, RtError, ServeOptions, log_line};
 
 /// Largest stored object. Client writes are limited by `limits.value`, but replicas that could not
@@ -307,6 +309,11 @@ fn build_engine_options(config: &Config, cores: u16) -> Options {
         cache_bytes: core_cache.map_or(defaults.cache_bytes, to_usize),
         sync_interval: config.sync_interval,
         max_value_bytes: MAX_OBJECT_BYTES,
+        max_open_tables: count_open_tables(
+            read_open_files_limit(),
+            config.max_connections,
+            cores.into(),
+        ),
         ..defaults
     }
 }

@@ -50,6 +50,8 @@ const MIN_LOCKED_BYTES: u64 = 512 * 1024;
 const LOCKED_BYTES_PER_CORE: u64 = 384 * 1024;
 /// Open files of one core's engine, besides connections.
 const FILES_PER_CORE: u64 = 1024;
+/// Enough for 4 TB in SSTables of the default size.
+const MAX_SPARE_FILES_PER_CORE: u64 = 64 << 10;
 /// Free space that a new node requires, bytes: room for the first WAL segments.
 pub const MIN_FREE_BYTES: u64 = 256 << 20;
 /// Longest wait for a port that a killed node still holds.
@@ -83,6 +85,14 @@ impl Requirements {
 /// Descriptors that a node with `connections` clients needs.
 pub fn count_required_files(connections: u64, data_cores: usize) -> u64 {
     connections.saturating_add(FILES_PER_CORE.saturating_mul(data_cores as u64))
+}
+
+/// SSTables and blob files that each data core may keep open: an equal share of the `limit` of
+/// descriptors, after the connections and the other files of the engines.
+pub(crate) fn count_open_tables(limit: u64, connections: u64, data_cores: usize) -> usize {
+    let spare = limit.saturating_sub(count_required_files(connections, data_cores));
+    let more = (spare / data_cores.max(1) as u64).min(MAX_SPARE_FILES_PER_CORE);
+    coronet_lsm::Options::default().max_open_tables + more as usize
 }
 
 /// The hard limit of descriptors, to which a starting node raises its soft limit.

@@ -71,6 +71,14 @@ fn open_files_cover_connections_and_engines() {
 }
 
 #[test]
+fn cores_share_the_files_that_connections_leave() {
+    assert_eq!(count_open_tables(3048, 1000, 2), 768);
+    assert_eq!(count_open_tables(100, 1000, 2), 768, "the start fails later, with advice");
+    assert_eq!(count_open_tables(13_048, 1000, 2), 5768);
+    assert_eq!(count_open_tables(u64::MAX, 1000, 2), 768 + (64 << 10));
+}
+
+#[test]
 fn soft_limit_of_open_files_is_raised_to_the_hard_limit() {
     check_open_files(1).unwrap();
     let limit = getrlimit(Resource::Nofile);
