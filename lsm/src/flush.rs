@@ -125,12 +125,11 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
-    /// Whether a flush would fill level 0, while a compaction makes room and memory is left.
+    /// Whether a flush would fill level 0, while a compaction makes room.
     fn can_wait_for_level0(&self) -> bool {
         self.is_last_level0_run()
             && self.compactor.is_running()
             && self.compaction_health().error_since(0).is_none()
-            && self.memtables.borrow().immutable_count() < self.options().max_immutable_memtables
     }
 
     fn has_tombstones_to_flush(&self) -> bool {

@@ -43,6 +43,7 @@ impl<E: Env> Output<E> {
         let table = TableWriter::create(tree.env.clone(), path, uid, &options)
             .await?
             .with_codec(options.compression[level])
+            .with_filter_bits(choose_filter_bits(tree, level))
             .with_warm_cache(tree.cache.clone())
             .with_write_size(tree.wal.pacer().max_io_bytes(tree.env.now()));
         let requested = tree.summarizer.get().filter(|(_, until)| tree.env.now() < *until);
@@ -160,4 +161,13 @@ impl<E: Env> Output<E> {
         let live = LiveTable::new(self.id, table, written, self.expiry.expiry(), trash);
         Ok(WrittenTable { live, bytes })
     }
+}
+
+/// The upper levels of a bounded tree have most of its runs and a fifth of its keys at most. With 16
+/// bits per key instead of 10, each of those runs adds 0.1 % of disk reads instead of 1 %.
+fn choose_filter_bits<E: Env>(tree: &KeyspaceTree<E>, level: usize) -> u32 {
+    let bits = tree.options().filter_bits_per_key;
+    let is_upper =
+        tree.versions.with(|it| it.levels[level + 1..].iter().any(|runs| !runs.is_empty()));
+    if is_upper && tree.compactor.policy().is_bounded() { bits.saturating_mul(8) / 5 } else { bits }
 }

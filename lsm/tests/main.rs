@@ -5,6 +5,7 @@
 
 mod bad_sector;
 mod blobs;
+mod bounded;
 mod checkpoint;
 mod compaction;
 mod conversion;

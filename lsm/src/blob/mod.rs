@@ -12,6 +12,8 @@
 //! count an SSTable with its blobs. Garbage is collected by compactions, which *relocate* the live
 //! values of chosen files to new ones (`compaction/blobs.rs`).
 //!
+//! A handle may also have the head of its value, for writers that need no more (`engine/heads.rs`).
+//!
 //! A revision shares the blob of an earlier one through a patch (`engine/revisions.rs`). Until it is
 //! flushed, [`BlobPins`] retains the file.
 //!
@@ -31,6 +33,7 @@ mod writer;
 
 pub(crate) use file::{Blob, BlobFile, Caching, TableBlobs};
 pub use handle::BlobHandle;
+pub(crate) use handle::HeadCutter;
 pub(crate) use pins::BlobPins;
 pub(crate) use set::BlobSet;
 pub(crate) use shares::BlobShares;

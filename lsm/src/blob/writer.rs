@@ -1,6 +1,6 @@
 //! Writes a blob file as a stream of pieces.
 
-use super::{BlobFile, BlobHandle, HEADER_BYTES, MAGIC, PIECE_BYTES, VERSION};
+use super::{BlobFile, BlobHandle, HEADER_BYTES, HeadCutter, MAGIC, PIECE_BYTES, VERSION};
 use crate::block::{Block, BlockBuilder, BlockKey, Compressor};
 use crate::engine::KeyspaceTree;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
@@ -26,6 +26,7 @@ pub(crate) struct BlobWriter<E: Env> {
     value_offset: u64,
     /// Frame lengths of the current value's pieces so far.
     frames: Vec<[u8; 4]>,
+    head_cutter: Option<HeadCutter>,
 }
 
 impl<E: Env> BlobWriter<E> {
@@ -52,6 +53,7 @@ impl<E: Env> BlobWriter<E> {
             write_bytes: tree.wal.pacer().max_io_bytes(tree.env.now()),
             value_offset: HEADER_BYTES as u64,
             frames: Vec::new(),
+            head_cutter: tree.head_cutter.get(),
         })
     }
 
@@ -83,9 +85,15 @@ impl<E: Env> BlobWriter<E> {
         if end < value.len() {
             return None;
         }
-        let offset = self.value_offset;
-        let handle =
-            BlobHandle { uid, offset, value_bytes: value.len(), frames: &self.frames, patch: None };
+        let head = self.head_cutter.and_then(|cut_head| cut_head(value));
+        let handle = BlobHandle {
+            uid,
+            offset: self.value_offset,
+            value_bytes: value.len(),
+            frames: &self.frames,
+            patch: None,
+            head: head.as_deref(),
+        };
         let encoded = handle.encode(entry.expires().unwrap_or(Expiry::NEVER));
         self.frames.clear();
         self.value_offset = self.offset();

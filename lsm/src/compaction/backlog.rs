@@ -4,6 +4,7 @@
 //! per flush. So a full level 0 becomes one new run of level 1, which is a short job whatever the
 //! size of the tree, and the batch collects there.
 
+use super::join::pick_bound;
 use super::picker::{
     Action, CompactionPick, MAX_INPUT_RUNS, PickContext, pick_for_level, pick_in_place,
     pick_into_new_run, select_oldest, sort_due_levels,
@@ -48,6 +49,13 @@ pub(super) fn pick_backlog(
         1 => ratio(level) / LEVEL1_BACKLOG_RATIO,
         _ => ratio(level),
     };
+    // A join takes all tiered levels, so compacting one of them before it would be wasted.
+    if load.suspended_level.is_none()
+        && score(0) == 0.0
+        && let Some(pick) = pick_bound(shape, policy, context)
+    {
+        return Some(pick);
+    }
     sort_due_levels(score).find_map(|level| match pick_for_level(shape, policy, level, context) {
         // A job that changes the inputs of a suspended one would make it start over.
         Some(pick) if !is_busy(pick.output_level) && (level > 0 || is_short(shape, &pick)) => {

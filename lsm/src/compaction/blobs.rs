@@ -19,8 +19,9 @@ use std::collections::BTreeSet;
 
 /// A round starts when garbage exceeds 1/4 of the keyspace.
 const START_DIVISOR: u64 = 4;
-/// After the disk was full, a round starts when garbage exceeds 1/16 of the keyspace.
-const FULL_DISK_START_DIVISOR: u64 = 16;
+/// After the disk was full, and in a [reclamation](super::reclamation), a round starts when garbage
+/// exceeds 1/16 of the keyspace.
+const THOROUGH_START_DIVISOR: u64 = 16;
 /// With garbage above 1/2 of the keyspace, a round goes before other compactions, whose debt then
 /// slows writers down.
 const URGENT_DIVISOR: u64 = 2;
@@ -37,11 +38,21 @@ pub(crate) struct BlobCollector {
     tables: BTreeSet<TableId>,
     /// Bytes that a round may relocate after the disk was full: one memtable, doubled each round.
     full_disk_budget: Option<u64>,
+    /// Set until the compactor has no more work.
+    is_thorough: bool,
 }
 
 impl BlobCollector {
     pub fn is_victim(&self, uid: TableUid) -> bool {
         self.victims.contains(&uid)
+    }
+
+    pub fn collect_thoroughly(&mut self) {
+        self.is_thorough = true;
+    }
+
+    pub fn on_idle(&mut self) {
+        self.is_thorough = false;
     }
 }
 
@@ -70,8 +81,8 @@ impl<E: Env> KeyspaceTree<E> {
 
     fn is_round_due(&self) -> bool {
         let collector = self.compactor.blobs();
-        let was_full = collector.full_disk_budget.is_some();
-        let divisor = if was_full { FULL_DISK_START_DIVISOR } else { START_DIVISOR };
+        let is_thorough = collector.is_thorough || collector.full_disk_budget.is_some();
+        let divisor = if is_thorough { THOROUGH_START_DIVISOR } else { START_DIVISOR };
         collector.tables.is_empty() && self.has_garbage_above(divisor)
     }
 

@@ -2,7 +2,8 @@
 
 use super::CompactionPolicy;
 use super::blobs::BlobCollector;
-use super::job::JobPurpose;
+use super::job::{JobProgress, JobPurpose};
+use super::reclamation::Reclamation;
 use crate::engine::{CompactionFilter, FilterDecision, Health};
 use crate::env::Nanos;
 use crate::signal::Signal;
@@ -17,8 +18,20 @@ use std::time::Duration;
 /// fill.
 const BURST_RATE: f64 = 16.0 * 1024.0 * 1024.0;
 
+/// Where the policy of a keyspace comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PolicySource {
+    Options,
+    /// See [`crate::Keyspace::propose_policy`].
+    Proposal,
+    Manifest,
+}
+
 pub(crate) struct Compactor {
     policy: RefCell<Rc<CompactionPolicy>>,
+    pub(super) policy_source: Cell<PolicySource>,
+    pub progress: Cell<JobProgress>,
+    pub(super) reclamation: Reclamation,
     filter: RefCell<Option<CompactionFilter>>,
     /// Levels, policy or options changed: there may be work.
     pub wake: Signal,
@@ -36,9 +49,12 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    pub fn new(policy: CompactionPolicy) -> Self {
+    pub fn new(policy: CompactionPolicy, source: PolicySource) -> Self {
         Compactor {
             policy: RefCell::new(Rc::new(policy)),
+            policy_source: Cell::new(source),
+            progress: Cell::default(),
+            reclamation: Reclamation::default(),
             filter: RefCell::new(None),
             wake: Signal::default(),
             health: Health::default(),

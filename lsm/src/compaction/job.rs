@@ -8,6 +8,7 @@ use super::picker::{Action, CompactionPick};
 use super::shape::{Shape, TableSpan};
 use crate::TableId;
 use crate::env::Env;
+use crate::stats::LEVELS;
 use crate::version::{LiveTable, PlacedTable, Run, RunId, Version, VersionSet};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -54,6 +55,36 @@ pub(super) enum JobPurpose {
     Rewrite,
     /// Rewrites one SSTable in place to collect the garbage of its blob files.
     Relocation,
+    /// Joins all runs, because the newer ones hide much of the older ones.
+    Reclamation,
+}
+
+/// What unfinished jobs have done, beyond what the shape of the tree shows.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct JobProgress {
+    /// How far the job has come that removes runs from each level, 0 to 1.
+    pub done: [f64; LEVELS],
+    /// For each level, the part of a new run that a job has yet to write.
+    pub unwritten: [f64; LEVELS],
+    pub bytes_left: u64,
+}
+
+impl JobProgress {
+    pub(super) fn of<E: Env>(jobs: &[CompactionJob<E>]) -> Self {
+        let mut progress = JobProgress::default();
+        let rewrites = jobs.iter().filter(|job| job.action == Action::Compact);
+        for job in rewrites.filter(|job| job.purpose != JobPurpose::Rewrite) {
+            let done = (job.read_entries as f64 / job.input_entries.max(1) as f64).min(1.0);
+            progress.done[job.level] = done;
+            progress.bytes_left += job.count_input_bytes();
+            if job.has_own_run && job.output.is_some() {
+                // The runs of level 0 stand for their output until the job ends.
+                progress.unwritten[job.output_level] =
+                    if job.level == 0 { 1.0 } else { 1.0 - done };
+            }
+        }
+        progress
+    }
 }
 
 pub(super) struct CompactionJob<E: Env> {
@@ -72,6 +103,10 @@ pub(super) struct CompactionJob<E: Env> {
     output_run: Option<u64>,
     /// The output run as the last step left it; `None` if it does not exist yet.
     output: Option<Rc<Run<E>>>,
+    /// The output is a new run.
+    has_own_run: bool,
+    input_entries: u64,
+    pub read_entries: u64,
 }
 
 impl<E: Env> CompactionJob<E> {
@@ -107,7 +142,12 @@ impl<E: Env> CompactionJob<E> {
             output_level: pick.output_level,
             output_run: pick.output_run,
             output: None,
+            has_own_run: pick.output_run.is_none(),
+            input_entries: 0,
+            read_entries: 0,
         };
+        let tables = job.inputs.iter().flat_map(JobInput::tables);
+        job.input_entries = tables.map(|live| live.info().entries).sum();
         job.output = job.find_output(&version);
         Some(job)
     }
@@ -132,6 +172,10 @@ impl<E: Env> CompactionJob<E> {
         Self::new(pick, versions, policy).map(|job| CompactionJob { purpose, ..job })
     }
 
+    pub fn count_input_bytes(&self) -> u64 {
+        self.inputs.iter().map(JobInput::bytes).sum()
+    }
+
     fn find_output(&self, version: &Version<E>) -> Option<Rc<Run<E>>> {
         let id = RunId { level: self.output_level, run: self.output_run? };
         version.find_run(id).cloned()
@@ -151,10 +195,9 @@ impl<E: Env> CompactionJob<E> {
 
     /// Whether the job compacts level 0, but has more left to read in other levels.
     pub fn is_holding_up_level0(&self) -> bool {
-        let inputs = self.inputs.iter();
-        let total: u64 = inputs.clone().map(JobInput::bytes).sum();
-        let own: u64 = inputs.filter(|input| input.id.level == 0).map(JobInput::bytes).sum();
-        self.level == 0 && total - own > own
+        let own = self.inputs.iter().filter(|input| input.id.level == 0);
+        let own: u64 = own.map(JobInput::bytes).sum();
+        self.level == 0 && self.count_input_bytes() - own > own
     }
 
     /// Whether the job reads none of the unreadable tables.

@@ -10,6 +10,7 @@
 //! more urgent one, discarded when the policy changes, or interrupted by a crash. The picker
 //! continues from the tree it finds. One job runs at a time; [`crate::pacing`] slows it down while
 //! commits and disk reads are slow. While writers are ahead, the [`backlog`] decides the order.
+//! A bounded policy, and the [`reclamation`] of deleted data under any policy, [`join`] several levels.
 //!
 //! Invariant: for each key, data stays ordered by age across levels and runs.
 
@@ -21,18 +22,20 @@ mod compactor;
 mod expired;
 mod fifo;
 mod job;
+mod join;
 mod picker;
 #[cfg(test)]
 mod picker_tests;
 mod policy;
 mod policy_text;
+mod reclamation;
 mod shape;
 #[cfg(test)]
 mod shape_tests;
 mod step;
 mod tombstones;
 
-pub(crate) use compactor::Compactor;
+pub(crate) use compactor::{Compactor, PolicySource};
 pub use policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
 pub(crate) use shape::{RunShape, Shape, ShapeChunk, TableShape};
 pub(crate) use tombstones::TombstoneShare;
@@ -42,7 +45,7 @@ use crate::env::Env;
 use crate::version::set::Change;
 use crate::{Error, Millis, Result, TableId};
 use backlog::Load;
-use job::{CompactionJob, JobInput, JobPurpose};
+use job::{CompactionJob, JobInput, JobProgress, JobPurpose};
 use picker::{Action, CompactionPick, PickContext, pick_job};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -68,10 +71,16 @@ pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
     let wake = &tree.compactor.wake;
     while !tree.closing.get() {
         let epoch = wake.epoch();
+        tree.watch_hidden_bytes();
         tree.plan_blob_round().await;
         let checked_at = tree.read_clocks();
         let Some(mut job) = tree.choose_job(&mut suspended) else {
             tree.compactor.set_running(false);
+            tree.compactor.blobs_mut().on_idle();
+            if tree.compactor.progress.take().bytes_left > 0 {
+                // A suspended job was discarded.
+                tree.on_tree_change();
+            }
             // The job that failed is gone, or only a manifest change had failed and its retry
             // succeeded.
             tree.compaction_health().record_success();
@@ -80,6 +89,7 @@ pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             continue;
         };
         tree.compactor.set_running(true);
+        let is_reclamation = job.purpose == JobPurpose::Reclamation && job.action == Action::Move;
         match tree.run_step(&mut job).await {
             Ok(true) => tree.finish_job(&job),
             Ok(false) => suspended.push(job),
@@ -107,7 +117,13 @@ pub(crate) async fn run_compactions<E: Env>(tree: Rc<KeyspaceTree<E>>) {
             // The next flush may be late only because writers were delayed.
             tree.compactor.extend_burst(tree.env.now(), tree.options().memtable_bytes);
         }
-        tree.on_tree_change();
+        tree.compactor.progress.set(JobProgress::of(&suspended));
+        // Writers have not caused the runs that a reclamation brings to the last level.
+        if is_reclamation {
+            tree.on_policy_change()
+        } else {
+            tree.on_tree_change()
+        }
         tree.progress.notify();
     }
     tree.compactor.set_running(false);
@@ -124,6 +140,7 @@ impl<E: Env> KeyspaceTree<E> {
             self.check_readable()?;
             if !self.compactor.is_running()
                 && !self.has_blob_work()
+                && !self.compactor.reclamation.is_due()
                 && self.pick_job(&self.unreadable_ids()).is_none()
             {
                 // Fails if the only jobs left need an unreadable SSTable.
@@ -143,13 +160,36 @@ impl<E: Env> KeyspaceTree<E> {
     pub async fn set_policy(&self, policy: CompactionPolicy) -> Result<()> {
         self.check_readable()?;
         policy.validate().map_err(Error::Policy)?;
-        let change = Change { policy: Some(policy.clone()), ..Change::default() };
-        self.install_change(change).await?;
+        self.store_policy(policy.clone()).await?;
         self.compactor.set_policy(policy);
         self.on_policy_change();
         self.compactor.wake_task();
         self.flusher.wake_task();
         Ok(())
+    }
+
+    async fn store_policy(&self, policy: CompactionPolicy) -> Result<()> {
+        self.compactor.policy_source.set(PolicySource::Manifest);
+        self.install_change(Change { policy: Some(policy), ..Change::default() }).await
+    }
+
+    /// See [`crate::Keyspace::propose_policy`].
+    pub fn propose_policy(&self, policy: CompactionPolicy) {
+        let is_empty = self.versions.with(|version| version.runs().next().is_none())
+            && self.memtables.borrow().oldest_entry(false).is_none();
+        if is_empty && self.compactor.policy_source.get() == PolicySource::Options {
+            self.compactor.policy_source.set(PolicySource::Proposal);
+            self.compactor.set_policy(policy);
+            self.on_policy_change();
+        }
+    }
+
+    pub async fn store_proposed_policy(&self) -> Result<()> {
+        if self.compactor.policy_source.get() != PolicySource::Proposal {
+            return Ok(());
+        }
+        self.check_readable()?;
+        self.store_policy((*self.compactor.policy()).clone()).await
     }
 
     /// Waits until a job may have become due since `checked_at`.
@@ -208,6 +248,15 @@ impl<E: Env> KeyspaceTree<E> {
         suspended_level: Option<usize>,
         unreadable: &BTreeSet<TableId>,
     ) -> Option<CompactionPick> {
+        self.pick_with(pick_job, suspended_level, unreadable)
+    }
+
+    fn pick_with(
+        &self,
+        pick: impl Fn(&Shape, &CompactionPolicy, &PickContext<'_>) -> Option<CompactionPick>,
+        suspended_level: Option<usize>,
+        unreadable: &BTreeSet<TableId>,
+    ) -> Option<CompactionPick> {
         let mut shape = self.versions.with(Shape::of);
         // An ingestion may overtake a flush. Its run must not take in older runs, which would put
         // their entries above those of the flush.
@@ -229,7 +278,7 @@ impl<E: Env> KeyspaceTree<E> {
             wall_micros: self.engine.purge_micros(),
             now: self.engine.purge_time(),
         };
-        pick_job(&shape, &policy, &context)
+        pick(&shape, &policy, &context)
     }
 
     /// The job for the next step: the one suspended last, unless a new one is more urgent.
@@ -252,6 +301,9 @@ impl<E: Env> KeyspaceTree<E> {
             is_valid
         });
         if let Some(job) = self.pick_rewrite_job(&policy, suspended, &unreadable) {
+            return Some(job);
+        }
+        if let Some(job) = self.pick_reclamation_job(&policy, suspended, &unreadable) {
             return Some(job);
         }
         let suspended_level = suspended.iter().map(|job| job.level).min();

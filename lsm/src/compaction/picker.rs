@@ -8,7 +8,7 @@
 use super::backlog::{Load, pick_backlog};
 use super::policy::{CompactionPolicy, TreePolicy};
 use super::shape::{RunShape, Shape, TableSpan, find_covering_range};
-use super::{expired, fifo};
+use super::{expired, fifo, join};
 use crate::stats::LEVELS;
 use crate::{Millis, TableId};
 use std::collections::BTreeSet;
@@ -70,6 +70,11 @@ impl PickContext<'_> {
             || !tables.chain(&pick.lower).any(|id| self.unreadable.contains(id))
     }
 
+    /// An unreadable table would stop a join after its runs have left their levels.
+    pub(super) fn can_join(&self) -> bool {
+        self.unreadable.is_empty()
+    }
+
     pub(super) fn can_read(&self, span: &TableSpan<'_>) -> bool {
         self.unreadable.is_empty() || !span.iter().any(|table| self.unreadable.contains(&table.id))
     }
@@ -107,8 +112,10 @@ fn pick_tree(
         }
         _ => shape.compute_score(level, policy),
     };
-    sort_due_levels(score)
-        .find_map(|level| pick_for_level(shape, policy, level, context))
+    join::pick_bound(shape, policy, context)
+        .or_else(|| {
+            sort_due_levels(score).find_map(|level| pick_for_level(shape, policy, level, context))
+        })
         .or_else(|| pick_mostly_deletes(shape, policy, context))
         .or_else(|| expired::pick_rewrite(shape, context))
 }
@@ -231,7 +238,7 @@ pub(super) fn pick_in_place(
 
 /// Compacts a level that is over its capacity into the next one: a single table where both levels
 /// have one run, otherwise all runs together.
-fn pick_level(
+pub(super) fn pick_level(
     shape: &Shape,
     policy: &TreePolicy,
     level: usize,

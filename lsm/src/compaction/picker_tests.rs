@@ -255,7 +255,7 @@ enum Op {
 fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
     let shape = (2..6u32, 1..6u32).prop_map(|(fanout, runs)| LevelShape { fanout, runs });
     let levels = proptest::collection::vec(shape, 1..4);
-    let custom = (1..6u32, 10..800u64, 10..200u64, levels, 1..6u32).prop_map(
+    let custom = (1..6u32, 10..800u64, 10..200u64, levels, 0..6u32).prop_map(
         |(level0_runs, level1_bytes, table_bytes, levels, last_runs)| {
             let tree = TreePolicy { level0_runs, level1_bytes, table_bytes, levels, last_runs };
             CompactionPolicy::Tree(tree)
@@ -266,6 +266,7 @@ fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
         Just(small(CompactionPolicy::leveled())),
         Just(small(CompactionPolicy::tiered())),
         Just(small(CompactionPolicy::lazy_leveled())),
+        Just(small(CompactionPolicy::bounded())),
         custom,
     ]
 }

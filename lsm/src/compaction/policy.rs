@@ -49,6 +49,8 @@ pub struct TreePolicy {
     /// Shapes of level 1, 2 and so on, 1 to 6. The last one applies to all deeper levels.
     pub levels: Vec<LevelShape>,
     /// Maximum number of sorted runs in the last level, the deepest that has SSTables, 1 to 99.
+    /// Or 0 for a *bounded* tree: one run, which all upper levels join when they reach a quarter of
+    /// its size.
     pub last_runs: u32,
 }
 
@@ -112,6 +114,12 @@ impl CompactionPolicy {
         CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1, 1))
     }
 
+    /// Like [`Self::lazy_leveled`], but all upper levels join the last one when they reach a
+    /// quarter of its size: half the write amplification of leveled, and little obsolete data.
+    pub fn bounded() -> Self {
+        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1, 0))
+    }
+
     /// Drops tables by age, by total size, or both.
     pub fn fifo(ttl: Option<Duration>, max_bytes: Option<u64>) -> Self {
         CompactionPolicy::Fifo(FifoPolicy::new(ttl, max_bytes))
@@ -136,6 +144,11 @@ impl CompactionPolicy {
 
     pub(crate) fn is_fifo(&self) -> bool {
         matches!(self, CompactionPolicy::Fifo(_))
+    }
+
+    /// Whether this is a tree with a [bound](TreePolicy::last_runs) on its upper levels.
+    pub fn is_bounded(&self) -> bool {
+        self.tree().is_some_and(|tree| tree.last_runs == 0)
     }
 
     /// The parameters of the levels; `None` for FIFO.
@@ -200,7 +213,8 @@ impl TreePolicy {
 
     /// Maximum number of runs in a level from 1 on, where `last` is the last level.
     pub fn runs(&self, level: usize, last: usize) -> usize {
-        if level >= last { self.last_runs as usize } else { self.shape(level).runs as usize }
+        let runs = if level >= last { self.last_runs.max(1) } else { self.shape(level).runs };
+        runs as usize
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -210,7 +224,7 @@ impl TreePolicy {
             check_range("runs", shape.runs, 1, 99)?;
         }
         check_range("level0", self.level0_runs, 1, 64)?;
-        check_range("last", self.last_runs, 1, 99)?;
+        check_range("last", self.last_runs, 0, 99)?;
         if self.level1_bytes == 0 || self.table_bytes == 0 {
             return Err(format!(
                 "level1 is {} and table is {}, use at least 1 byte for both",

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 const TREE_PARAMETERS: &str = "fanout, level0, level1 or table; tree also has runs and last";
-const POLICY_NAMES: &str = "leveled, tiered, lazy_leveled, tree or fifo";
+const POLICY_NAMES: &str = "bounded, leveled, tiered, lazy_leveled, tree or fifo";
 
 pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let fanout = tree.shape(1).fanout;
@@ -17,6 +17,7 @@ pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::
         _ if is_uniform(tree, 1, 1) => write!(f, "leveled(fanout={fanout}")?,
         k if is_uniform(tree, k, k) => write!(f, "tiered(fanout={fanout}")?,
         k if is_uniform(tree, k, 1) => write!(f, "lazy_leveled(fanout={fanout}")?,
+        k if is_uniform(tree, k, 0) => write!(f, "bounded(fanout={fanout}")?,
         _ => {
             let list = |value: fn(&LevelShape) -> u32| {
                 let values: Vec<_> = tree.levels.iter().map(|s| value(s).to_string()).collect();
@@ -126,6 +127,7 @@ fn parse_tree(preset: &str, pairs: &[(&str, &str)]) -> Result<TreePolicy, String
             TreePolicy::uniform(first(4), k, k)
         }
         "lazy_leveled" => TreePolicy::uniform(first(4), first(4).saturating_sub(1), 1),
+        "bounded" => TreePolicy::uniform(first(4), first(4).saturating_sub(1), 0),
         _ => return Err(format!("unknown policy {preset:?}, use {POLICY_NAMES}")),
     };
     for (name, value) in pairs {
@@ -199,7 +201,7 @@ mod tests {
 
     fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
         let shape = (2..=100u32, 1..=99u32).prop_map(|(fanout, runs)| LevelShape { fanout, runs });
-        let tree = (1..=64u32, 1..u64::MAX, 1..1u64 << 40, 1..=99u32).prop_flat_map(
+        let tree = (1..=64u32, 1..u64::MAX, 1..1u64 << 40, 0..=99u32).prop_flat_map(
             move |(level0_runs, level1_bytes, table_bytes, last_runs)| {
                 proptest::collection::vec(shape.clone(), 1..=6).prop_map(move |levels| {
                     CompactionPolicy::Tree(TreePolicy {
@@ -231,7 +233,7 @@ mod tests {
         fn arbitrary_text_never_panics(text in "\\PC{0,40}", inner in "[a-z0-9=/,]{0,30}") {
             let parsed = text.parse::<CompactionPolicy>();
             prop_assert!(parsed.is_err() || !text.is_empty());
-            for name in ["leveled", "tiered", "tree", "fifo", "lazy_leveled"] {
+            for name in ["leveled", "tiered", "tree", "fifo", "lazy_leveled", "bounded"] {
                 if let Ok(policy) = format!("{name}({inner})").parse::<CompactionPolicy>() {
                     prop_assert!(policy.validate().is_ok());
                 }
@@ -244,6 +246,9 @@ mod tests {
         assert_eq!("leveled".parse(), Ok(CompactionPolicy::leveled()));
         assert_eq!("tiered".parse(), Ok(CompactionPolicy::tiered()));
         assert_eq!(" lazy_leveled() ".parse(), Ok(CompactionPolicy::lazy_leveled()));
+        let bounded = "bounded(fanout=4,level0=4,level1=768MiB,table=64MiB)";
+        assert_eq!(CompactionPolicy::bounded().to_string(), bounded);
+        assert_eq!("bounded".parse(), Ok(CompactionPolicy::bounded()));
         let six: CompactionPolicy = "tiered(fanout=6, level1=1GiB)".parse().unwrap();
         assert_eq!(six.to_string(), "tiered(fanout=6,level0=4,level1=1GiB,table=64MiB)");
         let mixed: CompactionPolicy = "tree(fanout=4/10,runs=3/1,table=16MiB)".parse().unwrap();

@@ -1,8 +1,10 @@
 //! The tree as the picker sees it: plain data, so that picking is tested without files.
 
+use super::job::JobProgress;
+use super::join::Tiers;
 use super::policy::TreePolicy;
 use crate::chunks::{Chunk, ChunkList};
-use crate::pacing::CompactionDebt;
+use crate::pacing::{CompactionDebt, MAX_SLOWDOWN_RATIO, discount_ratio};
 use crate::stats::LEVELS;
 use crate::version::{Expiry, WriteTimes};
 use crate::{Millis, TableId};
@@ -11,6 +13,8 @@ use std::rc::Rc;
 
 /// Two runs that a backlog brings to level 1 have up to 4 times its capacity, in the presets.
 const LEVEL1_BATCH_SLACK: f64 = 4.0;
+/// Level 0 counts in the debt of level 1 as the run that it will be, and the beginning of the next.
+const MAX_LEVEL0_BATCHES: f64 = 1.5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TableShape {
@@ -300,7 +304,10 @@ impl Shape {
 
     /// Ratio of a level to what the policy allows; a score of 1 or more requires a compaction.
     pub fn compute_score(&self, level: usize, policy: &TreePolicy) -> f64 {
-        let runs = self.levels[level].len() as f64;
+        self.compute_score_of(self.levels[level].len() as f64, level, policy)
+    }
+
+    fn compute_score_of(&self, runs: f64, level: usize, policy: &TreePolicy) -> f64 {
         if level == 0 {
             return runs / f64::from(policy.level0_runs);
         }
@@ -332,20 +339,41 @@ impl Shape {
     /// Like [`Shape::compute_score`], for levels from 1 on. A leveled level 1 collects the batches
     /// of a [backlog](super::backlog), so its bytes count less.
     pub fn compute_debt_ratio(&self, level: usize, policy: &TreePolicy) -> f64 {
-        let score = self.compute_score(level, policy);
+        self.compute_debt_ratio_of(self.levels[level].len() as f64, level, policy)
+    }
+
+    fn compute_debt_ratio_of(&self, runs: f64, level: usize, policy: &TreePolicy) -> f64 {
+        let score = self.compute_score_of(runs, level, policy);
         if level > 1 || policy.runs(level, self.last_level()) > 1 {
             return score;
         }
-        (self.levels[level].len() as f64 / 2.0).max(score / LEVEL1_BATCH_SLACK)
+        (runs / 2.0).max(score / LEVEL1_BATCH_SLACK)
     }
 
-    pub fn compute_debt(&self, policy: &TreePolicy) -> CompactionDebt {
-        let scores = (1..self.levels.len()).map(|level| self.compute_debt_ratio(level, policy));
+    /// Runs vanish only when their job ends, but their debt falls with each of its steps.
+    pub fn compute_debt(&self, policy: &TreePolicy, progress: &JobProgress) -> CompactionDebt {
+        let tiers = Tiers::of(self, policy);
+        let level0_batches = self.levels[0].len() as f64 / f64::from(2 * policy.level0_runs);
+        let ratios = (1..self.levels.len()).map(|level| match tiers {
+            // This level receives all runs of a join at once.
+            Some(tiers) if level + 1 == self.last_level() => {
+                1.0 + tiers.compute_overrun() * (MAX_SLOWDOWN_RATIO - 1.0)
+            }
+            _ => {
+                let arriving =
+                    if level == 1 { level0_batches.min(MAX_LEVEL0_BATCHES) } else { 0.0 };
+                let runs = self.levels[level].len() as f64 - progress.unwritten[level] + arriving;
+                let by_bytes = self.compute_debt_ratio_of(0.0, level, policy);
+                let ratio = self.compute_debt_ratio_of(runs, level, policy);
+                discount_ratio(ratio, progress.done[level]).max(by_bytes)
+            }
+        });
         CompactionDebt {
             level0_runs: self.levels[0].len(),
+            level0_done: progress.done[0],
             level0_trigger: policy.level0_runs as usize,
-            level_ratio: scores.fold(0.0, f64::max),
-            bytes: self.estimate_debt_bytes(policy),
+            level_ratio: ratios.fold(0.0, f64::max),
+            bytes: self.estimate_debt_bytes(policy).max(progress.bytes_left),
         }
     }
 
@@ -388,6 +416,6 @@ impl Shape {
             debt = debt.saturating_add(excess).saturating_add(overlapped.min(next_level_bytes));
             arriving = excess;
         }
-        debt
+        debt.max(Tiers::of(self, policy).map_or(0, Tiers::estimate_debt_bytes))
     }
 }

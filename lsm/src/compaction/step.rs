@@ -65,6 +65,8 @@ struct Progress {
     through: Option<Vec<u8>>,
     /// Number of entries left out of the output.
     dropped: u64,
+    /// Bytes of the keys and values that were read.
+    bytes: u64,
 }
 
 impl<E: Env> KeyspaceTree<E> {
@@ -72,17 +74,20 @@ impl<E: Env> KeyspaceTree<E> {
     pub(super) async fn compact_step(&self, job: &mut CompactionJob<E>) -> Result<bool> {
         let output_run = job.ensure_output_run(|| self.versions.new_table_id().0);
         let id = self.versions.new_table_id();
+        let started_at = self.env.now();
         let written = self.write_output(job, output_run, id).await;
         let (output, progress) = written.inspect_err(|_| {
             self.engine.discard_table(id);
         })?;
         let written_bytes = output.as_ref().map_or(0, |written| written.bytes);
+        let kept = output.as_ref().map_or(0, |written| written.live.info().entries);
         let mut change = Change::default();
         change.added.extend(output.map(|written| (output_run, written.live)));
         let finished = cut_inputs(job, progress.through.as_deref(), &mut change);
         let exhausted: Vec<_> = change.obsolete_tables().cloned().collect();
         self.install_change(change).await?;
         self.versions.with(|version| job.advance(version, &finished));
+        job.read_entries += kept + progress.dropped;
         for (_, live) in &exhausted {
             live.file().evict_blocks(&self.env, &self.cache).await;
         }
@@ -96,6 +101,7 @@ impl<E: Env> KeyspaceTree<E> {
             stats.level_written_bytes[output_run.level] += written_bytes;
             stats.compaction_dropped += progress.dropped;
         });
+        self.wal.throttle().record_step(progress.bytes, self.env.now().since(started_at));
         let is_complete = progress.through.is_none();
         mark(if is_complete { Mark::CompactionDone } else { Mark::CompactionStep });
         Ok(is_complete)
@@ -147,7 +153,8 @@ impl<E: Env> KeyspaceTree<E> {
             dropped: 0,
             unpaced_bytes: 0,
         };
-        loop {
+        let mut bytes = 0;
+        let through = loop {
             match step.compact_entries(output.as_mut())? {
                 Pause::Yield => {}
                 Pause::Load => step.cursor.load().await?,
@@ -165,17 +172,17 @@ impl<E: Env> KeyspaceTree<E> {
                     }
                 }
                 Pause::FilterBlob => step.filter_blob().await?,
-                Pause::OutputFull => {
-                    return Ok(Progress { through: Some(step.last_key), dropped: step.dropped });
-                }
-                Pause::End => return Ok(Progress { through: None, dropped: step.dropped }),
+                Pause::OutputFull => break Some(step.last_key),
+                Pause::End => break None,
             }
+            bytes += step.unpaced_bytes as u64;
             self.pace_compaction(std::mem::take(&mut step.unpaced_bytes)).await;
             self.extend_reserve_release(self.compaction_health());
             if self.closing.get() {
                 return Err(Error::Closed);
             }
-        }
+        };
+        Ok(Progress { through, dropped: step.dropped, bytes: bytes + step.unpaced_bytes as u64 })
     }
 
     /// Yields, and sleeps if the pacer requires a pause after `bytes`.
@@ -344,7 +351,7 @@ fn open_sources<E: Env>(
     max_readahead: usize,
 ) -> Vec<Source<E>> {
     let options = CursorOptions::compaction().with_warm_cache(cache.clone());
-    let total: u64 = job.inputs.iter().map(JobInput::bytes).sum();
+    let total = job.count_input_bytes();
     let sources = job.inputs.iter().map(|input| {
         let share = input.bytes() as f64 / total.max(1) as f64;
         // The next step has to read the unused rest of a readahead again.

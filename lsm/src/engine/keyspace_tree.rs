@@ -1,8 +1,9 @@
 //! One keyspace: its LSM tree, the state of its background tasks, and the pressure on its writers.
 
 use super::{EngineInner, Health, MemtableSet};
+use crate::blob::HeadCutter;
 use crate::cache::{BlockCache, RowNamespace};
-use crate::compaction::{Compactor, Shape};
+use crate::compaction::{Compactor, PolicySource, Shape};
 use crate::env::Env;
 use crate::flush::Flusher;
 use crate::pacing::{CompactionDebt, DebtTracker, WritePressure};
@@ -27,6 +28,7 @@ const TASKS_PER_KEYSPACE: usize = 3;
 pub(super) struct KeyspaceSetup {
     pub options: Options,
     pub policy: CompactionPolicy,
+    pub policy_source: PolicySource,
     pub memtables: MemtableSet,
 }
 
@@ -43,6 +45,7 @@ pub(crate) struct KeyspaceTree<E: Env> {
     pub row_namespace: Cell<RowNamespace>,
     /// With the time until which new SSTables get summaries.
     pub summarizer: Cell<Option<(crate::Summarizer, crate::env::Nanos)>>,
+    pub head_cutter: Cell<Option<HeadCutter>>,
     pub flusher: Flusher,
     pub compactor: Compactor,
     pub scrubber: Rc<Scrubber>,
@@ -79,9 +82,10 @@ impl<E: Env> KeyspaceTree<E> {
             memtables: RefCell::new(setup.memtables),
             versions,
             summarizer: Cell::new(None),
+            head_cutter: Cell::new(None),
             row_namespace: Cell::new(engine.cache.new_row_namespace()),
             flusher: Flusher::default(),
-            compactor: Compactor::new(setup.policy),
+            compactor: Compactor::new(setup.policy, setup.policy_source),
             scrubber: Rc::new(Scrubber::new(&engine.alerts)),
             stats: Rc::default(),
             probes: ProbeCounters::default(),
@@ -202,7 +206,9 @@ impl<E: Env> KeyspaceTree<E> {
 
     fn update_debt(&self, update: impl FnOnce(&mut DebtTracker, &CompactionDebt)) {
         let policy = self.compactor.policy();
-        let debt = policy.tree().map(|tree| self.versions.with(Shape::of).compute_debt(tree));
+        let progress = self.compactor.progress.get();
+        let debt =
+            policy.tree().map(|tree| self.versions.with(Shape::of).compute_debt(tree, &progress));
         let mut tracker = self.debt.get();
         update(&mut tracker, &debt.unwrap_or_default());
         self.debt.set(tracker);
@@ -222,7 +228,7 @@ impl<E: Env> KeyspaceTree<E> {
     pub fn is_last_level0_run(&self) -> bool {
         let options = self.options();
         let debt = self.debt.get().without_inherited();
-        debt.level0_runs + 1 == debt.level0_slowdown(options.l0_slowdown) + options.l0_delay_runs()
+        debt.level0_runs + 1 >= debt.level0_slowdown(options.l0_slowdown) + options.l0_delay_runs()
     }
 
     /// Whether `runs` more runs in level 0 would leave writers at full speed.
@@ -306,6 +312,7 @@ impl<E: Env> KeyspaceTree<E> {
         self.flusher.wake_task();
         self.compactor.wake_task();
         self.scrubber.wake_task();
+        self.stop_watch();
         self.progress.notify();
     }
 

@@ -2,6 +2,7 @@
 
 use super::keyspace_tree::KeyspaceSetup;
 use super::{Engine, EngineInner, FloorChange, KeyspaceTree, MemtableSet, open};
+use crate::compaction::PolicySource;
 use crate::env::Env;
 use crate::read::{CachedRead, Scan, ScanOptions, ScanRange};
 use crate::signal::Commit;
@@ -58,7 +59,8 @@ impl<E: Env> Engine<E> {
             VersionSet::new(id, inner.manifest.clone(), Vec::new(), Quarantine::default());
         let policy = resolved.compaction.clone();
         let memtables = MemtableSet::new(inner.pool.clone(), Sums::default());
-        let setup = KeyspaceSetup { options: resolved, policy, memtables };
+        let policy_source = PolicySource::Options;
+        let setup = KeyspaceSetup { options: resolved, policy, policy_source, memtables };
         let tree = KeyspaceTree::new(id, inner, setup, versions);
         open::start_keyspace(inner, tree);
         self.keyspace(id)
@@ -302,6 +304,19 @@ impl<E: Env> Keyspace<E> {
     /// See [`Engine::set_policy`].
     pub async fn set_policy(&self, policy: CompactionPolicy) -> Result<()> {
         self.tree.set_policy(policy).await
+    }
+
+    /// Lets an empty keyspace without a stored policy follow this one, which must not be FIFO, until
+    /// the engine closes. Earlier releases can open it until [`Keyspace::store_proposed_policy`].
+    #[doc(hidden)]
+    pub fn propose_policy(&self, policy: CompactionPolicy) {
+        self.tree.propose_policy(policy);
+    }
+
+    /// Does nothing unless the keyspace follows a proposed policy.
+    #[doc(hidden)]
+    pub async fn store_proposed_policy(&self) -> Result<()> {
+        self.tree.store_proposed_policy().await
     }
 
     /// Flushes the memtables of this keyspace and waits for it.

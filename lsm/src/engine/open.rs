@@ -6,7 +6,7 @@ use super::memtables::ReplayLimits;
 use super::{EngineInner, KeyspaceTree, MemtableSet, resolve_anchors};
 use crate::blob::{BlobFile, parse_blob_uid};
 use crate::cache::BlockCache;
-use crate::compaction::run_compactions;
+use crate::compaction::{PolicySource, run_compactions};
 use crate::engine::CompactionFilter;
 use crate::env::{Env, File, OpenMode, TaskClass};
 use crate::flush::run_flushes;
@@ -227,7 +227,9 @@ fn load_keyspaces(
             None => options.compaction.clone(),
         };
         let memtables = MemtableSet::new(pool.clone(), (*state.sums).clone());
-        Ok((*id, KeyspaceSetup { options, policy, memtables }))
+        let policy_source =
+            if state.policy.is_some() { PolicySource::Manifest } else { PolicySource::Options };
+        Ok((*id, KeyspaceSetup { options, policy, policy_source, memtables }))
     };
     loaded.state.keyspaces.iter().map(load).collect()
 }

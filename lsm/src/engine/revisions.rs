@@ -12,7 +12,7 @@ use crate::output::Output;
 use crate::patch::{Anchor, encode_patch};
 use crate::version::Expiry;
 use crate::write::{Record, RecordChange, Records};
-use crate::{EntryKind, EntryRef, Memtable, Millis, Pos, Seq, WriteBatch, key_hash};
+use crate::{EntryKind, EntryRef, Memtable, Millis, Pos, Seq, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -92,17 +92,14 @@ fn encode_anchored<E: Env>(
     entry: &EntryRef<'_>,
 ) -> Option<(Rc<BlobFile<E>>, Vec<u8>)> {
     // If the blob gets damaged, no quarantine would hide an older value in a memtable.
-    let hash = key_hash(entry.key);
-    let memtables = tree.memtables.borrow();
-    if memtables.newest_first().any(|it| it.borrow().get(entry.key, hash, Seq(u64::MAX)).is_some())
-    {
+    if tree.is_in_memtable(entry.key) {
         return None;
     }
     let (table, hit) = tree.find_flushed_blob_cached(entry.key)?;
     let blob = table.find_blob(&hit.entry(entry.key)).ok()??;
     let block = blob.get_cached(&tree.cache).ok()??;
     let patch = encode_patch(blob.extract_cached(&block).ok()?, entry);
-    let anchor = Anchor { handle: blob.handle, seq: blob.seq };
+    let anchor = Anchor { handle: BlobHandle { head: None, ..blob.handle }, seq: blob.seq };
     (patch.len() <= entry.value.len() / MIN_SAVING_FACTOR)
         .then(|| (blob.file.clone(), anchor.prepend_to(&patch)))
 }
@@ -136,6 +133,6 @@ pub(crate) async fn try_share_blob<E: Env>(
     }
     // A compaction may drop the last other reference before the flush is installed.
     tree.versions.pin_blobs(blob.file, entry.seq);
-    let handle = BlobHandle { patch: Some((base.seq, &patch)), ..base.handle };
+    let handle = BlobHandle { patch: Some((base.seq, &patch)), head: None, ..base.handle };
     Some(handle.encode(entry.expires().unwrap_or(Expiry::NEVER)))
 }

@@ -3,7 +3,7 @@
 use super::Keyspace;
 use crate::env::Env;
 use crate::read::find_candidates;
-use crate::{Seq, Summarizer, key_hash};
+use crate::{Summarizer, key_hash};
 use coronet_probe::{Bug, seeded};
 use std::time::Duration;
 
@@ -24,8 +24,7 @@ impl<E: Env> Keyspace<E> {
         let tree = &*self.tree;
         tree.check_readable().ok()?;
         let hash = key_hash(key);
-        let memtables = tree.memtables.borrow();
-        if memtables.newest_first().any(|it| it.borrow().get(key, hash, Seq(u64::MAX)).is_some()) {
+        if tree.is_in_memtable(key) {
             return None;
         }
         tree.versions.with(|version| {

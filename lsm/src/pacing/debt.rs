@@ -2,11 +2,32 @@
 
 /// Ratio of a level to its capacity above which writers are slowed.
 pub(super) const SLOWDOWN_RATIO: f64 = 3.0;
+/// The ratio at which writers are slowed the most.
+pub(crate) const MAX_SLOWDOWN_RATIO: f64 = 7.0;
+
+/// The pressure, 0 to 1, of a level whose job is `done` to this share. The price of a write is
+/// proportional to `pressure / (1 - pressure)`, so it is the work that is left divided by the room
+/// that is left. It stays even while writers fill the room just as the job ends.
+pub(super) fn discount_pressure(pressure: f64, done: f64) -> f64 {
+    if !(0.0..1.0).contains(&pressure) {
+        return pressure;
+    }
+    let work = pressure * (1.0 - done);
+    work / (work + 1.0 - pressure)
+}
+
+/// [`discount_pressure`] for the ratio of a level to its capacity.
+pub(crate) fn discount_ratio(ratio: f64, done: f64) -> f64 {
+    let range = MAX_SLOWDOWN_RATIO - SLOWDOWN_RATIO;
+    SLOWDOWN_RATIO + range * discount_pressure((ratio - SLOWDOWN_RATIO) / range, done)
+}
 
 /// Work that compaction has left until the policy is satisfied.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct CompactionDebt {
     pub level0_runs: usize,
+    /// How far the running compaction of level 0 has come, 0 to 1.
+    pub level0_done: f64,
     /// Runs in level 0 that start a compaction.
     pub level0_trigger: usize,
     /// Largest ratio of a deeper level to its capacity.
@@ -115,7 +136,7 @@ mod tests {
     const L0_SLOWDOWN: usize = 20;
 
     fn build_debt(level0_runs: usize, level_ratio: f64) -> CompactionDebt {
-        CompactionDebt { level0_runs, level0_trigger: 4, level_ratio, bytes: 0 }
+        CompactionDebt { level0_runs, level0_trigger: 4, level_ratio, ..CompactionDebt::default() }
     }
 
     /// Runs and ratio that slow writers.

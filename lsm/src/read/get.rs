@@ -4,7 +4,7 @@
 //! one point in time. If it needs the disk, it continues in that version.
 
 use crate::blob::Caching;
-use crate::engine::KeyspaceTree;
+use crate::engine::{KeyspaceTree, read_head};
 use crate::env::{Env, Nanos};
 use crate::histogram::Histogram;
 use crate::stats::{EngineStats, ProbeCounters};
@@ -232,6 +232,31 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
+    /// See [`crate::Keyspace::get_latest_or_head`].
+    pub async fn get_latest_or_head(
+        &self,
+        key: &[u8],
+        is_enough: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<(Option<Vec<u8>>, bool)> {
+        let time = ReadTime { at: LATEST_SEQ, now: self.engine.now() };
+        let to_vec = |value: Option<&[u8]>| value.map(<[u8]>::to_vec);
+        let read = match self.try_get(key, time.at, || time.now, OnMiss::Read, to_vec)? {
+            Attempt::Done(value) => return Ok((value, false)),
+            Attempt::NeedsIo(_, read) => read,
+        };
+        let version = self.versions.current();
+        let started_at = self.env.now();
+        let found = self.search_on_disk(&version, key, time.at, read).await?;
+        let visible = found.as_ref().filter(|(_, hit)| hit.visible(time.now).is_some());
+        let head = visible.and_then(|(_, hit)| read_head(hit)).filter(|head| is_enough(head));
+        let read = match head {
+            Some(head) => (Some(head.to_vec()), true),
+            None => (self.read_value(found, key, time.now).await?.into_visible(time.now), false),
+        };
+        self.record_disk_read(started_at, |stats| &mut stats.read_latency);
+        Ok(read)
+    }
+
     async fn finish_get(&self, key: &[u8], time: ReadTime, read: DiskRead<E>) -> Result<Value> {
         let version = self.versions.current();
         let started_at = self.env.now();
@@ -300,12 +325,19 @@ impl<E: Env> KeyspaceTree<E> {
         time: ReadTime,
         read: DiskRead<E>,
     ) -> Result<Value> {
-        let Some((table, hit)) = self.search_on_disk(version, key, time.at, read).await? else {
+        let found = self.search_on_disk(version, key, time.at, read).await?;
+        self.read_value(found, key, time.now).await
+    }
+
+    async fn read_value(
+        &self,
+        found: Option<(Rc<Table<E>>, Hit)>,
+        key: &[u8],
+        now: Millis,
+    ) -> Result<Value> {
+        let Some((table, hit)) = found.filter(|(_, hit)| hit.visible(now).is_some()) else {
             return Ok(Value::Absent);
         };
-        if hit.visible(time.now).is_none() {
-            return Ok(Value::Absent);
-        }
         let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
         let (locks, free) = if blob.is_huge() {
             (&self.engine.huge_reads[..], None)

@@ -119,6 +119,10 @@ impl<E: Env> TableWriter<E> {
         self
     }
 
+    pub(crate) fn with_filter_bits(self, bits_per_key: u32) -> Self {
+        TableWriter { bits_per_key, ..self }
+    }
+
     /// Inserts a block into `cache` if most of its bytes came from memory
     /// ([`TableWriter::count_cached_input`]), so that hot data stays cached when it moves to a new
     /// file.

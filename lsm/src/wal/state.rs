@@ -94,8 +94,6 @@ pub(super) struct WalState<F> {
     pub reserve_released_until: Nanos,
     /// A failure that was not reported to the operator yet.
     pub incident: Option<String>,
-    /// The throttle delays the next group until this time.
-    pub delayed_until: Nanos,
 }
 
 /// What replay and the running WAL need of their engine.
@@ -153,7 +151,6 @@ impl<E: Env> WalInner<E> {
             is_disk_full: false,
             reserve_released_until: Nanos::default(),
             incident: None,
-            delayed_until: Nanos::default(),
         };
         WalInner {
             env: context.env.clone(),
@@ -285,10 +282,10 @@ impl<E: Env> WalInner<E> {
         first: Seq,
         now: Nanos,
     ) -> Option<Duration> {
-        if matches!(state.phase, Phase::Closing) || self.throttle.is_exempt(first) {
+        if matches!(state.phase, Phase::Closing) {
             return None;
         }
-        let pause = state.delayed_until.since(now).min(MAX_DELAY_STEP);
+        let pause = self.throttle.compute_delay(first, now).min(MAX_DELAY_STEP);
         if pause.is_zero() {
             return None;
         }
@@ -336,7 +333,7 @@ impl<E: Env> WalInner<E> {
         if let Some(active) = &mut state.active_segment {
             active.written = written;
         }
-        state.delayed_until = self.env.now().after(self.throttle.compute_pause(buf.len()));
+        self.throttle.record_commit(buf.len(), self.env.now());
         if state.buffers.len() < MAX_POOLED_BUFFERS && buf.capacity() <= 2 * MAX_GROUP_BYTES {
             state.buffers.push(buf);
         }

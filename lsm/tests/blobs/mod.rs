@@ -2,6 +2,7 @@
 
 mod change_of_cores;
 mod damage;
+mod heads;
 mod joined;
 #[cfg(debug_assertions)]
 mod patched;

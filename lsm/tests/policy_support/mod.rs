@@ -12,6 +12,7 @@ pub fn draw_policy(rng: &mut Rng) -> CompactionPolicy {
         "tiered(fanout=3)",
         "tiered",
         "lazy_leveled",
+        "bounded",
         "tree(fanout=3/5,runs=2/1,last=2)",
     ];
     let policy = names[rng.index(names.len())].parse::<CompactionPolicy>().unwrap();

@@ -5,7 +5,7 @@ mod shared_core;
 
 use crate::engine_support::DIR;
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_lsm::{CompactionPolicy, Engine, Error, Options, SyncMode, WriteBatch};
+use coronet_lsm::{Commit, CompactionPolicy, Engine, Error, Options, SyncMode, WriteBatch};
 use coronet_sim::{Latency, Sim};
 use shared_core::{Costs, SharedCore};
 use std::path::Path;
@@ -20,6 +20,7 @@ const COSTS: Costs = [15.0, 3.0, 5.0];
 /// The second backlog joins the first, which takes twice as long. Memtables this small seem half
 /// full at most, so the delay for that job comes late, as a stall.
 const WARMUP_FLUSHES: u64 = 24;
+const MAX_TAIL: f64 = 2.5;
 
 #[derive(Debug, Default)]
 struct Outcome {
@@ -29,6 +30,8 @@ struct Outcome {
     amplification: f64,
     /// Whether writes stalled after [`WARMUP_FLUSHES`].
     has_stalled: bool,
+    /// The p99 of the writes as a multiple of their mean, in the second half of the run.
+    tail: f64,
 }
 
 fn build_options(policy: CompactionPolicy) -> Options {
@@ -43,6 +46,19 @@ fn build_options(policy: CompactionPolicy) -> Options {
         cache_bytes: 4 << 20,
         latency_target: Duration::from_micros(120),
         ..Options::tiny()
+    }
+}
+
+async fn write_when_ready(
+    core: &SharedCore,
+    engine: &Engine<SharedCore>,
+    batch: &WriteBatch,
+) -> Commit {
+    loop {
+        match engine.write(batch, SyncMode::Buffered) {
+            Err(Error::Busy { .. }) => core.sleep(Duration::from_micros(10)).await,
+            result => return result.unwrap(),
+        }
     }
 }
 
@@ -62,20 +78,17 @@ fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
             Engine::open(core.clone(), Path::new(DIR), build_options(policy)).await.unwrap();
         let mut outcome = Outcome::default();
         let mut warmup_stall_micros = 0;
+        let mut latencies = Vec::new();
         let entries = gigabytes * 1_000_000_000 / SCALE / VALUE.len() as u64;
         for first in (0..entries).step_by(BATCH_ENTRIES as usize) {
             let mut batch = WriteBatch::new();
             for number in first..first + BATCH_ENTRIES {
                 batch.put(&(rng.below(PARTITIONS) << 48 | number).to_be_bytes(), &VALUE);
             }
+            let started_at = core.now();
             core.process_bytes(TaskClass::Foreground, batch.len() * VALUE.len()).await;
-            let commit = loop {
-                match engine.write(&batch, SyncMode::Buffered) {
-                    Err(Error::Busy { .. }) => core.sleep(Duration::from_micros(10)).await,
-                    result => break result.unwrap(),
-                }
-            };
-            commit.await.unwrap();
+            write_when_ready(&core, &engine, &batch).await.await.unwrap();
+            latencies.push(core.now().since(started_at).as_secs_f64());
             let stats = engine.stats();
             if stats.flushes <= WARMUP_FLUSHES {
                 warmup_stall_micros = stats.write_stall_micros;
@@ -87,8 +100,15 @@ fn fill_tree(policy: CompactionPolicy, gigabytes: u64) -> Outcome {
         let stats = engine.stats();
         outcome.amplification = stats.compaction_write_bytes as f64 / stats.flush_bytes as f64;
         outcome.has_stalled = stats.write_stall_micros > warmup_stall_micros;
+        outcome.tail = compute_tail(latencies.split_off(latencies.len() / 2));
         outcome
     })
+}
+
+fn compute_tail(mut latencies: Vec<f64>) -> f64 {
+    latencies.sort_by(f64::total_cmp);
+    let mean = latencies.iter().sum::<f64>() / latencies.len() as f64;
+    latencies[latencies.len() * 99 / 100] / mean
 }
 
 /// Batches of 32 runs from level 0 would need 38 runs in all and an amplification of 4.6.
@@ -97,6 +117,7 @@ fn saturated_leveled_tree_has_few_runs_and_large_batches() {
     let outcome = fill_tree(CompactionPolicy::leveled(), 20);
     assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 25, "{outcome:?}");
     assert!(outcome.amplification < 3.6 && !outcome.has_stalled, "{outcome:?}");
+    assert!(outcome.tail < MAX_TAIL, "{outcome:?}");
 }
 
 /// Batches of 32 runs from level 0 would need an amplification of 2.3.
@@ -105,6 +126,40 @@ fn saturated_tiered_tree_has_few_runs_and_large_batches() {
     let outcome = fill_tree(CompactionPolicy::tiered(), 20);
     assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 32, "{outcome:?}");
     assert!(outcome.amplification < 2.2 && !outcome.has_stalled, "{outcome:?}");
+    assert!(outcome.tail < MAX_TAIL, "{outcome:?}");
+}
+
+#[test]
+fn saturated_bounded_tree_has_few_runs_and_an_even_pace() {
+    let outcome = fill_tree(CompactionPolicy::bounded(), 20);
+    assert!(outcome.max_level0_runs < 12 && outcome.max_runs <= 32, "{outcome:?}");
+    assert!(outcome.amplification < 3.6 && !outcome.has_stalled, "{outcome:?}");
+    assert!(outcome.tail < MAX_TAIL, "{outcome:?}");
+}
+
+/// Each commit group fills a memtable, so a flush waits for every entry.
+#[test]
+fn level_0_is_bounded_with_a_memtable_of_writes_in_flight() {
+    let sim = Sim::new(1);
+    let core = SharedCore::new(sim.node_env("a"), [0.0, 0.0, 1000.0]);
+    let mut rng = sim.rng();
+    sim.block_on(async {
+        let engine = Engine::open(core.clone(), Path::new(DIR), Options::tiny()).await.unwrap();
+        for _ in 0..150 {
+            let mut commits = Vec::new();
+            for _ in 0..8 {
+                let mut batch = WriteBatch::new();
+                (0..4).for_each(|_| batch.put(&rng.below(200).to_be_bytes(), &VALUE));
+                commits.push(write_when_ready(&core, &engine, &batch).await);
+            }
+            for commit in commits {
+                commit.await.unwrap();
+            }
+            let runs = engine.stats().level_runs;
+            assert!(runs[0] < 12 && runs.iter().sum::<u64>() <= 32, "{runs:?}");
+        }
+        assert!(engine.stats().flushes > 100);
+    });
 }
 
 #[cfg(debug_assertions)]

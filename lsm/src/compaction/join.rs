@@ -1,0 +1,105 @@
+//! Joins the runs of several levels with the oldest one, which frees all space that they hide.
+//!
+//! The runs first move to one level, oldest first, which costs only manifest edits. The rewrite is
+//! then an ordinary job. It is long, but leaves the levels above it free for new data.
+
+use super::picker::{
+    Action, CompactionPick, PickContext, pick_for_level, pick_in_place, pick_level, select_oldest,
+};
+use super::policy::TreePolicy;
+use super::shape::Shape;
+
+/// The upper levels of a bounded tree join the last one at 1/4 of its size.
+const BOUND_DIVISOR: u64 = 4;
+/// In a burst they first reach 4 times the capacity of level 1, which is 48 flushes in the preset.
+/// A small tree would otherwise be rewritten for every batch from level 0.
+const MIN_BACKLOG_LEVEL1S: u64 = 4;
+/// Writers are slowed the most when the upper levels exceed the backlog by another bound, or by 6
+/// times the capacity of level 1.
+const MIN_OVERRUN_LEVEL1S: u64 = 6;
+
+/// The bytes from level 1 on, in a bounded tree that has tiered levels.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Tiers {
+    upper_bytes: u64,
+    last_bytes: u64,
+    level1_capacity: u64,
+}
+
+impl Tiers {
+    pub fn of(shape: &Shape, policy: &TreePolicy) -> Option<Tiers> {
+        let last = shape.last_level();
+        (policy.last_runs == 0 && last > 1).then(|| Tiers {
+            upper_bytes: (1..last).map(|level| shape.level_bytes(level)).sum(),
+            last_bytes: shape.level_bytes(last),
+            level1_capacity: policy.level1_bytes,
+        })
+    }
+
+    fn bound(self) -> u64 {
+        self.last_bytes.div_ceil(BOUND_DIVISOR)
+    }
+
+    fn backlog_bytes(self) -> u64 {
+        self.bound().max(self.level1_capacity.saturating_mul(MIN_BACKLOG_LEVEL1S))
+    }
+
+    pub fn is_join_due(self, is_burst: bool) -> bool {
+        self.upper_bytes >= if is_burst { self.backlog_bytes() } else { self.bound() }
+    }
+
+    /// Bytes that the join writes at most; 0 if it is not due.
+    pub fn estimate_debt_bytes(self) -> u64 {
+        if self.is_join_due(false) { self.upper_bytes + self.last_bytes } else { 0 }
+    }
+
+    /// 0 when the join is due in a burst, 1 when writers are to be slowed the most. Falls while the
+    /// join proceeds.
+    pub fn compute_overrun(self) -> f64 {
+        let range = self.bound().max(self.level1_capacity.saturating_mul(MIN_OVERRUN_LEVEL1S));
+        (self.upper_bytes as f64 - self.backlog_bytes() as f64) / range as f64
+    }
+}
+
+/// The next job that brings the upper levels of a bounded tree into the last one, if that is due.
+pub(super) fn pick_bound(
+    shape: &Shape,
+    policy: &TreePolicy,
+    context: &PickContext<'_>,
+) -> Option<CompactionPick> {
+    let is_burst = context.load.is_some_and(|load| load.is_burst);
+    Tiers::of(shape, policy).filter(|tiers| tiers.is_join_due(is_burst) && context.can_join())?;
+    let last = shape.last_level();
+    if shape.compute_score(last, policy) >= 1.0 {
+        // A last level that has outgrown its place moves down, and so makes room for another tier.
+        return pick_for_level(shape, policy, last, context);
+    }
+    let above_last = last - 1;
+    pick_move(shape, 1, above_last).or_else(|| pick_level(shape, policy, above_last, context))
+}
+
+/// The next job that leaves a single run, under any policy.
+pub(super) fn pick_whole_tree(shape: &Shape, context: &PickContext<'_>) -> Option<CompactionPick> {
+    if !context.can_join() || shape.levels.iter().flatten().count() < 2 {
+        return None;
+    }
+    let last = shape.last_level().max(1);
+    pick_move(shape, 0, last)
+        .or_else(|| pick_in_place(shape, last, select_oldest(&shape.levels[last]), context))
+}
+
+/// Makes the oldest run of the levels `first..target` the newest run of `target`.
+fn pick_move(shape: &Shape, first: usize, target: usize) -> Option<CompactionPick> {
+    (first..target).rev().find_map(|level| {
+        let run = shape.levels[level].last()?;
+        Some(CompactionPick {
+            action: Action::Move,
+            level,
+            upper: vec![(run.number, run.all().ids())],
+            middle: None,
+            lower: Vec::new(),
+            output_level: target,
+            output_run: None,
+        })
+    })
+}

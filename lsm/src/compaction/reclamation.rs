@@ -1,0 +1,181 @@
+//! Frees the space of deleted and replaced values where the policy sees no reason to compact.
+//!
+//! A policy weighs runs by their own size, and a tombstone that hides a MiB is tiny. So a task
+//! samples how many bytes are hidden. If they are too many, it flushes the memtables, and the
+//! compactor joins all runs (`docs/decisions/0084-hidden-bytes.md`). None of this is stored.
+
+use super::job::{CompactionJob, JobPurpose};
+use super::join::pick_whole_tree;
+use super::picker::Action;
+use super::{CompactionPolicy, Shape};
+use crate::TableId;
+use crate::engine::KeyspaceTree;
+use crate::env::{Env, Nanos, TaskClass};
+use crate::signal::Signal;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A smaller keyspace has no task.
+const MIN_WATCHED_BYTES: u64 = 16 << 20;
+const TICK: Duration = Duration::from_secs(1);
+/// The pause between two samples, and the time without a write after which a keyspace is at rest.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
+/// Obsolete data may take 1/5 of a keyspace, or two memtables if that is more.
+const MAX_OBSOLETE_DIVISOR: u64 = 5;
+const MAX_OBSOLETE_MEMTABLES: u64 = 2;
+/// On a full disk it may take 1/16.
+const FULL_DISK_OBSOLETE_DIVISOR: u64 = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Reclamation {
+    is_watched: Cell<bool>,
+    is_due: Cell<bool>,
+    /// Ends the pause of the task.
+    wake: Signal,
+}
+
+impl Reclamation {
+    pub fn is_due(&self) -> bool {
+        self.is_due.get()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Writing,
+    AtRest,
+    DiskFull,
+}
+
+/// What a sample depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Sampled {
+    condition: Condition,
+    changes: u64,
+    disk_bytes: u64,
+}
+
+impl<E: Env> KeyspaceTree<E> {
+    /// Starts the task if the keyspace has become large enough.
+    pub(super) fn watch_hidden_bytes(self: &Rc<Self>) {
+        let is_watched = &self.compactor.reclamation.is_watched;
+        if !is_watched.get() && self.needs_watch() {
+            is_watched.set(true);
+            self.on_task_start();
+            self.env.spawn(TaskClass::Background, self.clone().run_watch());
+        }
+    }
+
+    pub fn stop_watch(&self) {
+        self.compactor.reclamation.wake.notify();
+    }
+
+    fn needs_watch(&self) -> bool {
+        !self.closing.get()
+            && self.versions.disk_bytes() >= MIN_WATCHED_BYTES
+            && !self.compactor.policy().is_fifo()
+    }
+
+    async fn run_watch(self: Rc<Self>) {
+        let reclamation = &self.compactor.reclamation;
+        let (mut changes, mut changed_at) = (0, self.env.now());
+        let mut sampled = None;
+        let mut sampled_at: Nanos = self.env.now();
+        while self.needs_watch() {
+            let epoch = reclamation.wake.epoch();
+            let now = self.env.now();
+            let latest = self.memtables.borrow().count_changes();
+            if latest != changes {
+                (changes, changed_at) = (latest, now);
+            }
+            let condition = if self.is_disk_full() || self.wal.is_disk_full() {
+                Condition::DiskFull
+            } else if now.since(changed_at) >= SAMPLE_INTERVAL {
+                Condition::AtRest
+            } else {
+                Condition::Writing
+            };
+            let state = Sampled { condition, changes, disk_bytes: self.versions.disk_bytes() };
+            let can_sample = match condition {
+                Condition::Writing => now.since(sampled_at) >= SAMPLE_INTERVAL,
+                Condition::AtRest => !self.compactor.is_running(),
+                Condition::DiskFull => true,
+            };
+            if can_sample && sampled != Some(state) && !reclamation.is_due() {
+                (sampled, sampled_at) = (Some(state), now);
+                self.reclaim_if_worthwhile(condition).await;
+            }
+            reclamation.wake.wait_changed_within(&self.env, epoch, TICK).await;
+        }
+        reclamation.is_watched.set(false);
+        self.on_task_end();
+    }
+
+    async fn reclaim_if_worthwhile(&self, condition: Condition) {
+        let disk_bytes = self.versions.disk_bytes();
+        let memtables = self.options().memtable_bytes as u64 * MAX_OBSOLETE_MEMTABLES;
+        let allowed = match condition {
+            Condition::DiskFull => disk_bytes / FULL_DISK_OBSOLETE_DIVISOR,
+            Condition::Writing | Condition::AtRest => {
+                memtables.max(disk_bytes / MAX_OBSOLETE_DIVISOR)
+            }
+        };
+        if disk_bytes <= allowed {
+            return;
+        }
+        let newer_bytes = self.count_newer_bytes();
+        // The scrub reports damage.
+        let Ok(hidden) = self.estimate_hidden_bytes().await else { return };
+        let (hidden, blob_garbage) = match condition {
+            // The policy has chosen how much overwrites may hide, and collects blobs in time.
+            Condition::Writing => (hidden.saturating_sub(newer_bytes), 0),
+            Condition::AtRest | Condition::DiskFull => {
+                (hidden, self.versions.blobs().garbage_bytes())
+            }
+        };
+        if hidden + blob_garbage <= allowed {
+            return;
+        }
+        if hidden > allowed / 2 {
+            // Without space for a flush, the SSTables may still hide enough to make some.
+            if self.memtables.borrow().immutable_count() < self.options().max_immutable_memtables {
+                let _ = self.flush().await;
+            }
+            self.compactor.reclamation.is_due.set(true);
+        }
+        self.compactor.blobs_mut().collect_thoroughly();
+        self.compactor.wake_task();
+    }
+
+    /// Bytes of the memtables and of all runs but the oldest.
+    fn count_newer_bytes(&self) -> u64 {
+        let shape = self.versions.with(Shape::of);
+        let runs = shape.levels.iter().flatten().rev().skip(1);
+        runs.map(|run| run.bytes()).sum::<u64>() + self.memtables.borrow().bytes() as u64
+    }
+
+    /// The next job of a due reclamation. It waits for the `suspended` ones, unless they lack space.
+    pub(super) fn pick_reclamation_job(
+        &self,
+        policy: &Rc<CompactionPolicy>,
+        suspended: &mut Vec<CompactionJob<E>>,
+        unreadable: &BTreeSet<TableId>,
+    ) -> Option<CompactionJob<E>> {
+        let is_due = &self.compactor.reclamation.is_due;
+        if is_due.get() && self.compaction_health().is_disk_full() {
+            suspended.retain(|job| job.purpose != JobPurpose::Policy);
+        }
+        if !is_due.get() || !suspended.is_empty() {
+            return None;
+        }
+        let pick = self
+            .pick_with(|shape, _, context| pick_whole_tree(shape, context), None, unreadable)
+            .filter(|_| !policy.is_fifo());
+        is_due.set(pick.as_ref().is_some_and(|pick| pick.action == Action::Move));
+        let mut job = CompactionJob::new(pick?, &self.versions, policy.clone())?;
+        job.purpose = JobPurpose::Reclamation;
+        Some(job)
+    }
+}
