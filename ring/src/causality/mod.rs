@@ -37,6 +37,8 @@ pub mod merge;
 pub mod object;
 mod pinned;
 pub mod repetition;
+#[doc(hidden)]
+pub mod replacement;
 pub mod reservation;
 pub mod resolve;
 pub mod restore;

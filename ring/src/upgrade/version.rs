@@ -15,8 +15,11 @@ pub struct ClusterVersion(pub u8);
 impl ClusterVersion {
     /// The formats and messages of release 4d45d51d.
     pub const FIRST: ClusterVersion = ClusterVersion(1);
+    /// Permits the policy `bounded`, and heads in the handles of blobs.
+    #[doc(hidden)]
+    pub const THIRD: ClusterVersion = ClusterVersion(3);
     /// The newest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion(2);
+    pub const NEWEST: ClusterVersion = ClusterVersion::THIRD;
 
     /// The change by which an operator asks a node to raise the cluster to this version.
     pub fn encode_request(self) -> [u8; 2] {

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use coronet_lsm::Options;
 use coronet_lsm::env::Env;
+use coronet_lsm::{CompactionPolicy, Options};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::text::format_count;
@@ -353,7 +353,10 @@ fn build_shard_config(
         live: config.live_settings(),
         limits,
         max_hint_bytes: config.cluster.max_hint_bytes,
-        engine: build_engine_options(config, identity.cores),
+        engine: Options {
+            compaction: CompactionPolicy::bounded(),
+            ..build_engine_options(config, identity.cores)
+        },
         ..ShardConfig::new(identity.cores, identity.partitions, node_id, incarnation)
     }
 }

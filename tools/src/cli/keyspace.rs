@@ -75,8 +75,8 @@ pub struct SettingArgs {
     /// Store concurrent versions as siblings.
     #[arg(long)]
     pub siblings: bool,
-    /// Choose the compaction policy: leveled, tiered, lazy_leveled, tree or fifo, with parameters
-    /// as in `tiered(fanout=6)`. Existing SSTables are compacted step by step.
+    /// Choose the compaction policy: bounded, leveled, tiered, lazy_leveled, tree or fifo, with
+    /// parameters as in `tiered(fanout=6)`. Existing SSTables are compacted step by step.
     #[arg(long, value_name = "POLICY")]
     pub compaction: Option<String>,
     /// Flush the memtable of each core at this size, from 64KiB; `memory.memtable` of the node is

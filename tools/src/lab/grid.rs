@@ -23,6 +23,8 @@ pub enum Strategy {
     #[value(alias = "lazy_leveled")]
     LazyLeveled,
     Tiered,
+    /// Lazy-leveled, with at most a quarter of the last level above it.
+    Bounded,
     /// The settings of a new keyspace, with the lab's memtable.
     Default,
     /// This many sorted runs in every level.
@@ -38,18 +40,21 @@ impl Strategy {
             Strategy::Leveled => "leveled".to_owned(),
             Strategy::LazyLeveled => "lazy-leveled".to_owned(),
             Strategy::Tiered => "tiered".to_owned(),
+            Strategy::Bounded => "bounded".to_owned(),
             Strategy::Default => "default".to_owned(),
             Strategy::Runs(runs) => format!("{runs} runs per level"),
         }
     }
 
-    /// Maximum number of sorted runs in each upper level, and in the last level.
+    /// Maximum number of sorted runs in each upper level, and in the last level, as in
+    /// [`TreePolicy::last_runs`].
     pub fn max_runs(self, fanout: u32) -> (u32, u32) {
         let tiered = fanout.saturating_sub(1);
         match self {
             Strategy::Leveled => (1, 1),
             Strategy::LazyLeveled => (tiered, 1),
             Strategy::Tiered => (tiered, tiered),
+            Strategy::Bounded => (tiered, 0),
             Strategy::Default => (default_tree().levels[0].runs, default_tree().last_runs),
             Strategy::Runs(runs) => (runs, runs),
         }
@@ -63,7 +68,7 @@ impl Strategy {
 
 /// The policy of a new keyspace.
 pub fn default_policy() -> CompactionPolicy {
-    Options::default().compaction
+    CompactionPolicy::bounded()
 }
 
 fn default_tree() -> TreePolicy {

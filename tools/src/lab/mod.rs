@@ -49,7 +49,7 @@ use crate::common::login::Login;
 use crate::common::{format_time, interrupt};
 
 const CONFIRMING_ROUNDS: usize = 3;
-/// A grid begins with the default and with leveled compaction, which write most.
+/// A grid begins with the default and with leveled compaction, which writes most.
 const CONFIGURATIONS_FOR_RATE: usize = 2;
 const MAX_RATE_HALVINGS: usize = 3;
 

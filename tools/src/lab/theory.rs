@@ -27,13 +27,15 @@ pub fn predict_figures(strategy: Strategy, fanout: u32, memtables: f64) -> Figur
     let (upper_runs, last_runs) = strategy.max_runs(fanout);
     let t = f64::from(fanout);
     let k = f64::from(upper_runs).min(t - 1.0);
-    let z = f64::from(last_runs).min(t - 1.0);
+    let z = f64::from(last_runs.max(1)).min(t - 1.0);
+    // The size of the last level as a multiple of what joins it.
+    let last_fanout = if last_runs == 0 { t.max(4.0) } else { t };
     let level0 = f64::from(strategy.level0_runs());
-    let upper_levels = ((memtables / level0).log(t) - 1.0).max(0.0);
-    let writes = 1.0 + upper_levels * ((t - 1.0) / k + 1.0) / 2.0 + (t + z - 1.0) / z;
+    let upper_levels = (memtables / level0 / last_fanout).log(t).max(0.0);
+    let writes = 1.0 + upper_levels * ((t - 1.0) / k + 1.0) / 2.0 + (last_fanout + z - 1.0) / z;
     let upper_reads = upper_levels * (k + 1.0) / 2.0 * (t - 1.0) / t;
     let reads = (level0 - 1.0) / 2.0 + upper_reads + (z + 1.0) / 2.0;
-    let space = 1.0 + z / (2.0 * t);
+    let space = 1.0 + z / (2.0 * last_fanout);
     Figures([(Metric::Writes, writes), (Metric::Reads, reads), (Metric::Space, space)].into())
 }
 

@@ -156,7 +156,7 @@ fn all_reports_divide_by_keys_and_values() {
 #[test]
 fn keyspace_without_a_setting_shows_the_policy_of_its_tree() {
     let (_scratch, server) = start_node();
-    assert!(run_line(&server.addr, "keyspace ls").contains("compaction=leveled(fanout=10"));
+    assert!(run_line(&server.addr, "keyspace ls").contains("compaction=bounded(fanout=4"));
     run_line(&server.addr, "keyspace set default --compaction tiered");
     run_line(&server.addr, "keyspace set default --compaction=");
     assert!(run_line(&server.addr, "keyspace ls").contains("compaction=tiered("));

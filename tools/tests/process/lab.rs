@@ -106,7 +106,7 @@ fn lab_resumes_and_its_command_configures_a_live_node() {
     set_backlog(dir, 0.0);
     let lab = run_lab("", dir, &format!("{LAB} --filter-bits 1,2"));
     let first = lab.lines().find(|line| line.contains("coronet keyspace set")).unwrap();
-    assert!(first.contains("--memtable 64MiB") && lab.contains("policy leveled("), "{lab}");
+    assert!(first.contains("--memtable 64MiB") && lab.contains("policy bounded("), "{lab}");
     let other = run_line("", dir, &format!("{LAB} --seed 2"));
     assert!(decode_text(&other.stderr).contains("results of another workload"));
 

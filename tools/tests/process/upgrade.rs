@@ -39,14 +39,24 @@ fn standalone_node_can_go_back_until_an_operator_confirms_the_raise() {
     run_line(&node.addr, "keyspace create saved");
     assert!(run_line(&node.addr, "status").contains("cluster version: 1; all nodes support"));
     expect_failure(&node.addr, "keyspace set saved --w available", 2, "needs cluster version 2");
+    expect_failure(&node.addr, "keyspace set saved --compaction bounded", 2, "cluster version 3");
+    run_line(&node.addr, "put key value --keyspace saved");
     expect_failure(&node.addr, "cluster upgrade", 2, "--yes");
     assert!(can_go_back(dir));
-    assert!(run_line(&node.addr, "cluster upgrade --yes").contains("from 1 to 2"));
+    assert!(run_line(&node.addr, "cluster upgrade --yes").contains("from 1 to 3"));
     assert!(!can_go_back(dir));
     run_line(&node.addr, "keyspace set saved --w available");
+    let has_bounded = |node: &Server, name: &str| {
+        let listed = run_line(&node.addr, "keyspace ls");
+        listed.lines().any(|line| line.starts_with(name) && line.contains("compaction=bounded("))
+    };
+    run_line(&node.addr, "keyspace create later");
+    run_line(&node.addr, "put key value --keyspace later");
     node.kill9();
     let node = Server::start(dir);
-    assert!(run_line(&node.addr, "cluster upgrade").contains("version 2 is the newest"));
+    wait_until("the new keyspace has the new default", || has_bounded(&node, "later"));
+    assert!(!has_bounded(&node, "default"), "a keyspace with data keeps its policy");
+    assert!(run_line(&node.addr, "cluster upgrade").contains("version 3 is the newest"));
 }
 
 #[test]
@@ -71,5 +81,5 @@ fn cluster_is_raised_only_while_all_nodes_run() {
     let raise = || run_coronet(&nodes[1].addr, &["cluster", "upgrade", "--yes"]).status.success();
     wait_until("the raise succeeds", raise);
     assert!(!dirs.iter().any(|dir| can_go_back(dir)));
-    wait_until("all know", || nodes.iter().all(|node| read_status(node)["cluster_version"] == 2));
+    wait_until("all know", || nodes.iter().all(|node| read_status(node)["cluster_version"] == 3));
 }

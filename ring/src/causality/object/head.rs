@@ -3,7 +3,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::ObjectRef;
+use super::{ObjectRef, SiblingRef};
 
 impl ObjectRef<'_> {
     /// An object with several siblings is hashed whole, except for typed values.
@@ -16,6 +16,15 @@ impl ObjectRef<'_> {
             }
             None => self.hash_without_states(),
         }
+    }
+
+    /// The encoded object with an empty value; `None` unless it has one sibling.
+    pub(in crate::causality) fn without_value(&self) -> Option<Vec<u8>> {
+        let only = self.find_only_sibling()?;
+        let mut bytes = self.bytes[..self.bytes.len() - self.siblings.len()].to_vec();
+        SiblingRef { value: &[], ..only }.write(&mut bytes);
+        bytes.extend_from_slice(self.extensions);
+        Some(bytes)
     }
 
     fn hash_without_states(&self) -> u64 {

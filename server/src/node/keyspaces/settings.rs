@@ -161,6 +161,13 @@ pub fn check_cluster_version(
              `coronet status`"
         ));
     }
+    let policy = EngineSettings::parse(&keyspace.options).ok().and_then(|settings| settings.policy);
+    if version < ClusterVersion::THIRD && policy.is_some_and(|policy| policy.is_bounded()) {
+        return Err(format!(
+            "the policy `bounded` needs cluster version 3, the cluster has {version}: see \
+             `coronet status`"
+        ));
+    }
     Ok(())
 }
 
@@ -246,6 +253,15 @@ mod tests {
         let all = alter_keyspace(&carts, &[("w", "all")]).unwrap();
         assert_eq!(read_quorums(&all), (2, 3));
         assert!(check_cluster_version(&all, ClusterVersion::FIRST).is_ok());
+    }
+
+    #[test]
+    fn bounded_policy_waits_for_the_cluster_version() {
+        for policy in ["bounded", "tree(runs=3,last=0)"] {
+            let carts = create_keyspace("carts", &[("compaction", policy)]).unwrap();
+            assert!(check_cluster_version(&carts, ClusterVersion(2)).is_err());
+            assert!(check_cluster_version(&carts, ClusterVersion(3)).is_ok());
+        }
     }
 
     #[test]

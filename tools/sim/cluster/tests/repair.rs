@@ -1,6 +1,7 @@
 //! What anti-entropy, directed repairs and rebuilds find, and how much they list for it.
 #![cfg(debug_assertions)]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
@@ -11,7 +12,7 @@ use coronet_net::{Quorum, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
 use coronet_ring::upgrade::{ClusterVersion, Release};
-use coronet_ring::{Expiry, KeyspaceId, PartitionMap, key_hash};
+use coronet_ring::{Expiry, KeyspaceId, ObjectRef, PartitionMap, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 
 use crate::script::{START_TIME, Script, build_keys};
@@ -277,4 +278,49 @@ fn overwrites_of_cold_keys_leave_nothing_to_repair_also_after_a_power_failure() 
     script.settle();
     assert!(has_equal_copies(&script, &keys));
     assert_eq!(sum_counters(&script, LISTED), 0);
+}
+
+/// The values of a copy, by their first byte and length.
+fn list_values(script: &Script, host: usize, key: &[u8]) -> Vec<(Option<u8>, usize)> {
+    let copy = fetch_copy(script, host, key).unwrap_or_else(|| panic!("host {host} has no copy"));
+    let values = ObjectRef::decode(&copy)
+        .unwrap()
+        .values()
+        .map(|it| (it.value.first().copied(), it.value.len()));
+    values.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+#[test]
+fn writes_of_cold_blobs_use_their_heads_and_keep_concurrent_values() {
+    const LARGE: usize = 20_000;
+    check_with_bugs(&[Bug::HeadOutlastsWrite], |bug| {
+        let mut script = Script::start_without_stale_nodes();
+        script.world.run_for(START_TIME);
+        let watch = Watch::start(bug);
+        let keys = build_keys("blob", 60);
+        let put = |script: &Script, n: usize, context: &[u8], value: &[u8]| {
+            script.write(n % 3, &Request::Put(PutBody { key: &keys[n], context, value }), None)
+        };
+        let stale: Vec<_> = (0..60).map(|n| put(&script, n, &[], b"first")).collect();
+        let seen: Vec<_> = (0..60).map(|n| put(&script, n, &stale[n], &[1; LARGE])).collect();
+        script.world.run_for(START_TIME);
+        script.while_stopped(&[0, 1, 2], |_| ());
+        script.settle();
+        for n in 0..40 {
+            match n % 4 {
+                0 => drop(put(&script, n, &seen[n], &[2; 10])),
+                1 => drop(put(&script, n, &seen[n], &[2; LARGE])),
+                2 => drop(put(&script, n, &stale[n], &[2; 10])),
+                _ => script.delete(n % 3, &keys[n], &seen[n]),
+            }
+        }
+        assert!(watch.marks()[&Mark::HeadReplacesRead] >= 30);
+        script.world.run_for(Duration::from_millis(500));
+        let expected: [&[_]; 3] =
+            [&[(Some(2), 10)], &[(Some(2), LARGE)], &[(Some(1), LARGE), (Some(2), 10)]];
+        (0..40).all(|n| match expected.get(n % 4) {
+            Some(values) => (0..3).all(|host| list_values(&script, host, &keys[n]) == *values),
+            None => !script.has_value(&keys[n]),
+        })
+    });
 }

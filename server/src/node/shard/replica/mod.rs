@@ -31,15 +31,16 @@ use std::rc::Rc;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_ring::anti_entropy::message::SumsRequest;
+use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::HandoverRequest;
 use coronet_ring::coordinate::message::{Durability, ReplicaError, ReplicaRequest};
 
 use crate::node::message::inventory::InventoryRequest;
 use crate::node::shard::context::Context;
-use crate::node::shard::engine_key::{to_leaf, write_engine_key};
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
 use crate::node::shard::store::{
-    FORGOTTEN_CYCLE, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
+    FORGOTTEN_CYCLE, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
 };
 use crate::node::{ControlMessage, NodeEnv, ShardRequest};
 use acceptor::Acceptor;
@@ -51,7 +52,7 @@ use read::CopyRead;
 use recount::Recounts;
 use relay::RelayRequests;
 use sums::SumsHandler;
-use write::{WriteOptions, start_take_over, update_replica};
+use write::{WriteOptions, replace_replica, start_take_over, update_replica};
 
 pub(super) struct Replica<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -99,18 +100,31 @@ impl<E: NodeEnv> Replica<E> {
             register: None,
         };
         let build_read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None };
+        let has_heads = keyspace.tree.can_have_heads();
         match request.request {
             ReplicaRequest::Apply { write, durability, hint_for } => {
+                let entry = StoredEntry { key: &engine_key, stored: None };
+                let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &keyspace, entry };
+                let replaces = has_heads.then(|| issuer.describe_replacement(&write)).flatten();
                 let options = build_options(keyspace, durability, hint_for);
-                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
-                    writer.apply_write(key, stored, &write)
-                });
+                replace_replica(
+                    &self.store,
+                    engine_key,
+                    options,
+                    replaces,
+                    move |writer, key, stored| writer.apply_write(key, stored, &write),
+                );
             }
             ReplicaRequest::Merge { object, durability, hint_for } => {
+                let replaces = has_heads.then(|| Replacement::of_merge(&object)).flatten();
                 let options = build_options(keyspace, durability, hint_for);
-                update_replica(&self.store, engine_key, options, move |writer, key, stored| {
-                    writer.merge_object(key, stored, object)
-                });
+                replace_replica(
+                    &self.store,
+                    engine_key,
+                    options,
+                    replaces,
+                    move |writer, key, stored| writer.merge_object(key, stored, object),
+                );
             }
             ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
                 let options = build_options(keyspace, durability, hint_for);

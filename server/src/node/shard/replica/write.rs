@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_decoded;
+use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::collection::garbage::drop_ghosts;
 use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
@@ -223,7 +224,20 @@ pub(super) fn update_replica<E: NodeEnv>(
     update: impl FnOnce(&CopyWriter<'_, E>, &[u8], Option<&[u8]>) -> Result<Vec<u8>, ReplicaError>
     + 'static,
 ) {
-    store.update_key(&Rc::clone(&options.keyspace), &engine_key, move |store, key, stored| {
+    replace_replica(store, engine_key, options, None, update);
+}
+
+/// [`update_replica`] for an update that may not need the old value.
+pub(super) fn replace_replica<E: NodeEnv>(
+    store: &Rc<Store<E>>,
+    engine_key: Vec<u8>,
+    options: WriteOptions<E>,
+    replacement: Option<Replacement>,
+    update: impl FnOnce(&CopyWriter<'_, E>, &[u8], Option<&[u8]>) -> Result<Vec<u8>, ReplicaError>
+    + 'static,
+) {
+    let keyspace = Rc::clone(&options.keyspace);
+    store.replace_key(&keyspace, &engine_key, replacement, move |store, key, stored| {
         // Cycles may have passed while the object was read.
         let stored = store.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
         let writer = CopyWriter { context: store.context(), store, options: &options };

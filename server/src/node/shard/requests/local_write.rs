@@ -7,6 +7,7 @@ use coronet_lsm::CachedRead;
 use coronet_net::ErrorCode;
 use coronet_ring::ObjectRef;
 use coronet_ring::anti_entropy::leaves::Contribution;
+use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::update::{AppliedChange, ChangeError};
 use coronet_ring::coordinate::preface::{Note, write_noted_reply};
 
@@ -114,8 +115,17 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         })?;
         Ok(match read {
             CachedRead::Done(applied) => Some(applied),
-            CachedRead::NeedsIo(_) => None,
+            CachedRead::NeedsIo(_) if write.repetition.is_some() => None,
+            CachedRead::NeedsIo(apply) => {
+                let head = keyspace.tree.find_head_cached(key, &write.to_change(value));
+                head.map(|head| apply(Some(&head)))
+            }
         })
+    }
+
+    pub(super) fn describe_replacement(&self) -> Option<Replacement> {
+        let can_use_head = self.write.repetition.is_none() && self.keyspace.tree.can_have_heads();
+        can_use_head.then(|| Replacement::of_change(&self.write.to_change(self.value)))?
     }
 
     /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.

@@ -122,6 +122,7 @@ impl<E: NodeEnv> Writes<E> {
                 match local.apply_to_only_copy(&mut scratch, reply) {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
+                        let replacement = local.describe_replacement();
                         let queued = QueuedWrite {
                             connections: Rc::clone(&self.connections),
                             scratch: Rc::clone(&self.scratch),
@@ -133,6 +134,7 @@ impl<E: NodeEnv> Writes<E> {
                         self.store.update_after_read(
                             keyspace,
                             &scratch.key,
+                            replacement,
                             queued.into_key_update(),
                         );
                         return Ok(ReplyState::Pending);

@@ -4,6 +4,8 @@
 //! between. If the object is in memory, both happen without a pause and no lock is needed. If it
 //! is on disk, the key is locked during the read and further updates queue. An
 //! [`ingestion`](super::ingestion) locks its keys, too.
+//!
+//! An update that comes with a [`Replacement`] may get the head of a large object in its place.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,10 +15,12 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, Error};
 use coronet_probe::{Mark, mark};
+use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::{KeyspaceId, PartitionId};
 
 use super::Store;
 use super::keyspaces::OpenKeyspace;
+use super::reader::TreeReader;
 use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
 
@@ -93,6 +97,10 @@ impl<E: NodeEnv> KeyLocks<E> {
         self.queues.borrow_mut().insert(key, VecDeque::from([first]));
     }
 
+    fn take_first_update(&self, key: &LockKey) -> Option<KeyUpdate<E>> {
+        self.queues.borrow_mut().get_mut(key)?.pop_front()
+    }
+
     fn unlock_key(&self, key: &LockKey) -> VecDeque<KeyUpdate<E>> {
         self.queues.borrow_mut().remove(key).unwrap_or_default()
     }
@@ -112,8 +120,19 @@ impl<E: NodeEnv> Store<E> {
         key: &[u8],
         update: impl FnOnce(&Self, &[u8], ObjectRead<'_>) -> Option<Vec<u8>> + 'static,
     ) {
+        self.replace_key(keyspace, key, None, update);
+    }
+
+    /// [`Self::update_key`] for an update that may not need the old value.
+    pub fn replace_key(
+        self: &Rc<Self>,
+        keyspace: &OpenKeyspace<E>,
+        key: &[u8],
+        replacement: Option<Replacement>,
+        update: impl FnOnce(&Self, &[u8], ObjectRead<'_>) -> Option<Vec<u8>> + 'static,
+    ) {
         if self.is_key_locked(keyspace.id, key) {
-            return self.update_after_read(keyspace, key, Box::new(update));
+            return self.update_after_read(keyspace, key, None, Box::new(update));
         }
         let mut copy = self.key_locks.stored_copy.take();
         let read = keyspace
@@ -125,7 +144,7 @@ impl<E: NodeEnv> Store<E> {
             });
         match read {
             Ok(Some(is_stored)) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
-            Ok(None) => self.update_after_read(keyspace, key, Box::new(update)),
+            Ok(None) => self.update_after_read(keyspace, key, replacement, Box::new(update)),
             Err(error) => drop(update(self, key, Err(&error))),
         }
         self.key_locks.stored_copy.set(copy);
@@ -136,12 +155,13 @@ impl<E: NodeEnv> Store<E> {
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
         key: &[u8],
+        replacement: Option<Replacement>,
         update: KeyUpdate<E>,
     ) {
         if let Some(ingestion) = self.ingestions.find_owner(keyspace.id, key) {
             ingestion.update_after_commit(self, key, update);
         } else if let Err(update) = self.key_locks.enqueue_update(keyspace.id, key, update) {
-            self.lock_and_read(keyspace, key.to_vec(), update);
+            self.lock_and_read(keyspace, key.to_vec(), replacement, update);
         }
     }
 
@@ -150,6 +170,7 @@ impl<E: NodeEnv> Store<E> {
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
         key: Vec<u8>,
+        replacement: Option<Replacement>,
         first: KeyUpdate<E>,
     ) {
         let lock_key = (keyspace.id, key);
@@ -157,7 +178,14 @@ impl<E: NodeEnv> Store<E> {
         let store = Rc::clone(self);
         let tree = keyspace.tree.clone();
         self.context.env().spawn(TaskClass::Foreground, async move {
-            let read = tree.get_latest(&lock_key.1).await;
+            let known = match replacement {
+                Some(replacement) => store.replace_by_head(&tree, &lock_key, &replacement).await,
+                None => None,
+            };
+            let read = match known {
+                Some(read) => read,
+                None => tree.get_latest(&lock_key.1).await,
+            };
             // The rest of the task does not await, so nothing else can write the key while the
             // queue runs.
             let queue = store.key_locks.unlock_key(&lock_key);
@@ -176,6 +204,25 @@ impl<E: NodeEnv> Store<E> {
                 }
             }
         });
+    }
+
+    /// Runs the first update of a locked key if the head of its object is enough for it. Returns
+    /// the object for the updates that are left; `None` if that has yet to be read.
+    async fn replace_by_head(
+        &self,
+        tree: &TreeReader<E>,
+        lock_key: &LockKey,
+        replacement: &Replacement,
+    ) -> Option<Result<Option<Vec<u8>>, Error>> {
+        let (_, key) = lock_key;
+        let is_enough = |head: &[u8]| replacement.can_use(head);
+        let head = match tree.writable().get_latest_or_head(key, &is_enough).await {
+            Ok((head, true)) => head,
+            whole => return Some(whole.map(|(object, _)| object)),
+        };
+        mark(Mark::HeadReplacesRead);
+        let first = self.key_locks.take_first_update(lock_key)?;
+        first(self, key, Ok(head.as_deref())).map(|written| Ok(Some(written)))
     }
 
     /// Waits for the updates of a partition that are queued now.

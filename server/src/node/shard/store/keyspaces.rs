@@ -17,6 +17,7 @@ use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
 use super::client_data::ClientData;
 use super::feed::{FeedLogs, interrupt_feed, switch_off_feed};
+use super::formats::{can_use_new_formats, propose_policy, use_new_formats};
 use super::incomplete::IncompletePartitions;
 use super::reader::TreeReader;
 use super::sums::scramble_sums;
@@ -93,6 +94,8 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
+    /// Some tree was opened before the cluster version permitted the new formats.
+    has_old_formats: Cell<bool>,
     removals: Cell<u64>,
     /// Bytes that clients have written to keyspaces that were dropped since.
     dropped_client_bytes: Cell<u64>,
@@ -108,6 +111,7 @@ impl<E: NodeEnv> Keyspaces<E> {
     ) -> coronet_lsm::Result<Self> {
         let id = KeyspaceId::DEFAULT;
         let tree = TreeReader::new(engine.keyspace(to_engine_id(id))?);
+        propose_policy(context, tree.writable());
         let n = context.config().replicas;
         let conflicts = Conflicts::default();
         let settings = EngineSettings::default();
@@ -133,9 +137,26 @@ impl<E: NodeEnv> Keyspaces<E> {
             dropped: RefCell::default(),
             queue: RefCell::default(),
             is_applying: Cell::new(false),
+            has_old_formats: Cell::new(true),
             removals: Cell::new(0),
             dropped_client_bytes: Cell::new(0),
         })
+    }
+
+    /// Follows a raise of the cluster version.
+    pub(super) fn tick(&self) {
+        if !self.has_old_formats.get() || self.is_applying() || !can_use_new_formats(&self.context)
+        {
+            return;
+        }
+        self.has_old_formats.set(false);
+        let all = self.all();
+        self.context.env().spawn(TaskClass::Background, async move {
+            for keyspace in all {
+                // Fails only if the keyspace was dropped, or the engine closes.
+                let _ = use_new_formats(keyspace.tree.writable()).await;
+            }
+        });
     }
 
     fn enqueue_definition(&self, definition: KeyspaceDefinition) {
@@ -288,6 +309,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             }
         }
         let tree = self.engine.keyspace(id)?;
+        propose_policy(&self.context, &tree);
         if let Some(policy) = &settings.policy
             && tree.policy() != *policy
         {
@@ -300,6 +322,9 @@ impl<E: NodeEnv> Keyspaces<E> {
                 self.engine.sync_wal().await?;
             }
             tree.set_policy(policy.clone()).await?;
+        }
+        if can_use_new_formats(&self.context) {
+            use_new_formats(&tree).await?;
         }
         Ok(tree)
     }

@@ -15,6 +15,7 @@ mod commits;
 mod dots;
 mod expiring;
 mod feed;
+mod formats;
 mod garbage;
 mod hints;
 mod incomplete;
@@ -121,7 +122,8 @@ impl<E: NodeEnv> Store<E> {
     pub async fn open(context: &Rc<Context<E>>, dir: &Path) -> coronet_lsm::Result<Self> {
         let env = context.env();
         let config = context.config();
-        let engine = Engine::open(env.clone(), dir, config.engine.clone()).await?;
+        let engine =
+            Engine::open(env.clone(), dir, formats::to_opening_options(&config.engine)).await?;
         engine.keep_expired_for(CONFIRMATION_TIMEOUT);
         // The keyspace of the hints is created last, so it shows that the engine has been in use.
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
@@ -200,6 +202,7 @@ impl<E: NodeEnv> Store<E> {
         on_timeout: impl Fn(CommitWaiter) -> Option<CommitWaiter>,
     ) {
         self.upkeep.tick(self, now);
+        self.keyspaces.tick();
         for line in self.engine.take_incidents() {
             self.context.env().log(&line);
         }

@@ -8,7 +8,10 @@ use coronet_lsm::{
     CachedRead, Checkpoint, CompactionPolicy, Engine, EngineStats, Keyspace, LeafMask,
     PrefetchedGroup, Result, Scan, ScanOptions, ScanRange, Seq,
 };
+use coronet_probe::{Mark, mark};
 use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums, sum_leaves};
+use coronet_ring::causality::replacement::Replacement;
+use coronet_ring::causality::update::Change;
 
 use crate::node::NodeEnv;
 
@@ -116,9 +119,24 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.get(key)
     }
 
-    /// Reads a key into the cache.
-    pub fn load(&self, key: &[u8]) -> impl Future<Output = Result<()>> {
-        self.0.get_with(key, |_| ())
+    /// Reads a key into the cache; of a blob with a head, only that.
+    pub async fn load(&self, key: &[u8]) -> Result<()> {
+        match self.can_have_heads() {
+            true => self.0.get_latest_or_head(key, &|_| true).await.map(drop),
+            false => self.0.get_with(key, |_| ()).await,
+        }
+    }
+
+    pub fn can_have_heads(&self) -> bool {
+        self.0.can_have_heads()
+    }
+
+    /// The head of the stored object, if it is in memory and enough for this write.
+    #[cold]
+    pub fn find_head_cached(&self, key: &[u8], change: &Change<'_>) -> Option<Vec<u8>> {
+        let replacement = self.can_have_heads().then(|| Replacement::of_change(change))??;
+        let head = self.0.find_head_cached(key).filter(|head| replacement.can_use(head));
+        head.inspect(|_| mark(Mark::HeadReplacesRead))
     }
 
     /// Runs `repeat` after a [`Self::load`], which has counted as its read.

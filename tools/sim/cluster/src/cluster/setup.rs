@@ -250,6 +250,7 @@ fn draw_conditions(rng: &mut Rng) -> NetworkConditions {
 }
 
 fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
+    let policy = if seed % 8 == 3 { "bounded" } else { "leveled(fanout=4)" };
     coronet_lsm::Options {
         memtable_bytes: 16 << (10 + rng.below(4)),
         // In a third of the seeds even one copied object gets an SSTable.
@@ -260,6 +261,7 @@ fn draw_engine_options(rng: &mut Rng, seed: u64) -> coronet_lsm::Options {
         filter_prefix_bytes: [0, 6, 7][(seed % 3) as usize],
         // In a quarter of the seeds most objects are blobs.
         blob_threshold: if seed % 4 == 1 { 80 } else { 16 << 10 },
+        compaction: coronet_lsm::Options::tiny_policy(policy),
         ..coronet_lsm::Options::tiny()
     }
 }

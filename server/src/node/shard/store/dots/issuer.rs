@@ -3,6 +3,7 @@
 
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::{Repetition, can_spare_twin, guard_refusal};
+use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
@@ -33,11 +34,9 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         write: &ClientWrite,
         object: &mut Vec<u8>,
     ) -> Result<ReplicaResponse, ReplicaError> {
-        let hash = self.keyspace.id.bind_hash(key_hash(to_user_key(self.entry.key)));
         let secret = self.dots.context.config().context_secret;
         let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
-        let context = (!context.is_empty()).then(|| CausalContext::decode(context, hash, secret));
-        let context = context.transpose().map_err(|_| ReplicaError::BadContext)?;
+        let context = self.decode_context(context)?;
         let merged = self.merge_copies(&preface.copies)?;
         let stored = merged.as_deref().or(self.entry.stored);
         let informed = KeyIssuer { entry: StoredEntry { stored, ..self.entry }, ..*self };
@@ -59,7 +58,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
             (applied, note)
         };
-        let context = encode_noted_reply(note, &applied, hash, secret);
+        let context = encode_noted_reply(note, &applied, self.hash_key(), secret);
         Ok(ReplicaResponse::Applied {
             object: object.clone(),
             delta: build_delta(write.kind, self.entry.stored, object),
@@ -68,6 +67,29 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
             stored: false,
         })
+    }
+
+    /// What [`Self::apply_request`] will supersede; the entry may lack its object.
+    pub fn describe_replacement(&self, write: &ClientWrite) -> Option<Replacement> {
+        let (preface, context) = Preface::decode(&write.context)?;
+        if !preface.copies.is_empty()
+            || preface.first_step.is_some()
+            || preface.repetition.is_some()
+        {
+            return None;
+        }
+        Replacement::of_change(&self.to_change(write, self.decode_context(context).ok()?.as_ref()))
+    }
+
+    fn hash_key(&self) -> u64 {
+        self.keyspace.id.bind_hash(key_hash(to_user_key(self.entry.key)))
+    }
+
+    fn decode_context(&self, bytes: &[u8]) -> Result<Option<CausalContext>, ReplicaError> {
+        let secret = self.dots.context.config().context_secret;
+        let context =
+            (!bytes.is_empty()).then(|| CausalContext::decode(bytes, self.hash_key(), secret));
+        context.transpose().map_err(|_| ReplicaError::BadContext)
     }
 
     #[inline]
