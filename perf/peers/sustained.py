@@ -28,7 +28,7 @@ KEYS = 20 * (CACHE_MIB << 20) // VALUE_BYTES
 KEY_BYTES = 24
 # All stores shrink their trees alike. With a cache of 128 MiB, Coronet has its default sizes.
 MEMTABLE_MIB = min(max(CACHE_MIB // 2, 1), 64)
-POLICY = f"leveled(level1={4 * MEMTABLE_MIB}MiB,table={MEMTABLE_MIB}MiB)"
+POLICY = f"bounded(level1={12 * MEMTABLE_MIB}MiB,table={MEMTABLE_MIB}MiB)"
 KVROCKS_OPTIONS = (
     f"--rocksdb.block_cache_size {CACHE_MIB} --rocksdb.block_size 4096 --rocksdb.compression no"
     f" --rocksdb.write_buffer_size {MEMTABLE_MIB} --rocksdb.target_file_size_base {2 * MEMTABLE_MIB}"
