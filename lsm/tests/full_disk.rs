@@ -4,7 +4,7 @@
 use crate::engine_support;
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{Error, Options, SyncMode, WriteBatch};
+use coronet_lsm::{Error, KeyspaceId, KeyspaceOptions, Options, SyncMode, WriteBatch};
 use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
 use engine_support::{TestEngine, delete_key, make_key, make_value, open_engine};
 use std::time::Duration;
@@ -63,6 +63,22 @@ fn engine_opens_without_free_space() {
             }
             delete_key(&env, &engine, &make_key(0)).await;
         });
+    });
+}
+
+#[test]
+fn full_disk_frees_the_wal_that_a_quiet_keyspace_holds() {
+    let sim = Sim::new(1);
+    let env = &sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(env, Options { max_wal_bytes: 8 << 20, ..build_options() }).await;
+        let quiet =
+            engine.create_keyspace(KeyspaceId(1), KeyspaceOptions::default()).await.unwrap();
+        quiet.put(b"key", b"value").unwrap().await.unwrap();
+        fill_disk(env, &engine, 1_500_000).await;
+        env.sleep(Duration::from_secs(5)).await;
+        assert!(engine.stats().wal_segments <= 3, "{}", engine.stats().wal_segments);
+        put_key(env, &engine, 0).await.unwrap();
     });
 }
 

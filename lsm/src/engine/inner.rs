@@ -178,13 +178,16 @@ impl<E: Env> EngineInner<E> {
     }
 
     /// Task that limits the WAL to [`Options::max_wal_bytes`] by flushing the keyspace that
-    /// holds the oldest segment.
+    /// holds the oldest segment, and shortens it on a full disk.
     pub async fn limit_wal_size(self: Rc<Self>) {
         while !self.closing.get() {
             let epoch = self.wal.segments_epoch();
             let bytes = self.wal.measure_sealed_bytes() + self.options.wal_segment_bytes;
             if bytes > self.options.max_wal_bytes {
                 self.flush_oldest_keyspace();
+            }
+            if self.wal.is_disk_full() {
+                self.flush_pinning_keyspaces();
             }
             self.wal.wait_segments_changed(epoch).await;
         }
@@ -201,6 +204,22 @@ impl<E: Env> EngineInner<E> {
             && tree.memtables.borrow().immutable_count() == 0
         {
             tree.rotate_memtable_if_room();
+        }
+    }
+
+    /// A few records of a quiet keyspace hold all later segments. Their flush needs little space.
+    fn flush_pinning_keyspaces(&self) {
+        let newest_floor = self.wal.find_floor_after(self.wal.last_seq());
+        let is_pinning = |first: Seq| self.wal.find_floor_after(Seq(first.0 - 1)) < newest_floor;
+        for tree in self.all_trees() {
+            let memtables = tree.memtables.borrow();
+            let is_due = memtables.immutable_count() == 0
+                && memtables.active_bytes() as u64 <= self.options.wal_segment_bytes / 2
+                && memtables.oldest_entry(false).is_some_and(is_pinning);
+            drop(memtables);
+            if is_due {
+                tree.rotate_memtable_if_room();
+            }
         }
     }
 

@@ -105,7 +105,12 @@ impl<E: Env> WalInner<E> {
             Err(error) => {
                 if error.is_disk_full() {
                     // Segments released in the meantime make room even on a full disk.
-                    state.is_disk_full = state.spare_segments.len() < self.target_spares();
+                    let is_full = state.spare_segments.len() < self.target_spares();
+                    let was_full = std::mem::replace(&mut state.is_disk_full, is_full);
+                    drop(state);
+                    if is_full && !was_full {
+                        self.segments_changed.notify();
+                    }
                 }
                 Err(error)
             }
