@@ -159,7 +159,11 @@ fn bad_sector_is_quarantined_after_the_timeout_and_loses_only_its_keys() {
         let mut compacted = Ok(());
         for keys in [0..KEYS / 2 - 50, KEYS / 2 + 50..KEYS].into_iter().cycle().take(200) {
             overwrite_keys(&env, &engine, &mut model, keys, UNREADABLE_TIMEOUT / 40).await;
-            compacted = engine.compact().await;
+            // The job that hits the block fails even if another one can satisfy the policy.
+            if engine.compact().await.is_err() {
+                engine.flush().await.unwrap();
+                compacted = engine.compact().await;
+            }
             if compacted.is_err() {
                 break;
             }

@@ -41,7 +41,7 @@ fn change_that_the_voters_cannot_store_is_reported_as_pending() {
     let cluster = Cluster::start_with::<1>(1, &[("CORONET_PARTITIONS", "16")]);
     let addr = &cluster.addresses()[0];
     wait_until("the log is idle", || {
-        String::from_utf8_lossy(&run_coronet(addr, &["status"]).stdout).contains("version: 2")
+        String::from_utf8_lossy(&run_coronet(addr, &["status"]).stdout).contains("version: 3")
     });
     let obstacle = cluster.data_dir(0).join("topology.new");
     wait_until("the log cannot be stored", || std::fs::create_dir(&obstacle).is_ok());
