@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Coronet and its peers in turn with the same generator, and writes a report in Markdown.
 
-    perf/peers/run.py sustained [DIR]  data of 20 times the cache: Kvrocks on one node, Cassandra on three; 20 minutes
+    perf/peers/run.py sustained [DIR]  data of 20 times the cache: Kvrocks on one node, Cassandra on three; 25 minutes
     perf/peers/run.py one [DIR]      one node: Valkey, Kvrocks, the floor; about 6 minutes
     perf/peers/run.py three [DIR]    three nodes: Cassandra, the floor; up to 13 minutes
     perf/peers/run.py redis [DIR]    one node: bare io_uring responder, Redis; memcached and Garnet if on PATH
@@ -15,7 +15,7 @@ A failed request or a miss ends the run with exit code 1; a missed aim does not.
 
 Environment variables: ROUNDS (1; 3 for the last four modes), TIME_FACTOR (1; multiplies warm-up and measurement),
 CACHE_MIB (32; per node, with ten times as much data; for `sustained` 6, with twenty times as much),
-SETTLE_LIMIT (3m; for the write amplification of each store in `sustained`), JIT_SECONDS (120; most additional warm-up per start of
+SETTLE_LIMIT (3m; for each of 3 attempts to settle a store in `sustained`), JIT_SECONDS (120; most additional warm-up per start of
 Cassandra), EXAMPLES (a directory with bare_responder and bare_replica; without it and DIR/examples, cargo
 builds them), SCRATCH (/var/tmp; a directory on the disk to measure), SERVER_CPU (0), LOAD_CPU (1),
 PORT (17000; up to PORT + 22 are used).

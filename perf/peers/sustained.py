@@ -39,6 +39,10 @@ LOADS = {"overwrites": 0, "half reads": 50, "reads": 100}
 SHAPE = "--connections 24 --depth 8"
 SECONDS = 10 * TIME_FACTOR
 EXIT_UNSETTLED = 8
+# A store that only postpones its compactions has a constant write amplification, too, and `bench` sees no tree of a
+# peer. So the overwrites are repeated until the data files change by at most this share of what was written.
+MAX_GROWTH = 0.25
+MAX_ATTEMPTS = 3
 
 
 @dataclass(frozen=True)
@@ -122,15 +126,31 @@ def measure_store(build: Path, store: Store) -> Result:
             common = f"{SHAPE} {server.options} --keys {KEYS} --value-size {VALUE_BYTES} --seed {next(Runner.seeds)}"
             return servers.run_bench(build, server, f"{common} --check {options}", good_exits=(0, EXIT_UNSETTLED))
 
+        def run_sampled(options: str) -> tuple[Any, float, list[float]]:
+            """Returns the report, the JIT's share of the CPU time, and the space in each second."""
+            with sample_each_second(read_state) as samples:
+                report = run(options)
+            window = (it for it in samples if it[0] > samples[-1][0] - report["seconds"])
+            times, jit, spaces = zip(*window, strict=True)
+            return report, 100 * (jit[-1] - jit[0]) / (times[-1] - times[0]) / report["server"]["percent"], [*spaces]
+
+        def run_until_steady() -> tuple[Any, float, list[float]]:
+            for _ in range(MAX_ATTEMPTS):
+                report, jit_share, spaces = run_sampled(f"--read-percent 0 --steady --settle-limit {SETTLE_LIMIT}")
+                measured = report["amplification"]
+                if measured["write"] and abs(spaces[-1] - spaces[0]) > MAX_GROWTH * measured["turnover"]:
+                    measured.update(write=None, unsettled="the size of its data files still changes")
+                if measured["write"]:
+                    break
+                print(f"  not settled: {measured['unsettled']}", file=sys.stderr)
+            return report, jit_share, spaces
+
         for name, read_percent in LOADS.items():
             print(f"{store.name} on {store.nodes}: {name}", file=sys.stderr)
             timed = f"--read-percent {read_percent} --warmup {SECONDS / 4} --seconds {SECONDS}"
             if read_percent == 100:
                 server.wait_until_idle()
-            with sample_each_second(read_state) as samples:
-                peak = run(timed if read_percent else f"--read-percent 0 --steady --settle-limit {SETTLE_LIMIT}")
-            times, jit, spaces = zip(*(it for it in samples if it[0] > samples[-1][0] - peak["seconds"]), strict=True)
-            jit_share = 100 * (jit[-1] - jit[0]) / (times[-1] - times[0]) / peak["server"]["percent"]
+            peak, jit_share, spaces = run_sampled(timed) if read_percent else run_until_steady()
             if not read_percent:
                 amplification, space = peak["amplification"], sum(spaces) / len(spaces)
             paced = run(f"{timed} --rate {peak['throughput'] / 2:.0f}")
@@ -192,8 +212,9 @@ def compare(mode: str, build: Path) -> str:
         f"{machine.output(build / 'coronetd', '--version')}; {machine.build()}",
         f"`perf/peers/run.py {mode}`: {KEYS:,} uniform keys with 1 KiB; each node has all of them, a cache of"
         f" {CACHE_MIB} MiB and memtables of {MEMTABLE_MIB} MiB. Every value read is verified.",
-        f"The overwrites are `coronet bench --steady`; every other figure is one run of {SECONDS:g} s after them. The"
-        " peak is that of a closed loop with 192 requests in flight. The p99 is that of an open loop.",
+        "The overwrites are `coronet bench --steady`, repeated until the data files have a steady size; every other"
+        f" figure is one run of {SECONDS:g} s after them. The peak is that of a closed loop with 192 requests in"
+        " flight. The p99 is that of an open loop.",
         f"All nodes of a store share CPU {servers.SERVER_CPU}. CPU time is that of the processes, without the JIT"
         f" compilers and the kernel's writeback;{UNSETTLED} marks a figure for which the JIT had not settled.",
         f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. Only Coronet syncs a write before the reply.",
