@@ -5,7 +5,10 @@
 //! on random input, `fuzz/run.sh` runs them with coverage guidance.
 
 use coronet_ring::gossip::message::Message;
-use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable};
+use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::time::ClockMessage;
+use coronet_ring::upgrade::Announcement;
+use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable, Topology};
 
 use crate::codec::{
     CheckpointFile, Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage,
@@ -18,7 +21,8 @@ use crate::frame::{
 use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
-use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage};
+use crate::peer::record::{Answer, Record};
+use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest};
 use crate::report::ReportKind;
 
 pub use crate::legacy::paths::fuzz::*;
@@ -38,6 +42,8 @@ pub const ENTRIES: &[(&str, Entry)] = &[
     ("peer_stream", check_peer_stream),
     ("peer_handshake", check_peer_handshake),
     ("peer_message", check_peer_message),
+    ("peer_call", check_peer_call),
+    ("peer_notice", check_peer_notice),
     ("gossip", check_gossip),
     ("placement", check_placement),
     ("http_stream", check_http_stream),
@@ -178,6 +184,44 @@ pub fn check_peer_message(bytes: &[u8]) {
         // The bytes may differ, because the decoder skips unknown optional extensions.
         assert_eq!(PeerMessage::decode(&reencoded).ok(), Some(message));
     }
+}
+
+/// What a request or response carries. A response is decoded for each kind that can change its
+/// meaning.
+fn check_peer_call(bytes: &[u8]) {
+    use CallKind::*;
+    let _ = (Record::parse(bytes), Answer::parse(bytes));
+    match PeerMessage::decode(bytes) {
+        Ok(PeerMessage::Request { request, .. }) => {
+            let kind = CallKind::of(&request);
+            let Some(encoded) = Call::decode(request).map(Call::encode) else { return };
+            assert_eq!(CallKind::of(&encoded), kind);
+            assert_eq!(Call::decode(encoded.clone()).map(Call::encode), Some(encoded));
+        }
+        Ok(PeerMessage::Response { response, .. }) => {
+            let of_repair = [Residue, ReadLog, ListRegisters, ExchangeCollected, ListTotals];
+            for kind in
+                [Read, Apply, Prepare, Forward, ListGarbagePlaces].into_iter().chain(of_repair)
+            {
+                if let Some(reply) = Reply::decode(kind, response.clone()) {
+                    assert_eq!(Reply::decode(kind, reply.clone().encode()), Some(reply));
+                }
+            }
+        }
+        Ok(_) | Err(_) => {}
+    }
+}
+
+/// What travels as gossip or to the topology log, and the entries of that log.
+fn check_peer_notice(bytes: &[u8]) {
+    if let Some(message) = ClockMessage::decode(bytes) {
+        assert_eq!(ClockMessage::decode(&message.encode()), Some(message));
+    }
+    if let Some(message) = Announcement::decode(bytes) {
+        assert_eq!(Announcement::decode(&message.encode()), Some(message));
+    }
+    coronet_ring::topology::log::check_message(bytes);
+    let _ = (SettingsDigest::decode(bytes), Topology::decode(bytes));
 }
 
 pub fn check_gossip(bytes: &[u8]) {

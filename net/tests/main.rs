@@ -2,6 +2,10 @@
 //! file: `cargo test -p coronet-net codec::`.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a failed step fails the test
 
+#[path = "../../server/tests/fixed_bytes/mod.rs"]
+mod fixed_bytes;
+
+mod call_bytes;
 mod client;
 mod client_cluster;
 mod client_many;

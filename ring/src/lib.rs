@@ -8,6 +8,7 @@
 //! * [`causality`]: dotted version vectors, stored objects, client contexts, the hybrid clock.
 //! * [`data_types`]: counters, sets, registers and maps, which merge by themselves.
 //! * [`coordinate`]: state machines that run one client request against the replicas of its key.
+//! * `rpc`: the calls of coordinators and the replies of replicas.
 //! * [`consensus`]: conditional writes and linearizable reads.
 //! * [`anti_entropy`]: compares and repairs replicas in the background.
 //! * [`gossip`]: membership, keyspace definitions, the placement table; the failure detector.
@@ -37,6 +38,8 @@ pub mod ids;
 pub mod legacy;
 pub mod placement;
 pub mod region;
+#[doc(hidden)]
+pub mod rpc;
 pub mod time;
 pub mod topology;
 pub mod upgrade;

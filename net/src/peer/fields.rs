@@ -1,6 +1,7 @@
 //! Encodes the byte strings, booleans and options that all messages use.
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::rpc::Envelope;
 
 use super::message::MessageError;
 
@@ -45,4 +46,13 @@ pub(super) fn read_option<T>(
     read: impl FnOnce(&mut Reader<'_>) -> DecodeResult<T>,
 ) -> DecodeResult<Option<T>> {
     if read_bool(reader, what)? { read(reader).map(Some) } else { Ok(None) }
+}
+
+pub(super) fn write_envelope((number, body): (u16, &[u8]), into: &mut Vec<u8>) {
+    into.extend_from_slice(&number.to_le_bytes());
+    write_bytes(body, into);
+}
+
+pub(super) fn read_envelope(reader: &mut Reader<'_>) -> DecodeResult<Envelope> {
+    Ok(Envelope { number: require_field(reader.u16())?, body: read_bytes(reader)? })
 }

@@ -20,6 +20,7 @@ use coronet_ring::collection::cycles::Progress;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
 use coronet_ring::region::message::RelayReport;
+use coronet_ring::rpc::Envelope;
 use coronet_ring::{Cycle, Expiry, PartitionId};
 use thiserror::Error;
 
@@ -98,6 +99,7 @@ impl PeerMessage {
                 request,
             } => {
                 into.push(match request {
+                    _ if Envelope::find_in_request(request).is_some() => kinds::REQUEST_NUMBERED,
                     ReplicaRequest::Apply { .. } => kinds::REQUEST_APPLY,
                     ReplicaRequest::Merge { .. } => kinds::REQUEST_MERGE,
                     ReplicaRequest::MergeDelta { .. } => kinds::REQUEST_MERGE_DELTA,
@@ -125,6 +127,7 @@ impl PeerMessage {
             }
             PeerMessage::Response { rpc_id, response } => {
                 into.push(match response {
+                    _ if Envelope::find_in_response(response).is_some() => kinds::RESPONSE_NUMBERED,
                     ReplicaResponse::Applied { .. } => kinds::RESPONSE_APPLIED,
                     ReplicaResponse::Stored => kinds::RESPONSE_STORED,
                     ReplicaResponse::Copy(_) => kinds::RESPONSE_COPY,
@@ -234,9 +237,7 @@ impl PeerMessage {
 fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
     let kind = require_field(reader.u8())?;
     match kind {
-        kinds::REQUEST_APPLY..=kinds::REQUEST_READ_FEED
-        | kinds::REQUEST_MERGE_DELTA
-        | kinds::REQUEST_RELAY => {
+        kinds::REQUEST_APPLY..=kinds::REQUEST_MERGE_DELTA | kinds::REQUEST_RELAY => {
             let rpc_id = require_field(reader.u64())?;
             let topology = require_field(reader.u64())?;
             let timeout_us = require_field(reader.u32())?;
@@ -256,7 +257,7 @@ fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
                 request,
             })
         }
-        kinds::RESPONSE_APPLIED..=kinds::RESPONSE_FEED_CHUNK | kinds::RESPONSE_KEY_PAGE => {
+        kinds::RESPONSE_APPLIED..=kinds::RESPONSE_NUMBERED | kinds::RESPONSE_KEY_PAGE => {
             let rpc_id = require_field(reader.u64())?;
             Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
         }

@@ -55,6 +55,9 @@ pub const ANNOUNCEMENTS_SINCE: u8 = 7;
 pub const CLOCK_MESSAGES_SINCE: u8 = 7;
 /// The first version with [prefaces](coronet_ring::coordinate::preface), notes and reports.
 pub const PREFACES_SINCE: u8 = 7;
+/// The first version with numbered calls and replies.
+#[doc(hidden)]
+pub const ENVELOPES_SINCE: u8 = 8;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;
 

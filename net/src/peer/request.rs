@@ -4,10 +4,12 @@ use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::bytes::Reader;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, KnownKeys, ReplicaRequest};
 use coronet_ring::region::message::RelayRequest;
+use coronet_ring::rpc::Envelope;
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
 use super::fields::{
-    DecodeResult, read_bool, read_bytes, read_option, require_field, write_bytes, write_option,
+    DecodeResult, read_bool, read_bytes, read_envelope, read_option, require_field, write_bytes,
+    write_envelope, write_option,
 };
 use super::message::MessageError;
 use super::{feed, kinds};
@@ -20,6 +22,9 @@ fn write_durability_and_hint(durability: Durability, hint_for: Option<NodeId>, i
 }
 
 pub(super) fn write_request(request: &ReplicaRequest, into: &mut Vec<u8>) {
+    if let Some(envelope) = Envelope::find_in_request(request) {
+        return write_envelope(envelope, into);
+    }
     match request {
         ReplicaRequest::Apply { write, durability, hint_for } => {
             write_option(write.value.as_deref(), into, write_bytes);
@@ -107,6 +112,7 @@ pub(super) fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Re
             ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? }
         }
         kinds::REQUEST_RELAY => ReplicaRequest::Relay(require_field(RelayRequest::read(reader))?),
+        kinds::REQUEST_NUMBERED => read_envelope(reader)?.into_request(),
         kinds::REQUEST_FETCH => ReplicaRequest::Fetch,
         kinds::REQUEST_READ_FEED => ReplicaRequest::ReadFeed(feed::read_log_read(reader)?),
         kinds::REQUEST_LIST => ReplicaRequest::List {

@@ -8,9 +8,11 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::region::message::KeyPage;
+use coronet_ring::rpc::Envelope;
 
 use super::fields::{
-    DecodeResult, read_bool, read_bytes, read_option, require_field, write_bytes, write_option,
+    DecodeResult, read_bool, read_bytes, read_envelope, read_option, require_field, write_bytes,
+    write_envelope, write_option,
 };
 use super::message::MessageError;
 use super::{feed, kinds};
@@ -49,6 +51,9 @@ const REPLICA_ERRORS: [ReplicaError; 22] = [
 const REFUSED_TOO_LARGE: u8 = 13;
 
 pub(super) fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
+    if let Some(envelope) = Envelope::find_in_response(response) {
+        return write_envelope(envelope, into);
+    }
     match response {
         ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
             write_bytes(object, into);
@@ -133,6 +138,7 @@ pub(super) fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<R
                 Ok(sums)
             })?)
         }
+        kinds::RESPONSE_NUMBERED => read_envelope(reader)?.into_response(),
         kinds::RESPONSE_LEAF_KEYS => ReplicaResponse::LeafKeys(read_leaf_keys(reader)?),
         kinds::RESPONSE_FEED_CHUNK => {
             ReplicaResponse::FeedChunk(Box::new(feed::read_chunk(reader)?))

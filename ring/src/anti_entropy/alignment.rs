@@ -7,7 +7,7 @@ use coronet_probe::{Bug, seeded};
 
 use super::leaves::{LeafSet, LeafSums, subtract_sums};
 use super::message::{SumsRequest, SumsSnapshot};
-use crate::coordinate::message::ReplicaResponse;
+use crate::rpc::Reply;
 
 /// How a session knows that a difference is one of residues.
 pub(super) enum Evidence {
@@ -31,10 +31,6 @@ impl Alignment {
         if !evidence.leaves().is_empty() && !seeded(Bug::ResidueNotAligned) {
             self.steps.push(evidence);
         }
-    }
-
-    pub(super) fn is_pending(&self) -> bool {
-        self.is_pending
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -75,10 +71,10 @@ impl Alignment {
     }
 
     /// After a refusal a later session finds the difference again.
-    pub(super) fn on_response(&mut self, response: &ReplicaResponse) {
+    pub(super) fn on_reply(&mut self, reply: Reply) {
         self.is_pending = false;
-        match SumsSnapshot::from_response(response) {
-            Some(snapshot) if self.snapshots.len() < 2 => self.snapshots.push(snapshot),
+        match reply {
+            Reply::Snapshot(snapshot) if self.snapshots.len() < 2 => self.snapshots.push(snapshot),
             _ => self.finish_step(),
         }
     }

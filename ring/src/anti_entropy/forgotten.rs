@@ -3,7 +3,8 @@
 use coronet_probe::{Bug, seeded};
 
 use crate::collection::forgotten::ForgottenDots;
-use crate::coordinate::message::{LeafKeysPage, ReplicaRequest};
+use crate::coordinate::message::LeafKeysPage;
+use crate::rpc::Call;
 use crate::{Dot, ObjectError, ObjectRef};
 
 enum Phase {
@@ -32,11 +33,11 @@ impl ForgottenListing {
         matches!(self.phase, Phase::Complete)
     }
 
-    pub(super) fn request_page(&mut self) -> Option<ReplicaRequest> {
+    pub(super) fn request_page(&mut self) -> Option<Call> {
         let Phase::Due(after) = &mut self.phase else { return None };
-        let request = ReplicaRequest::ListForgotten { after: after.take() };
+        let call = Call::ListForgotten { after: after.take() };
         self.phase = Phase::Pending;
-        Some(request)
+        Some(call)
     }
 
     pub(super) fn on_page(&mut self, page: LeafKeysPage) {

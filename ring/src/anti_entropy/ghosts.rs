@@ -4,10 +4,9 @@
 //! has its own replica store them. A replica that is asked collects nothing for six cycles.
 
 use super::forgotten::decode_copy;
-use super::session::SessionEffect;
 use crate::collection::collected::CollectedDots;
 use crate::collection::garbage::forget_siblings;
-use crate::coordinate::message::ReplicaResponse;
+use crate::rpc::{Call, Reply};
 use crate::{Hlc, NodeId};
 
 pub(super) struct GhostFilter {
@@ -33,21 +32,23 @@ impl GhostFilter {
         self.remaining.is_empty()
     }
 
-    pub(super) fn request_bound(&mut self) -> Option<SessionEffect> {
-        let (to, request) = match self.remaining[..] {
-            [me] if !self.is_pending => (me, self.bound.to_request()),
-            [.., other] if !self.is_pending => (other, CollectedDots::default().to_request()),
+    pub(super) fn request_bound(&mut self) -> Option<(NodeId, Call)> {
+        let (to, bound) = match self.remaining[..] {
+            [me] if !self.is_pending => (me, self.bound.clone()),
+            [.., other] if !self.is_pending => (other, CollectedDots::default()),
             _ => return None,
         };
         self.is_pending = true;
-        Some(SessionEffect::Send { to, key: Vec::new(), request })
+        Some((to, Call::ExchangeCollected(bound)))
     }
 
-    /// Returns whether the response has a bound.
-    pub(super) fn on_response(&mut self, response: &ReplicaResponse) -> bool {
+    /// Returns whether the reply has a bound.
+    pub(super) fn on_reply(&mut self, reply: Reply) -> bool {
         self.is_pending = false;
         self.remaining.pop();
-        CollectedDots::from_response(response).map(|bound| self.bound.merge(&bound)).is_some()
+        let Reply::Collected(bound) = reply else { return false };
+        self.bound.merge(&bound);
+        true
     }
 
     /// The copy of an incomplete source without the values that may have been collected, and that

@@ -3,16 +3,15 @@
 use super::leaves::{LEAVES, LeafSet, LeafSums};
 use super::log::LogPosition;
 use crate::bytes::Reader;
-use crate::coordinate::message::{LeafKeysPage, ReplicaRequest, ReplicaResponse};
 
-/// Marks a listing of forgotten dots as a [`SumsRequest`].
-const PREFIX: &[u8] = b"full sums:\0";
+pub use crate::legacy::carriers::is_transfer_listing;
+
 /// A page of the log covers at most 64 chunks of about 4 KiB.
 pub const MAX_PAGE_CHUNKS: u8 = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SumsRequest {
-    /// Like [`ReplicaRequest::SumLeaves`], with the same response.
+    /// Return the sums, unless their total is known.
     Compare { known_total: Option<u64> },
     /// Return a [`SumsSnapshot`], once reads see all writes that it includes.
     Snapshot { leaves: LeafSet, is_transfer: bool },
@@ -25,66 +24,55 @@ pub enum SumsRequest {
 }
 
 impl SumsRequest {
-    pub fn to_request(&self) -> ReplicaRequest {
-        let mut bytes = PREFIX.to_vec();
+    pub(crate) const COMPARE: u8 = 0;
+    pub(crate) const SNAPSHOT: u8 = 1;
+    pub(crate) const RESIDUE: u8 = 2;
+    pub(crate) const READ_LOG: u8 = 3;
+    pub(crate) const ALIGN: u8 = 4;
+
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
         match self {
             SumsRequest::Compare { known_total } => {
-                bytes.push(0);
-                bytes.extend(known_total.iter().flat_map(|total| total.to_le_bytes()));
+                into.push(Self::COMPARE);
+                into.extend(known_total.iter().flat_map(|total| total.to_le_bytes()));
             }
             SumsRequest::Snapshot { leaves, is_transfer } => {
-                bytes.extend([1, u8::from(*is_transfer)]);
-                leaves.write(&mut bytes);
+                into.extend([Self::SNAPSHOT, u8::from(*is_transfer)]);
+                leaves.write(into);
             }
             SumsRequest::Residue { leaves } => {
-                bytes.push(2);
-                leaves.write(&mut bytes);
+                into.push(Self::RESIDUE);
+                leaves.write(into);
             }
             SumsRequest::ReadLog { leaves, before, chunks } => {
-                bytes.extend([3, *chunks]);
-                leaves.write(&mut bytes);
-                before.write(&mut bytes);
+                into.extend([Self::READ_LOG, *chunks]);
+                leaves.write(into);
+                before.write(into);
             }
             SumsRequest::Align { stamp, deltas } => {
-                bytes.push(4);
-                bytes.extend_from_slice(&stamp.to_le_bytes());
-                write_sums(deltas, &mut bytes);
+                into.push(Self::ALIGN);
+                into.extend_from_slice(&stamp.to_le_bytes());
+                write_sums(deltas, into);
             }
         }
-        ReplicaRequest::ListForgotten { after: Some(bytes) }
     }
 
-    pub fn from_request(request: &ReplicaRequest) -> Option<Self> {
-        let ReplicaRequest::ListForgotten { after: Some(bytes) } = request else { return None };
-        let reader = &mut Reader::new(bytes.strip_prefix(PREFIX)?);
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(match reader.u8()? {
-            0 => SumsRequest::Compare { known_total: reader.u64() },
-            1 => SumsRequest::Snapshot {
+            Self::COMPARE => SumsRequest::Compare { known_total: reader.u64() },
+            Self::SNAPSHOT => SumsRequest::Snapshot {
                 is_transfer: reader.u8()? != 0,
                 leaves: LeafSet::read(reader)?,
             },
-            2 => SumsRequest::Residue { leaves: LeafSet::read(reader)? },
-            3 => SumsRequest::ReadLog {
+            Self::RESIDUE => SumsRequest::Residue { leaves: LeafSet::read(reader)? },
+            Self::READ_LOG => SumsRequest::ReadLog {
                 chunks: reader.u8()?.clamp(1, MAX_PAGE_CHUNKS),
                 leaves: LeafSet::read(reader)?,
                 before: LogPosition::read(reader)?,
             },
-            4 => SumsRequest::Align { stamp: reader.u64()?, deltas: read_sums(reader)? },
+            Self::ALIGN => SumsRequest::Align { stamp: reader.u64()?, deltas: read_sums(reader)? },
             _ => return None,
         })
-    }
-}
-
-/// Whether the sender copies the partition, and will not notice later writes by itself.
-#[inline]
-pub fn is_transfer_listing(request: &ReplicaRequest) -> bool {
-    match request {
-        ReplicaRequest::ListLeaves { is_transfer, .. } => *is_transfer,
-        ReplicaRequest::ListForgotten { .. } => matches!(
-            SumsRequest::from_request(request),
-            Some(SumsRequest::Snapshot { is_transfer: true, .. })
-        ),
-        _ => false,
     }
 }
 
@@ -99,16 +87,13 @@ pub struct SumsSnapshot {
 }
 
 impl SumsSnapshot {
-    pub fn to_response(&self) -> ReplicaResponse {
-        let mut bytes = self.stamp.to_le_bytes().to_vec();
-        self.head.write(&mut bytes);
-        write_sums(&self.sums, &mut bytes);
-        ReplicaResponse::LeafKeys(LeafKeysPage { next: Some(bytes), ..LeafKeysPage::default() })
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+        into.extend_from_slice(&self.stamp.to_le_bytes());
+        self.head.write(into);
+        write_sums(&self.sums, into);
     }
 
-    pub fn from_response(response: &ReplicaResponse) -> Option<Self> {
-        let ReplicaResponse::LeafKeys(page) = response else { return None };
-        let reader = &mut Reader::new(page.next.as_deref()?);
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let stamp = reader.u64()?;
         Some(SumsSnapshot { stamp, head: LogPosition::read(reader)?, sums: read_sums(reader)? })
     }
@@ -124,19 +109,16 @@ pub struct LogPage {
 }
 
 impl LogPage {
-    pub fn to_response(&self) -> ReplicaResponse {
-        let mut bytes = vec![u8::from(self.next.is_some())];
-        self.next.unwrap_or_default().write(&mut bytes);
-        bytes.extend_from_slice(&self.entries);
-        let page = LeafKeysPage { read_bytes: self.read_bytes, ..LeafKeysPage::default() };
-        ReplicaResponse::LeafKeys(LeafKeysPage { next: Some(bytes), ..page })
+    /// Leaves out `read_bytes`.
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+        into.push(self.next.is_some().into());
+        self.next.unwrap_or_default().write(into);
+        into.extend_from_slice(&self.entries);
     }
 
-    pub fn from_response(response: &ReplicaResponse) -> Option<Self> {
-        let ReplicaResponse::LeafKeys(page) = response else { return None };
-        let reader = &mut Reader::new(page.next.as_deref()?);
+    pub(crate) fn read(reader: &mut Reader<'_>, read_bytes: u64) -> Option<Self> {
         let next = (reader.u8()? != 0).then_some(LogPosition::read(reader)?);
-        Some(LogPage { entries: reader.rest().to_vec(), next, read_bytes: page.read_bytes })
+        Some(LogPage { entries: reader.rest().to_vec(), next, read_bytes })
     }
 }
 

@@ -17,6 +17,8 @@
 mod alignment;
 mod forgotten;
 mod ghosts;
+#[doc(hidden)]
+pub mod inventory;
 pub mod leaves;
 mod listing;
 pub mod log;

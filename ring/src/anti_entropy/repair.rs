@@ -14,7 +14,6 @@ use super::forgotten::ForgottenListing;
 use super::ghosts::GhostFilter;
 use super::leaves::LeafSet;
 use super::listing::Listing;
-use super::message::SumsRequest;
 use super::rewind::Rewind;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
@@ -22,8 +21,9 @@ use super::witnesses::Witnesses;
 use crate::consensus::Handover;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{
-    Durability, KeyObject, KnownKeys, ReplicaError, ReplicaRequest, ReplicaResponse,
+    Durability, KeyObject, KnownKeys, LeafKeysPage, ReplicaError, ReplicaRequest,
 };
+use crate::rpc::{Call, CallKind, Reply};
 use crate::{Cycle, NodeId};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
@@ -76,7 +76,20 @@ impl Pull {
     }
 }
 
+/// The parts of a repair that make calls about the partition. They run one after the other.
+#[derive(Clone, Copy)]
+enum Caller {
+    Handover,
+    Filter,
+    Forgotten,
+    Rewind,
+    Listing,
+    Alignment,
+}
+
 pub(super) struct Repair {
+    /// The latest call about the partition. Only the two listings are pending together.
+    asked: Option<(Caller, CallKind)>,
     leaves: LeafSet,
     /// The local listing comes first.
     listings: [Listing; 2],
@@ -113,6 +126,7 @@ impl Repair {
         let report = SessionReport { leaves: leaves.len(), ..SessionReport::default() };
         let listings = [me, peer].map(Listing::new);
         Repair {
+            asked: None,
             leaves,
             listings,
             keys: BTreeMap::new(),
@@ -173,18 +187,18 @@ impl Repair {
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
         if let Some(handover) = self.handover.as_mut().filter(|it| !it.is_done()) {
-            let to_effect = |(to, request)| SessionEffect::Send { to, key: Vec::new(), request };
-            effects.extend(handover.next_request().map(to_effect));
+            let call = handover.next_call();
+            effects.extend(call.map(|(to, call)| self.ask(Caller::Handover, to, call)));
             return false;
         }
         if !self.filter.is_ready() {
-            effects.extend(self.filter.request_bound());
+            let call = self.filter.request_bound();
+            effects.extend(call.map(|(to, call)| self.ask(Caller::Filter, to, call)));
             return false;
         }
         if self.is_fetching_forgotten() {
-            if let Some(request) = self.forgotten.request_page() {
-                let to = self.listings[1].node;
-                effects.push(SessionEffect::Send { to, key: Vec::new(), request });
+            if let Some(call) = self.forgotten.request_page() {
+                effects.push(self.ask(Caller::Forgotten, self.listings[1].node, call));
             }
             return false;
         }
@@ -202,8 +216,11 @@ impl Repair {
             self.finish_rewind(&rewind);
         }
         if let Some(rewind) = &mut self.rewind {
-            let request = throttle.is_open(now).then(|| rewind.next_request()).flatten();
-            effects.extend(request.map(|request| self.to_effect(request)));
+            if let Some((at, request)) =
+                throttle.is_open(now).then(|| rewind.next_request()).flatten()
+            {
+                effects.push(self.ask(Caller::Rewind, self.listings[at].node, Call::Sums(request)));
+            }
             return false;
         }
         if self.has_compared_fallback_copies() {
@@ -218,9 +235,10 @@ impl Repair {
             && self.align_sums(effects)
     }
 
-    fn to_effect(&self, (at, request): (usize, SumsRequest)) -> SessionEffect {
-        let to = self.listings[at].node;
-        SessionEffect::Send { to, key: Vec::new(), request: request.to_request() }
+    fn ask(&mut self, caller: Caller, to: NodeId, call: Call) -> SessionEffect {
+        let request = call.encode();
+        self.asked = Some((caller, CallKind::of(&request)));
+        SessionEffect::Send { to, key: Vec::new(), request }
     }
 
     fn finish_rewind(&mut self, rewind: &Rewind) {
@@ -241,19 +259,21 @@ impl Repair {
         if self.report.keys_failed > 0 {
             self.alignment.distrust_keys();
         }
-        let request = self.alignment.next_request(usize::from(self.pull.is_none()));
-        effects.extend(request.map(|request| self.to_effect(request)));
+        if let Some((at, request)) = self.alignment.next_request(self.pull.is_none().into()) {
+            effects.push(self.ask(Caller::Alignment, self.listings[at].node, Call::Sums(request)));
+        }
         self.alignment.is_done()
     }
 
     /// Bytes that are read and then sent count once, so that data arrives at the throttle's rate.
-    fn count_bytes(&self, key: &[u8], response: &ReplicaResponse) -> u64 {
+    fn count_bytes(&self, key: &[u8], reply: &Reply) -> u64 {
         let is_uncharged = || self.keys.get(key).is_some_and(|it| it.is_uncharged);
-        match response {
-            ReplicaResponse::LeafKeys(page) if !self.is_fetching_forgotten() => {
+        match reply {
+            Reply::Page(page) if !self.is_fetching_forgotten() => {
                 page.read_bytes.min(MAX_COUNTED_BYTES).max(page.bytes() as u64)
             }
-            ReplicaResponse::Copy(Some(copy)) if is_uncharged() => copy.len() as u64,
+            Reply::LogPage(page) => page.read_bytes.min(MAX_COUNTED_BYTES),
+            Reply::Copy(Some(copy)) if is_uncharged() => copy.len() as u64,
             _ => 0,
         }
     }
@@ -283,16 +303,13 @@ impl Repair {
         let listing = &mut self.listings[at];
         listing.is_pending = true;
         let after = listing.position.clone();
-        let request = match self.pull {
-            Some(Pull::Garbage(cycle)) => ReplicaRequest::ListGarbage { cycle, after },
-            pull => ReplicaRequest::ListLeaves {
-                leaves: self.leaves,
-                after,
-                is_transfer: pull.is_some(),
-                known,
-            },
+        let call = match self.pull {
+            Some(Pull::Garbage(cycle)) => Call::ListGarbage { cycle, after },
+            pull => {
+                Call::ListLeaves { leaves: self.leaves, after, is_transfer: pull.is_some(), known }
+            }
         };
-        SessionEffect::Send { to: listing.node, key: Vec::new(), request }
+        self.ask(Caller::Listing, self.listings[at].node, call)
     }
 
     fn can_ingest(&self, from: NodeId, objects: &[KeyObject]) -> bool {
@@ -367,79 +384,51 @@ impl Repair {
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
         let SessionResponse { from, key, body } = response;
-        if let Some(handover) = self.handover.as_mut().filter(|it| !it.is_done()) {
-            return handover.on_response(&body).is_some();
-        }
-        let at = usize::from(from != self.me());
-        let bytes = self.count_bytes(key, &body);
+        let asked = self.asked.filter(|_| key.is_empty());
+        let kind = asked.map_or(CallKind::Read, |(_, kind)| kind);
+        let reply = Reply::decode(kind, body).unwrap_or(Reply::Refused(ReplicaError::Invalid));
+        let bytes = self.count_bytes(key, &reply);
         throttle.spend(bytes, now);
         self.report.bytes += bytes;
-        match body {
-            body if !self.filter.is_ready() => return self.filter.on_response(&body),
-            body if key.is_empty() && self.alignment.is_pending() => {
-                self.alignment.on_response(&body)
+        match (asked.map(|(caller, _)| caller), reply) {
+            (None, reply) => return self.on_key_reply(from, key, reply, effects),
+            (Some(Caller::Handover), reply) => {
+                return self.handover.as_mut().is_some_and(|handover| handover.on_reply(reply));
             }
-            body if key.is_empty() && self.rewind.is_some() => {
-                self.rewind.iter_mut().for_each(|rewind| rewind.on_response(&body));
-            }
-            body if self.witnesses.contains(from) => self.on_witness_response(key, body, effects),
-            ReplicaResponse::Refused(ReplicaError::Incomplete)
-                if self.trust == SourceTrust::None =>
-            {
-                return false;
-            }
-            ReplicaResponse::LeafKeys(page) if self.is_fetching_forgotten() => {
-                self.forgotten.on_page(page);
-            }
-            ReplicaResponse::LeafKeys(page) if !self.can_ingest(from, &page.objects) => {
-                return false;
-            }
-            ReplicaResponse::LeafKeys(page)
-                if self.is_fallback
-                    && self.listings[1].node == self.me()
-                    && !page.entries.is_empty() =>
-            {
-                self.report.is_undecided = true;
-                self.listings[0].is_complete = true;
-            }
-            ReplicaResponse::LeafKeys(page) => {
-                let listing = &mut self.listings[at];
-                listing.is_pending = false;
-                listing.is_complete = page.next.is_none();
-                listing.position = page.next;
-                // A listing of garbage covers the whole partition.
-                let entries = page.entries.into_iter();
-                listing
-                    .entries
-                    .extend(entries.filter(|entry| self.leaves.contains_key(&entry.key)));
-                if from != self.me() {
-                    self.ingest_objects(page.objects, self.listings[at].is_complete, effects);
+            (Some(Caller::Filter), reply) => return self.filter.on_reply(reply),
+            (Some(Caller::Forgotten), Reply::Page(page)) => self.forgotten.on_page(page),
+            (Some(Caller::Rewind), reply) => {
+                if let Some(rewind) = &mut self.rewind {
+                    rewind.on_reply(reply);
                 }
             }
-            ReplicaResponse::Copy(copy) => self.on_copy(at, key, copy, effects),
-            ReplicaResponse::Stored => self.on_merged(key),
-            ReplicaResponse::Refused(ReplicaError::Incomplete)
-                if matches!(self.pull, Some(Pull::TakeOver | Pull::Rebuild)) =>
-            {
-                self.fetch_lost_key(at, key, effects);
+            (Some(Caller::Listing), Reply::Page(page)) if self.can_ingest(from, &page.objects) => {
+                self.on_page(from, page, effects);
             }
-            // The rebuild of the other replica waits for this node and will trust its copies.
-            ReplicaResponse::Refused(ReplicaError::Incomplete)
-                if self.is_return() && !key.is_empty() =>
-            {
-                self.forgotten.on_incomplete_source();
-                self.fetch_lost_key(at, key, effects);
-            }
-            // A listing request failed, so the remaining keys cannot be compared.
-            _ if key.is_empty() => return false,
-            // Another rebuild follows when the quarantine of this fallback copy is lifted.
-            ReplicaResponse::Refused(ReplicaError::Corrupt)
-                if self.is_fallback && at == 0 && !self.is_return() =>
-            {
-                self.keys.remove(key);
-            }
-            _ => self.fail_key(key),
+            (Some(Caller::Alignment), reply) => self.alignment.on_reply(reply),
+            // Without its listings, the remaining keys cannot be compared.
+            (Some(Caller::Forgotten | Caller::Listing), _) => return false,
         }
         true
+    }
+
+    fn on_page(&mut self, from: NodeId, page: LeafKeysPage, effects: &mut Vec<SessionEffect>) {
+        if self.is_fallback && self.listings[1].node == self.me() && !page.entries.is_empty() {
+            self.report.is_undecided = true;
+            self.listings[0].is_complete = true;
+            return;
+        }
+        let is_source = from != self.me();
+        let is_last = page.next.is_none();
+        let listing = &mut self.listings[usize::from(is_source)];
+        listing.is_pending = false;
+        listing.is_complete = is_last;
+        listing.position = page.next;
+        // A listing of garbage covers the whole partition.
+        let entries = page.entries.into_iter();
+        listing.entries.extend(entries.filter(|entry| self.leaves.contains_key(&entry.key)));
+        if is_source {
+            self.ingest_objects(page.objects, is_last, effects);
+        }
     }
 }

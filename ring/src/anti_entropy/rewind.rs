@@ -13,7 +13,7 @@ use coronet_probe::{Bug, seeded};
 use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums};
 use super::log::{LogEntry, LogPosition};
 use super::message::{LogPage, MAX_PAGE_CHUNKS, SumsRequest, SumsSnapshot};
-use crate::coordinate::message::ReplicaResponse;
+use crate::rpc::Reply;
 
 /// With 4 MiB of entries in memory, half of the leaves wait for a later pass over the logs.
 const MAX_HELD_BYTES: usize = 4 << 20;
@@ -134,14 +134,12 @@ impl Rewind {
     }
 
     /// After a refusal the remaining leaves stay unexplained.
-    pub(super) fn on_response(&mut self, response: &ReplicaResponse) {
+    pub(super) fn on_reply(&mut self, reply: Reply) {
         let Some(at) = self.pending.take() else { return };
-        let taken = match self.snapshots.len() {
-            2 => LogPage::from_response(response).map(|page| self.on_page(at, &page)),
-            _ => SumsSnapshot::from_response(response).map(|it| self.on_snapshot(it)),
-        };
-        if taken.is_none() {
-            self.give_up();
+        match reply {
+            Reply::Snapshot(snapshot) => self.on_snapshot(snapshot),
+            Reply::LogPage(page) => self.on_page(at, &page),
+            _ => self.give_up(),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::consensus::Handover;
 use crate::coordinate::Micros;
 use crate::coordinate::message::{KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse};
 use crate::ids::NodeId;
+use crate::rpc::Call;
 
 /// Pause before leaves that differ are compared again: writes in flight arrive meanwhile.
 const CONFIRMATION_DELAY: Micros = 2_000_000;
@@ -298,12 +299,12 @@ impl Session {
     }
 
     fn request_sums(&self, to: NodeId, known_total: Option<u64>, effects: &mut Vec<SessionEffect>) {
-        let request = if self.has_full_sums {
-            SumsRequest::Compare { known_total }.to_request()
+        let call = if self.has_full_sums {
+            Call::Sums(SumsRequest::Compare { known_total })
         } else {
-            ReplicaRequest::SumLeaves { known_total }
+            Call::SumLeaves { known_total }
         };
-        effects.push(SessionEffect::Send { to, key: Vec::new(), request });
+        effects.push(SessionEffect::Send { to, key: Vec::new(), request: call.encode() });
     }
 
     pub fn on_response(

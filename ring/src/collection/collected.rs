@@ -3,13 +3,11 @@
 //! A value beyond the bound is no ghost, whatever its timestamp. A value within it was issued
 //! before a write that has passed six cycles and the stable point.
 
-use crate::coordinate::message::{LeafKeysPage, ReplicaRequest, ReplicaResponse};
+use crate::bytes::Reader;
 use crate::{Actor, Dot, Hlc, SiblingRef};
 
 /// With the header, 256 words: one group of the engine's sums.
 const MAX_ACTORS: usize = 63;
-/// Marks a listing of forgotten dots as a request for the bound.
-const REQUEST_PREFIX: &[u8] = b"collected dots:\0";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Entry {
@@ -109,34 +107,12 @@ impl CollectedDots {
         Some(CollectedDots { entries, unlisted_until: Hlc(*unlisted_until) })
     }
 
-    fn encode(&self) -> Vec<u8> {
-        self.to_words().into_iter().flat_map(u64::to_le_bytes).collect()
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+        into.extend(self.to_words().into_iter().flat_map(u64::to_le_bytes));
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let words = bytes.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
-        CollectedDots::from_words(&words.collect::<Vec<_>>())
-    }
-
-    /// Asks a replica to merge this bound into its own, and to respond with the result. Needs
-    /// cluster version 2.
-    pub fn to_request(&self) -> ReplicaRequest {
-        ReplicaRequest::ListForgotten { after: Some([REQUEST_PREFIX, &self.encode()].concat()) }
-    }
-
-    pub fn from_request(request: &ReplicaRequest) -> Option<Self> {
-        let ReplicaRequest::ListForgotten { after: Some(after) } = request else { return None };
-        CollectedDots::decode(after.strip_prefix(REQUEST_PREFIX)?)
-    }
-
-    pub fn to_response(&self) -> ReplicaResponse {
-        let page = LeafKeysPage { next: Some(self.encode()), ..LeafKeysPage::default() };
-        ReplicaResponse::LeafKeys(page)
-    }
-
-    pub fn from_response(response: &ReplicaResponse) -> Option<Self> {
-        let ReplicaResponse::LeafKeys(page) = response else { return None };
-        CollectedDots::decode(page.next.as_deref()?)
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        CollectedDots::from_words(&std::iter::from_fn(|| reader.u64()).collect::<Vec<_>>())
     }
 }
 
@@ -202,8 +178,8 @@ mod tests {
             for &(replica, actor, counter, time) in &dots {
                 bounds[replica].insert(Dot::new(Actor(actor), counter), Hlc(time));
             }
-            let mut merged = CollectedDots::from_response(&bounds[0].to_response()).unwrap();
-            merged.merge(&CollectedDots::from_request(&bounds[1].to_request()).unwrap());
+            let mut merged = CollectedDots::from_words(&bounds[0].to_words()).unwrap();
+            merged.merge(&CollectedDots::from_words(&bounds[1].to_words()).unwrap());
             prop_assert!(merged.to_words().len() <= 256);
             for (_, actor, counter, time) in dots {
                 prop_assert!(covers(&merged, actor, counter, time));

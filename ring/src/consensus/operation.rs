@@ -67,7 +67,7 @@ impl Operation {
         self.write.as_ref().map_or(0, |write| write.body.len() + 192)
     }
 
-    pub(super) fn encode(&self, into: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         into.extend([self.n, self.is_sweep.into()]);
         let Some(write) = &self.write else { return };
         let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = write.surroundings;
@@ -85,7 +85,7 @@ impl Operation {
         into.extend(write.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let [n, is_sweep] = reader.array()?;
         let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
         Some(Operation { n, is_sweep: is_sweep != 0, write })
@@ -151,7 +151,7 @@ impl Verdict {
         }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.found.as_ref().map_or(0, Vec::len) + 128);
         write_object(self.found.as_deref(), &mut bytes);
         write_u64(self.tested_at, &mut bytes);

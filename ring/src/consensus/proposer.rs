@@ -6,7 +6,6 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::message::Forward;
 use super::operation::Operation;
 use super::round::{Progress, Round, Task, World};
 use super::votes::Vote;
@@ -16,6 +15,7 @@ use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{CoordinationError, saturate_to_u8};
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
+use crate::rpc::{Call, CallKind, Reply};
 use crate::{Cycle, NodeId, ObjectRef, key_hash};
 
 /// Longest wait for a leader before the next one gets the operation.
@@ -165,10 +165,10 @@ impl Proposer {
     ) {
         match &mut self.phase {
             Phase::Forwarded(leader) if *leader == from => {
-                self.on_leader_response(from, response, world, effects);
+                self.on_leader_reply(from, decode_leader_reply(response), world, effects);
             }
             Phase::Inquiring(leader) if *leader == from => {
-                self.on_inquiry_response(response.as_ref(), world, effects);
+                self.on_inquiry_reply(decode_leader_reply(response), world, effects);
             }
             Phase::Running(round) => {
                 round.record(from, response, world.ballots);
@@ -201,7 +201,7 @@ impl Proposer {
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
-                let request = Forward::encode_request(&self.task.operation);
+                let request = Call::encode_forward(&self.task.operation);
                 effects.push(Effect::Send { to, request });
                 let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
                 (Phase::Forwarded(to), until)
@@ -209,22 +209,22 @@ impl Proposer {
         };
     }
 
-    fn on_leader_response(
+    fn on_leader_reply(
         &mut self,
         leader: NodeId,
-        response: Option<ReplicaResponse>,
+        reply: Option<Reply>,
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some((verdict, acks)) = Forward::decode_verdict(response.as_ref()) {
-            return self.reply(verdict.into_outcome(acks), effects);
-        }
-        match response {
-            Some(ReplicaResponse::Refused(error)) if error.is_final() => {
+        match reply {
+            Some(Reply::Verdict { verdict, acks }) => {
+                return self.reply(verdict.into_outcome(acks), effects);
+            }
+            Some(Reply::Refused(error)) if error.is_final() => {
                 return self.reply(self.to_failure(error, world), effects);
             }
-            Some(ReplicaResponse::Refused(ReplicaError::NotReplica)) => {}
-            Some(ReplicaResponse::Refused(error)) => {
+            Some(Reply::Refused(ReplicaError::NotReplica)) => {}
+            Some(Reply::Refused(error)) => {
                 self.error = Some(CoordinationError::Refused(error));
                 if error == ReplicaError::Busy {
                     return self.pause(Phase::Routing, world, effects);
@@ -253,7 +253,7 @@ impl Proposer {
     fn start_inquiry(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
         let read = Operation { n: self.task.operation.n, ..Operation::default() };
         self.basis = (world.topology, world.cycle);
-        effects.push(Effect::Send { to: leader, request: Forward::encode_request(&read) });
+        effects.push(Effect::Send { to: leader, request: Call::encode_forward(&read) });
         (self.phase, self.wakes_at) = (Phase::Inquiring(leader), world.now + self.forward_timeout);
     }
 
@@ -263,15 +263,16 @@ impl Proposer {
     }
 
     /// The read has either completed the proposal or buried it.
-    fn on_inquiry_response(
+    fn on_inquiry_reply(
         &mut self,
-        response: Option<&ReplicaResponse>,
+        reply: Option<Reply>,
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        let applied = Forward::decode_verdict(response).and_then(|(read, acks)| {
+        let applied = reply.as_ref().and_then(|reply| {
+            let Reply::Verdict { verdict: read, acks } = reply else { return None };
             let current = read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode);
-            Some((self.task.find_applied(&current.ok()?, world.ballots.actor), acks))
+            Some((self.task.find_applied(&current.ok()?, world.ballots.actor), *acks))
         });
         match applied {
             Some((Some(verdict), acks)) => self.reply(verdict.into_outcome(acks), effects),
@@ -281,7 +282,7 @@ impl Proposer {
             }
             None => {
                 // A silent leader is no competitor.
-                self.bypassed_leader.take_if(|_| response.is_none());
+                self.bypassed_leader.take_if(|_| reply.is_none());
                 self.pause(Phase::Paused, world, effects);
             }
         }
@@ -391,6 +392,11 @@ impl Proposer {
         self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
+}
+
+/// `None` only if the leader is silent.
+fn decode_leader_reply(response: Option<ReplicaResponse>) -> Option<Reply> {
+    response.map(|it| Reply::decode(CallKind::Forward, it).unwrap_or(Reply::InDoubt))
 }
 
 /// Whether the replica may take part in the next round.

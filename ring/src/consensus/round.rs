@@ -4,7 +4,7 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
-use super::message::{Promise, Step};
+use super::message::Step;
 use super::operation::{Operation, Verdict};
 use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
@@ -14,6 +14,7 @@ use crate::causality::token_clock::{ClockId, TokenClock};
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros};
+use crate::rpc::{Call, CallKind, Reply};
 use crate::{Actor, Cycle, Dot, NodeId, ObjectError, ObjectRef};
 
 /// How long a majority waits for the other promises, if these can save a step.
@@ -103,7 +104,8 @@ impl Round {
         world.ballots.last = world.ballots.last.saturating_add(1);
         let register = Register { ballot: world.ballots.last, key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
-        votes.ask_all(&Step::encode_prepare(register.ballot, &register.key), effects);
+        let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
+        votes.ask_all(&Call::Step(prepare).encode(), effects);
         let stage = Stage::Prepare { stragglers_until: None };
         Round {
             stage,
@@ -142,23 +144,20 @@ impl Round {
         ballots: &mut Ballots,
     ) {
         let is_preparing = matches!(self.stage, Stage::Prepare { .. });
-        let (vote, highest) = match response {
-            Some(ReplicaResponse::Copy(Some(bytes))) if is_preparing => {
-                match Promise::decode(&bytes) {
-                    // A later round has passed while the replica was reading.
-                    Some(it) if it.register.ballot >= self.register.ballot => {
-                        (Vote::Outbid, it.register.ballot.max(it.highest))
-                    }
-                    Some(it @ Promise { highest, .. }) => {
-                        ballots.clock.get_or_insert(ClockId::new(it.wall_micros, ballots.actor));
-                        (Vote::Promised(it), highest)
-                    }
-                    None => (Vote::Lost, 0),
-                }
+        let kind = if is_preparing { CallKind::Prepare } else { CallKind::Store };
+        let (vote, highest) = match response.and_then(|it| Reply::decode(kind, it)) {
+            // A later round has passed while the replica was reading.
+            Some(Reply::Promise(it)) if it.register.ballot >= self.register.ballot => {
+                (Vote::Outbid, it.register.ballot.max(it.highest))
             }
-            Some(ReplicaResponse::Stored) if !is_preparing => (Vote::Stored, 0),
-            Some(ReplicaResponse::Digest(highest)) => (Vote::Outbid, highest),
-            Some(ReplicaResponse::Refused(error)) => (Vote::Refused(error), 0),
+            Some(Reply::Promise(it)) => {
+                ballots.clock.get_or_insert(ClockId::new(it.wall_micros, ballots.actor));
+                let highest = it.highest;
+                (Vote::Promised(it), highest)
+            }
+            Some(Reply::Stored) if !is_preparing => (Vote::Stored, 0),
+            Some(Reply::Outbid(highest)) => (Vote::Outbid, highest),
+            Some(Reply::Refused(error)) => (Vote::Refused(error), 0),
             _ => (Vote::Lost, 0),
         };
         ballots.last = ballots.last.max(highest);
@@ -177,7 +176,7 @@ impl Round {
             if world.now >= until || !self.votes.has_pending() {
                 let was_stored = self.votes.can_have_stored();
                 self.stage = Stage::Accept { was_stored };
-                self.votes.ask_all(&Step::encode_store(&self.register, None), effects);
+                self.votes.ask_all(&Call::encode_store(&self.register, None), effects);
             }
             return Progress::Waiting;
         }
@@ -273,7 +272,7 @@ impl Round {
     }
 
     fn start_accept(&mut self, now: Micros, effects: &mut Vec<Effect>) {
-        let request = Step::encode_store(&self.register, None);
+        let request = Call::encode_store(&self.register, None);
         if self.votes.has_pending() && self.register.estimate_bytes() <= MAX_NARROW_BYTES {
             let delay = STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at);
             self.stage = Stage::NarrowAccept { until: now + delay };
@@ -285,7 +284,7 @@ impl Round {
     }
 
     fn commit(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) -> Progress {
-        self.votes.ask_all(&Step::encode_store(&self.register, object.as_deref()), effects);
+        self.votes.ask_all(&Call::encode_store(&self.register, object.as_deref()), effects);
         self.stage = Stage::Commit { object };
         Progress::Waiting
     }

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::lookahead::{Chunk, ChunkLimit, Lookaheads, PartitionKeys};
-use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use super::message::{ReplicaError, ReplicaResponse};
 use super::outcome::{ListPosition, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
@@ -33,6 +33,7 @@ use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
+use crate::rpc::{Call, CallKind, Reply};
 
 pub use crate::legacy::paths::coordinate_list::*;
 
@@ -41,7 +42,7 @@ const CHUNK_TIMEOUT: Micros = 500_000;
 /// A replica of few leaves still sends up to 16 keys, or the whole page if that is less.
 const MIN_CHUNK_KEYS: u64 = 16;
 /// A replica ends its chunk once keys and summaries reach 256 KiB.
-pub const MAX_CHUNK_BYTES: usize = 256 << 10;
+pub const MAX_CHUNK_BYTES: usize = super::lookahead::MAX_CHUNK_BYTES;
 
 /// The current replicas of every partition.
 pub trait ReplicaLookup {
@@ -189,11 +190,14 @@ impl ListCoordinator {
         if !matches!(self.replicas[at].state, ReplicaState::Pending) {
             return;
         }
-        if let ReplicaResponse::Refused(error) = body {
-            self.was_busy |= error == ReplicaError::Busy;
-            return self.on_failed(from, effects);
-        }
-        let Some(Chunk { requested, ahead }) = Chunk::from_response(body) else { return };
+        let Chunk { requested, ahead } = match Reply::decode(CallKind::List, body) {
+            Some(Reply::Keys(chunk)) => chunk,
+            Some(Reply::Refused(error)) => {
+                self.was_busy |= error == ReplicaError::Busy;
+                return self.on_failed(from, effects);
+            }
+            _ => return,
+        };
         // A duplicate response to an earlier chunk starts at or before the position.
         let first = requested.entries.first();
         if first.is_some_and(|first| Some(&first.key) <= self.position.after.as_ref()) {
@@ -347,12 +351,12 @@ impl ListCoordinator {
         let keys = share.max(MIN_CHUNK_KEYS).min(self.request.limit.max(1).into());
         let to = replica.peer.node;
         let keys = u16::try_from(keys).unwrap_or(u16::MAX);
-        let request = ReplicaRequest::List {
+        let call = Call::List {
             prefix: self.request.prefix.clone(),
             after: self.position.after.clone(),
-            limit: ChunkLimit { keys, lookahead: self.choose_lookahead(to) }.encode(),
+            limit: ChunkLimit { keys, lookahead: self.choose_lookahead(to) },
         };
-        effects.push(Effect::Send { to, request });
+        effects.push(Effect::Send { to, request: call.encode() });
     }
 
     /// The node's share of a page, so that all nodes together read about N pages ahead.

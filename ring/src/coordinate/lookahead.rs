@@ -3,18 +3,20 @@
 //! A replica that has listed the requested partition goes on with its next ones, and adds each as
 //! it would answer a request for it. It names those that it adds, so it can leave out any, and the
 //! coordinator infers nothing from silence.
-//!
-//! The messages are those of a single partition: the upper half of the limit asks for a lookahead,
-//! and an entry with an empty key begins a [`Section`]. Both need cluster version 2.
+//! A lookahead needs cluster version 2.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use coronet_probe::{Bug, seeded};
 
-use super::list::MAX_CHUNK_BYTES;
-use super::message::{KeySummary, ReplicaResponse};
+use super::message::KeySummary;
 use crate::ids::{NodeId, PartitionId};
+
+pub use crate::legacy::carriers::has_lookahead;
+
+/// A replica ends its chunk once keys and summaries reach 256 KiB.
+pub(super) const MAX_CHUNK_BYTES: usize = 256 << 10;
 
 /// The `limit` of a [request](super::message::ReplicaRequest::List).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,44 +73,9 @@ impl Chunk {
         self.ahead.push(Section { partitions: first..=partition, keys });
     }
 
-    pub fn into_response(self) -> ReplicaResponse {
-        let PartitionKeys { mut entries, is_complete: mut complete } = self.requested;
-        for Section { partitions, keys } in self.ahead {
-            let object = [partitions.start(), partitions.end()].map(|it| it.to_le_bytes()).concat();
-            entries.push(KeySummary { key: Vec::new(), object });
-            entries.extend(keys.entries);
-            complete = keys.is_complete;
-        }
-        ReplicaResponse::Keys { entries, complete }
-    }
-
-    /// `None` for other responses, and for malformed ones.
-    pub fn from_response(response: ReplicaResponse) -> Option<Chunk> {
-        let ReplicaResponse::Keys { entries, complete } = response else { return None };
-        let mut chunk = Chunk { requested: PartitionKeys::EMPTY, ahead: Vec::new() };
-        for entry in entries {
-            if entry.key.is_empty() {
-                let (&[first, last], []) = entry.object.as_chunks() else { return None };
-                let partitions = u16::from_le_bytes(first)..=u16::from_le_bytes(last);
-                chunk.ahead.push(Section { partitions, keys: PartitionKeys::EMPTY });
-            } else {
-                chunk.last_keys().entries.push(entry);
-            }
-        }
-        let last = chunk.last_keys();
-        last.is_complete = complete;
-        // Without a key to continue from, the coordinator would repeat its request forever.
-        (complete || !last.entries.is_empty()).then_some(chunk)
-    }
-
-    fn last_keys(&mut self) -> &mut PartitionKeys {
+    pub(crate) fn last_keys(&mut self) -> &mut PartitionKeys {
         self.ahead.last_mut().map_or(&mut self.requested, |last| &mut last.keys)
     }
-}
-
-pub fn has_lookahead(response: &ReplicaResponse) -> bool {
-    let ReplicaResponse::Keys { entries, .. } = response else { return false };
-    entries.iter().any(|entry| entry.key.is_empty())
 }
 
 /// What a replica may still add to its chunk.

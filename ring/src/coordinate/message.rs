@@ -1,4 +1,5 @@
-//! Requests from a coordinator to a replica, and the replica's responses.
+//! Requests from a coordinator to a replica, and the replica's responses, as they travel. The module
+//! `rpc` says what they mean.
 //!
 //! The coordinator passes contexts and tokens on without decoding them. The issuing replica
 //! validates them, because a forged context could make it drop siblings.
@@ -127,53 +128,6 @@ pub enum ReplicaRequest {
     DropGhosts { dots: Vec<Dot> },
     /// A request of the relay of this or another region.
     Relay(RelayRequest),
-}
-
-impl ReplicaRequest {
-    /// Whether an [incomplete](ReplicaError::Incomplete) replica refuses the request.
-    pub fn is_refused_if_incomplete(&self) -> bool {
-        match self {
-            ReplicaRequest::Apply { write, hint_for, .. } => {
-                hint_for.is_none() && !write.is_last_resort
-            }
-            ReplicaRequest::Read { .. } | ReplicaRequest::List { .. } => true,
-            // A round would list and read what the rebuild is fetching anyway.
-            ReplicaRequest::SumLeaves { .. } => true,
-            // An import may be older than the stable point, and a rebuild would drop it as a ghost.
-            ReplicaRequest::Relay(_) => self.has_key(),
-            ReplicaRequest::Merge { .. }
-            | ReplicaRequest::MergeDelta { .. }
-            | ReplicaRequest::Fetch
-            | ReplicaRequest::TakeOver { .. }
-            | ReplicaRequest::ListForgotten { .. }
-            | ReplicaRequest::DropGhosts { .. }
-            | ReplicaRequest::ListGarbage { .. }
-            | ReplicaRequest::ReadFeed(_)
-            | ReplicaRequest::RecountLeaves
-            | ReplicaRequest::ListLeaves { .. } => false,
-        }
-    }
-
-    /// Whether the request concerns one key, not the whole partition.
-    pub fn has_key(&self) -> bool {
-        match self {
-            ReplicaRequest::Apply { .. }
-            | ReplicaRequest::Merge { .. }
-            | ReplicaRequest::MergeDelta { .. }
-            | ReplicaRequest::Read { .. }
-            | ReplicaRequest::TakeOver { .. }
-            | ReplicaRequest::DropGhosts { .. }
-            | ReplicaRequest::Fetch => true,
-            ReplicaRequest::Relay(request) => matches!(request, RelayRequest::Import { .. }),
-            ReplicaRequest::List { .. }
-            | ReplicaRequest::ListForgotten { .. }
-            | ReplicaRequest::ListGarbage { .. }
-            | ReplicaRequest::SumLeaves { .. }
-            | ReplicaRequest::ReadFeed(_)
-            | ReplicaRequest::RecountLeaves
-            | ReplicaRequest::ListLeaves { .. } => false,
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

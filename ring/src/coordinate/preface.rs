@@ -6,11 +6,7 @@
 //! |---|---|---|
 //! | [`Preface`] | the context of a write | 255, repetition u8 (plus 128 after a lookup), note as a string, count u8 and that many objects as strings |
 //! | note | the context of an applied write | 255, flags u8 (1 retry, 2 deletion, 4 token, 8 second step), dot, timestamp u64, first attempt u64, removal as a string |
-//!
-//! A *report* is an applied write without context and siblings: a replica has merged an object, and
-//! has more than that object. It precedes the acknowledgment.
 
-use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
 use crate::bytes::Reader;
 use crate::causality::context::ContextError;
 use crate::causality::dot::{DOT_BYTES, Dot};
@@ -18,6 +14,8 @@ use crate::causality::hlc::Hlc;
 use crate::causality::repetition::Repetition;
 use crate::causality::second_step::FirstStep;
 use crate::causality::update::AppliedChange;
+
+pub use crate::legacy::carriers::{build_report, downgrade_request, downgrade_response, is_report};
 
 const TAG: u8 = 255;
 const FLAG_INFORMED: u8 = 128;
@@ -95,8 +93,8 @@ impl<'a> Preface<'a> {
 /// What the issuing replica tells the coordinator of a blind write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Note<'a> {
-    pub(super) first_step: FirstStep<'a>,
-    pub(super) is_second_step: bool,
+    pub(crate) first_step: FirstStep<'a>,
+    pub(crate) is_second_step: bool,
 }
 
 impl<'a> Note<'a> {
@@ -110,7 +108,7 @@ impl<'a> Note<'a> {
 
     /// The note that precedes a reply, if any.
     #[inline]
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes.strip_prefix(&[TAG])?);
         let flags = reader.u8()?;
         let first_step = FirstStep {
@@ -125,8 +123,12 @@ impl<'a> Note<'a> {
         Some(Note { first_step, is_second_step: flags & FLAG_SECOND_STEP != 0 })
     }
 
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        NOTE_BYTES + self.first_step.removal.len()
+    }
+
     #[inline]
-    fn write(&self, into: &mut Vec<u8>) {
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
         let first = &self.first_step;
         let mut flags = 0;
         flags |= if first.is_retry { FLAG_RETRY } else { 0 };
@@ -170,44 +172,7 @@ pub fn write_noted_reply(
 /// What the client gets of an applied write.
 #[inline]
 pub fn strip_note(reply: &[u8]) -> &[u8] {
-    &reply[Note::decode(reply).map_or(0, |note| NOTE_BYTES + note.first_step.removal.len())..]
-}
-
-pub fn build_report(object: Vec<u8>) -> ReplicaResponse {
-    let context = Vec::new();
-    ReplicaResponse::Applied {
-        object,
-        delta: None,
-        context,
-        hlc: Hlc(0),
-        siblings: 0,
-        stored: false,
-    }
-}
-
-#[inline]
-pub fn is_report(response: &ReplicaResponse) -> bool {
-    matches!(response, ReplicaResponse::Applied { siblings: 0, context, .. } if context.is_empty())
-}
-
-/// Removes the preface for a node of release 4d45d51d, which cannot take a second step.
-pub fn downgrade_request(request: &mut ReplicaRequest) -> Result<(), ReplicaError> {
-    if let ReplicaRequest::Apply { write, .. } = request {
-        let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
-        if preface.first_step.is_some() {
-            return Err(ReplicaError::Incomplete);
-        }
-        write.context = context.to_vec();
-    }
-    Ok(())
-}
-
-/// Removes the note for a node of release 4d45d51d; `None` for a report.
-pub fn downgrade_response(mut response: ReplicaResponse) -> Option<ReplicaResponse> {
-    if let ReplicaResponse::Applied { context, .. } = &mut response {
-        *context = strip_note(context).to_vec();
-    }
-    Some(response).filter(|response| !is_report(response))
+    &reply[Note::decode(reply).map_or(0, |note| note.encoded_bytes())..]
 }
 
 fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {

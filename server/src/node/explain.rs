@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
 use coronet_net::text::format_count;
-use coronet_ring::consensus;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::coordinate::preface::is_report;
+use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
 /// `elapsed` counts from the arrival of the request.
@@ -34,42 +33,41 @@ pub(super) fn describe_object(object: Option<&[u8]>) -> String {
 }
 
 pub(super) fn describe_request(request: &ReplicaRequest) -> String {
-    if let Some(step) = consensus::Step::from_request(request) {
-        return format!("{} with ballot {}", step.name(), step.ballot());
-    }
-    if consensus::Forward::decode_request(request).is_some() {
-        return "run the rounds as the leader".to_owned();
-    }
-    let (action, hint_for) = match request {
-        ReplicaRequest::Apply { hint_for, .. } => ("apply the write", *hint_for),
-        ReplicaRequest::Merge { hint_for, .. } => ("merge the object", *hint_for),
-        ReplicaRequest::MergeDelta { hint_for, .. } => ("merge the delta", *hint_for),
-        ReplicaRequest::Read { .. } => ("read", None),
-        ReplicaRequest::ReadFeed(_) => ("read a feed log", None),
-        _ => ("list a partition", None),
-    };
-    match hint_for {
-        Some(node) => format!("{action} as the fallback for {}", shorten_id(&node.to_string())),
-        None => action.to_owned(),
+    let action = CallKind::of(request).action();
+    match Call::decode(request.clone()) {
+        Some(Call::Step(step)) => format!("{} with ballot {}", step.name(), step.ballot()),
+        call => match call.and_then(|call| call.find_hint_target()) {
+            Some(node) => format!("{action} as the fallback for {}", shorten_id(&node.to_string())),
+            None => action.to_owned(),
+        },
     }
 }
 
-pub(super) fn describe_response(response: &ReplicaResponse) -> String {
-    match response {
-        ReplicaResponse::Applied { object, .. } if is_report(response) => {
-            format!("has more: {}", describe_object(Some(object)))
+pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> String {
+    match Reply::decode(kind, response.clone()) {
+        Some(Reply::Report(object)) => format!("has more: {}", describe_object(Some(&object))),
+        Some(Reply::Applied { write, .. }) => {
+            format!("applied: {}", describe_object(Some(&write.object)))
         }
-        ReplicaResponse::Applied { object, .. } => {
-            format!("applied: {}", describe_object(Some(object)))
+        Some(Reply::NeedsCopies) => "needs the copies of the other replicas".to_owned(),
+        Some(Reply::Stored) => "stored".to_owned(),
+        Some(Reply::Copy(object)) => describe_object(object.as_deref()),
+        Some(Reply::Digest(digest)) => format!("digest {digest:016x}"),
+        Some(Reply::Keys(chunk)) => {
+            let ahead: usize = chunk.ahead.iter().map(|it| it.keys.entries.len()).sum();
+            format_count(chunk.requested.entries.len() + ahead, "key")
         }
-        ReplicaResponse::Stored => "stored".to_owned(),
-        ReplicaResponse::Copy(object) => describe_object(object.as_deref()),
-        ReplicaResponse::Digest(digest) => format!("digest {digest:016x}"),
-        ReplicaResponse::Keys { entries, .. } => {
-            format_count(entries.iter().filter(|entry| !entry.key.is_empty()).count(), "key")
+        Some(Reply::FeedChunk(chunk)) => format_count(chunk.entries.len(), "change"),
+        Some(Reply::Promise(promise)) => {
+            format!("promised: {}", describe_object(promise.copy.as_deref()))
         }
-        ReplicaResponse::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
-        ReplicaResponse::Refused(error) => format!("refused: {error}"),
+        Some(Reply::Outbid(ballot)) => format!("outbid by ballot {ballot}"),
+        Some(Reply::Verdict { verdict, .. }) => match verdict.written {
+            Some(_) => "the leader has written".to_owned(),
+            None => format!("the leader has found: {}", describe_object(verdict.found.as_deref())),
+        },
+        Some(Reply::InDoubt) => "the leader is in doubt".to_owned(),
+        Some(Reply::Refused(error)) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),
     }
 }

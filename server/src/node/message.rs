@@ -2,7 +2,6 @@
 
 mod batch;
 mod ingestion;
-pub(super) mod inventory;
 mod secondary;
 
 pub use batch::{

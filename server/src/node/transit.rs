@@ -8,7 +8,7 @@ use std::time::Duration;
 use coronet_lsm::Keyspace;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::preface::is_report;
+use coronet_ring::rpc::Reply;
 use futures_util::lock::Mutex;
 
 use super::message::{Operation, SecondaryMessage};
@@ -61,7 +61,7 @@ pub(super) fn count_value(value: Option<&[u8]>) -> usize {
 pub(super) fn find_copy(response: &ReplicaResponse) -> Option<&Vec<u8>> {
     match response {
         ReplicaResponse::Copy(copy) => copy.as_ref(),
-        ReplicaResponse::Applied { object, .. } if is_report(response) => Some(object),
+        ReplicaResponse::Applied { object, .. } if Reply::is_report(response) => Some(object),
         _ => None,
     }
 }

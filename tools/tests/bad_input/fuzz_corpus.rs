@@ -21,7 +21,26 @@ fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
         entries.unwrap_or_else(|_| panic!("no corpus for {target}: run the test write_seeds"));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
-    paths.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+    let files = paths.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap()));
+    files.chain(list_fixed_bytes(target)).collect()
+}
+
+/// The pinned messages between nodes, so that a new one is fuzzed from its first day.
+fn list_fixed_bytes(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    let prefixes: &[&str] = match target {
+        "peer_call" => &["call.", "call_reply.", "peer.request.", "peer.response.", "peer.record."],
+        "peer_notice" => &["topology."],
+        _ => return Vec::new(),
+    };
+    let lines = include_str!("../../../server/tests/fixed_bytes/formats.txt").lines();
+    let parse = |line: &str| {
+        let words: Vec<_> = line.split(' ').chain([""]).collect();
+        let parse_byte = |at| u8::from_str_radix(&words[2][at..at + 2], 16).unwrap();
+        let mut bytes: Vec<_> = (0..words[2].len()).step_by(2).map(parse_byte).collect();
+        bytes.resize(words[1].parse().unwrap(), 0);
+        (words[0].into(), bytes)
+    };
+    lines.filter(|line| prefixes.iter().any(|it| line.starts_with(it))).map(parse).collect()
 }
 
 /// Applies 1 to 6 changes: truncates, inserts, repeats, splices `other`, or changes a byte.

@@ -3,24 +3,55 @@
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::{Pull, READ, Repair, build_merge};
+use crate::NodeId;
 use crate::anti_entropy::session::{SessionEffect, SourceTrust};
 use crate::causality::merge::merge_all;
-use crate::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use crate::coordinate::message::{ReplicaError, ReplicaRequest};
+use crate::rpc::Reply;
 
 impl Repair {
-    pub(super) fn fetch_lost_key(
+    /// Returns whether the session can continue.
+    pub(super) fn on_key_reply(
         &mut self,
-        at: usize,
+        from: NodeId,
         key: &[u8],
+        reply: Reply,
         effects: &mut Vec<SessionEffect>,
-    ) {
+    ) -> bool {
+        let at = usize::from(from != self.me());
+        match reply {
+            reply if self.witnesses.contains(from) => self.on_witness_reply(key, reply, effects),
+            Reply::Copy(copy) => self.on_copy(at, key, copy, effects),
+            Reply::Stored => self.on_merged(key),
+            Reply::Refused(ReplicaError::Incomplete) => match self.pull {
+                _ if self.trust == SourceTrust::None => return false,
+                Some(Pull::TakeOver | Pull::Rebuild) => self.fetch_lost_key(at, key, effects),
+                // The rebuild of the other replica waits for this node and will trust its copies.
+                Some(Pull::Return { .. }) => {
+                    self.forgotten.on_incomplete_source();
+                    self.fetch_lost_key(at, key, effects);
+                }
+                Some(Pull::Transfer | Pull::Garbage(_)) | None => self.fail_key(key),
+            },
+            // Another rebuild follows when the quarantine of this fallback copy is lifted.
+            Reply::Refused(ReplicaError::Corrupt)
+                if self.is_fallback && at == 0 && !self.is_return() =>
+            {
+                self.keys.remove(key);
+            }
+            _ => self.fail_key(key),
+        }
+        true
+    }
+
+    fn fetch_lost_key(&mut self, at: usize, key: &[u8], effects: &mut Vec<SessionEffect>) {
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.is_lost[at] = true;
         let to = self.listings[at].node;
         effects.push(SessionEffect::Send { to, key: key.to_vec(), request: ReplicaRequest::Fetch });
     }
 
-    pub(super) fn on_copy(
+    fn on_copy(
         &mut self,
         at: usize,
         key: &[u8],
@@ -32,15 +63,10 @@ impl Repair {
         self.repair_key(key, effects);
     }
 
-    pub(super) fn on_witness_response(
-        &mut self,
-        key: &[u8],
-        body: ReplicaResponse,
-        effects: &mut Vec<SessionEffect>,
-    ) {
+    fn on_witness_reply(&mut self, key: &[u8], reply: Reply, effects: &mut Vec<SessionEffect>) {
         let Some(repair) = self.keys.get_mut(key) else { return };
-        match (body, &mut repair.copies[1]) {
-            (ReplicaResponse::Copy(copy), Some(theirs)) => {
+        match (reply, &mut repair.copies[1]) {
+            (Reply::Copy(copy), Some(theirs)) => {
                 let Ok(merged) =
                     self.witnesses.merge_copies(&self.filter, copy.as_deref(), theirs.as_deref())
                 else {
@@ -49,7 +75,7 @@ impl Repair {
                 *theirs = merged;
                 repair.is_lost[1] = false;
             }
-            (ReplicaResponse::Refused(ReplicaError::Incomplete), _) => {}
+            (Reply::Refused(ReplicaError::Incomplete), _) => {}
             _ => return self.fail_key(key),
         }
         self.repair_key(key, effects);
@@ -115,7 +141,7 @@ impl Repair {
         }
     }
 
-    pub(super) fn on_merged(&mut self, key: &[u8]) {
+    fn on_merged(&mut self, key: &[u8]) {
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.pending_merges = repair.pending_merges.saturating_sub(1);
         if repair.pending_merges == 0 {

@@ -23,16 +23,18 @@ impl Replica {
         self.log.push((key, digest.wrapping_sub(old)));
     }
 
-    fn respond(&mut self, request: &SumsRequest) -> ReplicaResponse {
+    fn respond(&mut self, request: &SumsRequest) -> Reply {
         let to_position = |index: usize| LogPosition { chunk: index as u64, offset: 0 };
-        let decoded = SumsRequest::from_request(&request.to_request()).unwrap();
-        let SumsRequest::ReadLog { leaves, before, chunks } = decoded else {
+        let SumsRequest::ReadLog { leaves, before, chunks } = *request else {
             let mut sums = Box::new([0_u64; LEAVES]);
             for (key, digest) in &self.digests {
                 sums[*key as usize % LEAVES] = sums[*key as usize % LEAVES].wrapping_add(*digest);
             }
-            return SumsSnapshot { sums, head: to_position(self.log.len()), stamp: 0 }
-                .to_response();
+            return Reply::Snapshot(SumsSnapshot {
+                sums,
+                head: to_position(self.log.len()),
+                stamp: 0,
+            });
         };
         let end = before.chunk as usize;
         let start = end.saturating_sub(usize::from(chunks) * CHUNK_ENTRIES);
@@ -46,7 +48,7 @@ impl Replica {
                 entry.write(&mut page.entries);
             }
         }
-        page.to_response()
+        Reply::LogPage(page)
     }
 }
 
@@ -58,7 +60,7 @@ fn run_rewind(replicas: &mut [Replica; 2]) -> (BTreeSet<u32>, LeafSet) {
 fn finish_rewind(mut rewind: Rewind, replicas: &mut [Replica; 2]) -> (BTreeSet<u32>, LeafSet) {
     let mut found = BTreeSet::new();
     while let Some((at, request)) = rewind.next_request() {
-        rewind.on_response(&replicas[at].respond(&request));
+        rewind.on_reply(replicas[at].respond(&request));
         let held: usize = rewind.pass.leaves.values().flatten().map(|it| it.bytes).sum();
         assert!(held <= MAX_HELD_BYTES);
         while let Some(key) = rewind.pop_key() {

@@ -30,23 +30,16 @@ use super::quorum::{
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
+use crate::rpc::{Call, CallKind, Reply};
 use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
+pub use crate::legacy::carriers::is_monotonic_read;
 pub use crate::legacy::paths::coordinate_get::*;
 
 /// Copies up to this size are sent whole instead of as a digest.
 const MAX_INLINE_BYTES: u32 = 512;
-/// The limits for a digest and for a whole copy, lowered by 1. They mark the reads of a monotonic
-/// request in a way that every release decodes.
-const MONOTONIC_LIMITS: [u32; 2] = [MAX_INLINE_BYTES - 1, u32::MAX - 1];
-
-/// Whether the coordinator counts the replica's copy toward the write-back of a monotonic read.
-pub fn is_monotonic_read(request: &ReplicaRequest) -> bool {
-    matches!(request, ReplicaRequest::Read { max_inline_bytes }
-        if MONOTONIC_LIMITS.contains(max_inline_bytes))
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
@@ -165,14 +158,15 @@ impl GetCoordinator {
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) {
-        if matches!(response, ReplicaResponse::Refused(ReplicaError::Busy))
+        let Some(reply) = Reply::decode(CallKind::Read, response) else { return };
+        if matches!(reply, Reply::Refused(ReplicaError::Busy))
             && self.postpone_write_back(from, now)
         {
             return;
         }
         if let Some(set) = &mut self.second_set
-            && matches!(response, ReplicaResponse::Stored | ReplicaResponse::Refused(_))
-            && set.finish_write_back(from, response == ReplicaResponse::Stored)
+            && matches!(reply, Reply::Stored | Reply::Refused(_))
+            && set.finish_write_back(from, reply == Reply::Stored)
         {
             return self.advance_request(now, budgets, effects);
         }
@@ -183,20 +177,20 @@ impl GetCoordinator {
             return;
         }
         let slot = &mut self.slots[at];
-        match response {
-            ReplicaResponse::Copy(Some(copy)) if ObjectRef::decode(&copy).is_err() => {
+        match reply {
+            Reply::Copy(Some(copy)) if ObjectRef::decode(&copy).is_err() => {
                 self.fail_slot(at, effects);
             }
-            ReplicaResponse::Copy(copy) if slot.state != SlotState::Failed => {
+            Reply::Copy(copy) if slot.state != SlotState::Failed => {
                 slot.record_copy(copy);
             }
-            ReplicaResponse::Digest(digest) if slot.state == SlotState::Pending => {
+            Reply::Digest(digest) if slot.state == SlotState::Pending => {
                 slot.state = SlotState::Digest(digest);
             }
-            ReplicaResponse::Stored if slot.write_back == WriteBackState::Sent => {
+            Reply::Stored if slot.write_back == WriteBackState::Sent => {
                 slot.write_back = WriteBackState::Stored;
             }
-            ReplicaResponse::Refused(error) => {
+            Reply::Refused(error) => {
                 self.slots.has_incomplete |=
                     error == ReplicaError::Incomplete && !self.slots[at].is_fallback;
                 if matches!(
@@ -306,18 +300,21 @@ impl GetCoordinator {
     }
 
     fn send_read(&mut self, at: usize, effects: &mut Vec<Effect>) {
-        let max_inline_bytes = if self.full_copy_requested { MAX_INLINE_BYTES } else { u32::MAX };
-        self.full_copy_requested = true;
+        let is_whole = !std::mem::replace(&mut self.full_copy_requested, true);
         self.slots[at].state = SlotState::Pending;
         effects.push(Effect::Send {
             to: self.slots[at].peer.node,
-            request: self.build_read(max_inline_bytes),
+            request: self.build_read(is_whole),
         });
     }
 
-    /// See [`MONOTONIC_LIMITS`].
-    fn build_read(&self, limit: u32) -> ReplicaRequest {
-        ReplicaRequest::Read { max_inline_bytes: limit - u32::from(self.request.monotonic) }
+    fn build_read(&self, is_whole: bool) -> ReplicaRequest {
+        let max_inline_bytes = if is_whole { u32::MAX } else { MAX_INLINE_BYTES };
+        let call = match self.request.monotonic {
+            true => Call::MonotonicRead { is_whole },
+            false => Call::Read { max_inline_bytes },
+        };
+        call.encode()
     }
 
     fn fail_slot(&mut self, at: usize, effects: &mut Vec<Effect>) {
@@ -407,7 +404,7 @@ impl GetCoordinator {
                 self.slots[at].state = SlotState::Pending;
                 effects.push(Effect::Send {
                     to: self.slots[at].peer.node,
-                    request: self.build_read(u32::MAX),
+                    request: self.build_read(true),
                 });
             }
         }

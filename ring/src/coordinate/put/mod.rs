@@ -32,10 +32,11 @@ use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse}
 use super::outcome::RequestOutcome;
 use super::quorum::{CoordinationError, QuorumSize, saturate_to_u8};
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
-use crate::causality::hlc::Hlc;
+use crate::causality::repetition::Repetition;
 use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
-use rounds::{Round, record_failover};
+use crate::rpc::{AppliedWrite, Call, CallKind, OwnedPreface, Reply};
+use rounds::Round;
 use slots::{SlotState, WriteSlots};
 
 pub use crate::legacy::paths::coordinate_put::*;
@@ -43,21 +44,12 @@ pub use crate::legacy::paths::coordinate_put::*;
 /// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
 const MIN_BUSY_BACKOFF: Micros = 10_000;
 
-/// The issuing replica's response.
-#[derive(Debug, Clone)]
-struct AppliedWrite {
-    object: Vec<u8>,
-    delta: Option<Vec<u8>>,
-    context: Vec<u8>,
-    hlc: Hlc,
-    siblings: u16,
-}
-
 #[derive(Debug, Clone)]
 pub struct PutCoordinator {
     options: PutOptions,
     /// `None` if the coordinator started with an applied write.
     write: Option<ClientWrite>,
+    preface: OwnedPreface,
     /// W as a number.
     required: usize,
     /// W of the second replica set; 0 unless the partition moves.
@@ -89,7 +81,7 @@ impl PutCoordinator {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        mut response: ReplicaResponse,
+        response: ReplicaResponse,
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
@@ -99,20 +91,19 @@ impl PutCoordinator {
         if self.phase.is_done() {
             return;
         }
-        if self.collect_copy(at, &mut response, effects) {
+        let kind = if self.applied.is_none() { CallKind::Apply } else { CallKind::MergeDelta };
+        let Some(mut reply) = Reply::decode(kind, response) else { return };
+        if self.collect_copy(at, &mut reply, effects) {
             return self.advance_request(now, effects);
         }
-        if !matches!(response, ReplicaResponse::Applied { stored: false, .. }) {
+        if !matches!(reply, Reply::Applied { is_stored: false, .. }) {
             self.slots[at].record_last_response();
         }
-        match response {
-            ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored } => {
-                let applied = AppliedWrite { object, delta, context, hlc, siblings };
-                if self.round.is_answered_by(&applied) {
-                    self.on_applied(at, applied, stored, effects);
-                }
+        match reply {
+            Reply::Applied { write, is_stored } if self.round.is_answered_by(&write) => {
+                self.on_applied(at, write, is_stored, effects);
             }
-            ReplicaResponse::Stored if self.applied.is_some() => {
+            Reply::Stored if self.applied.is_some() => {
                 let slot = &self.slots[at];
                 let is_early = slot.is_in_doubt()
                     && (slot.successor.is_some() || self.round == Round::Spread || self.is_blind());
@@ -121,13 +112,11 @@ impl PutCoordinator {
                 }
             }
             // Only the slow replica can apply the mutation, and it may still respond.
-            ReplicaResponse::Refused(ReplicaError::TooOld)
-                if self.is_mutation_pending_beside(at) =>
-            {
+            Reply::Refused(ReplicaError::TooOld) if self.is_mutation_pending_beside(at) => {
                 self.slots[at].state = SlotState::Unsent;
                 self.apply_deadline = self.options.deadline;
             }
-            ReplicaResponse::Refused(error) if self.applied.is_none() && error.is_final() => {
+            Reply::Refused(error) if self.applied.is_none() && error.is_final() => {
                 // "In doubt" would ask for another repetition, which ends like this one.
                 let is_futile = error == ReplicaError::TooOld
                     && matches!(self.round, Round::SecondStep { is_retry: true, .. });
@@ -138,21 +127,17 @@ impl PutCoordinator {
                 self.fail_request(error, effects);
                 return self.finish_request(effects);
             }
-            ReplicaResponse::Refused(ReplicaError::Busy)
+            Reply::Refused(ReplicaError::Busy)
                 if self.applied.is_some() && !self.phase.has_replied() =>
             {
-                if self.slots[at].state == SlotState::Pending {
-                    self.slots[at].state = SlotState::Busy;
-                    let delay = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
-                    self.busy_retry_at = now.saturating_add(delay);
-                }
+                self.postpone_merge(at, now);
             }
-            ReplicaResponse::Refused(ReplicaError::Busy) if self.needs_busy_issuer(at) => {
+            Reply::Refused(ReplicaError::Busy) if self.needs_busy_issuer(at) => {
                 self.was_busy = true;
                 self.send_apply(now, effects);
                 self.slots[at].state = SlotState::Unsent;
             }
-            ReplicaResponse::Refused(ReplicaError::Incomplete) if !self.slots[at].is_incomplete => {
+            Reply::Refused(ReplicaError::Incomplete) if !self.slots[at].is_incomplete => {
                 self.slots[at].is_incomplete = true;
                 // An incomplete replica counts toward W once another has applied the write.
                 if self.applied.is_none() && self.slots[at].state == SlotState::Pending {
@@ -160,26 +145,26 @@ impl PutCoordinator {
                     self.pass_to_next_issuer(now, effects);
                 }
             }
-            ReplicaResponse::Refused(ReplicaError::MissingBase) => match self.applied {
-                _ if self.slots[at].state != SlotState::Pending => {}
-                Some(_) => self.send_merge(at, effects),
-                None => self.inform_issuer(at, now, effects),
-            },
-            ReplicaResponse::Refused(error) => {
+            Reply::NeedsCopies | Reply::Refused(ReplicaError::MissingBase)
+                if self.slots[at].state != SlotState::Pending => {}
+            Reply::NeedsCopies => self.inform_issuer(at, now, effects),
+            Reply::Refused(ReplicaError::MissingBase) => self.send_merge(at, effects),
+            Reply::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 self.was_full |= error == ReplicaError::DiskFull;
                 self.replace_node(at, false, now, effects);
             }
-            ReplicaResponse::Stored
-            | ReplicaResponse::Copy(_)
-            | ReplicaResponse::Digest(_)
-            | ReplicaResponse::KeyPage(_)
-            | ReplicaResponse::Keys { .. }
-            | ReplicaResponse::FeedChunk(_)
-            | ReplicaResponse::LeafSums(_)
-            | ReplicaResponse::LeafKeys(_) => {}
+            // Of an earlier round, or no reply to a write.
+            _ => {}
         }
         self.advance_request(now, effects);
+    }
+
+    fn postpone_merge(&mut self, at: usize, now: Micros) {
+        if self.slots[at].state == SlotState::Pending {
+            self.slots[at].state = SlotState::Busy;
+            self.busy_retry_at = now.saturating_add(MIN_BUSY_BACKOFF << self.busy_retries.min(6));
+        }
     }
 
     /// Handles a node that became unreachable.
@@ -301,9 +286,12 @@ impl PutCoordinator {
         if self.maybe_applied && write.kind.is_mutation() {
             write.kind = WriteKind::RetriedMutation;
         }
+        let mut preface = self.preface.borrow();
         if self.maybe_applied && self.announces_failovers {
-            record_failover(&mut write);
+            // Another issuing replica may have applied the write.
+            preface.repetition.get_or_insert(Repetition::Failover);
         }
+        let write = Call::add_preface(write, &preface);
         self.issuer = at;
         self.apply_deadline = now.saturating_add(self.options.apply_timeout.max(1));
         let slot = &mut self.slots[at];
@@ -360,7 +348,7 @@ impl PutCoordinator {
         };
         slot.record_request();
         let durability = self.options.durability;
-        let request = ReplicaRequest::MergeDelta { delta, durability, hint_for: None };
+        let request = Call::MergeDelta { delta, durability, hint_for: None }.encode();
         effects.push(Effect::Send { to: slot.assigned.node, request });
     }
 

@@ -3,13 +3,14 @@
 //! replicas. A blind write does that in its second step.
 
 use super::PutCoordinator;
-use super::rounds::{Round, read_result};
+use super::rounds::Round;
 use super::slots::SlotState;
 use crate::ObjectRef;
-use crate::causality::reservation::{self, RESERVED, RESERVED_IN_DOUBT};
+use crate::causality::reservation;
 use crate::coordinate::Effect;
 use crate::coordinate::message::ReplicaError;
 use crate::coordinate::quorum::CoordinationError;
+use crate::rpc::WriteResult;
 
 impl PutCoordinator {
     /// For a write that is not blind, and has no reply yet.
@@ -19,18 +20,19 @@ impl PutCoordinator {
         let [Ok(own), Ok(report)] = [&applied.object[..], report].map(ObjectRef::decode) else {
             return;
         };
-        let is_replaced = applied.hlc == reservation::TIMESTAMP
-            && (own.values().filter(|value| !value.typed))
-                .any(|value| report.siblings().all(|sibling| sibling.dot != value.dot));
-        match read_result(&applied.context) {
-            Some(RESERVED) if is_replaced => {
+        let is_replaced = || {
+            (own.values().filter(|value| !value.typed))
+                .any(|value| report.siblings().all(|sibling| sibling.dot != value.dot))
+        };
+        match applied.result {
+            WriteResult::Reservation { is_in_doubt: false } if is_replaced() => {
                 self.fail_request(CoordinationError::Refused(ReplicaError::Changed), effects);
             }
-            Some(RESERVED_IN_DOUBT) if is_replaced => {
+            WriteResult::Reservation { is_in_doubt: true } if is_replaced() => {
                 self.fail_request(self.build_in_doubt_error(), effects);
             }
-            Some(_) => {}
-            None => {
+            WriteResult::Reservation { .. } | WriteResult::Number(_) => {}
+            WriteResult::Context(_) => {
                 let (until, mut object) = (reservation::find_end(&report), Vec::new());
                 if until > own.expiry() && reservation::encode(&own, until, &mut object).is_ok() {
                     applied.object = object;

@@ -3,15 +3,14 @@
 
 use coronet_probe::{Bug, seeded};
 
+use super::PutCoordinator;
 use super::slots::{ReadState, Refusal, SlotState};
-use super::{AppliedWrite, PutCoordinator};
 use crate::causality::merge::merge_all;
-use crate::causality::repetition::Repetition;
 use crate::causality::second_step::FirstStep;
-use crate::coordinate::message::{ClientWrite, ReplicaRequest, ReplicaResponse};
-use crate::coordinate::preface::{Note, Preface, is_report, strip_note};
+use crate::coordinate::message::{ClientWrite, ReplicaRequest};
 use crate::coordinate::{Effect, Micros};
 use crate::ids::NodeId;
+use crate::rpc::{AppliedWrite, OwnedNote, OwnedPreface, Reply, WriteResult};
 
 /// The objects of a second step must fit into one message between nodes.
 const MAX_STEP_BYTES: usize = 256 << 20;
@@ -41,36 +40,25 @@ impl Round {
     /// Whether a response belongs to this round, not to an apply request that had timed out.
     pub(super) fn is_answered_by(self, applied: &AppliedWrite) -> bool {
         !matches!(self, Round::SecondStep { .. })
-            || Note::decode(&applied.context).is_some_and(|note| note.is_second_step)
+            || applied.note.as_ref().is_some_and(OwnedNote::is_second_step)
     }
 
     /// The client's next context, or the result of its mutation.
     pub(super) fn build_reply(self, applied: &AppliedWrite) -> Vec<u8> {
-        let reply = strip_note(&applied.context);
-        match (self, read_result(reply)) {
+        let mut reply = Vec::new();
+        match (self, &applied.result) {
             // Both steps may have removed the same member.
-            (Round::SecondStep { removed: Some(first), .. }, Some(second)) => {
-                first.max(second).to_le_bytes().to_vec()
+            (Round::SecondStep { removed: Some(first), .. }, &WriteResult::Number(second)) => {
+                WriteResult::Number(first.max(second)).write(&mut reply);
             }
-            _ => reply.to_vec(),
+            (_, result) => result.write(&mut reply),
         }
-    }
-}
-
-pub(super) fn read_result(reply: &[u8]) -> Option<i64> {
-    reply.try_into().ok().map(i64::from_le_bytes)
-}
-
-/// Tells the next issuing replica that another one may have applied the write.
-pub(super) fn record_failover(write: &mut ClientWrite) {
-    if let Some((mut preface, context)) = Preface::decode(&write.context) {
-        preface.repetition.get_or_insert(Repetition::Failover);
-        write.context = preface.encode(context);
+        reply
     }
 }
 
 impl PutCoordinator {
-    /// Announces a failover to the next issuing replica, which must understand a [`Preface`].
+    /// Announces a failover to the next issuing replica, which must understand a preface.
     pub fn announce_failovers(&mut self) {
         self.announces_failovers = true;
     }
@@ -88,8 +76,7 @@ impl PutCoordinator {
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
-        let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
-        match preface.and_then(|(preface, _)| preface.repetition) {
+        match self.preface.repetition {
             Some(_) => self.start_lookup(now, effects),
             None if self.write.as_ref().is_some_and(|write| write.kind.is_mutation())
                 && self
@@ -107,10 +94,8 @@ impl PutCoordinator {
     /// The node in slot `at` applies the write only after a lookup.
     pub(super) fn inform_issuer(&mut self, at: usize, now: Micros, effects: &mut Vec<Effect>) {
         self.slots[at].state = SlotState::Unsent;
-        let preface = self.write.as_ref().and_then(|write| Preface::decode(&write.context));
-        let is_informed = preface.is_some_and(|(preface, _)| preface.is_informed);
         match self.round {
-            Round::FirstStep if !is_informed => self.start_lookup(now, effects),
+            Round::FirstStep if !self.preface.is_informed => self.start_lookup(now, effects),
             Round::FirstStep if !self.is_apply_pending() => self.send_apply(now, effects),
             _ => {}
         }
@@ -167,12 +152,8 @@ impl PutCoordinator {
         self.round = Round::FirstStep;
         let copies = std::mem::take(&mut self.copies);
         let merged = merge_all(copies.iter().map(Vec::as_slice)).ok().flatten();
-        if let Some(write) = &mut self.write
-            && let Some((preface, context)) = Preface::decode(&write.context)
-        {
-            let copies = merged.as_deref().into_iter().collect();
-            write.context = Preface { copies, is_informed: true, ..preface }.encode(context);
-        }
+        self.preface.copies = merged.as_deref().into_iter().collect();
+        self.preface.is_informed = true;
         if self.is_quorum(SlotState::is_usable) {
             self.send_apply(now, effects);
         }
@@ -181,7 +162,7 @@ impl PutCoordinator {
     /// Whether the write is blind. Only the response to a replica's last request then counts: an
     /// earlier one may lack the report, or belong to the first step.
     pub(super) fn is_blind(&self) -> bool {
-        self.applied.as_ref().is_some_and(|applied| Note::decode(&applied.context).is_some())
+        self.applied.as_ref().is_some_and(|applied| applied.note.is_some())
     }
 
     /// Takes reports and the responses to reads; false for any other response.
@@ -189,13 +170,12 @@ impl PutCoordinator {
     pub(super) fn collect_copy(
         &mut self,
         at: usize,
-        response: &mut ReplicaResponse,
+        reply: &mut Reply,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let is_report = is_report(response);
         let slot = &mut self.slots[at];
-        match response {
-            ReplicaResponse::Applied { object, .. } if is_report => {
+        match reply {
+            Reply::Report(object) => {
                 let is_needed = matches!(self.round, Round::FirstStep | Round::BeforeSpread)
                     && !self.phase.has_replied();
                 if is_needed && !self.is_blind() {
@@ -205,25 +185,30 @@ impl PutCoordinator {
                 }
             }
             // The late response to a probe lacks the copy.
-            ReplicaResponse::Digest(_) if matches!(self.round, Round::Lookup { .. }) => {
+            Reply::Digest(_) if matches!(self.round, Round::Lookup { .. }) => {
                 slot.read = ReadState::Refused(Refusal::Other);
             }
-            ReplicaResponse::Digest(_) => slot.read = ReadState::Answered,
-            ReplicaResponse::Copy(copy) if slot.is_reading() => {
+            Reply::Digest(_) => slot.read = ReadState::Answered,
+            Reply::Copy(copy) if slot.is_reading() => {
                 slot.read = ReadState::Answered;
                 if let Round::Lookup { missing } = &mut self.round {
                     *missing = missing.saturating_sub(1);
                     self.copies.extend(copy.take());
                 }
             }
-            ReplicaResponse::Copy(_) => {}
-            ReplicaResponse::Refused(_) if slot.is_reading() && slot.state.is_pending() => {
+            Reply::Copy(_) => {}
+            Reply::Refused(_) | Reply::NeedsCopies
+                if slot.is_reading() && slot.state.is_pending() =>
+            {
                 // The node may have refused the read, and apply the write.
                 self.maybe_applied = true;
                 return false;
             }
-            ReplicaResponse::Refused(error) if slot.is_reading() => {
+            Reply::Refused(error) if slot.is_reading() => {
                 slot.read = ReadState::Refused(Refusal::classify(error));
+            }
+            Reply::NeedsCopies if slot.is_reading() => {
+                slot.read = ReadState::Refused(Refusal::Other);
             }
             _ => return false,
         }
@@ -233,9 +218,9 @@ impl PutCoordinator {
     /// Starts the second step of a write that has its acknowledgments, if it needs one.
     pub(super) fn start_second_step(&mut self, now: Micros, effects: &mut Vec<Effect>) -> bool {
         let Some(applied) = &self.applied else { return false };
-        let Some(note) = Note::decode(&applied.context) else { return false };
-        let is_unfinished = note.first_step.can_be_unfinished(&applied.object);
-        let is_needed = !note.is_second_step && (is_unfinished || !self.copies.is_empty());
+        let Some(note) = &applied.note else { return false };
+        let is_unfinished = note.first_step().can_be_unfinished(&applied.object);
+        let is_needed = !note.is_second_step() && (is_unfinished || !self.copies.is_empty());
         if !is_needed || seeded(Bug::SecondStepSkipped) {
             return false;
         }
@@ -245,10 +230,14 @@ impl PutCoordinator {
             return true;
         }
         let copies = [&applied.object].into_iter().chain(&reports).map(Vec::as_slice).collect();
-        let preface = Preface { first_step: Some(note.first_step), copies, ..Preface::default() };
-        self.write = Some(ClientWrite { context: preface.encode(&[]), ..ClientWrite::default() });
-        let removed = read_result(strip_note(&applied.context));
-        let FirstStep { has_token, is_retry, .. } = note.first_step;
+        self.preface =
+            OwnedPreface { note: Some(Box::new(note.clone())), copies, ..OwnedPreface::default() };
+        self.write = Some(ClientWrite::default());
+        let removed = match applied.result {
+            WriteResult::Number(removed) => Some(removed),
+            WriteResult::Context(_) | WriteResult::Reservation { .. } => None,
+        };
+        let FirstStep { has_token, is_retry, .. } = note.first_step();
         self.round = Round::SecondStep { has_token, is_retry, removed };
         self.first_object = self.applied.take().map(|applied| applied.object);
         self.slots.reopen();

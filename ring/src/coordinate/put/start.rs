@@ -7,6 +7,7 @@ use crate::coordinate::message::{ClientWrite, Durability, ReplicaResponse};
 use crate::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use crate::coordinate::{Effect, Micros, Phase};
 use crate::ids::NodeId;
+use crate::rpc::OwnedPreface;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutRequest {
@@ -123,13 +124,16 @@ impl PutCoordinator {
     /// Assigns a node to each copy. Nothing is sent yet.
     fn new(
         options: PutOptions,
-        write: Option<ClientWrite>,
+        mut write: Option<ClientWrite>,
         replicas: &ReplicaSet,
         now: Micros,
     ) -> PutCoordinator {
         let n_moving = replicas.moving.len();
+        // A malformed preface stays in the context, and the replica refuses it.
+        let preface = write.as_mut().and_then(OwnedPreface::split).unwrap_or_default();
         PutCoordinator {
             write,
+            preface,
             required: 0,
             required_moving: options.quorum.count_required(n_moving).unwrap_or(n_moving),
             slots: WriteSlots::new(replicas, options.mode),

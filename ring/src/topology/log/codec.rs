@@ -28,11 +28,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Term};
 
-use super::super::document::Topology;
+use super::super::codec::decode_creation;
+use super::super::document::{Command, StaleMark, Topology};
 use super::report::{Memory, PendingCommand, Report};
 use crate::bytes::Reader;
 use crate::gossip::codec::{read_text, write_text};
 use crate::ids::{Epoch, NodeId};
+use crate::upgrade::VersionRaise;
 
 /// Format version of the stored state, its first byte.
 pub const STATE_VERSION: u8 = 1;
@@ -190,6 +192,19 @@ impl WireMessage {
         };
         reader.is_empty().then_some(WireMessage::Raft(message, payloads))
     }
+}
+
+/// For the fuzzer: decodes the bytes as a message, and as each kind of entry.
+///
+/// # Panics
+/// If a message changes when it is encoded and decoded again.
+pub fn check_message(bytes: &[u8]) {
+    let from = noraft::NodeId::new(1);
+    if let Some(encoded) = WireMessage::decode(bytes, from).map(|message| message.encode()) {
+        assert_eq!(WireMessage::decode(&encoded, from).map(|it| it.encode()), Some(encoded));
+    }
+    let _ = (Command::decode(bytes), StaleMark::decode(bytes));
+    let _ = (VersionRaise::decode(bytes), decode_creation(bytes));
 }
 
 fn encode_report(report: &Report) -> Vec<u8> {

@@ -3,12 +3,17 @@
 use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Term};
 
 use super::codec::{Payloads, StoredState, WireMessage, decode_state, encode_state};
+use super::report::{Memory, PendingCommand, Report};
 use crate::fixed_bytes::pin_bytes;
+use crate::gossip::keyspace::KeyspaceDefinition;
 use crate::region::RegionId;
 use crate::region::partners::{Partner, RegionCommand, Regions};
+use crate::topology::codec::{decode_creation, encode_creation};
 use crate::topology::{Change, Command, Stage, StaleMark, StaleNode, StaleStep, Topology};
+use crate::upgrade::{ClusterVersion, VersionRaise};
 use crate::{
-    Cycle, Epoch, Hlc, Horizon, KeyspaceId, NodeId, PlacedNode, PlacementTable, Subpartition,
+    Conflicts, Cycle, Epoch, Hlc, Horizon, KeyspaceId, NodeId, PlacedNode, PlacementTable,
+    Subpartition,
 };
 
 fn build_table() -> PlacementTable {
@@ -100,6 +105,30 @@ fn stale_mark_has_fixed_bytes() {
     assert_eq!(Topology::decode(&pin_bytes("topology.marked", &bytes)), Ok(marked));
 }
 
+#[test]
+fn creation_and_later_log_have_fixed_bytes() {
+    let first = Topology::first(build_table());
+    let raise = VersionRaise { to: ClusterVersion(2), placed_since: first.placed_since };
+    let definition = KeyspaceDefinition {
+        name: "carts".into(),
+        version: 1,
+        author: NodeId(10),
+        dropped: false,
+        n: 3,
+        r: 1,
+        w: 2,
+        conflicts: Conflicts::Siblings,
+        options: vec![("ttl".into(), "90s".into())],
+    };
+    let creation = pin_bytes("topology.creation", &encode_creation(&definition));
+    assert_eq!(decode_creation(&creation).as_ref(), Some(&definition));
+    let created = first.apply_raise(raise).apply_creation(definition).unwrap();
+    let refounded = created.refound(NodeId(2)).unwrap();
+    let mut bytes = Vec::new();
+    refounded.encode(&mut bytes);
+    assert_eq!(Topology::decode(&pin_bytes("topology.refounded", &bytes)), Ok(refounded));
+}
+
 fn build_config() -> ClusterConfig {
     let [voters, new_voters, non_voters] = [1, 2, 3].map(|id| [noraft::NodeId::new(id)].into());
     ClusterConfig { voters, new_voters, non_voters }
@@ -111,6 +140,19 @@ fn build_entries() -> (LogEntries, Payloads) {
     entries.push(LogEntry::ClusterConfig(build_config()));
     entries.push(LogEntry::Command);
     (entries, [(8, b"command".to_vec())].into())
+}
+
+fn build_report() -> Report {
+    Report {
+        founding: 10,
+        memory: Memory::CatchingUp,
+        is_deciding: true,
+        config: build_config(),
+        config_at: LogPosition::new(Term::new(11), LogIndex::new(12)),
+        stalled_at: Some(13),
+        pending: Some(PendingCommand { epoch: Some(Epoch(14)), description: "join".into() }),
+        withdrawn: Some(Epoch(15)),
+    }
 }
 
 #[test]
@@ -135,6 +177,9 @@ fn messages_have_fixed_bytes() {
         ("snapshot", snapshot),
         ("propose", WireMessage::Propose(b"command".to_vec())),
         ("take_over", WireMessage::TakeOver),
+        ("report", WireMessage::Report(build_report())),
+        ("acknowledged", WireMessage::Acknowledged(last_position)),
+        ("readmit", WireMessage::Readmit(term)),
     ] {
         let bytes = pin_bytes(&format!("topology.log.{name}"), &message.encode());
         assert_eq!(WireMessage::decode(&bytes, from).unwrap().encode(), bytes);

@@ -232,7 +232,7 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.repair.on_session_response(&rpc, from, response, &mut self.coordination);
                 }
                 RpcPurpose::Inventory(rpc) => {
-                    self.repair.on_inventory(rpc, Some(&response), self.membership.members());
+                    self.repair.on_inventory(rpc, Some(response), self.membership.members());
                     self.with_repair(Repair::start_sessions);
                 }
                 RpcPurpose::Relay(id) => {

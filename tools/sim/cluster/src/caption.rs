@@ -3,6 +3,7 @@
 use coronet_net::frame::ParseOutcome;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::rpc::CallKind;
 
 /// Messages of one batch that are described; the others are counted.
 const MAX_DESCRIBED_MESSAGES: usize = 6;
@@ -60,22 +61,8 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),
         PeerMessage::Request { rpc_id, key, request, .. } => {
             let verb = match request {
-                ReplicaRequest::Apply { .. } => "apply a write to",
                 ReplicaRequest::Merge { hint_for: Some(_), .. } => "store a hint for",
-                ReplicaRequest::Merge { .. } => "merge",
-                ReplicaRequest::MergeDelta { .. } => "merge a delta of",
-                ReplicaRequest::Read { .. } => "read",
-                ReplicaRequest::Relay(_) => "serve a relay",
-                ReplicaRequest::Fetch => "fetch",
-                ReplicaRequest::ReadFeed(_) => "read a feed log",
-                ReplicaRequest::TakeOver { .. } => "take over",
-                ReplicaRequest::ListForgotten { .. } => "list the forgotten dots of a partition",
-                ReplicaRequest::DropGhosts { .. } => "drop the ghosts of",
-                ReplicaRequest::ListGarbage { .. } => "list the garbage of a partition",
-                ReplicaRequest::List { .. } => "list a partition",
-                ReplicaRequest::SumLeaves { .. } => "compare a partition",
-                ReplicaRequest::RecountLeaves => "correct the sums of a partition",
-                ReplicaRequest::ListLeaves { .. } => "list the differing leaves of a partition",
+                _ => CallKind::of(request).action(),
             };
             format!("{verb} {} (RPC {rpc_id})", String::from_utf8_lossy(key))
         }

@@ -4,6 +4,7 @@ use coronet_net::peer::record::RecordAction;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::rpc::CallKind;
 use coronet_server::node::CoreMessage;
 use serde::Deserialize;
 
@@ -142,22 +143,62 @@ impl PeerTraffic {
         let bytes = encoded.len() as u64;
         match PeerMessage::decode(encoded) {
             Ok(PeerMessage::Request { timeout_us: 0, .. }) => self.hints += bytes,
-            Ok(
-                PeerMessage::Request {
-                    request: ReplicaRequest::SumLeaves { .. } | ReplicaRequest::ListLeaves { .. },
-                    ..
-                }
-                | PeerMessage::Response {
-                    response: ReplicaResponse::LeafSums(_) | ReplicaResponse::LeafKeys(_),
-                    ..
-                },
-            ) => self.comparisons += bytes,
+            Ok(PeerMessage::Request { request, .. }) if is_comparison(CallKind::of(&request)) => {
+                self.comparisons += bytes;
+            }
+            Ok(PeerMessage::Response {
+                response: ReplicaResponse::LeafSums(_) | ReplicaResponse::LeafKeys(_),
+                ..
+            }) => self.comparisons += bytes,
             Ok(PeerMessage::Request { .. } | PeerMessage::Response { .. }) | Err(_) => {}
             Ok(_) => self.gossip += bytes,
         }
     }
 }
 
+fn is_comparison(kind: CallKind) -> bool {
+    use CallKind::{Align, Compare, ListLeaves, ListTotals, ReadLog, Residue, Snapshot, SumLeaves};
+    matches!(
+        kind,
+        SumLeaves
+            | ListLeaves { .. }
+            | Compare
+            | Snapshot { .. }
+            | Residue
+            | ReadLog
+            | Align
+            | ListTotals
+    )
+}
+
 fn to_kib(bytes: usize) -> f64 {
     bytes as f64 / 1024.0
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_ring::anti_entropy::message::SumsRequest;
+    use coronet_ring::rpc::Call;
+    use coronet_ring::{Cycle, PartitionId};
+
+    use super::*;
+
+    #[test]
+    fn request_about_full_sums_counts_as_a_comparison() {
+        let mut bytes = Vec::new();
+        let message = PeerMessage::Request {
+            rpc_id: 1,
+            topology: 1,
+            timeout_us: 1,
+            cycle: Cycle(1),
+            keyspace: 0,
+            partition: PartitionId(0),
+            key: Vec::new(),
+            request: Call::Sums(SumsRequest::Compare { known_total: None }).encode(),
+        };
+        message.write(&mut bytes);
+        let mut traffic = PeerTraffic::default();
+        traffic.add_message(&bytes);
+        assert_eq!(traffic.comparisons, bytes.len() as u64);
+    }
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use coronet_net::peer::PeerMessage;
 use coronet_net::peer::record::Record;
-use coronet_ring::anti_entropy::message::is_transfer_listing;
-use coronet_ring::consensus::HandoverRequest;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 
 use crate::node::ShardRequest;
@@ -44,15 +43,10 @@ impl Admission {
 
     /// Whether the partition exists and, if the request has a key, contains it.
     #[inline]
-    pub fn is_valid_target(
-        &self,
-        partition: PartitionId,
-        key: &[u8],
-        request: &ReplicaRequest,
-    ) -> bool {
+    pub fn is_valid_target(&self, partition: PartitionId, key: &[u8], kind: CallKind) -> bool {
         key.len() <= self.max_key_bytes
             && u32::from(partition.0) < self.partition_map.partitions()
-            && (!request.has_key()
+            && (!kind.has_key()
                 || (!key.is_empty() && self.partition_map.partition_of(key) == partition))
     }
 
@@ -69,12 +63,13 @@ impl Admission {
     pub(super) fn check_request(
         &self,
         request: &ShardRequest,
+        kind: CallKind,
         sets: &ReplicaSets,
     ) -> Result<(), ReplicaError> {
-        match self.is_valid_target(request.partition, &request.key, &request.request) {
+        match self.is_valid_target(request.partition, &request.key, kind) {
             false => Err(ReplicaError::Invalid),
             true if self.cycle.is_outdated_in(request.cycle) => Err(ReplicaError::Outdated),
-            true if self.is_listing_early(&request.request, sets) => Err(ReplicaError::Busy),
+            true if self.is_listing_early(kind, sets) => Err(ReplicaError::Busy),
             true => Ok(()),
         }
     }
@@ -82,8 +77,8 @@ impl Admission {
     /// Whether a transfer would list this node before it has stored the change. After a restart it
     /// would then accept writes that pass no fence and never reach the new replicas.
     #[inline]
-    fn is_listing_early(&self, request: &ReplicaRequest, sets: &ReplicaSets) -> bool {
-        (is_transfer_listing(request) || HandoverRequest::is_listing(request))
+    fn is_listing_early(&self, kind: CallKind, sets: &ReplicaSets) -> bool {
+        (kind.is_transfer_listing() || kind == CallKind::ListRegisters)
             && sets.topology().is_some_and(|known| {
                 known.target().is_some() && self.stored_topology.get() < known.placed_since()
             })

@@ -13,12 +13,13 @@ use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::feed::coordinator::FeedCoordinator;
+use coronet_ring::rpc::CallKind;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
 use super::fast::Slot;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
-use super::requests::{Coordinator, Input, RequestInfo, count_object_bytes};
+use super::requests::{Coordinator, Input, RequestInfo};
 use super::turns::Forwarder;
 use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation};
 use crate::node::replica_sets::KeyspacePlacement;
@@ -32,7 +33,7 @@ impl Operation {
                 own_copy.iter().flatten().map(Vec::len).sum::<usize>()
             }
             Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
-            Operation::PutApplied { applied, .. } => count_object_bytes(applied),
+            Operation::PutApplied { applied, .. } => applied.count_object_bytes(),
             Operation::List(_) => 0,
             Operation::Watch(watch) => watch.prefix.len(),
         }
@@ -109,16 +110,17 @@ impl<E: NodeEnv> Coordination<E> {
             self.requests.take_reply_address(id);
         }
         effects.retain(|effect| {
-            let Effect::Send { to: node, .. } = *effect else { return true };
+            let Effect::Send { to: node, ref request } = *effect else { return true };
             let Some(rpc_id) = slot.find_rpc_id(node) else { return true };
-            let purpose = RpcPurpose::Request { id, partition };
+            let purpose = RpcPurpose::Request { id, partition, kind: CallKind::of(request) };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at: slot.sent_at() });
             false
         });
         self.run_effects(id, effects);
+        let kind = slot.call_kind();
         for (from, rpc_id, response) in slot.list_responses() {
             self.requests.remove_rpc(rpc_id);
-            self.handle_input(id, Input::Response { from, partition, response });
+            self.handle_input(id, Input::Response { from, partition, kind, response });
         }
     }
 
@@ -215,7 +217,7 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(rpc_id) = commit_rpc {
             let node = self.me;
             let sent_at = self.env.now();
-            let purpose = RpcPurpose::Request { id, partition };
+            let purpose = RpcPurpose::Request { id, partition, kind: CallKind::Apply };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at });
         }
         if let Some(turn) = turn {

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 
 use coronet_net::peer::PeerMessage;
 use coronet_ring::Replication;
-use coronet_ring::consensus::{Forward, Proposer, World};
+use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::rpc::{CallKind, Reply};
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -35,7 +36,8 @@ impl<E: NodeEnv> Coordination<E> {
     fn step_proposer(&mut self, id: u64, input: Option<Input>) -> Vec<Effect> {
         let Some(info) = self.requests.get(id) else { return Vec::new() };
         let RequestInfo { keyspace, n, leaf: Some(leaf), .. } = *info else { return Vec::new() };
-        let explained = ExplainedTurn::new(&self.env, info);
+        let explained = ExplainedTurn::new(&self.env, info)
+            .map(|turn| input.iter().fold(turn, ExplainedTurn::with_input));
         let mut world = World {
             me: self.me,
             replicas: &self.replica_sets.get(leaf, Replication::new(keyspace, n)),
@@ -87,6 +89,7 @@ impl<E: NodeEnv> Coordination<E> {
                         continue;
                     };
                     let Some(info) = self.requests.get(id) else { continue };
+                    let kind = CallKind::of(&request);
                     let request = OutgoingRequest {
                         keyspace: info.keyspace,
                         partition,
@@ -95,10 +98,10 @@ impl<E: NodeEnv> Coordination<E> {
                         deadline: Some(to_nanos(info.deadline)),
                         request,
                     };
-                    let purpose = RpcPurpose::Request { id, partition };
+                    let purpose = RpcPurpose::Request { id, partition, kind };
                     if let Err(error) = self.send_request(to, request, purpose) {
                         let response = ReplicaResponse::Refused(error);
-                        let input = Input::Response { from: to, partition, response };
+                        let input = Input::Response { from: to, partition, kind, response };
                         queue.extend(self.step_coordinator(id, input));
                     }
                 }
@@ -142,10 +145,10 @@ impl<E: NodeEnv> Coordination<E> {
             self.send_outcome(reply_to, outcome);
         } else if let Some(Forwarder { lane, node, rpc_id }) = self.turns.take_forwarder(id) {
             let links = self.lanes[lane].links_mut();
-            let response = match Forward::encode_outcome(outcome) {
+            let response = match Reply::encode_outcome(outcome) {
                 refusal @ ReplicaResponse::Refused(_) => refusal,
                 verdict => match limit_response(verdict, || links.undelivered_bytes(node)) {
-                    ReplicaResponse::Refused(_) => ReplicaResponse::Copy(None), // in doubt
+                    ReplicaResponse::Refused(_) => Reply::InDoubt.encode(),
                     verdict => verdict,
                 },
             };

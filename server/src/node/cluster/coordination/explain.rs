@@ -6,6 +6,7 @@ use coronet_net::report::Step;
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::ReplicaRequest;
+use coronet_ring::rpc::CallKind;
 
 use super::requests::{Input, RequestInfo};
 use crate::node::explain::{
@@ -47,7 +48,7 @@ impl ExplainedTurn {
                 self.add_step("local", me, describe_object(copy.as_deref()))
             }
             Operation::PutApplied { applied, .. } => {
-                self.add_step("local", me, describe_response(applied))
+                self.add_step("local", me, describe_response(CallKind::Apply, applied))
             }
             _ => {}
         }
@@ -56,8 +57,8 @@ impl ExplainedTurn {
 
     pub(super) fn with_input(mut self, input: &Input) -> Self {
         match input {
-            Input::Response { from, response, .. } => {
-                self.add_step("response", *from, describe_response(response))
+            Input::Response { from, kind, response, .. } => {
+                self.add_step("response", *from, describe_response(*kind, response))
             }
             Input::NodeFailed(node) => {
                 self.add_step("failure", *node, "will not respond".to_owned())

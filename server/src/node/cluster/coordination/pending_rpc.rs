@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::rpc::OutgoingRequest;
@@ -36,6 +37,8 @@ pub enum RpcPurpose {
     Request {
         id: u64,
         partition: PartitionId,
+        /// Tells what the response means.
+        kind: CallKind,
     },
     /// Read repair: the response is ignored.
     FireAndForget,

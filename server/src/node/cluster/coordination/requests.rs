@@ -13,7 +13,8 @@ use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
-use coronet_ring::feed::log::{LogEntry, LogId};
+use coronet_ring::feed::log::LogId;
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 use smallvec::SmallVec;
 
@@ -103,7 +104,7 @@ pub(super) struct Requests {
 }
 
 pub(super) enum Input {
-    Response { from: NodeId, partition: PartitionId, response: ReplicaResponse },
+    Response { from: NodeId, partition: PartitionId, kind: CallKind, response: ReplicaResponse },
     NodeFailed(NodeId),
     Tick,
 }
@@ -264,7 +265,9 @@ impl Requests {
         }
         let rpc = self.rpcs.get(&rpc_id)?;
         let purpose = match rpc.purpose {
-            RpcPurpose::Request { id, partition } => RpcPurpose::Request { id, partition },
+            RpcPurpose::Request { id, partition, kind } => {
+                RpcPurpose::Request { id, partition, kind }
+            }
             // The credit is returned with the last response.
             RpcPurpose::Inbound { lane, rpc_id, deadline, .. } => {
                 RpcPurpose::Inbound { lane, rpc_id, bytes: 0, deadline }
@@ -378,7 +381,7 @@ impl Requests {
         let budgets = &mut self.budgets;
         let Some(request) = self.running.get_mut(&id) else { return Vec::new() };
         if let Input::Response { response, .. } = &input {
-            let bytes = count_object_bytes(response);
+            let bytes = response.count_object_bytes();
             if bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
                 let Coordinator::Put(put) = &mut request.coordinator else {
                     let error = CoordinationError::Refused(ReplicaError::Busy);
@@ -408,13 +411,13 @@ impl Requests {
                 get.on_failed(node, now, budgets, effects);
             }
             (Coordinator::Get(get), Input::Tick) => get.tick(now, budgets, effects),
-            (Coordinator::List(list), Input::Response { from, partition, response }) => {
+            (Coordinator::List(list), Input::Response { from, partition, response, .. }) => {
                 let chunk = ChunkResponse { from, partition, body: response };
                 list.on_response(chunk, now, placement, effects);
             }
             (Coordinator::List(list), Input::NodeFailed(node)) => list.on_failed(node, effects),
             (Coordinator::List(list), Input::Tick) => list.tick(now, effects),
-            (Coordinator::Feed(feed), Input::Response { from, partition, response }) => {
+            (Coordinator::Feed(feed), Input::Response { from, partition, response, .. }) => {
                 feed.on_response(LogId { node: from, partition }, response, now, effects);
             }
             (Coordinator::Feed(feed), Input::NodeFailed(id)) => feed.on_failed(id, now, effects),
@@ -445,7 +448,7 @@ impl Requests {
             Some(Input::Tick) => proposer.tick(world, &mut effects),
             Some(Input::NodeFailed(node)) => proposer.on_response(node, None, world, &mut effects),
             Some(Input::Response { from, response, .. }) => {
-                let bytes = count_object_bytes(&response);
+                let bytes = response.count_object_bytes();
                 let has_room = bytes == 0 || self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES;
                 if has_room {
                     request.bytes += bytes;
@@ -483,26 +486,6 @@ impl Requests {
             self.timers.insert((new, id));
         }
         request.next_tick = next_tick;
-    }
-}
-
-/// Bytes of the objects in a response.
-pub(super) fn count_object_bytes(response: &ReplicaResponse) -> usize {
-    match response {
-        ReplicaResponse::Applied { object, .. } | ReplicaResponse::Copy(Some(object)) => {
-            object.len()
-        }
-        ReplicaResponse::Keys { entries, .. } => {
-            entries.iter().map(|entry| entry.key.len() + entry.object.len()).sum()
-        }
-        ReplicaResponse::KeyPage(page) => page.bytes(),
-        ReplicaResponse::LeafSums(sums) => sums.as_ref().map_or(0, |sums| size_of_val(&**sums)),
-        ReplicaResponse::LeafKeys(page) => page.bytes(),
-        ReplicaResponse::FeedChunk(chunk) => chunk.entries.iter().map(LogEntry::bytes).sum(),
-        ReplicaResponse::Stored
-        | ReplicaResponse::Copy(None)
-        | ReplicaResponse::Digest(_)
-        | ReplicaResponse::Refused(_) => 0,
     }
 }
 

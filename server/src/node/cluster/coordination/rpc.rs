@@ -4,20 +4,19 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
-use coronet_net::peer::{PREFACES_SINCE, PeerMessage};
+use coronet_net::peer::{ENVELOPES_SINCE, PREFACES_SINCE, PeerMessage};
 use coronet_probe::Promotion;
-use coronet_ring::consensus::Forward;
-use coronet_ring::coordinate::lookahead::has_lookahead;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
-use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response, is_report};
+use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response};
+use coronet_ring::rpc::{Call, CallKind, Envelope, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::admission::to_shard_request;
 use super::fast::{Arrival, Origin};
 use super::pending_rpc::{PendingRpc, RpcPurpose};
-use super::requests::{Input, RequestInfo, count_object_bytes};
+use super::requests::{Input, RequestInfo};
 use super::turns::Forwarder;
 use super::{Coordination, CoordinationEvent};
 use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
@@ -48,7 +47,7 @@ impl OutgoingRequest {
         }
     }
 
-    /// Stores a partition hint on this node: a merge without key and object.
+    /// Stores a partition hint on this node.
     pub(super) fn for_partition(hint: PartitionHint) -> Self {
         OutgoingRequest {
             keyspace: hint.keyspace,
@@ -56,18 +55,13 @@ impl OutgoingRequest {
             key: Vec::new(),
             cycle: Cycle(u64::MAX), // without an object it is never outdated
             deadline: None,
-            request: build_merge_request(Vec::new(), Some(hint.target)),
+            request: Call::HintPartition { target: hint.target }.encode(),
         }
     }
 
     /// Bytes of the key and the object.
     pub(super) fn size(&self) -> usize {
-        let object = match &self.request {
-            ReplicaRequest::Merge { object, .. } => object.len(),
-            ReplicaRequest::MergeDelta { delta, .. } => delta.len(),
-            _ => 0,
-        };
-        self.key.len() + object
+        self.key.len() + self.request.count_object_bytes()
     }
 
     fn into_shard_request(self, rpc_id: u64, topology: u64) -> ShardRequest {
@@ -86,6 +80,16 @@ impl OutgoingRequest {
 
 pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
     ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for }
+}
+
+/// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
+fn can_predict_reads(kind: CallKind, response: &ReplicaResponse) -> bool {
+    match kind {
+        CallKind::Prepare | CallKind::Store | CallKind::Forward => false,
+        CallKind::ReadFeed => matches!(response, ReplicaResponse::Refused(_)),
+        CallKind::List => !Reply::has_lookahead(response),
+        _ => true,
+    }
 }
 
 impl<E: NodeEnv> Coordination<E> {
@@ -114,9 +118,16 @@ impl<E: NodeEnv> Coordination<E> {
             // has gossiped. Transfers rely on that.
             _ => LaneId::FIRST,
         };
-        if matches!(request.request, ReplicaRequest::Apply { .. }) && self.lacks_prefaces(lane, to)
+        if CallKind::of(&request.request) == CallKind::Apply
+            && self.is_older(lane, to, PREFACES_SINCE)
         {
             downgrade_request(&mut request.request)?;
+        }
+        // The other node would close the link.
+        if Envelope::find_in_request(&request.request).is_some()
+            && self.is_older(lane, to, ENVELOPES_SINCE)
+        {
+            return Err(ReplicaError::Invalid);
         }
         let rpc_id = self.requests.add_rpc(PendingRpc { node: to, purpose, sent_at: now });
         if to == self.me {
@@ -143,8 +154,9 @@ impl<E: NodeEnv> Coordination<E> {
         sent
     }
 
-    fn lacks_prefaces(&self, lane: LaneId, node: NodeId) -> bool {
-        self.lanes[lane].links().outbound_version(node).is_some_and(|it| it < PREFACES_SINCE)
+    /// Whether the link to the node has a peer protocol version below this one.
+    fn is_older(&self, lane: LaneId, node: NodeId, version: u8) -> bool {
+        self.lanes[lane].links().outbound_version(node).is_some_and(|it| it < version)
     }
 
     /// Handles the records and answers of the fast path; all other messages become link events.
@@ -227,27 +239,38 @@ impl<E: NodeEnv> Coordination<E> {
             // The coordinator no longer waits for a response.
             return self.lanes[lane].finish_request(from, bytes);
         }
-        if let Err(error) = self.admission.check_request(&request, &self.replica_sets) {
-            let response = ReplicaResponse::Refused(error);
-            self.lanes[lane].links_mut().send(from, &PeerMessage::Response { rpc_id, response });
-            return self.lanes[lane].finish_request(from, bytes);
+        let kind = CallKind::of(&request.request);
+        let sender = Forwarder { lane, node: from, rpc_id };
+        if let Err(error) = self.admission.check_request(&request, kind, &self.replica_sets) {
+            return self.refuse_inbound_request(sender, bytes, error);
         }
-        if let Some(operation) = Forward::decode_request(&request.request) {
+        if kind == CallKind::Forward {
+            let leaf = request.subpartition();
+            let Some(Call::Forward(operation)) = Call::decode(request.request) else {
+                return self.refuse_inbound_request(sender, bytes, ReplicaError::Invalid);
+            };
             // Two nodes whose room is taken by each other's operations could finish none.
             self.lanes[lane].finish_request(from, bytes);
             let request = ConsensusRequest {
                 client: None,
                 keyspace: request.keyspace,
-                leaf: request.subpartition(),
+                leaf,
                 key: request.key,
                 deadline: to_micros(deadline.unwrap_or(now)),
-                operation,
+                operation: *operation,
             };
-            return self.start_proposer(request, Some(Forwarder { lane, node: from, rpc_id }));
+            return self.start_proposer(request, Some(sender));
         }
         let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
         request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
         self.send_to_shard(request);
+    }
+
+    fn refuse_inbound_request(&mut self, sender: Forwarder, bytes: u64, error: ReplicaError) {
+        let Forwarder { lane, node, rpc_id } = sender;
+        let response = Reply::Refused(error).encode();
+        self.lanes[lane].links_mut().send(node, &PeerMessage::Response { rpc_id, response });
+        self.lanes[lane].finish_request(node, bytes);
     }
 
     /// Drops the requests of a node that no longer waits for their responses; returns their size.
@@ -276,19 +299,19 @@ impl<E: NodeEnv> Coordination<E> {
             return;
         }
         let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. });
-        if is_report(&response) && !self.requests.takes_reports(rpc_id) {
+        if Reply::is_report(&response) && !self.requests.takes_reports(rpc_id) {
             return;
         }
         let Some(rpc) = self.requests.on_response(rpc_id, is_last) else { return };
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
-                if !is_last && self.lacks_prefaces(lane, rpc.node) {
+                if !is_last && self.is_older(lane, rpc.node, PREFACES_SINCE) {
                     let Some(older) = downgrade_response(response) else { return };
                     response = older;
                 }
                 self.lanes[lane]
                     .inbound_mut()
-                    .record_response(rpc.node, count_object_bytes(&response));
+                    .record_response(rpc.node, response.count_object_bytes());
                 let response = limit_response(response, || {
                     self.lanes[lane].links().undelivered_bytes(rpc.node)
                 });
@@ -299,17 +322,11 @@ impl<E: NodeEnv> Coordination<E> {
                     self.lanes[lane].finish_request(rpc.node, bytes);
                 }
             }
-            RpcPurpose::Request { id, partition } => {
-                // Feed reads and lookaheads scan and a leader queues, so their latency does not
-                // predict that of a GET.
-                if from != self.me
-                    && !matches!(response, ReplicaResponse::FeedChunk(_))
-                    && !has_lookahead(&response)
-                    && self.requests.find_proposer(id).is_none()
-                {
+            RpcPurpose::Request { id, partition, kind } => {
+                if from != self.me && can_predict_reads(kind, &response) {
                     self.latencies.record_response(from, rpc.sent_at, self.env.now());
                 }
-                self.handle_input(id, Input::Response { from, partition, response });
+                self.handle_input(id, Input::Response { from, partition, kind, response });
             }
             RpcPurpose::HintDelivery(delivery) => {
                 let is_stored = response == ReplicaResponse::Stored;

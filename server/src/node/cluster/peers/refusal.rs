@@ -56,3 +56,23 @@ impl Refusal {
 fn read_remover(reader: &mut Reader<'_>) -> Option<Remover> {
     Some(Remover { node: NodeId(reader.u128()?), founding: reader.u64()? })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn refusals_have_fixed_bytes() {
+        for (name, refusal) in [
+            ("replaced", Refusal::Replaced),
+            ("old_copy", Refusal::OldCopy),
+            ("removed", Refusal::Removed(Some(Remover { node: NodeId(1), founding: 2 }))),
+        ] {
+            let mut bytes = Vec::new();
+            refusal.write(&mut bytes);
+            let bytes = pin_bytes(&format!("peer.handshake.refusal.{name}"), &bytes);
+            assert_eq!(Refusal::decode(&bytes), refusal);
+        }
+    }
+}

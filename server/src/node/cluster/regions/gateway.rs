@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use coronet_net::ErrorCode;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{KeyspaceId, NodeId};
 
 use crate::node::cluster::coordination::{
@@ -88,7 +89,7 @@ fn decode_request<E: NodeEnv>(
     let known = coordination.replica_sets().topology().ok_or(ReplicaError::NotReplica)?;
     if !is_permitted(&request)
         || known.regions().partners.is_empty()
-        || !coordination.admission().is_valid_target(partition, &key, &request)
+        || !coordination.admission().is_valid_target(partition, &key, CallKind::of(&request))
     {
         return Err(ReplicaError::Invalid);
     }

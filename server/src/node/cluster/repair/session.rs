@@ -8,7 +8,7 @@ use super::copies::CopyBatch;
 use crate::node::PartitionHint;
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
-use crate::node::message::inventory::InventoryRequest;
+use coronet_ring::anti_entropy::inventory::InventoryRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionPurpose {

@@ -71,11 +71,7 @@ impl Transfer {
 
     /// Counts the objects in another node's response to a transfer or a rebuild.
     pub(super) fn record_fetched(&mut self, response: &ReplicaResponse) {
-        self.fetched_bytes += match response {
-            ReplicaResponse::Copy(Some(object)) => object.len() as u64,
-            ReplicaResponse::LeafKeys(page) => page.object_bytes() as u64,
-            _ => 0,
-        };
+        self.fetched_bytes += response.count_fetched_bytes() as u64;
     }
 
     /// Called about every 50 ms. `is_cleaned_up`: the cleanup of the current stage has ended.

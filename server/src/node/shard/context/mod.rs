@@ -23,6 +23,7 @@ use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::quorum::ReplicaSet;
+use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
     CoreId, PartitionId, PartitionMap, PartitionMapError, Replication, Subpartition, Topology,
@@ -217,12 +218,16 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow().is_write_target(self.config.node_id, leaf, replication)
     }
 
-    pub fn send_response(&self, rpc_id: u64, response: ReplicaResponse) {
+    pub fn send_reply(&self, rpc_id: u64, reply: Reply) {
+        self.send_response(rpc_id, reply.encode());
+    }
+
+    fn send_response(&self, rpc_id: u64, response: ReplicaResponse) {
         self.send_to_control(ControlMessage::Response { rpc_id, response });
     }
 
     pub fn refuse_rpc(&self, rpc_id: u64, error: ReplicaError) {
-        self.send_response(rpc_id, ReplicaResponse::Refused(error));
+        self.send_reply(rpc_id, Reply::Refused(error));
     }
 
     pub fn new_reply(&self, to: ReplyAddress, deadline_us: u32) -> PendingReply {

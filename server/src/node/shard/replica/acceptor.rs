@@ -5,15 +5,17 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::{Ballot, HandoverRequest, Promise, Register, Step};
-use coronet_ring::coordinate::message::{Durability, ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::{Durability, ReplicaError};
+use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Subpartition};
 
+use super::header::CallHeader;
 use super::write::{WriteOptions, update_replica};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
-use crate::node::{ControlId, NodeEnv, ShardRequest, transit};
+use crate::node::{ControlId, NodeEnv, transit};
 
 /// This replica in one request.
 pub(super) struct Acceptor<E: NodeEnv> {
@@ -29,9 +31,9 @@ impl<E: NodeEnv> Acceptor<E> {
     pub(super) fn new(
         store: &Rc<Store<E>>,
         keyspace: Rc<OpenKeyspace<E>>,
-        request: &ShardRequest,
+        request: &CallHeader,
     ) -> Self {
-        let ShardRequest { rpc_id, topology, cycle, .. } = *request;
+        let CallHeader { rpc_id, topology, cycle, .. } = *request;
         let leaf = request.subpartition();
         Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle }
     }
@@ -61,13 +63,12 @@ impl<E: NodeEnv> Acceptor<E> {
             (Step::Store { register, object }, Ok(before)) if can_store(ballot, before) => {
                 self.store_register(id, register, object);
             }
-            _ => self.respond(Ok(ReplicaResponse::Digest(store.registers().highest_ballot()))),
+            _ => self.respond(Ok(Reply::Outbid(store.registers().highest_ballot()))),
         }
     }
 
-    fn respond(&self, result: Result<ReplicaResponse, ReplicaError>) {
-        let response = result.unwrap_or_else(ReplicaResponse::Refused);
-        self.store.context().send_response(self.rpc_id, response);
+    fn respond(&self, result: Result<Reply, ReplicaError>) {
+        self.store.context().send_reply(self.rpc_id, result.unwrap_or_else(Reply::Refused));
     }
 
     fn promise(&self, ballot: Ballot) -> Result<Ballot, ReplicaError> {
@@ -104,11 +105,7 @@ impl<E: NodeEnv> Acceptor<E> {
     }
 
     /// Reads the register first, so that the copy has what the register calls committed.
-    async fn read_promise(
-        &self,
-        id: RegisterId,
-        key: &[u8],
-    ) -> Result<ReplicaResponse, ReplicaError> {
+    async fn read_promise(&self, id: RegisterId, key: &[u8]) -> Result<Reply, ReplicaError> {
         let store = &self.store;
         let mut promise = Promise::default();
         promise.register = store.registers().read(id).await?;
@@ -128,7 +125,7 @@ impl<E: NodeEnv> Acceptor<E> {
         promise.wall_micros = clock.wall_micros;
         promise.is_time_unsteady = clock.is_unsteady;
         promise.stable_point = store.garbage().stable_point();
-        Ok(promise.to_response())
+        Ok(Reply::Promise(promise))
     }
 
     fn store_register(self, id: RegisterId, register: Register, object: Option<Vec<u8>>) {
@@ -165,11 +162,11 @@ impl<E: NodeEnv> Acceptor<E> {
             let partition = self.leaf.partition;
             self.respond(match request {
                 HandoverRequest::List(leaf) => {
-                    registers.list(&self.keyspace, partition, leaf).await.map(|it| it.to_response())
+                    registers.list(&self.keyspace, partition, leaf).await.map(Reply::Registers)
                 }
                 HandoverRequest::Adopt(page) => {
                     let adopted = registers.adopt(&self.keyspace, partition, page).await;
-                    adopted.map(|()| ReplicaResponse::Stored)
+                    adopted.map(|()| Reply::Stored)
                 }
             });
         });

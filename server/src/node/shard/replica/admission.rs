@@ -9,12 +9,13 @@ use std::time::Duration;
 use coronet_lsm::CachedRead;
 use coronet_ring::NodeId;
 use coronet_ring::consensus::Step;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
-use coronet_ring::region::message::RelayRequest;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::{Call, CallKind};
 
 use super::Replica;
 use super::acceptor::Acceptor;
 use super::fence::fence_request;
+use super::header::CallHeader;
 use crate::node::counters::count;
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
@@ -27,24 +28,30 @@ const LOG_INTERVAL: Duration = Duration::from_secs(600);
 impl<E: NodeEnv> Replica<E> {
     /// Executes a request whose sender relies on the response, unless the sender is fenced or this
     /// node is a fallback replica without room for the hint.
-    pub fn admit_replica_request(self: &Rc<Self>, mut request: ShardRequest) {
-        if let Some(step) = Step::from_request(&request.request) {
-            return self.admit_step(&request, step);
-        }
+    pub fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
+        let kind = CallKind::of(&request.request);
+        let (request, mut call) = match CallHeader::decode(request) {
+            (request, None) => {
+                return self.context.refuse_rpc(request.rpc_id, ReplicaError::Invalid);
+            }
+            (request, Some(Call::Step(step))) => return self.admit_step(&request, step),
+            (request, Some(call)) => (request, call),
+        };
         // A relay requests a hint only from a replica that has stored the object.
-        let is_hint_only = matches!(request.request, ReplicaRequest::Relay(_))
-            && find_hint_target(&request).is_some();
-        let sets = self.context.replica_sets();
-        if let Some(keyspace) = self.store.keyspaces().get(request.keyspace)
-            && let Err(error) = fence_request(&sets, &mut request, keyspace.replication())
-        {
-            return self.context.refuse_rpc(request.rpc_id, error);
+        let is_hint_only = kind == CallKind::Import && call.find_hint_target().is_some();
+        if let Some(keyspace) = self.store.keyspaces().get(request.keyspace) {
+            let sets = self.context.replica_sets();
+            let hint_for = call.hint_for_mut();
+            if let Err(error) =
+                fence_request(&sets, &request, kind, hint_for, keyspace.replication())
+            {
+                return self.context.refuse_rpc(request.rpc_id, error);
+            }
         }
-        drop(sets);
         if is_hint_only {
-            return self.store_own_hint(request);
+            return self.admit_hint(request, call);
         }
-        if let Some(target) = find_hint_target(&request)
+        if let Some(target) = call.find_hint_target()
             && self.store.hint_counts().is_at_hint_limit(target)
             && let Some(keyspace) = self.store.keyspaces().get(request.keyspace)
             && !self.context.is_write_target(request.subpartition(), keyspace.replication())
@@ -53,10 +60,11 @@ impl<E: NodeEnv> Replica<E> {
             count(&self.context.counters().fallback_writes_refused);
             return self.context.refuse_rpc(request.rpc_id, ReplicaError::DiskFull);
         }
-        self.execute_replica_request(request);
+        self.execute_call(request, call);
     }
 
-    fn admit_step(&self, request: &ShardRequest, step: Step) {
+    /// A step has the checks of its acceptor in place of the fence.
+    pub(super) fn admit_step(&self, request: &CallHeader, step: Step) {
         self.store.registers().observe_ballot(step.ballot());
         let error = match self.store.keyspaces().get(request.keyspace) {
             _ if self.context.is_draining() => ReplicaError::ShuttingDown,
@@ -66,10 +74,18 @@ impl<E: NodeEnv> Replica<E> {
         self.context.refuse_rpc(request.rpc_id, error);
     }
 
-    /// Stores the hint of a relay or of a coordinator of this node, or a partition hint in its place.
+    /// Stores the hint of a coordinator of this node.
     pub fn store_own_hint(self: &Rc<Self>, request: ShardRequest) {
-        let Some(hint) = self.choose_partition_hint(&request) else {
-            return self.execute_replica_request(request);
+        match CallHeader::decode(request) {
+            (request, Some(call)) => self.admit_hint(request, call),
+            (request, None) => self.context.refuse_rpc(request.rpc_id, ReplicaError::Invalid),
+        }
+    }
+
+    /// Stores a hint, or a partition hint in its place.
+    fn admit_hint(self: &Rc<Self>, request: CallHeader, call: Call) {
+        let Some(hint) = self.choose_partition_hint(&request, &call) else {
+            return self.execute_call(request, call);
         };
         if self.store.hint_counts().is_at_hint_limit(hint.target) {
             self.log_hint_overflow(hint.target);
@@ -80,13 +96,13 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
-    fn choose_partition_hint(&self, request: &ShardRequest) -> Option<PartitionHint> {
-        let target = find_hint_target(request)?;
+    fn choose_partition_hint(&self, request: &CallHeader, call: &Call) -> Option<PartitionHint> {
+        let target = call.find_hint_target()?;
         let keyspace = self.store.keyspaces().get(request.keyspace)?;
         let set = self.context.replicas(request.subpartition(), keyspace.replication());
         // A sloppy quorum counts a new replica that is unreachable, because its hint will reach it.
         let is_serving = set.replicas.iter().any(|peer| peer.node == target);
-        let is_replaced = request.key.is_empty()
+        let is_replaced = matches!(call, Call::HintPartition { .. })
             || (is_serving && self.store.hint_counts().is_at_hint_limit(target));
         is_replaced.then_some(PartitionHint {
             target,
@@ -108,14 +124,15 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
-    /// Executes a replica request; its responses go to the control core.
-    fn execute_replica_request(self: &Rc<Self>, request: ShardRequest) {
-        let ShardRequest { rpc_id, partition, cycle, .. } = request;
+    /// The replies go to the control core.
+    fn execute_call(self: &Rc<Self>, request: CallHeader, call: Call) {
+        let CallHeader { rpc_id, partition, cycle, .. } = request;
         if request.deadline.is_some_and(|deadline| deadline <= self.context.env().now()) {
             return self.context.send_to_control(ControlMessage::ResponseLost { rpc_id });
         }
         // A draining core still stores hints, because no other node has them.
-        let is_hint = matches!(request.request, ReplicaRequest::Merge { hint_for: Some(_), .. });
+        let is_hint =
+            matches!(call, Call::Merge { hint_for: Some(_), .. } | Call::HintPartition { .. });
         if self.context.is_draining() && !is_hint {
             return self.context.refuse_rpc(rpc_id, ReplicaError::ShuttingDown);
         }
@@ -129,10 +146,10 @@ impl<E: NodeEnv> Replica<E> {
                 if is_deleting { ReplicaError::Busy } else { ReplicaError::UnknownKeyspace };
             return self.context.refuse_rpc(rpc_id, error);
         };
-        if request.request.is_refused_if_incomplete()
+        if call.is_refused_if_incomplete()
             && self.store.incomplete().len() > 0
-            && match request.request {
-                ReplicaRequest::Read { .. } => {
+            && match call {
+                Call::Read { .. } | Call::MonotonicRead { .. } => {
                     self.store.is_incomplete_at(request.subpartition(), &keyspace)
                         && self.store.incomplete().is_lost(partition, &request.key)
                 }
@@ -144,25 +161,30 @@ impl<E: NodeEnv> Replica<E> {
         if let Err(error) = self.store.check_cycle(cycle) {
             return self.context.refuse_rpc(rpc_id, error);
         }
-        if self.can_reveal_ghost(&request, &keyspace) {
+        if self.can_reveal_ghost(&request, &call, &keyspace) {
             self.store.garbage().record_disturbance();
         }
-        self.start_replica_request(request, keyspace);
+        self.start_handler(request, call, keyspace);
     }
 
     /// Whether this node is a fallback, and its response may contain a copy whose tombstone it has
     /// missed.
-    fn can_reveal_ghost(&self, request: &ShardRequest, keyspace: &OpenKeyspace<E>) -> bool {
+    fn can_reveal_ghost(
+        &self,
+        request: &CallHeader,
+        call: &Call,
+        keyspace: &OpenKeyspace<E>,
+    ) -> bool {
         let partition = request.partition;
         let is_fallback = || {
             let leaf = request.subpartition();
             !self.context.is_replica(leaf, keyspace.replication())
                 && !self.context.replica_sets().is_unattended(leaf, keyspace.replication())
         };
-        match request.request {
+        match call {
             // A merge that waits for the lock of the key may bring a copy first.
-            ReplicaRequest::Apply { .. } => is_fallback(),
-            ReplicaRequest::Read { .. } if is_fallback() => {
+            Call::Apply { .. } => is_fallback(),
+            Call::Read { .. } | Call::MonotonicRead { .. } if is_fallback() => {
                 let mut key = Vec::new();
                 write_engine_key(partition, &request.key, &mut key);
                 let has_copy = keyspace.tree.get_cached(&key, |stored| stored.is_some());
@@ -170,15 +192,5 @@ impl<E: NodeEnv> Replica<E> {
             }
             _ => false,
         }
-    }
-}
-
-fn find_hint_target(request: &ShardRequest) -> Option<NodeId> {
-    match request.request {
-        ReplicaRequest::Apply { hint_for, .. }
-        | ReplicaRequest::Merge { hint_for, .. }
-        | ReplicaRequest::MergeDelta { hint_for, .. }
-        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
-        _ => None,
     }
 }

@@ -4,8 +4,9 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Result, Scan, ScanRange};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
+use coronet_ring::rpc::Reply;
 use coronet_ring::{CoreId, Hlc, ObjectRef, PartitionId};
 
 use crate::node::NodeEnv;
@@ -43,9 +44,7 @@ impl<E: NodeEnv> FeedReader<E> {
         let reader = Rc::clone(self);
         self.context.env().spawn(TaskClass::Foreground, async move {
             match reader.read_chunk(&feed, &read).await {
-                Ok(chunk) => reader
-                    .context
-                    .send_response(rpc_id, ReplicaResponse::FeedChunk(Box::new(chunk))),
+                Ok(chunk) => reader.context.send_reply(rpc_id, Reply::FeedChunk(Box::new(chunk))),
                 Err(error) => reader.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
             feed.reads.finish_read(reader.context.env().now());

@@ -3,16 +3,15 @@
 //! The data core decides, because requests reach it from several control cores: only here is it
 //! certain whether a write comes before or after the listing of a transfer.
 
-use coronet_ring::Replication;
-use coronet_ring::anti_entropy::message::is_transfer_listing;
-use coronet_ring::coordinate::get::is_monotonic_read;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest};
-use coronet_ring::region::message::RelayRequest;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::CallKind;
+use coronet_ring::{NodeId, Replication};
 
-use crate::node::ShardRequest;
+use super::header::CallHeader;
 use crate::node::replica_sets::ReplicaSets;
 
-/// Adds a hint to a write whose coordinator leaves out the new replicas.
+/// Adds a hint to a write whose coordinator leaves out the new replicas. Only a write has a
+/// `hint_for`.
 ///
 /// # Errors
 /// When the coordinator mistakes this node for a replica, or uses an outdated N: it would miss what
@@ -20,25 +19,20 @@ use crate::node::replica_sets::ReplicaSets;
 /// transfer.
 pub(super) fn fence_request(
     sets: &ReplicaSets,
-    request: &mut ShardRequest,
+    request: &CallHeader,
+    kind: CallKind,
+    hint_for: Option<&mut Option<NodeId>>,
     replication: Replication,
 ) -> Result<(), ReplicaError> {
     let Some(topology) = sets.topology() else { return Ok(()) };
-    if is_transfer_listing(&request.request) {
+    if kind.is_transfer_listing() {
         sets.listed_in.set(topology.placed_since());
     }
     if request.topology >= topology.version() {
         return Ok(());
     }
     let subpartition = request.subpartition();
-    let is_monotonic = is_monotonic_read(&request.request);
-    let hint_for = match &mut request.request {
-        ReplicaRequest::Apply { hint_for, .. }
-        | ReplicaRequest::Merge { hint_for, .. }
-        | ReplicaRequest::MergeDelta { hint_for, .. }
-        | ReplicaRequest::Relay(RelayRequest::Import { hint_for, .. }) => Some(hint_for),
-        _ => None,
-    };
+    let is_monotonic = kind == CallKind::MonotonicRead;
     if request.topology < topology.sized_since() {
         return Err(ReplicaError::NotReplica);
     }

@@ -8,13 +8,16 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::leaves::{LeafSet, TRANSIENT_GROUPS};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition, Topology};
 
 use crate::node::NodeEnv;
-use crate::node::message::inventory::{InventoryRequest, KeyspaceTotal, Totals, TotalsRequest};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{KeyspaceStamp, OpenKeyspace, Store};
+use coronet_ring::anti_entropy::inventory::{
+    InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
+};
 
 type SharedLeaves = Vec<(PartitionId, LeafSet)>;
 
@@ -44,19 +47,17 @@ impl<E: NodeEnv> Inventories<E> {
         let inventories = Rc::clone(self);
         self.store.context().env().spawn(TaskClass::Background, async move {
             let store = &inventories.store;
-            let response = match request {
+            let reply = match request {
                 InventoryRequest::Totals(request) => {
-                    inventories.list_totals(first, request).await.map(|it| it.to_response())
+                    inventories.list_totals(first, request).await.map(Reply::Totals)
                 }
                 InventoryRequest::Garbage(cycle) => {
                     let partitions = first.0..store.context().own_partitions().end;
                     let places = store.garbage().list_places(partitions, cycle).await;
-                    places.map(|it| it.to_response()).map_err(|error| to_replica_error(&error))
+                    places.map(Reply::GarbagePlaces).map_err(|error| to_replica_error(&error))
                 }
             };
-            store
-                .context()
-                .send_response(rpc_id, response.unwrap_or_else(ReplicaResponse::Refused));
+            store.context().send_reply(rpc_id, reply.unwrap_or_else(Reply::Refused));
         });
     }
 

@@ -9,27 +9,25 @@ use coronet_ring::PartitionId;
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, ChunkRoom, PartitionKeys};
-use coronet_ring::coordinate::message::{
-    KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{KeySummary, ReplicaError};
+use coronet_ring::rpc::{CallKind, Reply};
 
 use super::fence::fence_request;
-use crate::node::shard::context::Context;
+use super::header::CallHeader;
+use crate::node::NodeEnv;
 use crate::node::shard::engine_key::to_user_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::prefix_scan::{build_prefix_range, find_next_partition};
 use crate::node::shard::store::{ENTRIES_PER_YIELD, OpenKeyspace, Store, build_scan_options};
-use crate::node::{NodeEnv, ShardRequest};
 
 /// A fifth of the time after which the coordinator turns to other replicas.
 const MAX_LOOKAHEAD_TIME: Duration = Duration::from_millis(100);
 
 pub(super) struct KeyListing<E: NodeEnv> {
-    context: Rc<Context<E>>,
     store: Rc<Store<E>>,
     keyspace: Rc<OpenKeyspace<E>>,
     /// Its partition is the one that the listing has reached.
-    request: ShardRequest,
+    request: CallHeader,
     prefix: Vec<u8>,
     room: ChunkRoom,
     /// Exclusive end of the partitions that the last scan has shown to be empty.
@@ -38,42 +36,43 @@ pub(super) struct KeyListing<E: NodeEnv> {
 
 impl<E: NodeEnv> KeyListing<E> {
     /// The request was admitted for its own partition.
-    pub fn start(
-        context: &Rc<Context<E>>,
+    pub fn new(
         store: &Rc<Store<E>>,
         keyspace: Rc<OpenKeyspace<E>>,
-        request: ShardRequest,
-    ) {
-        let rpc_id = request.rpc_id;
-        let ReplicaRequest::List { prefix, after, limit } = request.request.clone() else {
-            return context.refuse_rpc(rpc_id, ReplicaError::Invalid);
-        };
-        let mut listing = KeyListing {
-            context: Rc::clone(context),
+        request: CallHeader,
+        prefix: Vec<u8>,
+        limit: ChunkLimit,
+    ) -> Self {
+        KeyListing {
             store: Rc::clone(store),
             keyspace,
             request,
             prefix,
-            room: ChunkRoom::new(ChunkLimit::decode(limit)),
+            room: ChunkRoom::new(limit),
             empty_until: 0,
-        };
-        context.env().spawn(TaskClass::Foreground, async move {
-            let chunk = listing.read_chunk(&after.unwrap_or_default()).await;
-            let response = chunk.map_or_else(ReplicaResponse::Refused, Chunk::into_response);
-            listing.context.send_response(rpc_id, response);
+        }
+    }
+
+    pub fn start(mut self, after: Option<Vec<u8>>) {
+        self.store.context().env().clone().spawn(TaskClass::Foreground, async move {
+            let chunk = self.read_chunk(&after.unwrap_or_default()).await;
+            let reply = chunk.map_or_else(Reply::Refused, Reply::Keys);
+            self.store.context().send_reply(self.request.rpc_id, reply);
         });
     }
 
     async fn read_chunk(&mut self, after: &[u8]) -> Result<Chunk, ReplicaError> {
         let end_at = self.compute_end_time();
-        let topology = self.context.replica_sets().version();
+        let topology = self.store.context().replica_sets().version();
         let mut chunk = Chunk { requested: self.scan_partition(after).await?, ahead: Vec::new() };
-        for partition in self.request.partition.0 + 1..self.context.own_partitions().end {
+        for partition in self.request.partition.0 + 1..self.store.context().own_partitions().end {
             if u32::from(partition).is_multiple_of(ENTRIES_PER_YIELD) {
-                self.context.env().coop().await;
+                self.store.context().env().coop().await;
             }
             // With another topology, a partition that was empty may have been filled.
-            if !self.room.can_add_partition() || self.context.replica_sets().version() != topology {
+            if !self.room.can_add_partition()
+                || self.store.context().replica_sets().version() != topology
+            {
                 break;
             }
             self.request.partition = PartitionId(partition);
@@ -84,7 +83,7 @@ impl<E: NodeEnv> KeyListing<E> {
                 chunk.add_partition(self.request.partition, PartitionKeys::EMPTY);
                 continue;
             }
-            if self.context.env().now() >= end_at {
+            if self.store.context().env().now() >= end_at {
                 break;
             }
             // The coordinator gets the error if it requests this partition.
@@ -96,20 +95,22 @@ impl<E: NodeEnv> KeyListing<E> {
 
     /// Leaves the coordinator 3/4 of its remaining time.
     fn compute_end_time(&self) -> Nanos {
-        let now = self.context.env().now();
+        let now = self.store.context().env().now();
         let left = self.request.deadline.map_or(Duration::MAX, |deadline| deadline.since(now));
         now.after(MAX_LOOKAHEAD_TIME.min(left / 4))
     }
 
     /// Whether this node serves the partition, and would admit a request for it.
-    fn can_list_partition(&mut self) -> bool {
+    fn can_list_partition(&self) -> bool {
         let partition = self.request.partition;
         let replication = self.keyspace.replication();
-        let sets = self.context.replica_sets();
+        let sets = self.store.context().replica_sets();
         let is_admitted = !self.store.is_incomplete(partition, &self.keyspace)
-            && fence_request(&sets, &mut self.request, replication).is_ok();
+            && fence_request(&sets, &self.request, CallKind::List, None, replication).is_ok();
         (is_admitted || seeded(Bug::LookaheadNotAdmitted))
-            && sets.split_partition(partition).any(|it| self.context.is_replica(it, replication))
+            && sets
+                .split_partition(partition)
+                .any(|it| self.store.context().is_replica(it, replication))
     }
 
     async fn scan_partition(&mut self, after: &[u8]) -> Result<PartitionKeys, ReplicaError> {
@@ -130,7 +131,7 @@ impl<E: NodeEnv> KeyListing<E> {
             self.room.count_entry(&entry);
             entries.push(entry);
             if entries.len().is_multiple_of(ENTRIES_PER_YIELD as usize) {
-                self.context.env().coop().await;
+                self.store.context().env().coop().await;
             }
             scan.advance().await.map_err(|error| to_replica_error(&error))?;
         }

@@ -7,8 +7,9 @@ use coronet_lsm::{Scan, ScanOptions, ScanRange};
 use coronet_ring::anti_entropy::leaves::{Contribution, LeafSet, leaf_of};
 use coronet_ring::anti_entropy::tally::SumPairs;
 use coronet_ring::coordinate::message::{
-    KeyDigest, KeyObject, KnownKeys, LeafKeysPage, ReplicaError, ReplicaResponse,
+    KeyDigest, KeyObject, KnownKeys, LeafKeysPage, ReplicaError,
 };
+use coronet_ring::rpc::Reply;
 use coronet_ring::{ObjectRef, PartitionId, key_hash};
 
 use crate::node::NodeEnv;
@@ -48,8 +49,8 @@ impl LeafListing {
         let store = Rc::clone(store);
         env.spawn(TaskClass::Background, async move {
             let page = self.read_page(&store, &keyspace).await;
-            let response = page.map_or_else(ReplicaResponse::Refused, ReplicaResponse::LeafKeys);
-            store.context().send_response(rpc_id, response);
+            let reply = page.map_or_else(Reply::Refused, Reply::Page);
+            store.context().send_reply(rpc_id, reply);
         });
     }
 

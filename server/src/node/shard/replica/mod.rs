@@ -3,7 +3,7 @@
 //! A replica applies client writes, merges objects and returns copies of its data. It never waits
 //! for other replicas: the coordinator, on the control core of some node, does.
 //!
-//! A request passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
+//! A request is decoded into a `Call`. It passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
 //! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
 //! queue of recounts (`recount`); all data is in the store. The `records` of the fast path skip
 //! these steps where they would change nothing. The `acceptor` has its own checks.
@@ -15,6 +15,7 @@ mod acceptor;
 mod admission;
 mod feed;
 mod fence;
+mod header;
 mod inventory;
 mod key_listing;
 mod leaf_listing;
@@ -30,21 +31,19 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
-use coronet_ring::anti_entropy::message::SumsRequest;
 use coronet_ring::causality::replacement::Replacement;
-use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::consensus::HandoverRequest;
-use coronet_ring::coordinate::message::{Durability, ReplicaError, ReplicaRequest};
+use coronet_ring::coordinate::message::{Durability, ReplicaError};
+use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES};
 
-use crate::node::message::inventory::InventoryRequest;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
 use crate::node::shard::store::{
     FORGOTTEN_CYCLE, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, ReplicaWrite, Store,
 };
-use crate::node::{ControlMessage, NodeEnv, ShardRequest};
+use crate::node::{ControlMessage, NodeEnv};
 use acceptor::Acceptor;
 use feed::FeedReader;
+use header::CallHeader;
 use inventory::Inventories;
 use key_listing::KeyListing;
 use leaf_listing::LeafListing;
@@ -80,12 +79,13 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
-    fn start_replica_request(
+    fn start_handler(
         self: &Rc<Self>,
-        request: ShardRequest,
+        request: CallHeader,
+        call: Call,
         keyspace: Rc<OpenKeyspace<E>>,
     ) {
-        let ShardRequest { rpc_id, partition, cycle, .. } = request;
+        let CallHeader { rpc_id, partition, cycle, .. } = request;
         let mut engine_key = Vec::with_capacity(request.key.len() + 2);
         write_engine_key(partition, &request.key, &mut engine_key);
         // Hints and read repairs have no deadline.
@@ -101,21 +101,22 @@ impl<E: NodeEnv> Replica<E> {
         };
         let build_read = |max_inline_bytes| CopyRead { rpc_id, max_inline_bytes, head: None };
         let has_heads = keyspace.tree.can_have_heads();
-        match request.request {
-            ReplicaRequest::Apply { write, durability, hint_for } => {
+        match call {
+            Call::Apply { write, preface, durability, hint_for } => {
                 let entry = StoredEntry { key: &engine_key, stored: None };
                 let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &keyspace, entry };
-                let replaces = has_heads.then(|| issuer.describe_replacement(&write)).flatten();
+                let replaces =
+                    has_heads.then(|| issuer.describe_replacement(&write, &preface)).flatten();
                 let options = build_options(keyspace, durability, hint_for);
                 replace_replica(
                     &self.store,
                     engine_key,
                     options,
                     replaces,
-                    move |writer, key, stored| writer.apply_write(key, stored, &write),
+                    move |writer, key, stored| writer.apply_write(key, stored, &write, &preface),
                 );
             }
-            ReplicaRequest::Merge { object, durability, hint_for } => {
+            Call::Merge { object, durability, hint_for } => {
                 let replaces = has_heads.then(|| Replacement::of_merge(&object)).flatten();
                 let options = build_options(keyspace, durability, hint_for);
                 replace_replica(
@@ -126,22 +127,20 @@ impl<E: NodeEnv> Replica<E> {
                     move |writer, key, stored| writer.merge_object(key, stored, object),
                 );
             }
-            ReplicaRequest::MergeDelta { delta, durability, hint_for } => {
+            Call::MergeDelta { delta, durability, hint_for } => {
                 let options = build_options(keyspace, durability, hint_for);
                 update_replica(&self.store, engine_key, options, move |writer, key, stored| {
                     writer.merge_delta(key, stored, &delta)
                 });
             }
-            ReplicaRequest::TakeOver { copy }
+            Call::TakeOver { copy }
                 if self.store.is_incomplete_at(to_leaf(&engine_key), &keyspace) =>
             {
                 let options = build_options(keyspace, Durability::Durable, None);
                 start_take_over(&self.store, options, engine_key, copy);
             }
-            ReplicaRequest::TakeOver { .. } => {
-                self.context.refuse_rpc(rpc_id, ReplicaError::Invalid)
-            }
-            ReplicaRequest::DropGhosts { dots } => {
+            Call::TakeOver { .. } => self.context.refuse_rpc(rpc_id, ReplicaError::Invalid),
+            Call::DropGhosts { dots } => {
                 let engine = self.store.engine().clone();
                 let options = build_options(keyspace, Durability::Durable, None);
                 update_replica(&self.store, engine_key, options, move |writer, key, stored| {
@@ -153,44 +152,50 @@ impl<E: NodeEnv> Replica<E> {
                     Ok(left)
                 });
             }
-            ReplicaRequest::ListGarbage { cycle, ref after } => {
-                self.send_candidates(&request, cycle, after.clone())
+            Call::ListGarbage { cycle, after } => self.send_candidates(&request, cycle, after),
+            Call::ListForgotten { after } => self.send_candidates(&request, FORGOTTEN_CYCLE, after),
+            Call::Handover(handover) => {
+                Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
             }
-            ReplicaRequest::ListForgotten { ref after } => {
-                if let Some(handover) = HandoverRequest::from_request(&request.request) {
-                    return Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
-                }
-                if let Some(sums) = SumsRequest::from_request(&request.request) {
-                    let store = Rc::clone(&self.store);
-                    return SumsHandler { store, keyspace, partition }.start(rpc_id, sums);
-                }
-                if let Some(inventory) = InventoryRequest::from_request(&request.request) {
-                    return self.inventories.send_inventory(rpc_id, partition, inventory);
-                }
-                match CollectedDots::from_request(&request.request) {
-                    Some(bound) => self.exchange_collected_dots(rpc_id, partition, bound),
-                    None => self.send_candidates(&request, FORGOTTEN_CYCLE, after.clone()),
-                }
+            Call::Step(step) => self.admit_step(&request, step),
+            Call::Sums(sums) => {
+                SumsHandler { store: Rc::clone(&self.store), keyspace, partition }
+                    .start(rpc_id, sums);
             }
-            ReplicaRequest::Read { max_inline_bytes } => {
+            Call::Inventory(inventory) => {
+                self.inventories.send_inventory(rpc_id, partition, inventory)
+            }
+            Call::ExchangeCollected(bound) => {
+                self.exchange_collected_dots(rpc_id, partition, bound)
+            }
+            Call::Read { max_inline_bytes } => {
                 self.read_copy(build_read(max_inline_bytes), &keyspace, &engine_key);
             }
-            ReplicaRequest::Relay(_) => self.relay.execute_request(request, keyspace, engine_key),
-            ReplicaRequest::Fetch => self.read_copy(build_read(u32::MAX), &keyspace, &engine_key),
-            ReplicaRequest::SumLeaves { known_total } => {
+            Call::MonotonicRead { is_whole: false } => {
+                self.read_copy(build_read(MAX_MONOTONIC_INLINE_BYTES), &keyspace, &engine_key);
+            }
+            Call::MonotonicRead { is_whole: true } | Call::Fetch => {
+                self.read_copy(build_read(u32::MAX), &keyspace, &engine_key);
+            }
+            Call::Relay(relayed) => {
+                self.relay.execute_request(&request, relayed, keyspace, engine_key)
+            }
+            Call::SumLeaves { known_total } => {
                 self.context
-                    .send_response(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
+                    .send_reply(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
             }
-            ReplicaRequest::ReadFeed(read) => self.feed.send_chunk(rpc_id, &keyspace, read),
-            ReplicaRequest::RecountLeaves => {
-                self.recounts.recount_leaves(rpc_id, keyspace.id, partition)
-            }
-            ReplicaRequest::ListLeaves { leaves, after, known, .. } => {
+            Call::ReadFeed(read) => self.feed.send_chunk(rpc_id, &keyspace, read),
+            Call::RecountLeaves => self.recounts.recount_leaves(rpc_id, keyspace.id, partition),
+            Call::ListLeaves { leaves, after, known, .. } => {
                 let listing = LeafListing { partition, leaves, after, known };
                 listing.start(&self.store, rpc_id, keyspace);
             }
-            ReplicaRequest::List { .. } => {
-                KeyListing::start(&self.context, &self.store, keyspace, request);
+            Call::List { prefix, after, limit } => {
+                KeyListing::new(&self.store, keyspace, request, prefix, limit).start(after);
+            }
+            // The admission stores a partition hint, and the control core runs an operation.
+            Call::HintPartition { .. } | Call::Forward(_) | Call::Unknown(_) => {
+                self.context.refuse_rpc(rpc_id, ReplicaError::Invalid);
             }
         }
     }

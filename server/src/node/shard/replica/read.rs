@@ -8,13 +8,15 @@ use coronet_net::peer::record::Answer;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::coordinate::message::{ReplicaResponse, hash_object};
+use coronet_ring::coordinate::message::hash_object;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
+use super::header::CallHeader;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::OpenKeyspace;
-use crate::node::{ControlId, NodeEnv, ShardRequest, transit};
+use crate::node::{ControlId, NodeEnv, transit};
 
 /// A coordinator's request for the copy of a key.
 #[derive(Clone, Copy)]
@@ -47,23 +49,23 @@ impl<E: NodeEnv> Replica<E> {
         keyspace: &OpenKeyspace<E>,
         partition: PartitionId,
         known_total: Option<u64>,
-    ) -> ReplicaResponse {
+    ) -> Reply {
         let is_known = known_total == Some(keyspace.tree.total(partition.0));
-        ReplicaResponse::LeafSums((!is_known).then(|| keyspace.leaf_sums(partition)))
+        Reply::LeafSums((!is_known).then(|| keyspace.leaf_sums(partition)))
     }
 
     /// Responds to a request with a page of the candidates of a cycle.
     pub(super) fn send_candidates(
         self: &Rc<Self>,
-        request: &ShardRequest,
+        request: &CallHeader,
         cycle: Cycle,
         after: Option<Vec<u8>>,
     ) {
-        let ShardRequest { rpc_id, keyspace, partition, .. } = *request;
+        let CallHeader { rpc_id, keyspace, partition, .. } = *request;
         let replica = Rc::clone(self);
         self.context.env().spawn(TaskClass::Background, async move {
             match replica.store.garbage().list_candidates(keyspace, partition, cycle, after).await {
-                Ok(page) => replica.context.send_response(rpc_id, ReplicaResponse::LeafKeys(page)),
+                Ok(page) => replica.context.send_reply(rpc_id, Reply::Page(page)),
                 Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
         });
@@ -80,7 +82,7 @@ impl<E: NodeEnv> Replica<E> {
         let replica = Rc::clone(self);
         self.context.env().spawn(TaskClass::Background, async move {
             match replica.store.collected().merge(partition, &bound).await {
-                Ok(merged) => replica.context.send_response(rpc_id, merged.to_response()),
+                Ok(merged) => replica.context.send_reply(rpc_id, Reply::Collected(merged)),
                 Err(error) => replica.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
         });

@@ -14,7 +14,8 @@ use coronet_ring::anti_entropy::leaves::{
     LEAVES, LeafSums, compute_contribution, leaf_of, subtract_sums,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 
 use crate::node::shard::context::Context;
@@ -51,7 +52,7 @@ impl<E: NodeEnv> Recounts<E> {
             return self.context.refuse_rpc(rpc_id, ReplicaError::Busy);
         }
         self.queue.borrow_mut().insert((keyspace, partition));
-        self.context.send_response(rpc_id, ReplicaResponse::Stored);
+        self.context.send_reply(rpc_id, Reply::Stored);
         if queued == 0 {
             let recounts = Rc::clone(self);
             self.context

@@ -5,17 +5,17 @@ use std::rc::Rc;
 
 use coronet_lsm::SyncMode;
 use coronet_lsm::env::TaskClass;
-use coronet_ring::coordinate::message::{
-    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{Durability, ReplicaError};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::rpc::Reply;
 use coronet_ring::{MergeOutcome, PartitionId, merge};
 
+use super::header::CallHeader;
 use super::write::{WriteOptions, update_replica};
+use crate::node::NodeEnv;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{Candidate, OpenKeyspace, Store, build_cycle_range};
-use crate::node::{NodeEnv, ShardRequest};
 
 /// A page ends once it has 64 KiB, about 1,500 short keys.
 const MAX_PAGE_BYTES: usize = 64 << 10;
@@ -32,12 +32,12 @@ impl<E: NodeEnv> RelayRequests<E> {
 
     pub(super) fn execute_request(
         self: &Rc<Self>,
-        request: ShardRequest,
+        header: &CallHeader,
+        request: RelayRequest,
         keyspace: Rc<OpenKeyspace<E>>,
         engine_key: Vec<u8>,
     ) {
-        let ShardRequest { rpc_id, partition, cycle, .. } = request;
-        let ReplicaRequest::Relay(request) = request.request else { return };
+        let CallHeader { rpc_id, partition, cycle, .. } = *header;
         match request {
             RelayRequest::Import { object, regions_version, hint_for } => {
                 let durability = Durability::Durable;
@@ -85,7 +85,7 @@ impl<E: NodeEnv> RelayRequests<E> {
         let relay = Rc::clone(self);
         self.context.env().spawn(TaskClass::Background, async move {
             match relay.store.garbage().commit(partition, SyncMode::Durable).await {
-                Ok(()) => relay.context.send_response(rpc_id, ReplicaResponse::Stored),
+                Ok(()) => relay.context.send_reply(rpc_id, Reply::Stored),
                 Err(error) => relay.context.refuse_rpc(rpc_id, to_replica_error(&error)),
             }
         });
@@ -106,9 +106,7 @@ impl<E: NodeEnv> RelayRequests<E> {
 
     fn send_page(&self, rpc_id: u64, page: Result<KeyPage, ReplicaError>) {
         match page {
-            Ok(page) => {
-                self.context.send_response(rpc_id, ReplicaResponse::KeyPage(Box::new(page)))
-            }
+            Ok(page) => self.context.send_reply(rpc_id, Reply::KeyPage(Box::new(page))),
             Err(error) => self.context.refuse_rpc(rpc_id, error),
         }
     }

@@ -7,13 +7,14 @@ use coronet_ring::PartitionId;
 use coronet_ring::anti_entropy::leaves::{LeafSet, sum_leaves};
 use coronet_ring::anti_entropy::message::{LogPage, SumsRequest};
 use coronet_ring::anti_entropy::tally::SumPairs;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 
 use crate::node::NodeEnv;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, Store};
 
-type Response = Result<ReplicaResponse, ReplicaError>;
+type Response = Result<Reply, ReplicaError>;
 
 pub(super) struct SumsHandler<E: NodeEnv> {
     pub store: Rc<Store<E>>,
@@ -25,8 +26,8 @@ impl<E: NodeEnv> SumsHandler<E> {
     pub(super) fn start(self, rpc_id: u64, request: SumsRequest) {
         let env = self.store.context().env().clone();
         env.spawn(TaskClass::Background, async move {
-            let response = self.execute(request).await.unwrap_or_else(ReplicaResponse::Refused);
-            self.store.context().send_response(rpc_id, response);
+            let reply = self.execute(request).await.unwrap_or_else(Reply::Refused);
+            self.store.context().send_reply(rpc_id, reply);
         });
     }
 
@@ -43,7 +44,7 @@ impl<E: NodeEnv> SumsHandler<E> {
             SumsRequest::Compare { known_total } => {
                 let sums = keyspace.full_sums(partition);
                 let is_known = known_total == Some(sum_leaves(&sums));
-                Ok(ReplicaResponse::LeafSums((!is_known).then_some(sums)))
+                Ok(Reply::LeafSums((!is_known).then_some(sums)))
             }
             SumsRequest::Snapshot { is_transfer: true, .. }
                 if !keyspace.has_sound_sums()
@@ -54,7 +55,7 @@ impl<E: NodeEnv> SumsHandler<E> {
             SumsRequest::Snapshot { leaves, .. } => self.take_snapshot(leaves).await,
             SumsRequest::Residue { leaves } => {
                 let residue = ledger.take_residue(keyspace, partition, leaves);
-                residue.map(|it| it.to_response()).ok_or(ReplicaError::Busy)
+                residue.map(Reply::Snapshot).ok_or(ReplicaError::Busy)
             }
             SumsRequest::ReadLog { leaves, before, chunks } => {
                 let mut page = LogPage { next: Some(before), ..LogPage::default() };
@@ -62,7 +63,7 @@ impl<E: NodeEnv> SumsHandler<E> {
                     log.extend_page(&mut page, partition, keyspace.id, leaves).await;
                     store.context().env().coop().await;
                 }
-                Ok(page.to_response())
+                Ok(Reply::LogPage(page))
             }
             // Two replicas may have found the same difference.
             SumsRequest::Align { stamp, .. } if stamp != ledger.stamp(partition) => {
@@ -71,7 +72,7 @@ impl<E: NodeEnv> SumsHandler<E> {
             SumsRequest::Align { deltas, .. } => {
                 let deltas = SumPairs { full: deltas, ..SumPairs::default() };
                 let adjusted = ledger.adjust_sums(keyspace, partition, &deltas);
-                adjusted.map(|()| ReplicaResponse::Stored).map_err(|it| to_replica_error(&it))
+                adjusted.map(|()| Reply::Stored).map_err(|it| to_replica_error(&it))
             }
         }
     }
@@ -86,6 +87,6 @@ impl<E: NodeEnv> SumsHandler<E> {
         let snapshot = store.ledger().build_snapshot(partition, sums);
         // A write that reads do not see would pass for residue.
         let is_visible = is_ingested && store.wait_for_commits().await;
-        is_visible.then(|| snapshot.to_response()).ok_or(ReplicaError::Busy)
+        is_visible.then_some(Reply::Snapshot(snapshot)).ok_or(ReplicaError::Busy)
     }
 }

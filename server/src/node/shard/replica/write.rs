@@ -13,7 +13,7 @@ use coronet_ring::collection::garbage::drop_ghosts;
 use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
-use coronet_ring::coordinate::preface::build_report;
+use coronet_ring::rpc::{OwnedPreface, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef};
 
 use crate::node::counters::{Counters, count};
@@ -21,8 +21,8 @@ use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{
-    BatchOptions, KeyIssuer, Logging, ObjectWrite, OpenKeyspace, RegisterId, Store, WornKey,
-    is_worn,
+    BatchOptions, KeyIssuer, Logging, NotApplied, ObjectWrite, OpenKeyspace, RegisterId, Store,
+    WornKey, is_worn,
 };
 use crate::node::{ControlId, ControlMessage, NodeEnv, transit};
 
@@ -55,13 +55,14 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         key: &[u8],
         stored: Option<&[u8]>,
         write: &ClientWrite,
-    ) -> Result<Vec<u8>, ReplicaError> {
+        preface: &OwnedPreface,
+    ) -> Result<Vec<u8>, NotApplied> {
         let mut object = Vec::new();
         let entry = StoredEntry { key, stored };
         let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &self.options.keyspace, entry };
-        let applied = issuer.apply_request(write, &mut object)?;
+        let applied = issuer.apply_request(write, &preface.borrow(), &mut object)?;
         if self.store.incomplete().len() > 0 && self.can_pass_on_ghost(entry, &object) {
-            return Err(ReplicaError::Incomplete);
+            return Err(ReplicaError::Incomplete.into());
         }
         self.store_copy(
             ObjectWrite::new(self.store.engine(), key, &object, stored),
@@ -69,7 +70,8 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         )?;
         let value_bytes = write.value.as_ref().map_or(0, Vec::len);
         self.options.keyspace.client_data.record_write(key, value_bytes);
-        self.context.send_response(self.options.rpc_id, applied);
+        self.context
+            .send_reply(self.options.rpc_id, Reply::Applied { write: applied, is_stored: false });
         Ok(object)
     }
 
@@ -102,7 +104,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         if !self.context.is_replica(to_leaf(key), self.options.keyspace.replication()) {
             self.store.garbage().record_disturbance();
         }
-        self.context.send_response(self.options.rpc_id, build_report(merged.to_vec()));
+        self.context.send_reply(self.options.rpc_id, Reply::Report(merged.to_vec()));
         Ok(())
     }
 
@@ -228,21 +230,20 @@ pub(super) fn update_replica<E: NodeEnv>(
 }
 
 /// [`update_replica`] for an update that may not need the old value.
-pub(super) fn replace_replica<E: NodeEnv>(
+pub(super) fn replace_replica<E: NodeEnv, R: From<ReplicaError> + Into<Reply>>(
     store: &Rc<Store<E>>,
     engine_key: Vec<u8>,
     options: WriteOptions<E>,
     replacement: Option<Replacement>,
-    update: impl FnOnce(&CopyWriter<'_, E>, &[u8], Option<&[u8]>) -> Result<Vec<u8>, ReplicaError>
-    + 'static,
+    update: impl FnOnce(&CopyWriter<'_, E>, &[u8], Option<&[u8]>) -> Result<Vec<u8>, R> + 'static,
 ) {
     let keyspace = Rc::clone(&options.keyspace);
     store.replace_key(&keyspace, &engine_key, replacement, move |store, key, stored| {
         // Cycles may have passed while the object was read.
         let stored = store.check_cycle(options.cycle).and(stored.map_err(to_replica_error));
         let writer = CopyWriter { context: store.context(), store, options: &options };
-        let written = stored.and_then(|stored| update(&writer, key, stored));
-        written.map_err(|error| store.context().refuse_rpc(options.rpc_id, error)).ok()
+        let written = stored.map_err(R::from).and_then(|stored| update(&writer, key, stored));
+        written.map_err(|error| store.context().send_reply(options.rpc_id, error.into())).ok()
     });
 }
 

@@ -34,7 +34,7 @@ mod sums;
 mod write;
 
 pub(super) use commits::{ClientAck, CommitWaiter, ReplicaWrite};
-pub(super) use dots::{KeyIssuer, WornKey, build_delta, is_worn};
+pub(super) use dots::{KeyIssuer, NotApplied, WornKey, build_delta, is_worn};
 pub(super) use feed::{FeedLogs, Logging, decode_entry_key, encode_entry_key};
 pub(super) use garbage::{Candidate, FORGOTTEN_CYCLE, ForgottenRecords, build_cycle_range};
 pub(super) use hints::{HintLocation, decode_hint, encode_hint_key};

@@ -10,6 +10,7 @@ use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::coordinate::quorum::{AckSummary, Peer, ReplicaSet};
 use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{NodeId, Replication};
 
 use crate::node::cluster::peers::{LaneId, Lanes, compute_timeout_micros};
@@ -194,6 +195,13 @@ impl Slot {
     fn find_selection(&self) -> Option<&[u8]> {
         let FastOperation::Get(get) = &self.ticket.request().operation else { return None };
         Some(self.ticket.bytes(get.selection.filter(|_| !seeded(Bug::ExcerptRepairsReplica))?))
+    }
+
+    pub fn call_kind(&self) -> CallKind {
+        match self.ticket.request().operation {
+            FastOperation::Put(_) => CallKind::Merge,
+            FastOperation::Get(_) => CallKind::Read,
+        }
     }
 
     /// The responses so far, each with its sender and RPC id.

@@ -61,7 +61,12 @@ fn finished_requests_release_their_bytes() {
     assert!(requests.has_room_for(100) && !requests.has_room_for(101));
     // The response of a replica also counts.
     let response = ReplicaResponse::Copy(Some(vec![0; 60]));
-    let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
+    let input = Input::Response {
+        from: NodeId(1),
+        partition: PartitionId(0),
+        kind: CallKind::Read,
+        response,
+    };
     requests.handle_input(first, input, &ThreeReplicas, Nanos(1));
     assert!(requests.has_room_for(40) && !requests.has_room_for(41));
     let second = start_get(&mut requests, 40);
@@ -81,7 +86,12 @@ fn read_is_busy_if_its_copy_does_not_fit() {
     let small = start_get(&mut requests, 0);
     let mut respond = |bytes| {
         let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
-        let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
+        let input = Input::Response {
+            from: NodeId(1),
+            partition: PartitionId(0),
+            kind: CallKind::Read,
+            response,
+        };
         requests.handle_input(small, input, &ThreeReplicas, Nanos(1))
     };
     assert!(!respond(100).contains(&Effect::Done));
@@ -102,7 +112,7 @@ fn pending_rpcs_end_with_their_request() {
     let mut requests = Requests::new(ControlId::PRIMARY);
     let me = NodeId(9);
     let id = start_get(&mut requests, 10);
-    let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0) };
+    let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0), kind: CallKind::Read };
     let rpcs = [1, 2].map(|node| add_rpc(&mut requests, node, purpose(id)));
     let before = Nanos(999_000);
     assert_eq!((requests.find_due_requests(before), requests.next_tick()), (vec![], Some(1_000)));
@@ -123,7 +133,11 @@ fn pending_rpcs_end_with_their_request() {
 fn background_rpc_without_a_response_times_out() {
     let mut requests = Requests::new(ControlId::PRIMARY);
     let id = start_get(&mut requests, 10);
-    add_rpc(&mut requests, 1, RpcPurpose::Request { id, partition: PartitionId(0) });
+    add_rpc(
+        &mut requests,
+        1,
+        RpcPurpose::Request { id, partition: PartitionId(0), kind: CallKind::Read },
+    );
     add_rpc(&mut requests, 1, RpcPurpose::FireAndForget);
     let check = RpcPurpose::KeyspaceCheck { keyspace: KeyspaceId::DEFAULT, core: CoreId(0) };
     add_rpc(&mut requests, 2, check);

@@ -8,14 +8,14 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::cycles::Cycles;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::repair::copies::PartitionCopy;
 use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
-use crate::node::message::inventory::{GarbagePlaces, InventoryRequest};
+use coronet_ring::anti_entropy::inventory::{GarbagePlaces, InventoryRequest};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -122,12 +122,12 @@ impl GarbageSources {
         std::mem::take(&mut self.unsent)
     }
 
-    pub fn on_inventory(&mut self, id: u64, response: Option<&ReplicaResponse>, now: Nanos) {
+    pub fn on_inventory(&mut self, id: u64, reply: Option<Reply>, now: Nanos) {
         let mut sources = self.sources.iter_mut().flat_map(BTreeMap::values_mut);
         let Some(source) = sources.find(|source| source.pending_id == Some(id)) else { return };
         source.pending_id = None;
-        match response.and_then(GarbagePlaces::from_response) {
-            Some(page) if page.end > source.page.end => source.page = page,
+        match reply {
+            Some(Reply::GarbagePlaces(page)) if page.end > source.page.end => source.page = page,
             _ => source.retry_at = now.after(RETRY_DELAY),
         }
     }

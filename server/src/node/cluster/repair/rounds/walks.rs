@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, PartitionMap, Replication, Topology};
 
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
-use crate::node::message::inventory::{InventoryRequest, Totals, TotalsRequest};
+use coronet_ring::anti_entropy::inventory::{InventoryRequest, Totals, TotalsRequest};
 
 /// An inventory waits for 1/8 of the round, in which the writes from before its start arrive, and
 /// as long again after a failure.
@@ -177,20 +178,12 @@ impl Walks {
         aborted.into_iter().for_each(|(_, (share, _))| self.retry_or_skip(share, now));
     }
 
-    pub fn on_inventory(
-        &mut self,
-        id: u64,
-        response: Option<&ReplicaResponse>,
-        now: Micros,
-        members: &Members,
-    ) {
+    pub fn on_inventory(&mut self, id: u64, reply: Option<Reply>, now: Micros, members: &Members) {
         let Some((share, first)) = self.pending.remove(&id) else { return };
-        if response == Some(&ReplicaResponse::Refused(ReplicaError::Busy)) {
+        if reply == Some(Reply::Refused(ReplicaError::Busy)) {
             return self.retry_busy_share(share, now);
         }
-        let (Some(totals), Some(topology)) =
-            (response.and_then(Totals::from_response), members.topology())
-        else {
+        let (Some(Reply::Totals(totals)), Some(topology)) = (reply, members.topology()) else {
             return self.retry_or_skip(share, now);
         };
         let Some(first) = first else {

@@ -5,8 +5,9 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::garbage::forget_siblings;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::merge_all;
+use coronet_ring::rpc::Reply;
 
 use super::{CopyWriter, WriteOptions, update_replica};
 use crate::node::NodeEnv;
@@ -66,7 +67,7 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             count(&self.context.counters().ghosts_dropped);
         } else if !self.context.is_write_target(to_leaf(key), self.options.keyspace.replication()) {
             // A fallback on a full disk must get to deliver its copies.
-            self.context.send_response(self.options.rpc_id, ReplicaResponse::Stored);
+            self.context.send_reply(self.options.rpc_id, Reply::Stored);
             return Ok(stored.unwrap_or_default().to_vec());
         } else if let Some(incoming) = copy.or(stored) {
             return self.merge_object(key, stored, incoming.to_vec());

@@ -8,9 +8,10 @@ use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
 use coronet_ring::coordinate::delta::encode_delta;
-use coronet_ring::coordinate::message::{ClientWrite, ReplicaError, ReplicaResponse};
-use coronet_ring::coordinate::preface::{Note, Preface, encode_noted_reply};
+use coronet_ring::coordinate::message::{ClientWrite, ReplicaError};
+use coronet_ring::coordinate::preface::{Note, Preface};
 use coronet_ring::data_types::can_lack_read_increments;
+use coronet_ring::rpc::{AppliedWrite, OwnedNote, OwnedPreface, Reply, WriteResult};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
@@ -19,6 +20,27 @@ use super::wear::WornKey;
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
 use crate::node::shard::store::keyspaces::OpenKeyspace;
+
+/// Why a replica does not apply a client's write.
+pub(in crate::node::shard) enum NotApplied {
+    NeedsCopies,
+    Refused(ReplicaError),
+}
+
+impl From<ReplicaError> for NotApplied {
+    fn from(error: ReplicaError) -> Self {
+        NotApplied::Refused(error)
+    }
+}
+
+impl From<NotApplied> for Reply {
+    fn from(reason: NotApplied) -> Self {
+        match reason {
+            NotApplied::NeedsCopies => Reply::NeedsCopies,
+            NotApplied::Refused(error) => Reply::Refused(error),
+        }
+    }
+}
 
 /// This core as the issuing replica of one key.
 pub(in crate::node::shard) struct KeyIssuer<'a, E: NodeEnv> {
@@ -32,53 +54,55 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     pub fn apply_request(
         &self,
         write: &ClientWrite,
+        preface: &Preface<'_>,
         object: &mut Vec<u8>,
-    ) -> Result<ReplicaResponse, ReplicaError> {
+    ) -> Result<AppliedWrite, NotApplied> {
         let secret = self.dots.context.config().context_secret;
-        let (preface, context) = Preface::decode(&write.context).ok_or(ReplicaError::Invalid)?;
-        let context = self.decode_context(context)?;
+        let context = self.decode_context(&write.context)?;
         let merged = self.merge_copies(&preface.copies)?;
         let stored = merged.as_deref().or(self.entry.stored);
         let informed = KeyIssuer { entry: StoredEntry { stored, ..self.entry }, ..*self };
         let (applied, note) = if let Some(first) = preface.first_step {
-            let applied = informed.take_second_step(first, &preface, object)?;
+            let applied =
+                informed.take_second_step(first, preface, object).map_err(ReplicaError::from)?;
             (applied, Some(Note::after_second_step(first)))
         } else {
             let change = self.to_change(write, context.as_ref());
             if !preface.is_informed && self.needs_lookup(&change) {
-                return Err(ReplicaError::MissingBase);
+                return Err(NotApplied::NeedsCopies);
             }
             let applied = match informed.apply(&change, preface.repetition, object) {
                 // Another replica may have the value.
                 Err(ChangeError::Changed) if touch::is_touch(&change) && !write.is_last_resort => {
-                    return Err(ReplicaError::Incomplete);
+                    return Err(ReplicaError::Incomplete.into());
                 }
-                applied => applied?,
+                applied => applied.map_err(ReplicaError::from)?,
             };
             let note = FirstStep::describe(&change, &applied).map(Note::after_first_step);
             (applied, note)
         };
-        let context = encode_noted_reply(note, &applied, self.hash_key(), secret);
-        Ok(ReplicaResponse::Applied {
+        let result = WriteResult::new(&applied, self.hash_key(), secret);
+        Ok(AppliedWrite {
             object: object.clone(),
             delta: build_delta(write.kind, self.entry.stored, object),
-            context: context.map_err(|_| ReplicaError::TooManySiblings)?,
+            note: note.map(OwnedNote::from),
+            result: result.map_err(|_| ReplicaError::TooManySiblings)?,
             hlc: applied.hlc,
             siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
-            stored: false,
         })
     }
 
     /// What [`Self::apply_request`] will supersede; the entry may lack its object.
-    pub fn describe_replacement(&self, write: &ClientWrite) -> Option<Replacement> {
-        let (preface, context) = Preface::decode(&write.context)?;
-        if !preface.copies.is_empty()
-            || preface.first_step.is_some()
-            || preface.repetition.is_some()
-        {
+    pub fn describe_replacement(
+        &self,
+        write: &ClientWrite,
+        preface: &OwnedPreface,
+    ) -> Option<Replacement> {
+        if !preface.copies.is_empty() || preface.note.is_some() || preface.repetition.is_some() {
             return None;
         }
-        Replacement::of_change(&self.to_change(write, self.decode_context(context).ok()?.as_ref()))
+        let context = self.decode_context(&write.context).ok()?;
+        Replacement::of_change(&self.to_change(write, context.as_ref()))
     }
 
     fn hash_key(&self) -> u64 {

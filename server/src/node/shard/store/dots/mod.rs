@@ -14,7 +14,7 @@ mod wear;
 
 pub(super) use actors::{ACTORS, Actors};
 pub(super) use clock::CONFIRMATION_TIMEOUT;
-pub(in crate::node::shard) use issuer::{KeyIssuer, build_delta};
+pub(in crate::node::shard) use issuer::{KeyIssuer, NotApplied, build_delta};
 pub(in crate::node::shard) use wear::{WornKey, is_worn};
 
 use std::cell::RefCell;

@@ -19,7 +19,7 @@ use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage};
 use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;
-use crate::node::message::inventory::GarbagePlaces;
+use coronet_ring::anti_entropy::inventory::GarbagePlaces;
 
 pub(in crate::node::shard::store) const CANDIDATES: coronet_lsm::KeyspaceId =
     coronet_lsm::KeyspaceId(3);

@@ -1,0 +1,377 @@
+//! Fixed bytes of the calls and replies that travel inside other messages, and of the records of
+//! the fast path. `tools/tests/releases/peer_bytes.rs` has those of their carriers.
+
+use std::time::Duration;
+
+use coronet_net::peer::record::{Record, RecordAction};
+use coronet_net::peer::{PeerMessage, SettingsDigest};
+use coronet_ring::anti_entropy::inventory::{
+    GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
+};
+use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
+use coronet_ring::anti_entropy::log::LogPosition;
+use coronet_ring::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
+use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::second_step::FirstStep;
+use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
+use coronet_ring::collection::collected::CollectedDots;
+use coronet_ring::consensus::{
+    Action, Condition, ConditionalWrite, Content, HandoverRequest, Operation, PlainRules, Promise,
+    Register, RegisterPage, Step, Write,
+};
+use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
+use coronet_ring::coordinate::message::{
+    ClientWrite, Durability, KeySummary, LeafKeysPage, ReplicaRequest, ReplicaResponse,
+};
+use coronet_ring::coordinate::outcome::RequestOutcome;
+use coronet_ring::coordinate::preface::Note;
+use coronet_ring::coordinate::quorum::AckSummary;
+use coronet_ring::data_types::Mutation;
+use coronet_ring::gossip::runs::Runs;
+use coronet_ring::rpc::{AppliedWrite, Call, CallKind, Envelope, OwnedPreface, Reply, WriteResult};
+use coronet_ring::{
+    Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
+};
+
+use crate::fixed_bytes::pin_bytes;
+
+fn pin_message(name: &str, message: &PeerMessage) {
+    let mut bytes = Vec::new();
+    message.write(&mut bytes);
+    assert_eq!(PeerMessage::decode(&pin_bytes(name, &bytes)).as_ref(), Ok(message));
+}
+
+fn wrap_request(request: ReplicaRequest) -> PeerMessage {
+    PeerMessage::Request {
+        rpc_id: 1,
+        topology: 2,
+        timeout_us: 3,
+        cycle: Cycle(4),
+        keyspace: 5,
+        partition: PartitionId(6),
+        key: "key".into(),
+        request,
+    }
+}
+
+const POSITION: LogPosition = LogPosition { chunk: 7, offset: 8 };
+const TOTALS: TotalsRequest = TotalsRequest { other: NodeId(7), end: 8, placed_since: 9 };
+
+fn build_sums() -> Box<LeafSums> {
+    Box::new(std::array::from_fn(|leaf| 3_u64.saturating_sub(leaf as u64)))
+}
+
+fn list_sums_requests() -> [(&'static str, SumsRequest); 7] {
+    let leaves = LeafSet::from_range(3..=70);
+    [
+        ("compare", SumsRequest::Compare { known_total: None }),
+        ("compare.known", SumsRequest::Compare { known_total: Some(7) }),
+        ("snapshot", SumsRequest::Snapshot { leaves, is_transfer: false }),
+        ("snapshot.transfer", SumsRequest::Snapshot { leaves, is_transfer: true }),
+        ("residue", SumsRequest::Residue { leaves }),
+        ("read_log", SumsRequest::ReadLog { leaves, before: POSITION, chunks: 9 }),
+        ("align", SumsRequest::Align { stamp: 7, deltas: build_sums() }),
+    ]
+}
+
+fn build_register(content: Content) -> Register {
+    let mut register = Register::default();
+    (register.ballot, register.key, register.content) = (7, "other".into(), content);
+    register
+}
+
+fn build_proposal() -> Register {
+    build_register(Content::Proposed { object: "object".into(), cycle: Cycle(8) })
+}
+
+fn build_register_page() -> RegisterPage {
+    let mut page = RegisterPage::default();
+    (page.highest, page.next) = (9, 10);
+    page.registers = vec![build_proposal(), build_register(Content::Inherited)];
+    page
+}
+
+fn build_promise(is_time_unsteady: bool) -> Promise {
+    let mut promise = Promise::default();
+    promise.register = build_proposal();
+    promise.copy = is_time_unsteady.then(|| "copy".into());
+    (promise.highest, promise.wall_micros, promise.stable_point) = (9, 10, Hlc(11));
+    promise.is_time_unsteady = is_time_unsteady;
+    promise
+}
+
+fn build_bound() -> CollectedDots {
+    let mut bound = CollectedDots::up_to(Hlc(7));
+    bound.insert(Dot::new(Actor(8), 9), Hlc(10));
+    bound.settle();
+    bound.insert(Dot::new(Actor(8), 11), Hlc(12));
+    bound
+}
+
+fn build_context() -> CausalContext {
+    let mut context = CausalContext::default();
+    context.observe_through(Dot::new(Actor(7), 8));
+    context
+}
+
+fn list_operations() -> [(&'static str, Operation); 4] {
+    let build = |is_sweep, write| {
+        let mut operation = Operation::default();
+        (operation.n, operation.is_sweep, operation.write) = (3, is_sweep, write);
+        operation
+    };
+    let mut write = Write::default();
+    write.body = ConditionalWrite::new(Condition::Equal(b"old"), Action::Put(b"new")).encode();
+    (write.context, write.token, write.first_attempt) = (build_context(), [9; 16], 10);
+    (write.can_have_imports, write.surroundings.has_partners) = (true, true);
+    write.max_value_bytes = 11;
+    let mut plain = write.clone();
+    plain.repetition = Some(Repetition::GivenToken);
+    (plain.expiry, plain.ttl) = (Some(Expiry(12)), Some(Duration::from_millis(13)));
+    (plain.conflicts, plain.surroundings.has_peers) = (Conflicts::LastWriteWins, true);
+    (plain.can_have_imports, plain.surroundings.has_stale_nodes) = (false, true);
+    plain.plain_rules = Some(PlainRules { if_unchanged: true });
+    [
+        ("read", build(false, None)),
+        ("sweep", build(true, None)),
+        ("write", build(false, Some(write))),
+        ("plain_mutation", build(false, Some(plain))),
+    ]
+}
+
+fn build_applied(result: Option<i64>) -> AppliedChange {
+    let dot = Some(Dot::new(Actor(7), 8));
+    AppliedChange {
+        context: build_context(),
+        hlc: Hlc(9),
+        is_retry: true,
+        dot,
+        siblings: 2,
+        result,
+    }
+}
+
+/// Of a deletion with a token, or else of this removal.
+fn build_first_step(removal: Option<&[u8]>) -> FirstStep<'_> {
+    let change = match removal {
+        None => Change { replace: true, token: Some(&[1; 16]), ..Change::default() },
+        value => Change { kind: WriteKind::Mutation, value, ..Change::default() },
+    };
+    FirstStep::describe(&change, &build_applied(None)).unwrap()
+}
+
+fn build_chunk() -> Chunk {
+    let entries = vec![KeySummary { key: "key".into(), object: "object".into() }];
+    let keys = |is_complete| PartitionKeys { entries: entries.clone(), is_complete };
+    let mut chunk = Chunk { requested: keys(true), ahead: Vec::new() };
+    chunk.add_partition(PartitionId(7), PartitionKeys::EMPTY);
+    chunk.add_partition(PartitionId(8), keys(true));
+    chunk.add_partition(PartitionId(10), keys(false));
+    chunk
+}
+
+fn build_totals() -> Totals {
+    let keyspaces = vec![KeyspaceTotal { keyspace: KeyspaceId(7), n: 3, total: 8 }];
+    Totals { is_incomplete: true, keyspaces }
+}
+
+fn build_places() -> GarbagePlaces {
+    GarbagePlaces { end: 9, places: vec![(PartitionId(7), KeyspaceId(8))] }
+}
+
+/// As its leader passes them on: the verdict of a read, and of a mutation.
+fn list_outcomes() -> [(&'static str, RequestOutcome); 2] {
+    let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
+    let read = [&b"\x05\0\0\0found"[..], &7_u64.to_le_bytes()].concat();
+    let mut context = Vec::new();
+    build_context().encode(0, 0, &mut context).unwrap();
+    let length = u32::try_from(context.len()).unwrap().to_le_bytes();
+    let [hlc, result] = [8, -9_i64].map(i64::to_le_bytes);
+    let written = [&read[..], &hlc, &length, &context, &[1], &result].concat();
+    [
+        ("read", RequestOutcome::Read { object: Some(read), acks }),
+        ("written", RequestOutcome::Written { context: written, hlc: Hlc(8), siblings: 1, acks }),
+    ]
+}
+
+/// Decoding the bytes yields a call of the same kind, with the same bytes.
+fn pin_call(name: &str, kind: CallKind, call: Call) {
+    let request = call.encode();
+    pin_message(&format!("call.{name}"), &wrap_request(request.clone()));
+    assert_eq!(CallKind::of(&request), kind, "{name}");
+    assert_eq!(Call::decode(request.clone()).unwrap().encode(), request, "{name}");
+}
+
+fn pin_reply(name: &str, kind: CallKind, reply: Reply) {
+    let response = reply.clone().encode();
+    assert_eq!(Reply::decode(kind, response.clone()), Some(reply));
+    pin_message(&format!("call_reply.{name}"), &PeerMessage::Response { rpc_id: 1, response });
+}
+
+#[test]
+fn messages_of_repair_have_fixed_bytes() {
+    use CallKind::*;
+    let [plain, transfer] = [false, true].map(|is_transfer| Snapshot { is_transfer });
+    let kinds = [Compare, Compare, plain, transfer, Residue, ReadLog, Align];
+    for ((name, request), kind) in list_sums_requests().into_iter().zip(kinds) {
+        pin_call(name, kind, Call::Sums(request));
+    }
+    pin_call("list_registers", ListRegisters, Call::Handover(HandoverRequest::List(7)));
+    let adoption = HandoverRequest::Adopt(build_register_page());
+    pin_call("adopt_registers", AdoptRegisters, Call::Handover(adoption));
+    pin_call("exchange_collected", ExchangeCollected, Call::ExchangeCollected(build_bound()));
+    pin_call("list_totals", ListTotals, Call::Inventory(InventoryRequest::Totals(TOTALS)));
+    let garbage = InventoryRequest::Garbage(Cycle(7));
+    pin_call("list_garbage_places", ListGarbagePlaces, Call::Inventory(garbage));
+    pin_call("hint_partition", HintPartition, Call::HintPartition { target: NodeId(7) });
+
+    let snapshot = SumsSnapshot { sums: build_sums(), head: POSITION, stamp: 9 };
+    for kind in [plain, Residue] {
+        pin_reply("snapshot", kind, Reply::Snapshot(snapshot.clone()));
+    }
+    let page = LogPage { entries: "entries".into(), next: Some(POSITION), read_bytes: 9 };
+    pin_reply("log_page", ReadLog, Reply::LogPage(page));
+    pin_reply("log_page.last", ReadLog, Reply::LogPage(LogPage::default()));
+    pin_reply("registers", ListRegisters, Reply::Registers(build_register_page()));
+    pin_reply("collected", ExchangeCollected, Reply::Collected(build_bound()));
+    pin_reply("totals", ListTotals, Reply::Totals(build_totals()));
+    pin_reply("garbage_places", ListGarbagePlaces, Reply::GarbagePlaces(build_places()));
+}
+
+#[test]
+fn messages_of_rounds_have_fixed_bytes() {
+    use CallKind::{Forward, Prepare, Store};
+    pin_call("prepare", Prepare, Call::Step(Step::Prepare { ballot: 7, key: "other".into() }));
+    let accept = Step::Store { register: build_proposal(), object: None };
+    pin_call("store.accept", Store, Call::Step(accept));
+    let register = build_register(Content::Committed);
+    let commit = Step::Store { register, object: Some("object".into()) };
+    pin_call("store.commit", Store, Call::Step(commit));
+    for (name, operation) in list_operations() {
+        pin_call(&format!("forward.{name}"), Forward, Call::Forward(Box::new(operation)));
+    }
+
+    pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
+    pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
+    [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
+    for (name, outcome) in list_outcomes() {
+        let response = Reply::encode_outcome(outcome);
+        let reply = Reply::decode(Forward, response.clone()).unwrap();
+        assert!(matches!(reply, Reply::Verdict { .. }) && reply.clone().encode() == response);
+        pin_reply(&format!("verdict.{name}"), Forward, reply);
+    }
+    pin_reply("in_doubt", Forward, Reply::InDoubt);
+}
+
+#[test]
+fn messages_of_writes_have_fixed_bytes() {
+    let removal = Mutation::remove_members(["member"]).encode();
+    let repeated = |it| OwnedPreface { repetition: Some(it), ..OwnedPreface::default() };
+    let copies = [&b"copy"[..]].into_iter().collect();
+    let informed = OwnedPreface { is_informed: true, copies, ..repeated(Repetition::Retry) };
+    let second_step = OwnedPreface {
+        note: Some(Box::new(Note::after_first_step(build_first_step(Some(&removal))).into())),
+        copies: [&b"first"[..], b"report"].into_iter().collect(),
+        ..OwnedPreface::default()
+    };
+    for (name, preface) in [
+        ("failover", repeated(Repetition::Failover)),
+        ("given_token", repeated(Repetition::GivenToken)),
+        ("informed", informed),
+        ("second_step", second_step),
+    ] {
+        let write = ClientWrite { context: "context".into(), ..ClientWrite::default() };
+        let call = Call::Apply { write, preface, durability: Durability::Durable, hint_for: None };
+        pin_call(&format!("apply.{name}"), CallKind::Apply, call);
+    }
+
+    let context = WriteResult::new(&build_applied(None), 1, 2).unwrap();
+    let second_step = Note::after_second_step(build_first_step(Some(&removal)));
+    for (name, note, result, hlc) in [
+        ("first_step", Some(Note::after_first_step(build_first_step(None))), context, 9),
+        ("second_step", Some(second_step), WriteResult::Number(1), 9),
+        ("number", None, WriteResult::Number(-1), 9),
+        ("reservation", None, WriteResult::Reservation { is_in_doubt: false }, 0),
+        ("reservation.in_doubt", None, WriteResult::Reservation { is_in_doubt: true }, 0),
+    ] {
+        let (object, note, hlc) = ("object".into(), note.map(Into::into), Hlc(hlc));
+        let write = AppliedWrite { object, delta: None, note, result, hlc, siblings: 2 };
+        let reply = Reply::Applied { write, is_stored: false };
+        pin_reply(&format!("applied.{name}"), CallKind::Apply, reply);
+    }
+    pin_reply("report", CallKind::Merge, Reply::Report("object".into()));
+    pin_reply("needs_copies", CallKind::Apply, Reply::NeedsCopies);
+}
+
+#[test]
+fn messages_of_reads_have_fixed_bytes() {
+    for (name, is_whole) in [("monotonic_read", false), ("monotonic_read.whole", true)] {
+        pin_call(name, CallKind::MonotonicRead, Call::MonotonicRead { is_whole });
+    }
+    let limit = ChunkLimit { keys: 7, lookahead: 8 };
+    pin_call("list", CallKind::List, Call::List { prefix: "prefix".into(), after: None, limit });
+    pin_reply("keys", CallKind::List, Reply::Keys(build_chunk()));
+}
+
+#[test]
+fn numbered_messages_have_fixed_bytes() {
+    let envelope = Envelope { number: 0xfffe, body: "body".into() };
+    pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
+    pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));
+}
+
+#[test]
+fn records_and_settings_have_fixed_bytes() {
+    let merge = RecordAction::Merge { object: b"object", durability: Durability::Buffered };
+    for (name, action) in [("merge", merge), ("read", RecordAction::Read { max_inline_bytes: 7 })] {
+        let record = Record {
+            rpc_id: 1,
+            topology: 2,
+            timeout_us: 3,
+            cycle: Cycle(4),
+            keyspace: KeyspaceId(5),
+            partition: PartitionId(6),
+            key: b"key",
+            action,
+            head: Some(8),
+        };
+        let mut bytes = Vec::new();
+        record.write(&mut bytes);
+        assert_eq!(Record::parse(&pin_bytes(&format!("peer.record.{name}"), &bytes)), Some(record));
+    }
+    let mut digest = SettingsDigest::new(1, 2);
+    (digest.replacements, digest.runs) = (3, Runs { previous: 4, current: 5 });
+    let mut bytes = vec![0; 61];
+    digest.write(&mut bytes);
+    pin_bytes("peer.handshake.settings", &bytes[61..]);
+    assert_eq!(SettingsDigest::decode(&bytes), Some(digest));
+}
+
+#[test]
+fn other_page_or_cut_entry_is_no_inventory() {
+    let decode = |response| Reply::decode(CallKind::ListGarbagePlaces, response);
+    let ReplicaResponse::LeafKeys(mut page) = Reply::GarbagePlaces(build_places()).encode() else {
+        panic!("no page")
+    };
+    page.next.as_mut().unwrap().pop();
+    for other in
+        [Reply::Page(page), Reply::Page(LeafKeysPage::default()), Reply::Totals(build_totals())]
+    {
+        assert_eq!(decode(other.encode()), None);
+    }
+}
+
+#[test]
+fn cut_call_is_not_taken_for_its_carrier() {
+    let mut prepare = Call::Step(Step::Prepare { ballot: 7, key: "key".into() }).encode();
+    let mut inventory = Call::Inventory(InventoryRequest::Totals(TOTALS)).encode();
+    for request in [&mut prepare, &mut inventory] {
+        let (ReplicaRequest::MergeDelta { delta: bytes, .. }
+        | ReplicaRequest::ListForgotten { after: Some(bytes) }) = request
+        else {
+            panic!("no carrier")
+        };
+        bytes.pop();
+        assert!(Call::decode(request.clone()).is_none());
+    }
+}

@@ -1,0 +1,139 @@
+//! The requests to a replica.
+
+use super::envelope::Envelope;
+use super::write::OwnedPreface;
+use crate::anti_entropy::inventory::InventoryRequest;
+use crate::anti_entropy::leaves::LeafSet;
+use crate::anti_entropy::message::SumsRequest;
+use crate::collection::collected::CollectedDots;
+use crate::consensus::message::{HandoverRequest, Step};
+use crate::consensus::operation::Operation;
+use crate::coordinate::lookahead::ChunkLimit;
+use crate::coordinate::message::{ClientWrite, Durability, KnownKeys};
+use crate::feed::log::LogRead;
+use crate::region::message::RelayRequest;
+use crate::{Cycle, Dot, NodeId};
+
+/// A larger copy is sent as a digest, unless the monotonic read is whole.
+pub const MAX_MONOTONIC_INLINE_BYTES: u32 = 511;
+
+/// A request about one key or partition, which the enclosing message identifies. Any call can be
+/// refused. `hint_for` is the unreachable replica that the receiver is a fallback for, and `after`
+/// the exclusive lower bound of a page.
+#[derive(Debug, Clone)]
+pub enum Call {
+    /// Assign a dot to a client's write and apply it. Replies: `Applied`, and `Stored` unless that
+    /// says so; or `NeedsCopies`.
+    Apply {
+        write: ClientWrite,
+        preface: OwnedPreface,
+        durability: Durability,
+        hint_for: Option<NodeId>,
+    },
+    /// Replies: `Stored`, after a `Report` if the replica has more.
+    Merge { object: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
+    /// Like `Merge`, with the object as a [delta](crate::coordinate::delta) from the stored one.
+    MergeDelta { delta: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
+    /// Remember to repair the whole partition of `target`. Only within a node. Reply: `Stored`.
+    HintPartition { target: NodeId },
+    /// Reply: `Copy`, or the `Digest` of a larger object.
+    Read { max_inline_bytes: u32 },
+    /// A `Read` whose copy counts toward the write-back of a monotonic read.
+    MonotonicRead { is_whole: bool },
+    /// Read for a repair, even from an incomplete replica. Reply: `Copy`.
+    Fetch,
+    /// Reply: `Keys`.
+    List { prefix: Vec<u8>, after: Option<Vec<u8>>, limit: ChunkLimit },
+    /// Reply: `FeedChunk`.
+    ReadFeed(LogRead),
+    /// Return the lasting sums, unless their total is known. Reply: `LeafSums`.
+    SumLeaves { known_total: Option<u64> },
+    /// Correct the sums. Reply: `Stored`, before they are counted.
+    RecountLeaves,
+    /// Reply: `Page`, with the objects of the keys that are not `known`.
+    ListLeaves {
+        leaves: LeafSet,
+        after: Option<Vec<u8>>,
+        /// The sender copies the partition, and will not notice later writes by itself.
+        is_transfer: bool,
+        known: Option<Box<KnownKeys>>,
+    },
+    /// List the keys for which the replica has recorded garbage in a cycle. Reply: `Page`.
+    ListGarbage { cycle: Cycle, after: Option<Vec<u8>> },
+    /// Reply: a `Page` of [records](crate::collection::forgotten), each value as a digest.
+    ListForgotten { after: Option<Vec<u8>> },
+    /// Merge the copy of a complete replica, and drop the ghosts that it reveals. Reply: `Stored`.
+    TakeOver { copy: Option<Vec<u8>> },
+    /// Remove siblings from the copy of a returning node. Reply: `Stored`.
+    DropGhosts { dots: Vec<Dot> },
+    /// Reply: `Stored` to an import, otherwise `KeyPage`.
+    Relay(RelayRequest),
+    /// Replies: `LeafSums`, `Snapshot`, `LogPage` or `Stored`.
+    Sums(SumsRequest),
+    /// Reply: `Registers` to a listing, `Stored` to an adoption.
+    Handover(HandoverRequest),
+    /// Merge this bound into the own one. Reply: `Collected`.
+    ExchangeCollected(CollectedDots),
+    /// Sent to the first partition that it covers. Reply: `Totals` or `GarbagePlaces`.
+    Inventory(InventoryRequest),
+    /// Reply: `Promise` to a prepare, `Stored` to a store; or `Outbid`.
+    Step(Step),
+    /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`.
+    Forward(Box<Operation>),
+    /// A numbered call of a later release. It is refused.
+    Unknown(Envelope),
+}
+
+impl Call {
+    /// Whether the admission of an incomplete replica refuses the call.
+    pub fn is_refused_if_incomplete(&self) -> bool {
+        match self {
+            Call::Apply { write, hint_for, .. } => hint_for.is_none() && !write.is_last_resort,
+            Call::Read { .. } | Call::MonotonicRead { .. } | Call::List { .. } => true,
+            // A round would list and read what the rebuild is fetching anyway.
+            Call::SumLeaves { .. } => true,
+            // An import may be older than the stable point, and a rebuild would drop it as a ghost.
+            Call::Relay(request) => matches!(request, RelayRequest::Import { .. }),
+            // The replica can become incomplete while their handlers wait, so those check it.
+            Call::Sums(_) | Call::Step(_) | Call::Inventory(_) => false,
+            Call::Merge { .. }
+            | Call::MergeDelta { .. }
+            | Call::HintPartition { .. }
+            | Call::Fetch
+            | Call::ReadFeed(_)
+            | Call::RecountLeaves
+            | Call::ListLeaves { .. }
+            | Call::ListGarbage { .. }
+            | Call::ListForgotten { .. }
+            | Call::TakeOver { .. }
+            | Call::DropGhosts { .. }
+            | Call::Handover(_)
+            | Call::ExchangeCollected(_)
+            | Call::Forward(_)
+            | Call::Unknown(_) => false,
+        }
+    }
+
+    /// The field `hint_for` of the calls that store an object.
+    pub fn hint_for_mut(&mut self) -> Option<&mut Option<NodeId>> {
+        match self {
+            Call::Apply { hint_for, .. }
+            | Call::Merge { hint_for, .. }
+            | Call::MergeDelta { hint_for, .. }
+            | Call::Relay(RelayRequest::Import { hint_for, .. }) => Some(hint_for),
+            _ => None,
+        }
+    }
+
+    /// The replica for which the receiver is to store a hint.
+    pub fn find_hint_target(&self) -> Option<NodeId> {
+        match *self {
+            Call::Apply { hint_for, .. }
+            | Call::Merge { hint_for, .. }
+            | Call::MergeDelta { hint_for, .. }
+            | Call::Relay(RelayRequest::Import { hint_for, .. }) => hint_for,
+            Call::HintPartition { target } => Some(target),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! What a call concerns, and who has sent it.
+
+use coronet_lsm::env::Nanos;
+use coronet_ring::rpc::Call;
+use coronet_ring::{Cycle, KeyspaceId, PartitionId, Subpartition};
+
+use crate::node::ShardRequest;
+
+/// The fields of a [`ShardRequest`] beside its call.
+pub(super) struct CallHeader {
+    pub rpc_id: u64,
+    pub keyspace: KeyspaceId,
+    pub partition: PartitionId,
+    pub key: Vec<u8>,
+    pub deadline: Option<Nanos>,
+    pub topology: u64,
+    pub cycle: Cycle,
+}
+
+impl CallHeader {
+    /// Also returns the call, unless it is malformed.
+    pub(super) fn decode(request: ShardRequest) -> (Self, Option<Call>) {
+        let ShardRequest { rpc_id, keyspace, partition, key, deadline, topology, cycle, request } =
+            request;
+        let header = CallHeader { rpc_id, keyspace, partition, key, deadline, topology, cycle };
+        (header, Call::decode(request))
+    }
+
+    /// The leaf of the key, or the whole partition if the call has none.
+    pub(super) fn subpartition(&self) -> Subpartition {
+        match self.key.is_empty() {
+            true => Subpartition::whole(self.partition),
+            false => Subpartition::of_key(self.partition, &self.key),
+        }
+    }
+}
