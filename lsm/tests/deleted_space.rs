@@ -5,7 +5,7 @@ use crate::engine_support::{
 };
 
 use coronet_lsm::env::Env;
-use coronet_lsm::{EngineStats, Options, WriteBatch};
+use coronet_lsm::{EngineStats, KeyspaceId, Options, WriteBatch};
 use coronet_sim::{Sim, SimEnv};
 use std::time::Duration;
 
@@ -154,6 +154,38 @@ fn power_failure_during_a_reclamation_loses_nothing_and_frees_the_space_later() 
             }
             let bytes = engine.stats().table_bytes;
             assert!(bytes < 14 << 20, "seed {seed}: {bytes} bytes");
+        });
+    }
+}
+
+#[test]
+fn space_is_reclaimed_on_request_although_little_is_hidden_and_writes_go_on() {
+    for (policy, blob_threshold) in [("bounded", 0), ("leveled", 0), ("tiered", 16 << 10)] {
+        let sim = Sim::new(1);
+        let env = &sim.node_env("a");
+        sim.block_on(async {
+            let compaction = Options::tiny_policy(policy).sized(2 << 20, 1 << 20);
+            let options = Options { compaction, blob_threshold, ..Options::default() };
+            let engine = store_large_values(env, options, 20_000).await;
+            let before = engine.stats().table_bytes;
+            for n in 0..LARGE_KEYS / 6 {
+                delete_key(env, &engine, &make_key(n)).await;
+            }
+            let is_done = std::cell::Cell::new(false);
+            let reclaim = async {
+                engine.keyspace(KeyspaceId::DEFAULT).unwrap().reclaim_space().await.unwrap();
+                is_done.set(true);
+            };
+            let write = async {
+                while !is_done.get() {
+                    put_entry(env, &engine, b"other", b"value").await;
+                }
+            };
+            futures_util::join!(reclaim, write);
+            let freed = before - engine.stats().table_bytes;
+            assert!(freed > LARGE_KEYS / 10 * LARGE_BYTES as u64, "{policy}: {freed}");
+            let last = engine.get(&make_key(LARGE_KEYS - 1)).await.unwrap();
+            assert_eq!(last.map(|value| value.len()), Some(LARGE_BYTES));
         });
     }
 }

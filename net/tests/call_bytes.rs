@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use coronet_net::codec::{CommandAction, OperatorCommand};
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_net::peer::{PeerMessage, SettingsDigest};
 use coronet_ring::anti_entropy::inventory::{
@@ -315,9 +316,22 @@ fn messages_of_reads_have_fixed_bytes() {
 
 #[test]
 fn numbered_messages_have_fixed_bytes() {
+    pin_call("compact", CallKind::Compact, Call::Compact { starts: true });
+    pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
     let envelope = Envelope { number: 0xfffe, body: "body".into() };
     pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
     pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));
+}
+
+#[test]
+fn operator_commands_have_fixed_bytes() {
+    let action = CommandAction::Compact { starts: true };
+    let command = OperatorCommand { keyspace: "carts".into(), is_for_all_nodes: true, action };
+    let mut bytes = Vec::new();
+    command.write(&mut bytes);
+    let bytes = pin_bytes("request.command.compact", &bytes);
+    assert_eq!(OperatorCommand::decode(&bytes), Ok(command));
+    assert!((0..bytes.len()).all(|len| OperatorCommand::decode(&bytes[..len]).is_err()));
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! A model of the protocol of `consensus`, searched by stateright.
+//! A model of the protocol of `consensus`, searched by stateright. It checks the design only, and
+//! runs no code of the product: the simulator checks the real proposer and acceptor.
 //!
 //! Three replicas share one register. Each proposer runs one round: it creates a key if absent, or
 //! reads it. Messages arrive in any order or never, and one replica may lose its disk and be rebuilt.

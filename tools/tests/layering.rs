@@ -4,6 +4,8 @@
 
 #[path = "layering/components.rs"]
 mod components;
+#[path = "layering/ring.rs"]
+mod ring;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -8,10 +8,10 @@ use super::job::{CompactionJob, JobPurpose};
 use super::join::pick_whole_tree;
 use super::picker::Action;
 use super::{CompactionPolicy, Shape};
-use crate::TableId;
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, Nanos, TaskClass};
 use crate::signal::Signal;
+use crate::{Result, TableId};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -32,6 +32,8 @@ const FULL_DISK_OBSOLETE_DIVISOR: u64 = 16;
 pub(super) struct Reclamation {
     is_watched: Cell<bool>,
     is_due: Cell<bool>,
+    /// The job that rewrites the joined runs has begun, and not ended.
+    pub is_rewriting: Cell<bool>,
     /// Ends the pause of the task.
     wake: Signal,
 }
@@ -65,6 +67,31 @@ impl<E: Env> KeyspaceTree<E> {
             is_watched.set(true);
             self.on_task_start();
             self.env.spawn(TaskClass::Background, self.clone().run_watch());
+        }
+    }
+
+    /// See [`crate::Keyspace::reclaim_space`].
+    pub async fn reclaim_space(&self) -> Result<()> {
+        let reclamation = &self.compactor.reclamation;
+        let failures = self.compaction_health().failures();
+        match self.flush().await {
+            // The SSTables may still hide enough to make room.
+            Err(error) if error.is_disk_full() => {}
+            flushed => flushed?,
+        }
+        reclamation.is_due.set(true);
+        self.compactor.blobs_mut().collect_thoroughly();
+        loop {
+            let epoch = self.progress.epoch();
+            self.check_readable()?;
+            if let Some(error) = self.compaction_health().error_since(failures) {
+                return Err(error);
+            }
+            if !reclamation.is_due() && !reclamation.is_rewriting.get() && !self.has_blob_work() {
+                return self.unreadable_tables().error().map_or(Ok(()), Err);
+            }
+            self.compactor.wake_task();
+            self.progress.wait_changed(epoch).await;
         }
     }
 
@@ -164,6 +191,8 @@ impl<E: Env> KeyspaceTree<E> {
         unreadable: &BTreeSet<TableId>,
     ) -> Option<CompactionJob<E>> {
         let is_due = &self.compactor.reclamation.is_due;
+        let is_rewriting = suspended.iter().any(|job| job.purpose == JobPurpose::Reclamation);
+        self.compactor.reclamation.is_rewriting.set(is_rewriting);
         if is_due.get() && self.compaction_health().is_disk_full() {
             suspended.retain(|job| job.purpose != JobPurpose::Policy);
         }
@@ -176,6 +205,7 @@ impl<E: Env> KeyspaceTree<E> {
         is_due.set(pick.as_ref().is_some_and(|pick| pick.action == Action::Move));
         let mut job = CompactionJob::new(pick?, &self.versions, policy.clone())?;
         job.purpose = JobPurpose::Reclamation;
+        self.compactor.reclamation.is_rewriting.set(true);
         Some(job)
     }
 }

@@ -329,6 +329,17 @@ impl<E: Env> Keyspace<E> {
         self.tree.compact().await
     }
 
+    /// Rewrites the keyspace into one run, which frees the space of all deleted and replaced values
+    /// unless the policy is FIFO. Needs free space for a few SSTables. Writes may go on meanwhile.
+    pub async fn reclaim_space(&self) -> Result<()> {
+        self.tree.reclaim_space().await
+    }
+
+    /// Bytes that the compactions in progress have yet to read.
+    pub fn compaction_bytes_left(&self) -> u64 {
+        self.tree.compactor.progress.get().bytes_left
+    }
+
     /// Statistics of the keyspace. Engine-wide fields are zero: WAL, caches and number of write
     /// batches.
     pub fn stats(&self) -> EngineStats {

@@ -100,8 +100,8 @@ impl RetryDecision {
     }
 }
 
-struct AttemptError {
-    error: ClientError,
+pub(super) struct AttemptError {
+    pub error: ClientError,
     retry: RetryDecision,
 }
 
@@ -427,7 +427,7 @@ fn defines_keyspace(request: &Request<'_>) -> bool {
 
 /// Turns an error reply into an error with its retry decision. `has_time` is set if the request's
 /// deadline is later than that of this attempt.
-fn check_status(
+pub(super) fn check_status(
     replies: Replies,
     is_repeatable: bool,
     has_effect: bool,

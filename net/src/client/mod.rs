@@ -63,6 +63,7 @@ mod builder;
 mod call;
 mod clock;
 mod cluster;
+mod command;
 mod conditional;
 mod discovery;
 mod error;

@@ -115,7 +115,10 @@ impl<'a> AdminRequest<'a> {
     }
 }
 
-fn read_text<'a>(reader: &mut Reader<'a>, field: &'static str) -> Result<&'a str, DecodeError> {
+pub(super) fn read_text<'a>(
+    reader: &mut Reader<'a>,
+    field: &'static str,
+) -> Result<&'a str, DecodeError> {
     std::str::from_utf8(read_u16_bytes(reader, field)?).map_err(|_| DecodeError::Text(field))
 }
 

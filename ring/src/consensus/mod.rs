@@ -18,7 +18,7 @@
 //! overwritten and never pruned; [`Promises`] only rise; a replica that gains or rebuilds a
 //! partition first takes over both (`handover`). Ballots are counters, not times.
 //!
-//! Decision 0076 has the reasons; `ring/tests/consensus_model.rs` checks the protocol.
+//! Decision 0076 has the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
 
 mod action;
 mod batch;

@@ -80,6 +80,9 @@ pub enum Call {
     Step(Step),
     /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`.
     Forward(Box<Operation>),
+    /// Report on the rewrite of the keyspace on this data core, after starting one if asked. Reply:
+    /// `Counters`.
+    Compact { starts: bool },
     /// A numbered call of a later release. It is refused.
     Unknown(Envelope),
 }
@@ -110,6 +113,7 @@ impl Call {
             | Call::Handover(_)
             | Call::ExchangeCollected(_)
             | Call::Forward(_)
+            | Call::Compact { .. }
             | Call::Unknown(_) => false,
         }
     }

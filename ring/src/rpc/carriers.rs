@@ -200,6 +200,7 @@ impl Call {
                 Call::encode_store(&register, object.as_deref())
             }
             Call::Forward(operation) => Call::encode_forward(&operation),
+            Call::Compact { starts } => Envelope::of_compact(starts).into_request(),
             Call::Unknown(envelope) => envelope.into_request(),
         }
     }
@@ -349,6 +350,7 @@ impl Reply {
             Reply::Verdict { verdict, acks } => encode_verdict(verdict.encode(), acks),
             Reply::InDoubt => ReplicaResponse::Copy(None),
             Reply::Refused(error) => ReplicaResponse::Refused(error),
+            Reply::Counters(counters) => Envelope::of_counters(&counters).into_response(),
             Reply::Unknown(envelope) => envelope.into_response(),
         }
     }

@@ -39,6 +39,7 @@ pub enum CallKind {
     Prepare,
     Store,
     Forward,
+    Compact,
     /// In an [`Envelope`](super::Envelope) with a number that this release does not know.
     Unknown,
 }
@@ -107,6 +108,7 @@ impl CallKind {
             CallKind::Prepare => (Key, "prepare"),
             CallKind::Store => (Key, "accept or commit"),
             CallKind::Forward => (Key, "run the rounds as the leader"),
+            CallKind::Compact => (Partition, "compact the keyspace"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }
     }

@@ -53,6 +53,8 @@ pub enum Reply {
     },
     /// The forwarded operation may or may not take effect.
     InDoubt,
+    /// The part of one data core in an operator's command: numbers by their names.
+    Counters(Vec<(String, u64)>),
     /// Nothing was applied.
     Refused(ReplicaError),
     /// A numbered reply of a later release.

@@ -118,6 +118,11 @@ impl<E: NodeEnv> NodeCore<E> {
                     cluster.on_page_fetched(page.0, page.1);
                 }
             }
+            (CoreMessage::Secondary(SecondaryMessage::Command(command)), _) => {
+                if let Some(CoordinationHandle::Primary(cluster)) = &self.coordination {
+                    cluster.on_operator_command(command.0, &command.1);
+                }
+            }
             (CoreMessage::Secondary(SecondaryMessage::ClientStats { collection, clients }), _) => {
                 if let Some(control) = self.control() {
                     control.on_client_stats(collection, &clients);

@@ -170,8 +170,9 @@ fn has_vm_flag(smaps_path: &str, flag: &str) -> bool {
 /// The VmFlags `nh` and `hg` show memory without huge pages and with them.
 #[test]
 fn huge_pages_are_populated_once_a_node_has_data() {
-    if !Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
-        return; // this kernel has no huge pages
+    let has_huge_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    if !crate::prerequisite::require(has_huge_pages, "use a kernel with transparent huge pages") {
+        return;
     }
     let dir = create_dir();
     let node = Node::start(dir.path(), "1");

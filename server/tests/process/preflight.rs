@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::prerequisite::require;
 use crate::support::{Node, create_dir, reserve_port, run_to_end};
 
 /// Starts `coronetd` with `sh -c SCRIPT`, which must end with `exec "$@"`.
@@ -44,8 +45,7 @@ fn control_core_on_a_missing_cpu_is_refused_before_the_directory_is_written() {
     assert!(!dir.path().join("node").exists());
 }
 
-/// Mounts another release over the kernel's in a mount namespace. Skipped where namespaces are
-/// forbidden.
+/// Mounts another release over the kernel's in a mount namespace.
 #[test]
 fn old_kernel_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -57,8 +57,8 @@ fn old_kernel_is_refused() {
         unshare.args(["-r", "-m", "sh", "-c", script, "sh", env!("CARGO_BIN_EXE_coronetd")]);
         unshare.args(build_dev_args(dir.path())).output()
     };
-    if !run_in_namespace(&mount).is_ok_and(|output| output.status.success()) {
-        eprintln!("SKIPPED: this machine forbids user namespaces");
+    let can_mount = run_in_namespace(&mount).is_ok_and(|output| output.status.success());
+    if !require(can_mount, "permit user namespaces") {
         return;
     }
     let output = run_in_namespace(&format!("{mount} && exec \"$@\"")).unwrap();
@@ -113,10 +113,8 @@ fn dev_cluster_that_cannot_start_reports_the_cause() {
 fn wrap_in_namespace(flags: &str, setup: &str) -> Option<Command> {
     let script = format!("exec unshare {flags} sh -c '{setup} && exec \"$@\"' sh \"$@\"");
     let trial = wrap_in_shell(&script, &["--version"]).output().unwrap();
-    if !trial.status.success() {
-        eprintln!("SKIPPED: {trial:?}");
-    }
-    trial.status.success().then(|| wrap_in_shell(&script, &[]))
+    require(trial.status.success(), &format!("permit `{script}`: {trial:?}"))
+        .then(|| wrap_in_shell(&script, &[]))
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Each subcommand is a function that takes its arguments, and a client if it needs one, and
 //! returns an [`exit`] code. Results go to standard output, everything else to standard error.
 
+mod added;
 pub mod admin;
 mod backup;
 mod bench;
@@ -12,6 +13,7 @@ pub mod client;
 mod clocks;
 pub mod cluster;
 mod cluster_change;
+mod compact;
 mod concerns;
 mod conditional;
 mod config;
@@ -30,7 +32,6 @@ mod manuals;
 mod mutate;
 pub mod options;
 mod quorum;
-mod records;
 mod region;
 pub mod render;
 pub mod repair;
@@ -75,7 +76,7 @@ static EXIT_ON_CLOSED_OUTPUT: std::sync::OnceLock<u8> = std::sync::OnceLock::new
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     let matches = crate::legacy::switch::parse_args::<CliArgs>(&words);
-    if let Some(code) = records::run_if_named(&matches) {
+    if let Some(code) = added::run_if_named(&matches) {
         return code;
     }
     let options = CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

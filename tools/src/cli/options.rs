@@ -42,7 +42,7 @@ use crate::offline::{DumpCommand, SstCommand};
 /// Client and operator tool of Coronet.
 #[derive(Debug, Parser)]
 #[command(name = "coronet", version, after_help = exit::HELP, max_term_width = 100)]
-#[command(subcommands = super::records::define_commands())]
+#[command(subcommands = super::added::define_commands())]
 pub struct CliArgs {
     /// Connect to this node. Separate several nodes of a cluster with commas, in case one is down.
     #[arg(

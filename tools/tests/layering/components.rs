@@ -30,6 +30,7 @@ const CLUSTER: ImportTable = &[
     ("schema", &["peers", "coordination", "membership"]),
     ("repair", &["peers", "coordination", "membership"]),
     ("regions", &["peers", "coordination", "membership"]),
+    ("commands", &["coordination", "membership"]),
 ];
 
 const REPAIR: ImportTable = &[
@@ -47,21 +48,21 @@ const REPAIR: ImportTable = &[
 
 const MAX_FILES_WITH_METHODS: usize = 4;
 
-/// A file of `server/src`, without its comments and tests.
-struct Source {
+/// A file of a crate, without its comments and tests.
+pub(super) struct Source {
     /// Such as `node::shard::store`.
-    module: String,
-    code: String,
+    pub module: String,
+    pub code: String,
 }
 
 impl Source {
-    fn is_in(&self, folder: &str) -> bool {
+    pub fn is_in(&self, folder: &str) -> bool {
         self.module == folder || find_child(&self.module, folder).is_some()
     }
 
     /// The paths that begin with `crate` or `super`, from the root of the crate. A group in braces
     /// yields one path per member.
-    fn list_paths(&self) -> Vec<String> {
+    pub fn list_paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         for (at, _) in self.code.match_indices("crate::").chain(self.code.match_indices("super::"))
         {
@@ -124,9 +125,13 @@ fn find_child<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
 }
 
 fn read_sources(folder: &str) -> Vec<Source> {
-    let root = find_workspace_root().join("server/src");
+    read_crate("server/src", folder)
+}
+
+pub(super) fn read_crate(dir: &str, folder: &str) -> Vec<Source> {
+    let root = find_workspace_root().join(dir);
     let sources = find_files(&root, ".rs").into_iter().map(|file| {
-        let path = file.strip_prefix(&root).expect("under server/src").with_extension("");
+        let path = file.strip_prefix(&root).expect("in the crate").with_extension("");
         let module = path.to_string_lossy().trim_end_matches("/mod").replace('/', "::");
         let text = fs::read_to_string(&file).expect("read source");
         let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
@@ -214,7 +219,7 @@ fn only_the_store_can_write_to_the_engine() {
 fn components_have_only_private_fields() {
     let shard = "Context Store Handoff Cleanup Collector DamageRepair AdminTasks Replica Connections \
                  Requests Intake";
-    let cluster = "Lanes Coordination Membership Schema Repair Regions";
+    let cluster = "Lanes Coordination Membership Schema Repair Regions Commands";
     for (folder, names) in [("node::shard", shard), ("node::cluster", cluster)] {
         let sources = read_sources(folder);
         for name in names.split(' ') {

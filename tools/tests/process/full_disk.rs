@@ -1,6 +1,6 @@
 //! A full disk: writes fail with a clear error, reads continue, acknowledged writes survive, and
 //! writes resume when space is freed. The data directory is on a small ext4 image on a loop device;
-//! mounting it needs root, otherwise the test is skipped.
+//! mounting it needs root, otherwise the test fails in CI and is skipped elsewhere.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -102,13 +102,9 @@ fn fill_disk(server: &Server, tree: &Path, scratch: &Path) -> (Vec<(String, Path
 
 #[test]
 fn full_disk_refuses_writes_and_recovers() {
-    let disk = match Disk::mount() {
-        Ok(disk) => disk,
-        Err(reason) => {
-            eprintln!("SKIPPED full_disk_refuses_writes_and_recovers: {reason}");
-            return;
-        }
-    };
+    let mounted =
+        Disk::mount().inspect_err(|reason| _ = crate::prerequisite::require(false, reason));
+    let Ok(disk) = mounted else { return };
     let scratch = tempfile::tempdir().unwrap();
     let tree = scratch.path().join("tree");
     fs::create_dir(&tree).unwrap();

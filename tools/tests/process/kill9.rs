@@ -115,14 +115,13 @@ fn acknowledged_files_survive_twenty_kills() {
     assert!(interrupted >= KILL_ROUNDS / 2, "only {interrupted} kills interrupted a load");
 }
 
-/// Uses the tree at `CORONET_LOAD_DIR`, for example `/usr/share`, for `CORONET_LOAD_ROUNDS` rounds,
-/// 3 by default.
+/// Uses the tree at `CORONET_LOAD_DIR`, for example `/usr/share`, for `CORONET_LOAD_ROUNDS` rounds.
+/// The defaults are the sources of `ring`, and 3.
 #[test]
 fn acknowledged_files_of_given_tree_survive_kills() {
-    let Some(tree) = std::env::var_os("CORONET_LOAD_DIR").map(PathBuf::from) else {
-        eprintln!("skipped: CORONET_LOAD_DIR is not set; set it to a directory to load");
-        return;
-    };
+    let tree = std::env::var_os("CORONET_LOAD_DIR");
+    let tree =
+        PathBuf::from(tree.unwrap_or(concat!(env!("CARGO_MANIFEST_DIR"), "/../ring").into()));
     let rounds = std::env::var("CORONET_LOAD_ROUNDS").ok().and_then(|text| text.parse().ok());
     let scratch = tempfile::tempdir().unwrap();
     let server = Server::start(&scratch.path().join("count"));

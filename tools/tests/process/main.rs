@@ -4,6 +4,8 @@
 
 #[path = "../support/cluster.rs"]
 mod cluster;
+#[path = "../../../server/tests/prerequisite/mod.rs"]
+mod prerequisite;
 #[path = "../support/proxies.rs"]
 mod proxies;
 #[path = "../support/mod.rs"]

@@ -37,6 +37,7 @@ pub struct NetworkConditions {
     pub reorder: bool,
 }
 
+#[allow(clippy::large_enum_variant)] // a test has few
 enum Coordinator {
     Put(PutCoordinator),
     Get(GetCoordinator),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request};
+use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, OperatorCommand, Request};
 use coronet_net::report::ReportKind;
 
 use super::{Grant, NodeName, Right, Scope};
@@ -68,6 +68,10 @@ impl User {
             }
             Request::Admin(_) | Request::Cluster(_) | Request::Trace(_) => on_node(Right::Admin),
         }
+    }
+
+    pub(crate) fn check_command(&self, command: &OperatorCommand) -> Result<(), Right> {
+        self.require_right(Right::Admin, Scope::Keyspace(&command.keyspace), b"")
     }
 
     fn require_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> Result<(), Right> {

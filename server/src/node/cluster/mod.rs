@@ -11,15 +11,17 @@
 //! | [`schema`] | keyspace commands and their rollout | the first three |
 //! | [`repair`] | all that compares, moves or collects data | the first three |
 //! | [`regions`] | calls and reports of relays | the first three |
+//! | [`commands`] | commands of operators for the data cores | the first three |
 //!
 //! A component borrows those below it for a call. What concerns one above or beside it is a return
 //! value or an event, which [`primary`] passes on. That file also has the order of a tick.
 //!
 //! With several control cores each coordinates a subset of the partitions, within limits and over
-//! links of its own; [`handle`] takes their inputs. The last four components run only on the
+//! links of its own; [`handle`] takes their inputs. The last five components run only on the
 //! primary one, which publishes placement, cycle and linked nodes to each [`secondary`] one and
 //! gets its status in return.
 
+mod commands;
 mod config;
 mod coordination;
 mod handle;
@@ -36,6 +38,7 @@ use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_net::codec::OperatorCommand;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::{CoreId, PartitionMap};
 
@@ -45,6 +48,7 @@ use crate::node::message::{
     RepairCommand, SecondaryStatus,
 };
 use crate::node::{ControlId, HintDelivery, IngestionResult, NodeEnv, PartitionHint, ReplyAddress};
+use commands::Commands;
 pub use config::{ClusterConfig, StoredCluster};
 use coordination::{Coordination, Secondaries, SessionRpc};
 pub use handle::CoordinationHandle;
@@ -86,6 +90,7 @@ struct ClusterState<E: NodeEnv> {
     schema: Schema<E>,
     repair: Repair<E>,
     regions: Regions<E>,
+    commands: Commands<E>,
     next_hint_replay: Nanos,
 }
 
@@ -120,6 +125,13 @@ impl<E: NodeEnv> Cluster<E> {
 
     pub(super) fn on_repair_command(&self, reply_to: ReplyAddress, command: &RepairCommand) {
         self.update_repair(|repair, context| repair.on_repair_command(reply_to, command, context));
+    }
+
+    pub(super) fn on_operator_command(&self, reply_to: ReplyAddress, command: &OperatorCommand) {
+        self.update_state(|state| {
+            let members = state.membership.members();
+            state.commands.start_job(reply_to, command, members, &mut state.coordination);
+        });
     }
 
     pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {

@@ -13,6 +13,7 @@ use coronet_ring::upgrade::Announcement;
 use coronet_ring::{CoreId, Horizon, NodeId, PartitionMap};
 
 use super::ClusterState;
+use super::commands::Commands;
 use super::config::ClusterConfig;
 use super::coordination::{Coordination, CoordinationEvent, RpcPurpose, Secondaries};
 use super::membership::{ClusterError, Membership, StoredView};
@@ -53,6 +54,7 @@ impl<E: NodeEnv> ClusterState<E> {
             secondaries: Secondaries::new(config.to_control_layout(partition_map)),
             schema: Schema::new(env.clone(), Rc::clone(&config), partition_map),
             repair: Repair::new(env.clone(), &config, partition_map, membership.members(), horizon),
+            commands: Commands::new(env.clone(), partition_map.partitions()),
             regions: Regions::new(env, Rc::clone(&config)),
             membership,
             next_hint_replay: Nanos(0),
@@ -215,6 +217,7 @@ impl<E: NodeEnv> ClusterState<E> {
             CoordinationEvent::RpcsFailed(node) => {
                 self.repair.abort_sessions_with(node, &mut self.coordination);
                 self.repair.abort_inventories_of(node);
+                self.commands.fail_jobs_of(node);
                 self.regions.gateway_mut().fail_calls_to(&self.env, node);
             }
             CoordinationEvent::Contact(node) => self.membership.record_contact(node),
@@ -238,6 +241,7 @@ impl<E: NodeEnv> ClusterState<E> {
                 RpcPurpose::Relay(id) => {
                     self.regions.gateway_mut().finish_call(&self.env, id, response)
                 }
+                RpcPurpose::Command(id) => self.commands.on_response(id, from, response),
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
                     self.schema.on_keyspace_check(from, keyspace, core, &response);
                 }
@@ -251,6 +255,9 @@ impl<E: NodeEnv> ClusterState<E> {
             }
             CoordinationEvent::ResponseLost(RpcPurpose::Inventory(rpc)) => {
                 self.repair.on_inventory(rpc, None, self.membership.members());
+            }
+            CoordinationEvent::ResponseLost(RpcPurpose::Command(id)) => {
+                self.commands.on_response_lost(id);
             }
             CoordinationEvent::ResponseLost(_) => {}
         }

@@ -104,6 +104,7 @@ impl<E: NodeEnv> State<E> {
             | SecondaryMessage::FromControl(_)
             | SecondaryMessage::Consensus(_)
             | SecondaryMessage::PageFetched(_)
+            | SecondaryMessage::Command(_)
             | SecondaryMessage::ClientStats { .. }
             | SecondaryMessage::FromData(_) => {}
             SecondaryMessage::FetchPage(page) => self.fetch_page(page.0, page.1),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::codec::OperatorCommand;
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::consensus::Operation;
 use coronet_ring::coordinate::Micros;
@@ -11,8 +12,8 @@ use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::time::TimeBase;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
-use super::ClientReply;
 use super::batch::{ControlBatch, DataBatch};
+use super::{ClientReply, ReplyAddress};
 use crate::node::counters::{ClientStats, CoordinationCounters};
 use crate::node::replica_sets::PlacementView;
 
@@ -24,7 +25,7 @@ pub struct ClusterTime {
     pub(crate) linked_at: Nanos,
 }
 
-/// The first five go to other cores; the released `CoreMessage` can get no further variant.
+/// The first seven go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
     /// For a data core.
@@ -37,6 +38,8 @@ pub enum SecondaryMessage {
     Consensus(Box<ConsensusRequest>),
     /// For the primary control core.
     PageFetched(Box<(PageCall, ReplicaResponse)>),
+    /// For the primary control core.
+    Command(Box<(ReplyAddress, OperatorCommand)>),
     /// For the primary control core, ahead of the other counters of a data core.
     ClientStats {
         collection: u64,

@@ -134,14 +134,3 @@ fn expect_exit(command: &mut Command, code: i32, message: &str) -> String {
     assert!(output.status.code() == Some(code) && has_message, "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
-
-/// Returns `is_installed`. Without its tool a test fails in CI, and is skipped elsewhere.
-pub fn require_tool(is_installed: bool, advice: &str) -> bool {
-    if !is_installed {
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{advice}");
-        // The test harness would hide `eprintln!`.
-        let mut stderr = std::io::stderr();
-        writeln!(stderr, "SKIPPED: a test lacks its tool: {advice}").unwrap();
-    }
-    is_installed
-}

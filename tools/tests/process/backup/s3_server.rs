@@ -74,7 +74,7 @@ impl Bucket {
     /// `None` if the test is skipped.
     pub fn open() -> Option<Bucket> {
         static RUNNING: Mutex<Weak<S3Server>> = Mutex::new(Weak::new());
-        if !super::require_tool(Path::new(WEED).exists(), "run .ci/install-seaweedfs") {
+        if !crate::prerequisite::require(Path::new(WEED).exists(), "run .ci/install-seaweedfs") {
             return None;
         }
         let mut running = RUNNING.lock().unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coronet_net::client::RequestOptions;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{connect, expect_exit, require_tool, run_json, write_samples};
+use super::{connect, expect_exit, run_json, write_samples};
 use crate::cluster::{Cluster, wait_until};
 use crate::support::{Background, Server, build_command};
 use crate::{expect_failure, run_line, split_words, start_node};
@@ -51,7 +51,8 @@ fn backup_dated_in_the_future_displaces_no_later_one() {
 
 #[test]
 fn clock_that_is_ahead_neither_dates_a_backup_nor_expires_its_values() {
-    if !require_tool(Command::new("faketime").output().is_ok(), "install faketime") {
+    if !crate::prerequisite::require(Command::new("faketime").output().is_ok(), "install faketime")
+    {
         return;
     }
     let (scratch, node) = start_node();

@@ -1,6 +1,7 @@
 //! Clusters of processes whose nodes are killed, stopped and restarted under load.
 
 mod commands;
+mod compaction;
 mod listings;
 mod monitoring;
 

@@ -30,6 +30,8 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     assert!(text.matches("  stored").count() >= 3, "{text}");
     let text = explain_request(addr, &["get", "key", "--r", "all"]);
     assert!(text.matches("values 1, clock").count() >= 3, "{text}");
+    let text = explain_request(addr, &["put", "seat", "ann", "--if-absent"]);
+    assert!(text.contains("promised: no copy") || text.contains("leader has written"), "{text}");
     for (r, events) in [(Quorum(1), &["local"][..]), (Quorum::ALL, &["request", "response"])] {
         let (sender, explanations) = std::sync::mpsc::channel();
         let options = RequestOptions::default().r(r).explain(move |found| drop(sender.send(found)));

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::{assert_contains, export_sorted, import};
-use crate::backup::require_tool;
 use crate::cluster::wait_until;
+use crate::prerequisite::require;
 use crate::support::{Background, find_free_addresses};
 use crate::{run_line, split_words, start_node};
 
@@ -18,7 +18,7 @@ const EXPECTED: &str = r#"{"key":"a:binary","value":"gA==","encoding":"base64"}
 
 /// Returns the process, its address and a connection. The password is `secret`.
 fn start_valkey(dir: &Path, options: &[&str]) -> Option<(Background, String, redis::Connection)> {
-    if !require_tool(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
+    if !require(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
         return None;
     }
     let [addr] = find_free_addresses();

@@ -50,9 +50,13 @@ fn user_reaches_only_what_is_granted() {
     assert_eq!(site.expect_success(&format!("ls shop/ {SHOP}")), "shop/a\n");
     site.expect_failure(&format!("status {SHOP}"), 0, "only readiness is checked");
     let on_keys = ["get a", "put a secret", "delete a", "ls shop", "get shop/a --keyspace carts"];
-    for line in on_keys.into_iter().chain(["stats", "checkpoint ls", "keyspace create other"]) {
+    for line in
+        on_keys.into_iter().chain(["stats", "checkpoint ls", "keyspace create other", "compact"])
+    {
         site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
     }
+    site.expect_success(&format!("compact carts {ADMIN}"));
+    wait_for_log(&node, "user=\"admin\" detail=\"ADMIN OperatorCommand { keyspace: \\\"carts");
     wait_for_log(&node, "user=\"admin\" detail=\"KEYSPACE Create carts");
     wait_for_log(&node, "user=\"shop\" detail=\"PUT a in");
     assert!(!node.read_log().contains("secret"));

@@ -50,6 +50,8 @@ pub enum RpcPurpose {
     /// A request of a session that compares or repairs replicas.
     AntiEntropy(SessionRpc),
     Inventory(InventoryRpc),
+    /// An operator's command, with the number of its job.
+    Command(u64),
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {
         keyspace: KeyspaceId,
@@ -102,6 +104,7 @@ impl PendingRpc {
             | RpcPurpose::Relay(_)
             | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::Inventory(_)
+            | RpcPurpose::Command(_)
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {
                 let seconds = delivery.object.len() / SLOWEST_NETWORK_BYTES_PER_SECOND;

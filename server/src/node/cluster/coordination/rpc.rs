@@ -335,6 +335,7 @@ impl<E: NodeEnv> Coordination<E> {
             purpose @ (RpcPurpose::Relay(_)
             | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::Inventory(_)
+            | RpcPurpose::Command(_)
             | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::ErrorCode;
-use coronet_net::codec::{Credentials, Request};
+use coronet_net::codec::{Credentials, OperatorCommand, Request};
 use coronet_net::report::ReportKind;
+use coronet_net::{ErrorCode, Op};
 use coronet_ring::KeyspaceId;
 
 use super::connection::Connection;
 use super::table::ConnectionTable;
 use crate::node::access::{
-    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Scope, User, UserDirectory, Users,
+    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Right, Scope, User, UserDirectory, Users,
     describe_request, format_audit_line, is_audited,
 };
 use crate::node::shard::error::RequestError;
@@ -214,21 +214,49 @@ impl<E: NodeEnv> AccessControl<E> {
         };
         let describe = || describe_request(&keyspaces.format_name(keyspace), request);
         if let Err(right) = user.check_request(scope, request) {
-            if self.denials.borrow_mut().admit_line() {
-                self.log_event(conn, "denied", &user.name, &describe());
-            }
-            let text = format!(
-                "user {} lacks the right `{}` for this {}: add it with `coronet user grant`",
-                user.name,
-                right.name(),
-                request.op()
-            );
-            return Err(RequestError::new(ErrorCode::Denied, text));
+            return Err(self.deny_request(conn, user, right, request.op(), &describe()));
         }
         if is_audited(request) {
             self.log_event(conn, "admin", &user.name, &describe());
         }
         Ok(())
+    }
+
+    /// Like [`Self::authorize_request`].
+    pub(super) fn authorize_command(
+        &self,
+        conn: &Connection,
+        command: &OperatorCommand,
+    ) -> Result<(), RequestError> {
+        let user = conn.session.as_ref().and_then(|session| session.user.as_ref());
+        let user = user.ok_or(RequestError::new(ErrorCode::Unauthenticated, "log in first"))?;
+        let detail = format!("{} {command:?}", Op::Admin);
+        if let Err(right) = user.check_command(command) {
+            return Err(self.deny_request(conn, user, right, Op::Admin, &detail));
+        }
+        if command.action.is_audited() {
+            self.log_event(conn, "admin", &user.name, &detail);
+        }
+        Ok(())
+    }
+
+    fn deny_request(
+        &self,
+        conn: &Connection,
+        user: &User,
+        right: Right,
+        op: Op,
+        detail: &str,
+    ) -> RequestError {
+        if self.denials.borrow_mut().admit_line() {
+            self.log_event(conn, "denied", &user.name, detail);
+        }
+        let text = format!(
+            "user {} lacks the right `{}` for this {op}: add it with `coronet user grant`",
+            user.name,
+            right.name(),
+        );
+        RequestError::new(ErrorCode::Denied, text)
     }
 
     /// Applies changed users to the open connections.

@@ -25,7 +25,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Credentials, Request};
+use coronet_net::codec::{Credentials, OperatorCommand, Request};
 use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
@@ -127,6 +127,14 @@ impl<E: NodeEnv> Connections<E> {
             }
             _ => authorize(request),
         }
+    }
+
+    pub fn authorize_command(
+        &self,
+        conn: &Connection,
+        command: &OperatorCommand,
+    ) -> Result<(), RequestError> {
+        self.access.get().map_or(Ok(()), |access| access.authorize_command(conn, command))
     }
 
     /// Refuses a request if this core is overloaded. A forwarded one was admitted by its own core.

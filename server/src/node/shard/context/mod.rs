@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::codec::OperatorCommand;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::quorum::ReplicaSet;
@@ -216,6 +217,12 @@ impl<E: NodeEnv> Context<E> {
 
     pub fn is_write_target(&self, leaf: Subpartition, replication: Replication) -> bool {
         self.replica_sets.borrow().is_write_target(self.config.node_id, leaf, replication)
+    }
+
+    pub fn send_command(&self, reply_to: ReplyAddress, command: OperatorCommand) {
+        let to = self.config.control_layout().address_of(ControlId::PRIMARY);
+        let message = SecondaryMessage::Command(Box::new((reply_to, command)));
+        self.env.send(to, CoreMessage::Secondary(message));
     }
 
     pub fn send_reply(&self, rpc_id: u64, reply: Reply) {

@@ -2,7 +2,7 @@
 
 use coronet_lsm::PrefetchedGroup;
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
+use coronet_net::codec::{Hello, HelloReply, OperatorCommand, Request, negotiate_version};
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
     ErrorCode, FrameError, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader,
@@ -228,6 +228,7 @@ impl<E: NodeEnv> Intake<E> {
             return reply.write_error(&error, &mut conn.output);
         }
         match Request::decode(frame, self.context.wire_limits()) {
+            Err(_) if OperatorCommand::is_in(frame) => self.start_command(conn, &reply, frame),
             Err(error) => {
                 count(&self.context.counters().protocol_errors);
                 let error = RequestError::new(error.code(), error.to_string());
@@ -253,6 +254,23 @@ impl<E: NodeEnv> Intake<E> {
                         self.connections.table().start_request(conn, reply_to.cost)
                     }
                 }
+            }
+        }
+    }
+
+    #[cold]
+    fn start_command(&self, conn: &mut Connection, reply: &PendingReply, frame: &RequestFrame<'_>) {
+        let command = OperatorCommand::decode(frame.body)
+            .map_err(|error| RequestError::new(error.code(), error.to_string()))
+            .and_then(|it| self.connections.authorize_command(conn, &it).map(|()| it));
+        match command {
+            Ok(command) => {
+                self.context.send_command(reply.to, command);
+                self.connections.table().start_request(conn, reply.to.cost);
+            }
+            Err(error) => {
+                conn.is_closing |= conn.is_anonymous();
+                reply.write_error(&error, &mut conn.output);
             }
         }
     }

@@ -13,6 +13,7 @@
 
 mod acceptor;
 mod admission;
+mod compaction;
 mod feed;
 mod fence;
 mod header;
@@ -42,6 +43,7 @@ use crate::node::shard::store::{
 };
 use crate::node::{ControlMessage, NodeEnv};
 use acceptor::Acceptor;
+use compaction::Compactions;
 use feed::FeedReader;
 use header::CallHeader;
 use inventory::Inventories;
@@ -60,6 +62,7 @@ pub(super) struct Replica<E: NodeEnv> {
     feed: Rc<FeedReader<E>>,
     inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
+    compactions: Compactions,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
     engine_key: RefCell<Vec<u8>>,
@@ -74,6 +77,7 @@ impl<E: NodeEnv> Replica<E> {
             feed: Rc::new(FeedReader::new(context, store.engine())),
             inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
+            compactions: Compactions::default(),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
         }
@@ -192,6 +196,12 @@ impl<E: NodeEnv> Replica<E> {
             }
             Call::List { prefix, after, limit } => {
                 KeyListing::new(&self.store, keyspace, request, prefix, limit).start(after);
+            }
+            Call::Compact { starts } => {
+                if starts {
+                    self.compactions.start(self.context.env(), &keyspace);
+                }
+                self.context.send_reply(rpc_id, self.compactions.report(&keyspace));
             }
             // The admission stores a partition hint, and the control core runs an operation.
             Call::HintPartition { .. } | Call::Forward(_) | Call::Unknown(_) => {

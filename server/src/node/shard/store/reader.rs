@@ -127,6 +127,19 @@ impl<E: NodeEnv> TreeReader<E> {
         }
     }
 
+    pub fn reclaim_space(&self) -> impl Future<Output = Result<()>> {
+        self.0.reclaim_space()
+    }
+
+    /// Bytes of the SSTables and blob files.
+    pub fn disk_bytes(&self) -> u64 {
+        self.0.stats().table_bytes
+    }
+
+    pub fn compaction_bytes_left(&self) -> u64 {
+        self.0.compaction_bytes_left()
+    }
+
     pub fn can_have_heads(&self) -> bool {
         self.0.can_have_heads()
     }

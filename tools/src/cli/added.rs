@@ -1,10 +1,11 @@
-//! `coronet import` and `coronet export`.
+//! The commands that the released `Command` lacks: a further variant would break its users' matches.
 
 use std::process::ExitCode;
 
 use anstream::eprintln;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 
+use super::compact::{CompactArgs, compact_keyspaces};
 use super::key::parse_key;
 use super::{client, print, print_json};
 use crate::common::args::RequestArgs;
@@ -13,24 +14,25 @@ use crate::common::interrupt;
 use crate::common::login::LoginArgs;
 use crate::records::{ExportArgs, ImportArgs, export_keys, import_keys};
 
-// Not in `Command`, because further variants would break the matches of released programs.
 #[derive(Subcommand)]
-enum RecordsCommand {
+enum AddedCommand {
     /// Store the keys of a JSON Lines or CSV file, or of a running Redis. Exits with code 8 if one
     /// is rejected.
     Import(ImportArgs),
     /// Write keys with their values, types, lifetimes and siblings as JSON Lines or CSV.
     Export(ExportArgs),
+    /// Free the space of deleted and replaced values now, by rewriting keyspaces.
+    Compact(CompactArgs),
 }
 
 pub(super) fn define_commands() -> Vec<clap::Command> {
-    let parent = RecordsCommand::augment_subcommands(clap::Command::new("coronet"));
+    let parent = AddedCommand::augment_subcommands(clap::Command::new("coronet"));
     parent.get_subcommands().map(|command| command.clone().display_order(None)).collect()
 }
 
 /// `None` if the command line has another command.
 pub(super) fn run_if_named(matches: &ArgMatches) -> Option<ExitCode> {
-    matches.subcommand_name().filter(|name| RecordsCommand::has_subcommand(name))?;
+    matches.subcommand_name().filter(|name| AddedCommand::has_subcommand(name))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| CliError::local("cannot start the runtime", &e));
     // The requests in flight share one task, which tokio's budget would make poll them in vain.
@@ -48,8 +50,8 @@ async fn run(matches: &ArgMatches) -> Result<(), CliError> {
         interrupt::defer_signals();
         Ok::<_, CliError>(client.keyspace(global("in_keyspace")))
     };
-    match RecordsCommand::from_arg_matches(matches).map_err(CliError::usage)? {
-        RecordsCommand::Import(args) => {
+    match AddedCommand::from_arg_matches(matches).map_err(CliError::usage)? {
+        AddedCommand::Import(args) => {
             let client = connect(args.shared.deadline_ms).await?;
             let (summary, result) = import_keys(&client, &args).await?;
             if args.json {
@@ -59,7 +61,10 @@ async fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             result
         }
-        RecordsCommand::Export(args) => {
+        AddedCommand::Compact(args) => {
+            compact_keyspaces(&client::connect_pinned(global("addr")).await?, &args).await
+        }
+        AddedCommand::Export(args) => {
             let prefix = parse_key(&args.prefix, args.escaped)?;
             export_keys(&connect(args.shared.deadline_ms).await?, &prefix, &args).await
         }

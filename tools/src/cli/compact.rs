@@ -1,0 +1,102 @@
+//! `coronet compact`: rewrites keyspaces, one after the other, and waits for the end.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use anstream::{eprint, eprintln};
+use clap::Args;
+use coronet_net::ErrorCode;
+use coronet_net::client::{Client, ClientError};
+use coronet_net::codec::{CommandAction, OperatorCommand, StatsReply};
+use coronet_net::text::format_bytes;
+use serde::Serialize;
+
+use super::{print, print_json};
+use crate::common::exit::{CliError, Exit};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+pub(super) struct CompactArgs {
+    /// Rewrite only this keyspace. Defaults to all.
+    #[arg(value_name = "KEYSPACE")]
+    name: Option<String>,
+    /// Rewrite on all nodes at once, instead of on the node of --addr.
+    #[arg(long)]
+    all_nodes: bool,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Sizes are those of SSTables and blob files.
+#[derive(Serialize)]
+struct Rewritten {
+    keyspace: String,
+    bytes_before: u64,
+    bytes_after: u64,
+}
+
+pub(super) async fn compact_keyspaces(client: &Client, args: &CompactArgs) -> Result<(), CliError> {
+    let mut names: Vec<_> = client.keyspaces().await?.into_iter().map(|it| it.name).collect();
+    if let Some(name) = &args.name {
+        if !names.contains(name) {
+            let text = format!("there is no keyspace {name:?}: see `coronet keyspace ls`");
+            return Err(CliError::new(Exit::Usage, text));
+        }
+        names = vec![name.clone()];
+    }
+    let mut results = Vec::new();
+    for name in names {
+        let result = compact_keyspace(client, name, args.all_nodes).await?;
+        if !args.json {
+            let [before, after] = [result.bytes_before, result.bytes_after].map(format_bytes);
+            print(format!("{}: {before} before, {after} now\n", result.keyspace).as_bytes())?;
+        }
+        results.push(result);
+    }
+    if args.json { print_json(&results) } else { Ok(()) }
+}
+
+async fn compact_keyspace(
+    client: &Client,
+    keyspace: String,
+    is_for_all_nodes: bool,
+) -> Result<Rewritten, CliError> {
+    let send = async |starts| {
+        let action = CommandAction::Compact { starts };
+        let command = OperatorCommand { keyspace: keyspace.clone(), is_for_all_nodes, action };
+        client.send_command(&command).await.map_err(explain_error)
+    };
+    let get = |reply: &StatsReply, name| reply.get(name).unwrap_or(0);
+    let mut reply = send(true).await?;
+    let bytes_before = get(&reply, "disk_bytes");
+    let shows_progress = std::io::stderr().is_terminal();
+    while get(&reply, "cores_running") > 0 {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        reply = send(false).await?;
+        if shows_progress {
+            eprint!("\r{keyspace}: {} left to read    ", format_bytes(get(&reply, "bytes_left")));
+        }
+    }
+    if shows_progress {
+        eprintln!();
+    }
+    if get(&reply, "cores_done") < get(&reply, "cores") {
+        let text = format!(
+            "a node has restarted or joined, so {keyspace} is not wholly rewritten: run the command again"
+        );
+        return Err(CliError::new(Exit::Unavailable, text));
+    }
+    Ok(Rewritten { bytes_after: get(&reply, "disk_bytes"), keyspace, bytes_before })
+}
+
+/// A node of an earlier release knows no such action.
+fn explain_error(error: ClientError) -> CliError {
+    match error.code() {
+        Some(ErrorCode::InvalidArgument) => {
+            CliError::new(Exit::Failed, "this node cannot compact on request: upgrade it")
+        }
+        _ => error.into(),
+    }
+}

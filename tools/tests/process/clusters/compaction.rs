@@ -1,0 +1,40 @@
+//! `coronet compact`.
+
+use serde_json::Value;
+
+use crate::cluster::{Cluster, wait_until, with_all_replicas};
+use crate::support::{Random, expect_success, run_coronet};
+
+#[test]
+fn compact_frees_the_space_of_one_node_or_of_all() {
+    let mut cluster = Cluster::start::<3>(3);
+    let addr = &cluster.addresses()[0];
+    let client = cluster.connect_client(0);
+    let compact = |flags: &[&str]| {
+        let output = expect_success(addr, &[&["compact", "default", "--json"], flags].concat());
+        let result = &serde_json::from_slice::<Value>(&output).unwrap()[0];
+        ["bytes_before", "bytes_after"].map(|name| result[name].as_u64().unwrap() >> 20)
+    };
+    let value = Random(1).draw_bytes(512 << 10);
+    for key in 0..8 {
+        client.put_with(&[key], &value, &with_all_replicas()).unwrap();
+    }
+    assert_eq!(compact(&["--all-nodes"])[1], 12);
+    for key in 0..6 {
+        client.delete_with(&[key], &with_all_replicas()).unwrap();
+    }
+    assert_eq!(compact(&[]), [4, 1]);
+    assert_eq!(compact(&["--all-nodes"]), [9, 3]);
+    assert_eq!(client.get(&[7]).unwrap().value(), Some(&value[..]));
+
+    let fail = |args: &[&str], words: &str| {
+        let output = run_coronet(addr, args);
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(words)
+    };
+    assert!(fail(&["compact", "absent"], "no keyspace \"absent\""));
+    cluster.kill_node(2);
+    wait_until("the silent node is named", || {
+        fail(&["compact", "--all-nodes"], "does not respond")
+    });
+    assert!(String::from_utf8_lossy(&expect_success(addr, &["compact"])).starts_with("default: "));
+}
