@@ -1,5 +1,7 @@
 //! `coronet sim load`: prints latency and traffic of a simulated cluster under load.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,9 +12,13 @@ use coronet_server::config::{Config, Resources};
 
 use super::options::parse_quorum;
 use super::sim::print_line;
+use crate::common::args::parse_size;
 use crate::common::exit::{CliError, Exit};
-use crate::sim_load::{self, Layout, Options, Pace, Window};
-use coronet_sim_cluster::service_times::ServiceTimes;
+use crate::sim_load::{self, Layout, Options, Pace, Report, Storage, Window};
+use coronet_sim_cluster::service_times::{DiskTimes, ServiceTimes};
+
+/// Round figures like those of [`ServiceTimes::default`], for `--cache` without `--costs`.
+const DISK_TIMES: DiskTimes = DiskTimes { disk_read: 15.0, table_kib: 1.5 };
 
 #[derive(Debug, clap::Args)]
 pub struct LoadArgs {
@@ -39,6 +45,15 @@ pub struct LoadArgs {
     /// Run the control cores on the CPUs of the first data cores.
     #[arg(long)]
     shared: bool,
+    /// Give each data core a cache of this size. Defaults to 256MiB.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    cache: Option<usize>,
+    /// Give each data core a memtable of this size, and scale its tree to that.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    memtable: Option<usize>,
+    /// Let the disk of each node transfer this many megabytes per second. Defaults to no limit.
+    #[arg(long, value_name = "MB", value_parser = value_parser!(u32).range(1..))]
+    disk_bandwidth: Option<u32>,
     /// Open this many client connections to each data core.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u16).range(1..=1000))]
     connections: u16,
@@ -70,6 +85,9 @@ pub struct LoadArgs {
     /// Measure each window for this many simulated milliseconds.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=600_000))]
     millis: u32,
+    /// Run the load for this many simulated milliseconds before the first window.
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u32).range(..=600_000))]
+    aging_millis: u32,
     /// Cut the power of a node, then of its rack, and restore it; measure each stage.
     #[arg(long)]
     failures: bool,
@@ -86,8 +104,7 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    /// Also returns whether control cores share the threads of data cores.
-    fn to_options(&self) -> Result<(Options, bool), CliError> {
+    fn to_options(&self) -> Result<(Options, Layout), CliError> {
         let (data_cores, control_cores, is_control_shared) = match self.cpus {
             Some(cpus) => choose_default_cores(self.nodes, cpus)?,
             None => (self.data_cores, self.control_cores, self.shared),
@@ -98,13 +115,17 @@ impl LoadArgs {
                  {data_cores}: raise --data-cores"
             )));
         }
+        let (service_times, times) = match &self.costs {
+            Some(path) => read_costs(path)?,
+            None => (ServiceTimes::default(), self.cache.map(|_| DISK_TIMES).unwrap_or_default()),
+        };
         let options = Options {
             seed: self.seed,
             nodes: self.nodes.into(),
             racks: self.racks.into(),
             data_cores,
             control_cores,
-            service_times: self.costs.as_deref().map(read_costs).transpose()?.unwrap_or_default(),
+            service_times,
             connections: self.connections.into(),
             pace: self.rate.map_or(Pace::Depth(self.depth.into()), |rate| Pace::Rate(rate.into())),
             keys: self.keys.into(),
@@ -116,13 +137,23 @@ impl LoadArgs {
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
         };
-        Ok((options, is_control_shared))
+        let storage = Storage {
+            times,
+            bandwidth: self
+                .disk_bandwidth
+                .and_then(|it| NonZeroU64::new(u64::from(it) * 1_000_000)),
+            cache_bytes: self.cache,
+            memtable_bytes: self.memtable,
+        };
+        let joining = self.join.map_or(0, usize::from);
+        let aging = Duration::from_millis(self.aging_millis.into());
+        Ok((options, Layout { is_control_shared, joining, storage, aging }))
     }
 
-    fn print_window(&self, window: &Window) -> Result<(), CliError> {
+    fn print_window(&self, report: &Report) -> Result<(), CliError> {
         match self.json {
-            true => print_line(&serde_json::json!(window).to_string()),
-            false => print_line(&window.format_row()),
+            true => print_line(&serde_json::json!(report).to_string()),
+            false => print_line(&report.window.format_row()),
         }
     }
 }
@@ -137,7 +168,13 @@ fn choose_default_cores(nodes: u8, cpus: u8) -> Result<(u16, u8, bool), CliError
     Ok((data_cores, control.count(), control.own_cpus().is_empty()))
 }
 
-fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
+fn parse_memory(text: &str) -> Result<usize, String> {
+    let bytes = Some(parse_size(text)?).filter(|bytes| (128 << 10..=1 << 30).contains(bytes));
+    bytes.ok_or_else(|| "use a size from 128KiB to 1GiB".to_owned())
+}
+
+/// The prices of the disk are optional.
+fn read_costs(path: &Path) -> Result<(ServiceTimes, DiskTimes), CliError> {
     let name = path.display();
     let text = read_text(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
     let refuse = |reason: &dyn std::fmt::Display| {
@@ -145,13 +182,19 @@ fn read_costs(path: &Path) -> Result<ServiceTimes, CliError> {
             "{name} is no cost model: {reason}; fit one with perf/model/run.py"
         ))
     };
-    let times: ServiceTimes = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
-    times.is_valid().then_some(times).ok_or_else(|| refuse(&"a time is outside 0 to 1e6 µs"))
+    let mut prices: BTreeMap<String, f64> =
+        serde_json::from_str(&text).map_err(|it| refuse(&it))?;
+    if !prices.values().all(|micros| (0.0..=1e6).contains(micros)) {
+        return Err(refuse(&"a time is outside 0 to 1e6 µs"));
+    }
+    let mut take = |name| prices.remove(name).unwrap_or(0.0);
+    let disk_times = DiskTimes { disk_read: take("disk_read"), table_kib: take("table_kib") };
+    let times = serde_json::from_value(serde_json::json!(prices)).map_err(|it| refuse(&it))?;
+    Ok((times, disk_times))
 }
 
 pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
-    let (options, is_control_shared) = args.to_options()?;
-    let layout = Layout { is_control_shared, joining: args.join.map_or(0, usize::from) };
+    let (options, layout) = args.to_options()?;
     if options.nodes + layout.joining > 250 {
         return Err(CliError::usage("--nodes and --join exceed 250 nodes in all: lower one"));
     }
@@ -174,7 +217,7 @@ pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
 mod tests {
     use super::*;
 
-    fn read_text(text: &str) -> Result<ServiceTimes, CliError> {
+    fn read_text(text: &str) -> Result<(ServiceTimes, DiskTimes), CliError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         read_costs(file.path())
@@ -191,7 +234,11 @@ mod tests {
     fn costs_with_a_missing_or_negative_time_are_refused() {
         let rest = r#""write": 1, "written_kib": 1, "rpc": 1, "client_segment": 1,
             "peer_segment": 1, "wire_kib": 1, "wakeup": 1, "sync": 1"#;
-        assert_eq!(read_text(&format!(r#"{{"read": 2, {rest}}}"#)).unwrap().read, 2.0);
+        assert_eq!(read_text(&format!(r#"{{"read": 2, {rest}}}"#)).unwrap().0.read, 2.0);
+        let with_disk =
+            |price| read_text(&format!(r#"{{"read": 2, "disk_read": {price}, {rest}}}"#));
+        assert_eq!(with_disk(3).unwrap().1, DiskTimes { disk_read: 3.0, table_kib: 0.0 });
+        assert!(with_disk(-3).is_err());
         assert!(read_text(&format!(r#"{{"read": -2, {rest}}}"#)).is_err());
         assert!(read_text(&format!("{{{rest}}}")).is_err());
     }

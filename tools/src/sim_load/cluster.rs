@@ -11,11 +11,11 @@ use coronet_ring::PlacementTable;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
 use coronet_server::node::{BlindWrites, Limits};
-use coronet_sim::{Latency, Sim, SimEnv};
+use coronet_sim::{DiskStats, Sim, SimEnv};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::{Layout, Options};
+use super::{Layout, Options, Storage};
 use coronet_sim_cluster::cluster::membership::View;
 use coronet_sim_cluster::cluster::requests::{connect, fetch_topology};
 use coronet_sim_cluster::node_transport::{CpuModel, Usage};
@@ -39,22 +39,6 @@ const NETWORK: NetworkConditions = NetworkConditions {
     bandwidth: None,
 };
 
-/// An SSD that writes in 40 µs and syncs in 200; one operation in 1000 takes ten times as long.
-fn build_disk_latency() -> Latency {
-    Latency { slow: 1_000, slow_factor: 10, ..Latency::default() }
-}
-
-/// Smaller than the defaults, because the simulated disks of all nodes are in one memory.
-fn build_engine_options() -> coronet_lsm::Options {
-    coronet_lsm::Options {
-        memtable_bytes: 16 << 20,
-        wal_segment_bytes: 2 << 20,
-        max_wal_bytes: 32 << 20,
-        reserve_segments: 0,
-        ..coronet_lsm::Options::default()
-    }
-}
-
 struct Host {
     env: SimEnv,
     membership: Membership,
@@ -67,6 +51,7 @@ pub(super) struct Cluster {
     hosts: Vec<Host>,
     peer_network: Rc<PeerNetwork>,
     data_dir_options: DataDirOptions,
+    storage: Storage,
 }
 
 impl Cluster {
@@ -95,9 +80,10 @@ impl Cluster {
         let data_dir_options = DataDirOptions {
             cores: options.data_cores,
             partitions: PARTITIONS,
-            engine: build_engine_options(),
+            engine: layout.storage.to_engine_options(),
         };
-        let mut cluster = Cluster { sim, hosts, peer_network, data_dir_options };
+        let mut cluster =
+            Cluster { sim, hosts, peer_network, data_dir_options, storage: layout.storage };
         cluster.start_processes(&Vec::from_iter(0..options.nodes))?;
         cluster.sim.run_for(BOOTSTRAP_TIME);
         Ok(cluster)
@@ -110,6 +96,7 @@ impl Cluster {
             let node = started.unwrap_or_else(|error| Err(error.to_string()));
             let node =
                 node.map_err(|error| format!("node {} does not start: {error}", host + 1))?;
+            node.network().set_disk_times(self.storage.times);
             self.hosts[*host].node = Some(node);
         }
         Ok(())
@@ -118,7 +105,7 @@ impl Cluster {
     fn spawn_start(&self, host: usize) -> oneshot::Receiver<Result<SimNode, String>> {
         let (sender, started) = oneshot::channel();
         let host = &self.hosts[host];
-        host.env.disk().set_latency(build_disk_latency());
+        self.storage.set_up(host.env.disk());
         let env = host.env.clone();
         let rng = self.sim.rng();
         let options = self.data_dir_options.clone();
@@ -190,6 +177,10 @@ impl Cluster {
             fetch_topology(&env, &*connect(&env, self.transport(0)?).await?).await
         })?;
         Some((PlacementTable::decode(&topology.table).ok()?, topology.replicas))
+    }
+
+    pub fn read_disks(&self) -> Vec<DiskStats> {
+        self.hosts.iter().map(|host| host.env.disk().stats()).collect()
     }
 
     /// Returns what each running node has done since the last call.

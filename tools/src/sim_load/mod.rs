@@ -9,13 +9,13 @@
 //! to simulate than to serve, so windows under full load are short, and the long waits for failure
 //! detection and repair run at 1/500 of the rate.
 //!
-//! Limits: all keys are in memory; flushes and compactions cost CPU time per write but never delay
-//! a request; links and disks have no limit on bandwidth; clients notice a lost node at once.
+//! Limits: links have no limit on bandwidth, and clients notice a lost node at once.
 //! Percentiles omit the requests that are still in flight at the end of a window, so read them
 //! together with that number.
 
 mod clients;
 mod cluster;
+mod storage;
 mod window;
 
 use std::rc::Rc;
@@ -24,6 +24,8 @@ use std::time::Duration;
 use clients::Clients;
 use cluster::Cluster;
 use coronet_net::Quorum;
+pub(crate) use storage::Storage;
+pub(crate) use window::Report;
 pub use window::Window;
 
 use coronet_sim_cluster::service_times::ServiceTimes;
@@ -73,8 +75,8 @@ pub enum Pace {
 
 /// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
 /// not form.
-pub fn run(options: &Options, report: impl FnMut(Window)) -> Result<(), String> {
-    run_with_layout(options, Layout::default(), report)
+pub fn run(options: &Options, mut report: impl FnMut(Window)) -> Result<(), String> {
+    run_with_layout(options, Layout::default(), |it| report(it.window))
 }
 
 #[derive(Clone, Copy, Default)]
@@ -83,12 +85,15 @@ pub(crate) struct Layout {
     pub is_control_shared: bool,
     /// Further nodes, which join after the first window.
     pub joining: usize,
+    pub storage: Storage,
+    /// The load runs this much longer before the first window, so that the trees age.
+    pub aging: Duration,
 }
 
 pub(crate) fn run_with_layout(
     options: &Options,
     layout: Layout,
-    mut report: impl FnMut(Window),
+    mut report: impl FnMut(Report),
 ) -> Result<(), String> {
     let mut cluster = Cluster::start(options, layout)?;
     let clients = Clients::connect(&cluster, options)?;
@@ -96,9 +101,9 @@ pub(crate) fn run_with_layout(
         clients.fill(&cluster.sim)?;
     }
     clients.set_pace(options.pace);
-    cluster.sim.run_for(WARM_UP_TIME);
+    cluster.sim.run_for(WARM_UP_TIME + layout.aging);
     let calm = measure_window(&cluster, &clients, "calm", options.window);
-    let quiet_rate = calm.rate / QUIET_RATE_DIVISOR;
+    let quiet_rate = calm.window.rate / QUIET_RATE_DIVISOR;
     report(calm);
     if options.has_failures {
         let mut failures = Failures { options, clients: &clients, quiet_rate, report: &mut report };
@@ -116,7 +121,7 @@ fn grow_cluster(
     options: &Options,
     cluster: &mut Cluster,
     clients: &Clients,
-    report: &mut dyn FnMut(Window),
+    report: &mut dyn FnMut(Report),
 ) -> Result<(), String> {
     let hosts = Vec::from_iter(options.nodes..cluster.count_hosts());
     cluster.start_joining(&hosts)?;
@@ -143,7 +148,7 @@ struct Failures<'a> {
     options: &'a Options,
     clients: &'a Rc<Clients>,
     quiet_rate: f64,
-    report: &'a mut dyn FnMut(Window),
+    report: &'a mut dyn FnMut(Report),
 }
 
 impl Failures<'_> {
@@ -180,11 +185,13 @@ impl Failures<'_> {
 
 /// `perf/counts` starts to count at the name of this function.
 #[inline(never)]
-fn measure_window(cluster: &Cluster, clients: &Clients, name: &str, time: Duration) -> Window {
+fn measure_window(cluster: &Cluster, clients: &Clients, name: &str, time: Duration) -> Report {
+    let disks = cluster.read_disks();
     cluster.take_usage();
     clients.start_window();
     cluster.sim.run_for(time);
-    Window::new(name, time, &clients.take_results(), &cluster.take_usage())
+    let window = Window::new(name, time, &clients.take_results(), &cluster.take_usage());
+    Report::new(window, &disks, &cluster.read_disks())
 }
 
 #[cfg(test)]

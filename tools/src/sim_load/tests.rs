@@ -1,5 +1,7 @@
 //! The simulation agrees with queueing theory, and a cluster serves through the loss of a rack.
 
+use coronet_sim_cluster::service_times::DiskTimes;
+
 use super::*;
 
 /// Only reads take time: 100 µs each, so a core serves 10,000 per second.
@@ -127,8 +129,51 @@ fn joining_nodes_take_over_half_of_the_reads_and_miss_no_key() {
     let options =
         Options { window: Duration::from_secs(1), ..build_options(3, Pace::Rate(1_000.0)) };
     let layout = Layout { joining: 3, ..Layout::default() };
-    run_with_layout(&options, layout, |window| windows.push(window)).unwrap();
+    run_with_layout(&options, layout, |report| windows.push(report.window)).unwrap();
     assert!(windows.iter().all(|it| it.requests > 0 && it.failed + it.misses == 0), "{windows:?}");
     let [calm, _, .., grown] = &windows[..] else { panic!("{windows:?}") };
     assert!(grown.data_core < 0.75 * calm.data_core, "{calm:?} {grown:?}");
+}
+
+/// One node, on which only the work with the disk takes time. Its keys are 15 times its cache.
+fn run_on_disk(read_percent: u64, pace: Pace, storage: Storage) -> Report {
+    let service_times = ServiceTimes { read: 0.0, ..ONLY_READS };
+    let options = Options {
+        service_times,
+        keys: 4000,
+        value_bytes: 1000,
+        read_percent,
+        ..build_options(1, pace)
+    };
+    let storage =
+        Storage { cache_bytes: Some(256 << 10), memtable_bytes: Some(128 << 10), ..storage };
+    let layout = Layout { storage, aging: Duration::from_millis(500), ..Layout::default() };
+    let mut reports = Vec::new();
+    run_with_layout(&options, layout, |report| reports.push(report)).unwrap();
+    assert_eq!(reports[0].window.misses + reports[0].window.failed, 0);
+    reports.remove(0)
+}
+
+#[test]
+fn cold_reads_saturate_the_disk_or_the_core() {
+    let bandwidth = std::num::NonZeroU64::new(50_000_000);
+    let report = run_on_disk(100, Pace::Depth(8), Storage { bandwidth, ..Storage::default() });
+    assert_near(report.disk_read_bytes + report.disk_written_bytes, 50e6);
+    assert!(report.disk_reads > 0.8 * report.window.rate, "{report:?}");
+    let times = DiskTimes { disk_read: 200.0, table_kib: 0.0 };
+    let report = run_on_disk(100, Pace::Depth(8), Storage { times, ..Storage::default() });
+    assert_near(report.disk_reads, 5000.0);
+    assert_near(report.window.data_core, 1.0);
+}
+
+#[test]
+fn compactions_delay_requests_and_limit_the_rate_of_writes() {
+    let costly =
+        Storage { times: DiskTimes { disk_read: 0.0, table_kib: 40.0 }, ..Storage::default() };
+    let [free, paid] =
+        [Storage::default(), costly].map(|it| run_on_disk(50, Pace::Rate(4000.0), it));
+    assert!(paid.window.get.unwrap().p50 > 1.1 * free.window.get.unwrap().p50);
+    let saturated = run_on_disk(0, Pace::Depth(8), costly).window;
+    // Flushes alone would allow 25,000.
+    assert!(saturated.data_core > 0.8 && saturated.rate < 12_000.0, "{saturated:?}");
 }

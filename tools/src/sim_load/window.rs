@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coronet_sim::DiskStats;
 use serde::Serialize;
 
 use super::clients::Results;
@@ -95,6 +96,32 @@ impl Window {
             self.hint_bytes / 1e3,
             self.anti_entropy_bytes / 1e3,
         )
+    }
+}
+
+/// A window, and what the disk of a node has done in it per second, on average.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    #[serde(flatten)]
+    pub window: Window,
+    pub disk_reads: f64,
+    pub disk_read_bytes: f64,
+    pub disk_written_bytes: f64,
+}
+
+impl Report {
+    pub(super) fn new(window: Window, before: &[DiskStats], after: &[DiskStats]) -> Self {
+        let rate = |counter: fn(&DiskStats) -> u64| {
+            let [before, after] = [before, after].map(|all| all.iter().map(counter).sum::<u64>());
+            (after - before) as f64 / window.seconds
+        };
+        let nodes = after.len() as f64;
+        Report {
+            disk_reads: rate(|disk| disk.reads) / nodes,
+            disk_read_bytes: rate(|disk| disk.read_bytes) / nodes,
+            disk_written_bytes: rate(|disk| disk.written_bytes) / nodes,
+            window,
+        }
     }
 }
 

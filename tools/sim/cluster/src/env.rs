@@ -20,6 +20,10 @@ pub struct SimNodeEnv {
 
 impl SimNodeEnv {
     pub fn new(env: SimEnv, core: CoreId, network: Rc<NodeTransport>) -> Self {
+        let env = match network.build_meter(core) {
+            Some(meter) => env.with_meter(meter),
+            None => env,
+        };
         SimNodeEnv { env, core, network }
     }
 }

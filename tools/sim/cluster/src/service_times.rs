@@ -49,6 +49,17 @@ impl Default for ServiceTimes {
     }
 }
 
+/// The rest of the cost model, for data on disk. Where these are 0, [`ServiceTimes::written_kib`]
+/// includes flushes and compactions.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct DiskTimes {
+    /// A data core reads one block.
+    pub disk_read: f64,
+    /// A flush or compaction writes 1 KiB.
+    pub table_kib: f64,
+}
+
 /// Bytes that nodes have received from other nodes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PeerTraffic {

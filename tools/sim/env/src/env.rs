@@ -12,6 +12,7 @@ use coronet_lsm::env::{AlignedBuf, Env, File, Nanos, OpenMode, PAGE_BYTES, TaskC
 use crate::completion::Completion;
 use crate::disk::{Disk, Op};
 use crate::exec::{Executor, ProcessId, TimerKey};
+use crate::meter::{DiskWork, Meter};
 use crate::rng::Rng;
 use crate::trace::Tag;
 
@@ -76,11 +77,19 @@ pub struct SimEnv {
     executor: Rc<Executor>,
     node: Rc<NodeState>,
     owner: ProcessId,
+    meter: Option<Meter>,
 }
 
 impl SimEnv {
     pub(crate) fn new(executor: &Rc<Executor>, node: &Rc<NodeState>, owner: ProcessId) -> Self {
-        SimEnv { executor: Rc::clone(executor), node: Rc::clone(node), owner }
+        SimEnv { executor: Rc::clone(executor), node: Rc::clone(node), owner, meter: None }
+    }
+
+    /// The environment of one core of the process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_meter(self, meter: Meter) -> Self {
+        SimEnv { meter: Some(meter), ..self }
     }
 
     pub(crate) fn node(&self) -> &Rc<NodeState> {
@@ -138,17 +147,28 @@ impl SimEnv {
         self.executor.schedule(self.owner, at, Box::new(action));
     }
 
-    /// Completes a disk operation after a random latency, even if the caller no longer waits. Fails
-    /// if the process has ended.
+    async fn pay(&self, work: impl FnOnce() -> Option<DiskWork>) {
+        let Some(meter) = &self.meter else { return };
+        let Some(work) = work() else { return };
+        let completion = Completion::new();
+        let out = Rc::clone(&completion);
+        meter(work, Box::new(move || out.complete(())));
+        completion.wait().await;
+    }
+
+    /// Completes a disk operation after the transfer of its bytes and a random latency, even if the
+    /// caller no longer waits. Fails if the process has ended.
     async fn run_disk_op<T: 'static>(
         &self,
         op: Op,
+        bytes: usize,
         complete: impl FnOnce(&Disk) -> T + 'static,
     ) -> io::Result<T> {
         if !self.is_alive() {
             return Err(build_crash_error());
         }
-        let at = self.now().after(self.node.disk.draw_latency(op));
+        let transferred_at = self.node.disk.queue_transfer(self.now(), bytes);
+        let at = transferred_at.after(self.node.disk.draw_latency(op));
         let at = at.max(self.node.disk_hangs_until.get()).0;
         let completion = Completion::new();
         let node = Rc::clone(&self.node);
@@ -176,7 +196,7 @@ impl SimEnv {
         }
         let result = change(&self.node.disk);
         self.executor.record_event(Tag::Directory, self.node.id.into(), result.is_ok().into());
-        self.run_disk_op(Op::Directory, |_| ()).await?;
+        self.run_disk_op(Op::Directory, 0, |_| ()).await?;
         result
     }
 }
@@ -290,7 +310,7 @@ impl Env for SimEnv {
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let point = self.run_directory_op(|disk| disk.begin_sync_dir(dir)).await?;
-        self.run_disk_op(Op::Sync, move |disk| disk.finish_sync_dir(point)).await?
+        self.run_disk_op(Op::Sync, 0, move |disk| disk.finish_sync_dir(point)).await?
     }
 }
 
@@ -342,7 +362,9 @@ impl SimFile {
         let handle = Rc::clone(&self.handle);
         let changes = first_change..=handle.disk().last_change_number(handle.ino);
         self.env()
-            .run_disk_op(Op::Sync, move |disk| disk.finish_sync(handle.ino, &handle.path, changes))
+            .run_disk_op(Op::Sync, 0, move |disk| {
+                disk.finish_sync(handle.ino, &handle.path, changes)
+            })
             .await?
     }
 
@@ -363,13 +385,16 @@ impl File for SimFile {
 
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<AlignedBuf> {
         self.check_alignment(self.read_unit(), offset, len);
+        self.env().pay(|| DiskWork::of_read(len)).await;
         if !self.env().is_alive() {
             return Err(build_crash_error());
         }
         let handle = Rc::clone(&self.handle);
         handle.disk().begin_read();
         self.env()
-            .run_disk_op(Op::Read, move |disk| disk.read(handle.ino, &handle.path, offset, len))
+            .run_disk_op(Op::Read, len, move |disk| {
+                disk.read(handle.ino, &handle.path, offset, len)
+            })
             .await?
     }
 
@@ -378,6 +403,8 @@ impl File for SimFile {
         if let Err(error) = self.check_writable() {
             return (Err(error), buf);
         }
+        let bytes = buf.len();
+        self.env().pay(|| DiskWork::of_write(&self.handle.path, bytes)).await;
         if !self.env().is_alive() {
             return (Err(build_crash_error()), buf);
         }
@@ -385,7 +412,7 @@ impl File for SimFile {
         let id = handle.disk().begin_write(handle.ino, offset, buf);
         let done = self
             .env()
-            .run_disk_op(Op::Write, move |disk| disk.finish_write(id, &handle.path))
+            .run_disk_op(Op::Write, bytes, move |disk| disk.finish_write(id, &handle.path))
             .await;
         match done {
             Ok(done) => done,

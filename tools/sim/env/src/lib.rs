@@ -41,6 +41,7 @@ mod delegate;
 mod disk;
 mod env;
 mod exec;
+mod meter;
 mod rng;
 mod seeds;
 mod sim;
@@ -49,6 +50,8 @@ mod waker;
 
 pub use disk::{Disk, DiskImage, DiskStats, Faults, Latency, SECTOR_BYTES};
 pub use env::{SimEnv, SimFile};
+#[doc(hidden)]
+pub use meter::{DiskWork, Meter};
 pub use rng::Rng;
 pub use seeds::for_each_seed;
 pub use sim::Sim;

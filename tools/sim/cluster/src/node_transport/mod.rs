@@ -6,6 +6,7 @@
 //! sends arrive whole.
 
 mod connections;
+mod disk_work;
 mod timed_cores;
 
 pub(crate) use connections::{ClientEnd, Connection, RemoteEnd, split_randomly};

@@ -2,7 +2,7 @@
 //!
 //! As in `server/src/rt`, a core runs in turns: it takes all input that has arrived, processes it,
 //! and sends once per connection. Hence batches grow with the load. Tasks and ticks take no time
-//! of their own; the price of a write includes them.
+//! of their own, except for their [work with the disk](super::disk_work).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -10,9 +10,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_server::node::{ConnId, CoreId, CoreMessage, OutputState};
+use coronet_sim::Meter;
 
 use super::NodeTransport;
-use crate::service_times::{PeerTraffic, ServiceTimes};
+use super::disk_work::UnpaidWork;
+use crate::service_times::{DiskTimes, PeerTraffic, ServiceTimes};
 
 /// Connections with output in most turns; `perf/counts` would count the growth of their list.
 const EXPECTED_OUTPUTS: usize = 8;
@@ -56,6 +58,8 @@ struct Output {
 
 pub(super) struct TimedCores {
     times: ServiceTimes,
+    disk_times: Cell<DiskTimes>,
+    unpaid: RefCell<BTreeMap<CoreId, UnpaidWork>>,
     /// The input for the next turn of each core that is in a turn; the other cores are idle.
     inboxes: RefCell<BTreeMap<CoreId, Inbox>>,
     /// Syncs of the node's disk that a data core has paid for.
@@ -69,6 +73,8 @@ impl TimedCores {
     pub(super) fn new(times: ServiceTimes, earlier_syncs: u64) -> Self {
         TimedCores {
             times,
+            disk_times: Cell::default(),
+            unpaid: RefCell::default(),
             inboxes: RefCell::default(),
             paid_syncs: Cell::new(earlier_syncs),
             usage: RefCell::default(),
@@ -132,7 +138,10 @@ impl TimedCores {
     fn start_turn(&self, node: &Rc<NodeTransport>, core: CoreId) {
         let inbox = self.inboxes.borrow_mut().insert(core, Inbox::default()).unwrap_or_default();
         let micros = self.price_inbox(node, &inbox) + self.price_new_syncs(node, core);
-        self.spend(node, core, micros, move |cores, node| {
+        let disk_work = self.unpaid.borrow_mut().get_mut(&core).map(|it| it.take_turn(micros));
+        let (disk_micros, operations) = disk_work.unwrap_or_default();
+        self.spend(node, core, micros + disk_micros, move |cores, node| {
+            operations.into_iter().for_each(|start| start());
             let mut outputs = Vec::with_capacity(EXPECTED_OUTPUTS);
             cores.run_node_turn(node, core, inbox, &mut outputs);
             for output in &mut outputs {
@@ -204,7 +213,8 @@ impl TimedCores {
 
     fn end_turn(&self, node: &Rc<NodeTransport>, core: CoreId) {
         let has_input = self.inboxes.borrow().get(&core).is_some_and(Inbox::has_input);
-        if node.take_pump_request(core) || has_input {
+        let has_disk_work = self.unpaid.borrow().get(&core).is_some_and(|it| !it.is_empty());
+        if node.take_pump_request(core) || has_input || has_disk_work {
             self.start_turn(node, core);
         } else {
             self.inboxes.borrow_mut().remove(&core);
@@ -219,6 +229,28 @@ impl Inbox {
 }
 
 impl NodeTransport {
+    /// Has no effect without a [`CpuModel`].
+    #[doc(hidden)]
+    pub fn set_disk_times(&self, times: DiskTimes) {
+        self.timed_cores.iter().for_each(|cores| cores.disk_times.set(times));
+    }
+
+    /// `None` if work takes no time.
+    pub(crate) fn build_meter(self: &Rc<Self>, core: CoreId) -> Option<Meter> {
+        self.timed_cores.as_ref()?;
+        let (node, core) = (Rc::downgrade(self), self.find_executor(core));
+        Some(Rc::new(move |work, operation| {
+            let Some(node) = node.upgrade() else { return };
+            let Some(cores) = &node.timed_cores else { return };
+            let micros = cores.disk_times.get().price(work);
+            if micros == 0.0 {
+                return operation();
+            }
+            cores.unpaid.borrow_mut().entry(core).or_default().push(work, micros, operation);
+            cores.wake(&node, core);
+        }))
+    }
+
     /// Empty without a [`CpuModel`].
     pub fn take_usage(&self) -> Usage {
         self.timed_cores.as_ref().map(|cores| cores.usage.take()).unwrap_or_default()

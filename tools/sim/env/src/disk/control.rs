@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+
+use coronet_lsm::env::Nanos;
 
 use super::directories::Directories;
 use super::inode::Inode;
@@ -26,6 +29,12 @@ impl Disk {
 
     pub fn set_latency(&self, latency: Latency) {
         self.state.borrow_mut().latency = latency;
+    }
+
+    /// In bytes per second. By default there is no limit.
+    #[doc(hidden)]
+    pub fn set_bandwidth(&self, bandwidth: Option<NonZeroU64>) {
+        self.state.borrow_mut().queue = bandwidth.map(|bandwidth| (bandwidth, Nanos(0)));
     }
 
     pub fn stats(&self) -> DiskStats {

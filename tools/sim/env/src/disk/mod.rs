@@ -16,11 +16,12 @@ pub use inode::SECTOR_BYTES;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coronet_lsm::env::{AlignedBuf, OpenMode, PAGE_BYTES};
+use coronet_lsm::env::{AlignedBuf, Nanos, OpenMode, PAGE_BYTES};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::rng::Rng;
@@ -72,6 +73,8 @@ struct State {
     rng: Rng,
     faults: Faults,
     latency: Latency,
+    /// Bytes per second, and the time at which all transfers so far have ended.
+    queue: Option<(NonZeroU64, Nanos)>,
     stats: DiskStats,
     /// Reads in progress.
     reading: u64,
@@ -166,6 +169,7 @@ impl Disk {
                 rng,
                 faults: Faults::none(),
                 latency: Latency::default(),
+                queue: None,
                 stats: DiskStats::default(),
                 reading: 0,
                 trace_events: Vec::new(),
@@ -176,6 +180,16 @@ impl Disk {
     /// Unit of the offsets and lengths of reads, bytes.
     pub(crate) fn read_unit(&self) -> usize {
         self.read_unit
+    }
+
+    /// Returns the time at which a transfer ends. Reads and writes take turns in the order of their
+    /// arrival, and each counts as at least one page.
+    pub(crate) fn queue_transfer(&self, now: Nanos, bytes: usize) -> Nanos {
+        let queue = &mut self.state.borrow_mut().queue;
+        let Some((bandwidth, free_at)) = queue.as_mut().filter(|_| bytes > 0) else { return now };
+        let nanos = bytes.max(PAGE_BYTES) as u64 * 1_000_000_000 / *bandwidth;
+        *free_at = now.max(*free_at).after(Duration::from_nanos(nanos));
+        *free_at
     }
 
     pub(crate) fn draw_latency(&self, op: Op) -> Duration {
