@@ -41,6 +41,7 @@ pub mod reshard;
 mod scrub;
 mod signal;
 pub mod stats;
+mod summary_file;
 mod sums;
 pub mod table;
 mod trash;

@@ -46,12 +46,11 @@ impl<E: Env> Output<E> {
             .with_filter_bits(choose_filter_bits(tree, level))
             .with_warm_cache(tree.cache.clone())
             .with_write_size(tree.wal.pacer().max_io_bytes(tree.env.now()));
-        let requested = tree.summarizer.get().filter(|(_, until)| tree.env.now() < *until);
         Ok(Output {
             id,
             table,
             expiry: ExpiryBuilder::default(),
-            summaries: requested.map(|(summarize, _)| SummaryBuilder::new(summarize, &tree.cache)),
+            summaries: tree.start_summaries(),
             blob_threshold: options.blob_threshold,
             new_blobs: None,
             blob_files: BTreeMap::new(),
@@ -151,7 +150,7 @@ impl<E: Env> Output<E> {
         let table = Table::open_lazily(&tree.env, &path, info.uid, Some(&tree.cache)).await?;
         table.verify_metadata(&tree.env).await?;
         if let Some(summaries) = self.summaries {
-            summaries.finish(&tree.env, &tree.cache, info.uid).await;
+            bytes += tree.finish_summaries(summaries, &table).await;
         }
         let table = table
             .with_blobs(TableBlobs::new(refs.into(), files.into()))

@@ -2,6 +2,8 @@
 
 use crate::env::{Env, TaskClass};
 use crate::signal::Signal;
+use crate::summary_file::to_summary_path;
+use crate::version::parse_table_id;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -28,6 +30,8 @@ pub(crate) struct Trash {
     queue: RefCell<Vec<(PathBuf, Disposal)>>,
     phase: Cell<Phase>,
     changed: Signal,
+    /// SSTables may have a file of summaries, which goes with them.
+    has_summaries: Cell<bool>,
 }
 
 impl Trash {
@@ -36,6 +40,10 @@ impl Trash {
         let trash = Rc::new(Trash::default());
         env.spawn(TaskClass::Background, trash.clone().process_queue(env.clone()));
         trash
+    }
+
+    pub fn expect_summaries(&self) {
+        self.has_summaries.set(true);
     }
 
     /// Queues a file for deletion.
@@ -49,6 +57,9 @@ impl Trash {
     }
 
     fn push(&self, path: PathBuf, disposal: Disposal) {
+        if self.has_summaries.get() && parse_table_id(&path).is_some() {
+            self.queue.borrow_mut().push((to_summary_path(&path), Disposal::Delete));
+        }
         self.queue.borrow_mut().push((path, disposal));
         self.changed.notify();
     }

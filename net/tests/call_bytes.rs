@@ -352,6 +352,12 @@ fn records_and_settings_have_fixed_bytes() {
         let mut bytes = Vec::new();
         record.write(&mut bytes);
         assert_eq!(Record::parse(&pin_bytes(&format!("peer.record.{name}"), &bytes)), Some(record));
+        if action == merge {
+            bytes.clear();
+            record.write_with_sum(Some(9), &mut bytes);
+            let pinned = pin_bytes("peer.record.summed_merge", &bytes);
+            assert_eq!(Record::parse_with_sum(&pinned), Some((record, Some(9))));
+        }
     }
     let mut digest = SettingsDigest::new(1, 2);
     (digest.replacements, digest.runs) = (3, Runs { previous: 4, current: 5 });

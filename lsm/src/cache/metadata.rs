@@ -120,7 +120,7 @@ impl MetadataClock {
 impl BlockCache {
     /// Whether there is room for metadata that no read needs yet.
     pub(crate) fn can_preload(&self, bytes: usize) -> bool {
-        self.reserved.get() + bytes <= self.total / PRELOAD_DIVISOR
+        self.reserved.get() - self.summaries.borrow().bytes + bytes <= self.total / PRELOAD_DIVISOR
     }
 
     /// Takes memory for an SSTable out of the budget; evicts metadata beyond 3/4 of the total.

@@ -34,7 +34,7 @@ use single_flight::{LoadRole, SingleFlight};
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use summaries::Summaries;
 pub use summaries::Summarizer;
-pub(crate) use summaries::SummaryBuilder;
+pub(crate) use summaries::{SummaryBuilder, TableSummaries};
 
 /// Rows may take 1/4 of the budget at the expense of blocks.
 const MIN_ROWS_DIVISOR: usize = 4;

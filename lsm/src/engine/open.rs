@@ -14,6 +14,7 @@ use crate::legacy::{find_old_segments, load_or_convert};
 use crate::memtable::ChunkPool;
 use crate::scrub::{ScrubSchedule, run_scrubs};
 use crate::stats::Counters;
+use crate::summary_file::to_summarized_path;
 use crate::table::OpenFiles;
 use crate::trash::Trash;
 use crate::version::edit::ManifestCounters;
@@ -153,6 +154,15 @@ async fn recover_engine<E: Env>(
     let obsolete = orphans.into_iter().map(|(_, path)| path).chain(replayed.removable.clone());
     let obsolete = obsolete.chain(old_segments);
     obsolete.for_each(|path| trash.discard(path));
+    for path in &files {
+        let Some(id) = to_summarized_path(path).and_then(|it| parse_table_id(&it)) else {
+            continue;
+        };
+        trash.expect_summaries();
+        if loaded.state.tables.get(id).is_none() {
+            trash.discard(path.clone());
+        }
+    }
     for path in find_orphan_blobs(files, &loaded) {
         match anchors
             .iter()

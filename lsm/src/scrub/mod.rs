@@ -14,7 +14,8 @@
 //!   quarantine stays. It is quarantined if a compaction needs it for longer than
 //!   [`crate::Options::unreadable_timeout`] ([`crate::unreadable`]).
 //!
-//! The operator gets one line per incident.
+//! The operator gets one line per incident. The task also loads the summaries of SSTables, and a pass
+//! builds those that are missing.
 
 mod blob_sweep;
 mod quarantine;
@@ -45,6 +46,7 @@ pub(crate) struct Scrubber {
     /// Files in which damage was reported, until their scrub starts.
     damaged_files: RefCell<Vec<PathBuf>>,
     is_scrubbing_damage: Cell<bool>,
+    needs_summary_load: Cell<bool>,
     incidents: RefCell<Vec<String>>,
     alerts: Rc<Alerts>,
     pub wake: Signal,
@@ -57,6 +59,11 @@ impl Scrubber {
     }
 
     pub fn wake_task(&self) {
+        self.wake.notify();
+    }
+
+    pub fn request_summary_load(&self) {
+        self.needs_summary_load.set(true);
         self.wake.notify();
     }
 
@@ -251,6 +258,8 @@ pub(crate) async fn run_scrubs<E: Env>(tree: Rc<KeyspaceTree<E>>, mut passes_see
             tree.progress.notify();
         } else if retry_at.is_some_and(|at| at <= now) {
             tree.retry_unreadable_table().await;
+        } else if scrubber.needs_summary_load.take() {
+            tree.load_all_summaries().await;
         } else if schedule.rate() > 0 && due <= now {
             let pause = tree.scrub_step(&mut pass).await;
             due = tree.env.now().after(pause);
@@ -286,7 +295,8 @@ impl<E: Env> KeyspaceTree<E> {
             Some(progress) => progress,
             None => pass.insert(self.start_pass().await),
         };
-        if progress.current.is_none() && !progress.select_next_table(self) {
+        let is_new_table = progress.current.is_none();
+        if is_new_table && !progress.select_next_table(self) {
             *pass = None;
             self.stats.update(|stats| {
                 stats.scrub_passes += 1;
@@ -298,8 +308,14 @@ impl<E: Env> KeyspaceTree<E> {
             self.env.coop().await;
             return Duration::ZERO;
         };
+        if is_new_table && !progress.is_sweeping {
+            scrub.summaries = RefCell::new(self.restore_summaries(scrub.live.file()).await);
+        }
         let Some(read) = self.scrub_next_blocks(scrub).await else {
             if let Some(scrub) = progress.current.take() {
+                if let Some(summaries) = scrub.take_summaries() {
+                    self.finish_summaries(summaries, scrub.live.file()).await;
+                }
                 if !progress.is_sweeping {
                     self.stats.update(|stats| stats.scrub_tables += 1);
                     self.check_metadata(&scrub).await;

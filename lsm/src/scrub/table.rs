@@ -2,11 +2,13 @@
 
 use crate::blob::Caching;
 use crate::block::BlockCursor;
+use crate::cache::SummaryBuilder;
 use crate::engine::KeyspaceTree;
 use crate::env::{Env, PAGE_BYTES};
 use crate::table::{BlockSpan, Index};
 use crate::version::LiveTable;
 use crate::{Error, Result};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -47,6 +49,8 @@ pub(crate) struct TableScrub<E: Env> {
     pub error: Option<Error>,
     /// The files in which reads failed: the SSTable, or blob files.
     failed_files: BTreeSet<PathBuf>,
+    /// Set if the table needs summaries.
+    pub(super) summaries: RefCell<Option<SummaryBuilder>>,
 }
 
 impl<E: Env> TableScrub<E> {
@@ -63,7 +67,14 @@ impl<E: Env> TableScrub<E> {
             unreadable: Vec::new(),
             error: None,
             failed_files: BTreeSet::new(),
+            summaries: RefCell::default(),
         }
+    }
+
+    /// `None` if a block was left out: the next one may begin with an older version of its last key.
+    pub(super) fn take_summaries(&self) -> Option<SummaryBuilder> {
+        let is_whole = self.damaged.is_empty() && self.unreadable.is_empty();
+        self.summaries.take().filter(|_| is_whole && !self.live.file().has_damage())
     }
 
     /// Whether the disk returns nothing of the SSTable, or of a blob file in which a read failed.
@@ -101,12 +112,17 @@ impl<E: Env> TableScrub<E> {
             cursor.seek_to_first(table.open_block(span, index, i)?).map_err(corruption)?;
         let mut blob_bytes = 0;
         while has_entry {
-            if let Some(entry) = cursor.entry()
-                && let Some(blob) = table.find_blob(&entry)?
-                && self.live.bounds().contains(entry.key)
-            {
-                blob.read(Caching::Bypass).await?;
-                blob_bytes += blob.handle.disk_bytes();
+            if let Some(entry) = cursor.entry() {
+                let is_visible = || self.live.bounds().contains(entry.key);
+                if let Some(blob) = table.find_blob(&entry)?.filter(|_| is_visible()) {
+                    blob.read(Caching::Bypass).await?;
+                    blob_bytes += blob.handle.disk_bytes();
+                }
+                if let Some(summaries) =
+                    self.summaries.borrow_mut().as_mut().filter(|_| is_visible())
+                {
+                    summaries.add(&entry);
+                }
             }
             has_entry = cursor.advance().map_err(corruption)?;
         }

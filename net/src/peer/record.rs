@@ -13,6 +13,9 @@ use super::kinds;
 const HEADER_BYTES: usize = 39;
 /// One extension, of type 3 and 8 bytes.
 const HEAD_PREFIX: [u8; 6] = [1, 3, 8, 0, 0, 0];
+/// Two extensions: that one, then one of type 4 and 8 bytes.
+const SUMMED_HEAD_PREFIX: [u8; 6] = [2, 3, 8, 0, 0, 0];
+const SUM_PREFIX: [u8; 5] = [4, 8, 0, 0, 0];
 
 /// The fields up to the key are those of [`PeerMessage::Request`](super::PeerMessage::Request).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +49,13 @@ pub enum Answer<'a> {
 impl<'a> Record<'a> {
     #[inline]
     pub fn write(&self, into: &mut Vec<u8>) {
+        self.write_with_sum(None, into);
+    }
+
+    /// `sum`: what the object with the record's head adds to the sums of its leaf.
+    #[doc(hidden)]
+    #[inline]
+    pub fn write_with_sum(&self, sum: Option<u64>, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
         header[0] = match self.action {
             RecordAction::Merge { .. } => kinds::REQUEST_MERGE,
@@ -71,18 +81,29 @@ impl<'a> Record<'a> {
             }
         }
         let Some(head) = self.head else { return into.push(0) };
-        into.extend_from_slice(&HEAD_PREFIX);
+        into.extend_from_slice(if sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
         into.extend_from_slice(&head.to_le_bytes());
+        if let Some(sum) = sum {
+            into.extend_from_slice(&SUM_PREFIX);
+            into.extend_from_slice(&sum.to_le_bytes());
+        }
     }
 
     /// `None` for any other message, also for a merge with a hint or with further extensions.
     #[inline]
     pub fn parse(message: &'a [u8]) -> Option<Self> {
+        Self::parse_with_sum(message).map(|(record, _)| record)
+    }
+
+    /// See [`Self::write_with_sum`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn parse_with_sum(message: &'a [u8]) -> Option<(Self, Option<u64>)> {
         let (header, rest) = message.split_first_chunk::<HEADER_BYTES>()?;
         let mut header = Reader::new(header);
         let mut rest = Reader::new(rest);
         let kind = header.u8()?;
-        Some(Record {
+        let record = Record {
             rpc_id: header.u64()?,
             topology: header.u64()?,
             timeout_us: header.u32()?,
@@ -91,11 +112,18 @@ impl<'a> Record<'a> {
             partition: PartitionId(header.u16()?),
             key: rest.take(header.u32()? as usize)?,
             action: RecordAction::read(kind, &mut rest)?,
-            head: match rest.rest() {
-                [0] => None,
-                end => Some(u64::from_le_bytes(end.strip_prefix(&HEAD_PREFIX)?.try_into().ok()?)),
-            },
-        })
+            head: None,
+        };
+        let read_last = |end: &[u8]| Some(u64::from_le_bytes(end.try_into().ok()?));
+        let (head, sum) = match rest.rest() {
+            [0] => return Some((record, None)),
+            end @ [1, ..] => (read_last(end.strip_prefix(&HEAD_PREFIX)?)?, None),
+            end => {
+                let (head, end) = end.strip_prefix(&SUMMED_HEAD_PREFIX)?.split_first_chunk()?;
+                (u64::from_le_bytes(*head), Some(read_last(end.strip_prefix(&SUM_PREFIX)?)?))
+            }
+        };
+        Some((Record { head: Some(head), ..record }, sum))
     }
 }
 
@@ -257,6 +285,11 @@ mod tests {
                     bytes.ends_with(b"\x01\x03\x08\0\0\0\x08\0\0\0\0\0\0\0"),
                     head.is_some()
                 );
+                compare_with_decoder(&bytes);
+                bytes.clear();
+                record.write_with_sum(Some(9), &mut bytes);
+                assert_eq!(Record::parse_with_sum(&bytes), Some((record, head.and(Some(9)))));
+                assert_eq!(bytes.ends_with(b"\x04\x08\0\0\0\x09\0\0\0\0\0\0\0"), head.is_some());
                 compare_with_decoder(&bytes);
             }
         }

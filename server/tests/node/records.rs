@@ -5,14 +5,19 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_probe::{Bug, Mark, Watch};
+use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
 use coronet_ring::topology::Command;
-use coronet_ring::{Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, PartitionId, Topology};
-use coronet_server::node::CoreMessage;
+use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::{
+    Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
+    Topology, key_hash,
+};
+use coronet_server::node::{CoreMessage, ShardConfig};
 use coronet_sim::Rng;
 
 use crate::fence::{SUCCESSOR, list_partition, place_all_partitions, publish_topology};
@@ -21,6 +26,22 @@ use crate::support::{TestNode, build_config};
 
 fn start_node() -> (TestNode, Topology) {
     let node = TestNode::new(1);
+    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    publish_topology(&node, &topology);
+    (node, topology)
+}
+
+/// A node keeps summaries from the first tick at which it has replicas.
+fn start_node_with_summaries() -> (TestNode, Topology) {
+    let node = TestNode::with(ShardConfig { replicas: 3, ..build_config(1) });
+    let nodes = [build_config(1).node_id, SUCCESSOR];
+    let nodes = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
+    let table = PlacementTable::create(Epoch(1), build_config(1).partitions, 2, nodes.into());
+    let mut replicated = Topology::first(table.unwrap());
+    replicated.adopt_cluster_version(ClusterVersion::THIRD);
+    publish_topology(&node, &replicated);
+    node.tick_after(Duration::from_millis(50));
+    node.settle();
     let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
     publish_topology(&node, &topology);
     (node, topology)
@@ -171,7 +192,7 @@ fn open_batch_leaves_before_a_later_message() {
 #[test]
 fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
     let watch = Watch::start(None);
-    let ((fast, topology), (general, _)) = (start_node(), start_node());
+    let ((fast, topology), (general, _)) = (start_node_with_summaries(), start_node());
     let mut copies = vec![None::<Vec<u8>>; 250];
     for step in 1..=1250_u64 {
         let key = (step * 37 % 250) as u8;
@@ -182,7 +203,10 @@ fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
         if step % 7 > 0 {
             let (head, name) = (Some(hash_head(base.as_deref())), [key]);
             let record = Record { head, ..build_record(&topology, &name, &object) };
-            assert_eq!(send_record(&fast, &record).pop(), Some(ReplicaResponse::Stored));
+            let replaced = base.as_deref().map(|base| ObjectRef::decode(base).unwrap());
+            let sum = replaced.map(|it| Contribution::of(key_hash(&name), &it, || 0).lasting);
+            let message = CoreMessage::from_summed_record(&record, sum, Nanos(u64::MAX));
+            assert_eq!(fast.collect_responses(0, 1, message).pop(), Some(ReplicaResponse::Stored));
             send_request(&general, key, record.action.to_request());
         }
         if step % 11 == 0 {

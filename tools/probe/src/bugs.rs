@@ -267,6 +267,8 @@ crate::named_enum! {
         RecordIgnoresKeyLock = "record-ignores-key-lock",
         /// The engine confirms a value that a newer SSTable has replaced.
         SummaryOfOlderTable = "summary-of-older-table",
+        /// The engine loads a file of summaries that was written for another SSTable.
+        SummariesOfOtherTable = "summaries-of-other-table",
         /// A write uses the head of an object although its value stays as a sibling.
         HeadOutlastsWrite = "head-outlasts-write",
         /// A replica takes the record of a coordinator whose topology is outdated.

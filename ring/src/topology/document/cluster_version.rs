@@ -22,7 +22,8 @@ impl Topology {
     }
 
     /// Returns whether the version has risen.
-    pub(crate) fn adopt_cluster_version(&mut self, version: ClusterVersion) -> bool {
+    #[doc(hidden)]
+    pub fn adopt_cluster_version(&mut self, version: ClusterVersion) -> bool {
         let is_newer = version > self.cluster_version;
         self.cluster_version = self.cluster_version.max(version);
         is_newer

@@ -102,6 +102,8 @@ pub struct FastPut {
     pub object: Span,
     /// Hash of the head that the object has replaced, if a merge of the two yields the object.
     pub base: Option<u64>,
+    /// What the replaced object has added to the sums of its leaf, if it can have a summary.
+    pub base_sum: Option<u64>,
     /// The client's next context, behind the note of a blind write.
     pub context: Span,
     pub hlc: Hlc,
@@ -185,8 +187,13 @@ pub struct InboundRecord {
 impl CoreMessage {
     /// Brings the request of another node to a data core, as a control core does.
     pub fn from_record(record: &Record<'_>, deadline: Nanos) -> Self {
+        Self::from_summed_record(record, None, deadline)
+    }
+
+    #[doc(hidden)]
+    pub fn from_summed_record(record: &Record<'_>, sum: Option<u64>, deadline: Nanos) -> Self {
         let mut bytes = Vec::new();
-        record.write(&mut bytes);
+        record.write_with_sum(sum, &mut bytes);
         let mut batch = ControlBatch::default();
         let message = batch.arena.push(&bytes);
         batch.records.push(InboundRecord { rpc_id: record.rpc_id, deadline, message });

@@ -16,9 +16,10 @@ use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade}
 use crate::parallel::map_seeds;
 
 /// Coverage marks that the seeds of this file do not reach.
-const RARE_MARKS: [Mark; 9] = [
+const RARE_MARKS: [Mark; 10] = [
     // Need more data than the cache holds; `repair.rs` has such runs.
     Mark::ColdBaseMatches,
+    Mark::ColdCopyMatches,
     Mark::HeadReplacesRead,
     // Needs many writes of a key without a read in between.
     Mark::TooManySiblings,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{
-    ClusterRequest, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings,
+    ClusterRequest, GetReply, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings,
 };
-use coronet_net::{Quorum, Status};
+use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
 use coronet_ring::upgrade::{ClusterVersion, Release};
@@ -278,6 +278,46 @@ fn overwrites_of_cold_keys_leave_nothing_to_repair_also_after_a_power_failure() 
     script.settle();
     assert!(has_equal_copies(&script, &keys));
     assert_eq!(sum_counters(&script, LISTED), 0);
+}
+
+/// Host 2 misses the second version of every other key.
+#[test]
+fn quorum_reads_of_cold_keys_read_one_disk_and_find_newer_copies_also_after_a_restart() {
+    let mut script = Script::start_without_stale_nodes();
+    let keys = build_keys("cold", 300);
+    let write = |script: &Script, version: u8, step: usize| {
+        for key in keys.iter().step_by(step) {
+            let put = Request::Put(PutBody { key, context: &[], value: &[version; 1500] });
+            script.write(0, &put, None);
+        }
+    };
+    // Returns the reads that a replica has answered from its summaries.
+    let read = |script: &Script, newest: &dyn Fn(usize) -> u8| {
+        let watch = Watch::start(None);
+        for at in (0..300).map(|at| at * 37 % 300) {
+            let get = Request::Get { key: &keys[at] };
+            let header = RequestHeader { r: Quorum::MAJORITY, ..RequestHeader::new(get.op(), 0) };
+            let reply = script.call(2, &get, &header);
+            let values = GetReply::decode(&reply.body).unwrap();
+            let values: Vec<_> = values.iter().map(|it| it.value.to_vec()).collect();
+            assert_eq!(values, [vec![newest(at); 1500]], "key {at}");
+        }
+        watch.marks().get(&Mark::ColdCopyMatches).copied().unwrap_or(0)
+    };
+    write(&script, 1, 1);
+    script.while_stopped(&[0, 1, 2], |_| ());
+    script.settle();
+    let count_disk_reads = |host| {
+        script.read_counter(host, "engine.gets") - script.read_counter(host, "engine.gets_cached")
+    };
+    let before = [0, 1, 2].map(count_disk_reads);
+    let confirmed = read(&script, &|_| 1);
+    let [first, second, own] = [0, 1, 2].map(|host| count_disk_reads(host) - before[host]);
+    assert!(confirmed > 50 && first + second < own / 4, "{confirmed}: {first}, {second}, {own}");
+    script.cut_off(2);
+    write(&script, 2, 2);
+    script.world.peer_network.heal(script.world.normal_conditions);
+    read(&script, &|at| if at % 2 == 0 { 2 } else { 1 });
 }
 
 /// The values of a copy, by their first byte and length.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_net::peer::record::Answer;
-use coronet_probe::{Bug, seeded};
+use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::coordinate::message::hash_object;
@@ -104,6 +104,10 @@ impl<E: NodeEnv> Replica<E> {
         match cached {
             Ok(CachedRead::Done(Some(()))) => {}
             Ok(CachedRead::Done(None) | CachedRead::NeedsIo(_)) => {
+                if let Some(head) = read.head.filter(|head| keyspace.confirm_head(key, *head)) {
+                    mark(Mark::ColdCopyMatches);
+                    return self.context.send_answer(rpc_id, Answer::Digest(head));
+                }
                 let control = find_control();
                 let key = key.to_vec();
                 let replica = Rc::clone(self);

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use coronet_lsm::{CachedRead, PrefetchedGroup};
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
+use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
 use coronet_ring::coordinate::message::Durability;
 use coronet_ring::{KeyspaceId, MergeOutcome, ObjectRef};
@@ -26,6 +27,8 @@ struct AdmittedRecord<'a, E: NodeEnv> {
     keyspace: &'a OpenKeyspace<E>,
     engine_key: &'a [u8],
     head: Option<u64>,
+    /// What an object with that head adds to the sums.
+    sum: Option<u64>,
 }
 
 impl<E: NodeEnv> Replica<E> {
@@ -64,13 +67,15 @@ impl<E: NodeEnv> Replica<E> {
         for (at, inbound) in group.iter().enumerate() {
             prefetched.iter().for_each(|rows| self.store.engine().prefetch_next(rows, at));
             // The control core has parsed the same bytes.
-            let Some(record) = Record::parse(arena.get(inbound.message)) else { continue };
+            let Some((record, sum)) = Record::parse_with_sum(arena.get(inbound.message)) else {
+                continue;
+            };
             let is_current = now < inbound.deadline
                 && (record.topology == topology || seeded(Bug::RecordPassesFence))
                 && self.store.check_cycle(record.cycle).is_ok()
                 && !self.context.is_draining()
                 && !Promotion::is_forced(|| self.context.env().random());
-            if !is_current || self.execute_record(inbound.rpc_id, &record).is_none() {
+            if !is_current || self.execute_record(inbound.rpc_id, &record, sum).is_none() {
                 self.admit_replica_request(ShardRequest {
                     rpc_id: inbound.rpc_id,
                     keyspace: record.keyspace,
@@ -87,7 +92,12 @@ impl<E: NodeEnv> Replica<E> {
 
     /// `None` if nothing was written or answered.
     #[inline]
-    fn execute_record(self: &Rc<Self>, rpc_id: u64, record: &Record<'_>) -> Option<()> {
+    fn execute_record(
+        self: &Rc<Self>,
+        rpc_id: u64,
+        record: &Record<'_>,
+        sum: Option<u64>,
+    ) -> Option<()> {
         let keyspace = &*self.store.keyspaces().get(record.keyspace)?;
         let engine_key = &mut *self.engine_key.borrow_mut();
         engine_key.clear();
@@ -95,7 +105,7 @@ impl<E: NodeEnv> Replica<E> {
         let head = record.head;
         match record.action {
             RecordAction::Merge { object, durability } => {
-                let record = AdmittedRecord { rpc_id, keyspace, engine_key, head };
+                let record = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum };
                 self.replace_copy(&record, object, durability)
             }
             RecordAction::Read { max_inline_bytes } => {
@@ -117,9 +127,11 @@ impl<E: NodeEnv> Replica<E> {
         record: &AdmittedRecord<'a, E>,
         object: &ObjectRef<'a>,
     ) -> Option<ObjectWrite<'a>> {
-        let AdmittedRecord { keyspace, engine_key: key, head, .. } = *record;
+        let AdmittedRecord { keyspace, engine_key: key, head, sum, .. } = *record;
         let is_eligible = object.find_lasting_dot().is_some() && !object.can_have_client_context();
-        let stored_sum = keyspace.confirm_head(key, head.filter(|_| is_eligible)?)?;
+        let (_, sum) =
+            head.zip(sum).filter(|(head, _)| is_eligible && keyspace.confirm_head(key, *head))?;
+        let stored_sum = Contribution { lasting: sum, full: sum };
         mark(Mark::ColdBaseMatches);
         self.store.dots().compare_own_dots(keyspace, key, Some(object), object);
         Some(ObjectWrite { key, bytes: object.as_bytes(), stored_sum, decoded: None })
@@ -133,7 +145,7 @@ impl<E: NodeEnv> Replica<E> {
         bytes: &[u8],
         durability: Durability,
     ) -> Option<()> {
-        let AdmittedRecord { rpc_id, keyspace, engine_key: key, head } = *record;
+        let AdmittedRecord { rpc_id, keyspace, engine_key: key, head, .. } = *record;
         let object = ObjectRef::decode(bytes).ok()?;
         let sibling = object.find_only_sibling()?;
         let written = sibling.hlc;

@@ -10,10 +10,11 @@ use coronet_net::{FrameWriter, ReplyHeader, Status};
 use coronet_ring::Conflicts;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
+use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::data_types::{ExcerptCutter, Selection};
 use futures_util::future::{Either, select};
 
-use super::router::{HashedKey, RoutedRequest, Router};
+use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
@@ -32,13 +33,15 @@ const MIN_CUT_BYTES: usize = 1 << 10;
 /// On the fast path. An excerpt has the receipts of all concurrent siblings.
 const MAX_EXCERPT_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
-/// A read that this core can serve alone, once the disk has delivered the object.
+/// A read that waits for this core's copy.
 struct DiskRead<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     engine_key: Vec<u8>,
     client: ClientReply,
     /// Goes to a coordinator if the disk is too slow; `None` if there is no other replica.
     request: Option<GetRequest>,
+    /// Other replicas then confirm the copy, on the fast path.
+    needs_quorum: bool,
 }
 
 pub(super) struct Reads<E: NodeEnv> {
@@ -125,7 +128,7 @@ impl<E: NodeEnv> Reads<E> {
             false => self.context.choose_read_path(&get, &replicas),
         };
         if path != ReadPath::Alone {
-            self.start_quorum_read(routed, reply, get, path)?;
+            self.start_quorum_read(routed, reply, get, path, &replicas)?;
             return Ok(ReplyState::Pending);
         }
         let conflicts = resolve_conflict_policy(request.header, keyspace.conflicts);
@@ -146,16 +149,12 @@ impl<E: NodeEnv> Reads<E> {
             Ok(CachedRead::Done(Some(Err(error)))) if !has_others => Err(error),
             Err(error) if !has_others => Err(error.into()),
             Ok(_) | Err(_) => {
-                count(&self.context.counters().gets_from_disk);
-                let read = DiskRead {
+                self.start_disk_read(DiskRead {
                     keyspace: Rc::clone(keyspace),
                     engine_key: std::mem::take(engine_key),
                     client: request.build_client_reply(keyspace, key.hash, reply),
                     request: has_others.then_some(get),
-                };
-                let reads = Rc::clone(self);
-                self.context.env().spawn(TaskClass::Foreground, async move {
-                    reads.get_from_disk(read).await;
+                    needs_quorum: false,
                 });
                 Ok(ReplyState::Pending)
             }
@@ -163,44 +162,76 @@ impl<E: NodeEnv> Reads<E> {
     }
 
     fn start_quorum_read(
-        &self,
+        self: &Rc<Self>,
         routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
         get: GetRequest,
         path: ReadPath,
+        replicas: &ReplicaSet,
     ) -> Result<(), RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
+        let build_client = || request.build_client_reply(keyspace, key.hash, reply);
         let start_coordinator = |own_copy| {
             let operation = Operation::Get { request: get.clone(), own_copy };
-            let client = request.build_client_reply(keyspace, key.hash, reply);
-            self.router.start_coordinator(client.into(), keyspace, key, operation);
+            self.router.start_coordinator(build_client().into(), keyspace, key, operation);
         };
+        if path == ReadPath::Remote {
+            start_coordinator(None);
+            return Ok(());
+        }
+        let is_fast = !get.monotonic && self.context.has_fast_path(reply);
         let start_with_copy = |copy: Option<&[u8]>| {
-            let selection = request.selection();
-            let excerpt = self.cut_excerpt(key.hash, copy, selection);
-            let is_large = match &excerpt {
-                Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
-                None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
-            };
-            if get.monotonic || is_large || !self.context.has_fast_path(reply) {
-                return start_coordinator(Some(copy.map(<[u8]>::to_vec)));
+            let target = routed.to_target(reply);
+            if !is_fast || !self.try_fast_path(&target, &get, request.selection(), copy) {
+                start_coordinator(Some(copy.map(<[u8]>::to_vec)));
             }
-            self.router.start_fast_request(&routed.to_target(reply), |batch| {
-                let head = hash_head(copy);
-                let selection = excerpt.is_some().then(|| batch.arena.push(selection));
-                let copy = excerpt.as_deref().or(copy);
-                batch.transit_bytes += transit::count_value(copy);
-                let copy = copy.map(|copy| batch.arena.push(copy));
-                FastOperation::Get(FastGet { request: get.clone(), copy, head, selection })
-            });
         };
         let to = || self.router.find_coordinator(key);
-        if path == ReadPath::Remote
-            || self.use_cached_copy(keyspace, key, to, start_with_copy)?.is_none()
-        {
+        if self.use_cached_copy(keyspace, key, to, start_with_copy)?.is_some() {
+            return Ok(());
+        }
+        // Unless the others can confirm the copy from memory, all read their disks at once.
+        let is_healthy = replicas.moving.is_empty() && replicas.replicas.iter().all(|it| it.alive);
+        if is_fast && is_healthy && keyspace.is_likely_confirmed(&self.engine_key.borrow()) {
+            self.start_disk_read(DiskRead {
+                keyspace: Rc::clone(keyspace),
+                engine_key: self.engine_key.take(),
+                client: build_client(),
+                request: Some(get),
+                needs_quorum: true,
+            });
+        } else {
             start_coordinator(None);
         }
         Ok(())
+    }
+
+    /// Lets other replicas confirm a copy. False if it is too large for that.
+    #[inline(always)]
+    fn try_fast_path(
+        &self,
+        target: &KeyTarget<'_, E>,
+        get: &GetRequest,
+        selection: &[u8],
+        copy: Option<&[u8]>,
+    ) -> bool {
+        let excerpt = self.cut_excerpt(target.key.hash, copy, selection);
+        let is_large = match &excerpt {
+            Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
+            None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
+        };
+        if is_large {
+            return false;
+        }
+        self.router.start_fast_request(target, |batch| {
+            let head = hash_head(copy);
+            let selection = excerpt.is_some().then(|| batch.arena.push(selection));
+            let copy = excerpt.as_deref().or(copy);
+            batch.transit_bytes += transit::count_value(copy);
+            let copy = copy.map(|copy| batch.arena.push(copy));
+            FastOperation::Get(FastGet { request: get.clone(), copy, head, selection })
+        });
+        true
     }
 
     /// This node's copy of a key, if it is in memory. "Busy" if the core `to` has no room for it.
@@ -234,37 +265,52 @@ impl<E: NodeEnv> Reads<E> {
         }
     }
 
+    fn start_disk_read(self: &Rc<Self>, read: DiskRead<E>) {
+        count(&self.context.counters().gets_from_disk);
+        let reads = Rc::clone(self);
+        self.context.env().spawn(TaskClass::Foreground, async move {
+            reads.get_from_disk(read).await;
+        });
+    }
+
     /// Other replicas take over if the disk is stuck or the copy is damaged.
     async fn get_from_disk(&self, read: DiskRead<E>) {
-        let DiskRead { keyspace, engine_key, client, request } = read;
+        let DiskRead { keyspace, engine_key, client, request, needs_quorum } = read;
         let reply = &client.reply;
-        let to = reply.to.core;
-        let stored = match request {
-            None => self.store.read_for_core(&keyspace.tree, &engine_key, to).await,
-            Some(request) => {
-                let from_disk =
-                    std::pin::pin!(self.store.read_for_core(&keyspace.tree, &engine_key, to));
-                let time_left = to_nanos(request.deadline).since(self.context.env().now());
-                let delay = READ_FAILOVER_DELAY.min(time_left / 4);
-                let timeout = std::pin::pin!(self.context.env().sleep(delay));
-                match select(from_disk, timeout).await {
-                    Either::Left((Ok(stored), _))
-                        if !self.store.is_incomplete(reply.partition, &keyspace) =>
-                    {
-                        Ok(stored)
-                    }
-                    Either::Left(_) | Either::Right(_) => {
-                        let key = HashedKey {
-                            key: to_user_key(&engine_key),
-                            hash: client.hash,
-                            leaf: to_leaf(&engine_key),
-                        };
-                        let get = Operation::Get { request, own_copy: None };
-                        return self.router.start_coordinator(client.into(), &keyspace, key, get);
-                    }
-                }
-            }
+        let Some(request) = request else {
+            let stored = self.store.read_for_core(&keyspace.tree, &engine_key, reply.to.core).await;
+            return self.reply_from_disk(&client, stored);
         };
+        let leaf = to_leaf(&engine_key);
+        let key = HashedKey { key: to_user_key(&engine_key), hash: client.hash, leaf };
+        let to = if needs_quorum { self.router.find_coordinator(key) } else { reply.to.core };
+        // Replicas refuse a copy that is older than a move or a collection, by these two numbers.
+        let read_fences =
+            || (self.context.replica_sets().version(), self.store.garbage().horizon().cycle);
+        let fences = read_fences();
+        let from_disk = std::pin::pin!(self.store.read_for_core(&keyspace.tree, &engine_key, to));
+        let time_left = to_nanos(request.deadline).since(self.context.env().now());
+        let delay = READ_FAILOVER_DELAY.min(time_left / 4);
+        let timeout = std::pin::pin!(self.context.env().sleep(delay));
+        if let Either::Left((Ok(stored), _)) = select(from_disk, timeout).await
+            && !self.store.is_incomplete(reply.partition, &keyspace)
+        {
+            if !needs_quorum {
+                return self.reply_from_disk(&client, Ok(stored));
+            }
+            let target = KeyTarget { keyspace: &keyspace, key, reply, conflicts: client.conflicts };
+            if fences == read_fences()
+                && self.try_fast_path(&target, &request, &client.prefix, stored.as_deref())
+            {
+                return;
+            }
+        }
+        let get = Operation::Get { request, own_copy: None };
+        self.router.start_coordinator(client.into(), &keyspace, key, get);
+    }
+
+    fn reply_from_disk(&self, client: &ClientReply, stored: coronet_lsm::Result<Option<Vec<u8>>>) {
+        let reply = &client.reply;
         if reply.is_expired(self.context.env().now()) {
             count(&self.context.counters().deadline_exceeded);
             return self.connections.send_error(reply, &RequestError::deadline_exceeded());

@@ -19,6 +19,7 @@ use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
 use coronet_ring::coordinate::preface::{Note, Preface};
 use coronet_ring::coordinate::put::PutRequest;
 use coronet_ring::data_types::MutationError;
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts};
 
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
@@ -32,7 +33,7 @@ use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
-use crate::node::shard::store::{ClientAck, Store, build_delta};
+use crate::node::shard::store::{ClientAck, Store, build_delta, weigh_lasting_value};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -258,7 +259,7 @@ impl<E: NodeEnv> Writes<E> {
             && options.min_racks <= 1
             && self.context.has_fast_path(target.reply);
         let mut delta = None;
-        let mut base = None;
+        let (mut base, mut base_sum) = (None, None);
         let mut needs_lookup = false;
         let change = local.write.to_change(local.value);
         let applied = local.apply_to_cached_copy(scratch, |issuer, old, new| {
@@ -269,6 +270,9 @@ impl<E: NodeEnv> Writes<E> {
             let is_plain = change.value.is_some()
                 && count_actors(old.as_bytes()) + seen_actors < MAX_UNWORN_ACTORS;
             base = (is_fast && is_plain).then(|| old.hash_head());
+            if base.is_some() && self.context.cluster_version() >= ClusterVersion::THIRD {
+                base_sum = weigh_lasting_value(target.key.key, old);
+            }
         });
         let applied = match applied {
             _ if needs_lookup => return Ok(Issued::No),
@@ -292,7 +296,15 @@ impl<E: NodeEnv> Writes<E> {
                 let object = batch.arena.push(&scratch.object);
                 let context = batch.arena.push(&scratch.context);
                 let options = options.clone();
-                FastOperation::Put(FastPut { options, object, base, context, hlc, siblings })
+                FastOperation::Put(FastPut {
+                    options,
+                    object,
+                    base,
+                    base_sum,
+                    context,
+                    hlc,
+                    siblings,
+                })
             });
             self.store.queue_response(written, rpc_id);
             return Ok(Issued::OnFastPath);

@@ -143,10 +143,18 @@ impl<E: NodeEnv> Keyspaces<E> {
         })
     }
 
-    /// Follows a raise of the cluster version.
+    /// Follows a raise of the cluster version, and the first copy of a keyspace on another node.
     pub(super) fn tick(&self) {
-        if !self.has_old_formats.get() || self.is_applying() || !can_use_new_formats(&self.context)
-        {
+        if self.is_applying() || !can_use_new_formats(&self.context) {
+            return;
+        }
+        for keyspace in self.all() {
+            if self.context.replica_sets().has_other_copies(PartitionId(0), keyspace.replication())
+            {
+                keyspace.keep_summaries();
+            }
+        }
+        if !self.has_old_formats.get() {
             return;
         }
         self.has_old_formats.set(false);

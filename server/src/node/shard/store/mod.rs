@@ -30,7 +30,9 @@ mod quarantine;
 mod reader;
 mod registers;
 mod successors;
+mod summaries;
 mod sums;
+
 mod write;
 
 pub(super) use commits::{ClientAck, CommitWaiter, ReplicaWrite};
@@ -46,6 +48,7 @@ pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
+pub(super) use summaries::weigh_lasting_value;
 pub(super) use sums::{ObjectWrite, TallyRef};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 

@@ -101,14 +101,6 @@ fn weigh_object<E: NodeEnv>(
     Contribution::of(hash, object, || engine.wall_micros() / 1000)
 }
 
-/// The hash of the head and the contribution of a plain, lasting value.
-fn summarize_object(engine_key: &[u8], bytes: &[u8]) -> Option<(u64, u64)> {
-    let object = ObjectRef::skim(bytes).ok()?;
-    object.find_lasting_dot().and(object.find_only_sibling()).filter(|only| !only.typed)?;
-    let sum = Contribution::of(key_hash(to_user_key(engine_key)), &object, || 0);
-    Some((object.hash_head(), sum.lasting))
-}
-
 /// The changes of the lasting and the transient sum, as in [`SummedPut::additions`].
 #[inline]
 fn list_additions(partition: PartitionId, leaf: u8, delta: Contribution) -> [(u16, u8, u64); 2] {
@@ -146,13 +138,6 @@ pub(super) fn scramble_sums<E: NodeEnv>(
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {
-    /// The contribution of an object on disk, if the engine knows without a read that it has this head.
-    pub fn confirm_head(&self, engine_key: &[u8], head: u64) -> Option<Contribution> {
-        self.tree.writable().request_summaries(summarize_object);
-        let sum = self.tree.writable().confirm_value(engine_key, head)?;
-        Some(Contribution { lasting: sum, full: sum })
-    }
-
     /// The lasting sums.
     pub fn leaf_sums(&self, partition: PartitionId) -> Box<LeafSums> {
         self.tree.sums(partition.0).unwrap_or_else(|| Box::new([0; LEAVES]))

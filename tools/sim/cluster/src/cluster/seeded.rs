@@ -57,6 +57,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::PledgesNotAwaited,
         Bug::RecordIgnoresKeyLock,
         Bug::SummaryOfOlderTable,
+        Bug::SummariesOfOtherTable,
         Bug::HeadOutlastsWrite,
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,

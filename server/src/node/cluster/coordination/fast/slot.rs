@@ -78,13 +78,15 @@ impl Slot {
         let timeout_us = compute_timeout_micros(deadline, self.sent_at);
         let mut record = build_record(&self.ticket, self.topology, timeout_us);
         let own_id = record.rpc_id;
+        let sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
         let last = asked - 1 + choose_equal(&replicas[asked - 1..], sets, lanes);
         for position in (1..asked).map(|at| if at + 1 == asked { last } else { at }) {
             let peer = &replicas[position];
             record.rpc_id = own_id + position as u64;
             let lane = lanes.choose_lane(peer.node, record.partition);
             let links = lanes[lane].links_mut();
-            if links.send_request(peer.node, |into| record.write(into), Some(deadline)).is_err() {
+            let write = |into: &mut Vec<u8>| record.write_with_sum(sum, into);
+            if links.send_request(peer.node, write, Some(deadline)).is_err() {
                 return false;
             }
             self.asked |= 1 << position;
@@ -332,6 +334,7 @@ mod tests {
             options,
             object: empty,
             base: None,
+            base_sum: None,
             context: empty,
             hlc: Hlc(0),
             siblings: 1,

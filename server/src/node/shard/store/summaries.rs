@@ -1,0 +1,44 @@
+//! Compares an object on disk with that of another replica, without reading it.
+//!
+//! The engine remembers the hash of the head of each object that the fast path can replace or read.
+
+use coronet_ring::anti_entropy::leaves::Contribution;
+use coronet_ring::{ObjectRef, key_hash};
+
+use super::keyspaces::OpenKeyspace;
+use crate::node::NodeEnv;
+use crate::node::message::MAX_RECORD_BYTES;
+
+/// Files of summaries outlast a restart. If this changes, they confirm nothing until compactions
+/// have replaced them.
+fn summarize_object(_: &[u8], bytes: &[u8]) -> Option<(u64, u64)> {
+    let object = ObjectRef::skim(bytes).ok().filter(|_| bytes.len() <= MAX_RECORD_BYTES)?;
+    object.find_lasting_dot().and(object.find_only_sibling()).filter(|only| !only.typed)?;
+    Some((object.hash_head(), 0))
+}
+
+/// What an object adds to the lasting and the full sum of its leaf, if it can have a summary.
+#[inline]
+pub(in crate::node::shard) fn weigh_lasting_value(
+    key: &[u8],
+    object: &ObjectRef<'_>,
+) -> Option<u64> {
+    object.find_lasting_dot().map(|_| Contribution::of(key_hash(key), object, || 0).lasting)
+}
+
+impl<E: NodeEnv> OpenKeyspace<E> {
+    pub(super) fn keep_summaries(&self) {
+        self.tree.writable().keep_summaries(summarize_object);
+    }
+
+    /// Whether the object is on disk, and known to be a plain, lasting value with this head.
+    pub fn confirm_head(&self, engine_key: &[u8], head: u64) -> bool {
+        self.tree.writable().confirm_value(engine_key, head).is_some()
+    }
+
+    /// Whether the other replicas can be expected to confirm the head of an object on disk: they
+    /// have the same data, and usually as much memory.
+    pub fn is_likely_confirmed(&self, engine_key: &[u8]) -> bool {
+        self.tree.writable().is_likely_summarized(engine_key)
+    }
+}
