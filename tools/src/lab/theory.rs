@@ -1,4 +1,4 @@
-//! What theory expects under uniform overwrites (`docs/operating/LAB.md`, "Theory"), and whether it
+//! What theory expects under uniform overwrites (`docs/internals/MEASURING.md`), and whether it
 //! holds.
 
 use super::experiment::{Experiment, Origin};

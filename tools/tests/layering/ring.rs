@@ -9,7 +9,7 @@ use super::components::{Source, read_crate};
 const LAYERS: [&str; 11] = [
     // Identifiers and units, wherever they are defined.
     "bytes hash ids extensions coordinate::Micros coordinate::quorum::QuorumSize \
-     gossip::keyspace::KeyspaceId",
+     gossip::keyspace::KeyspaceId collection::cycles::Cycle",
     "causality data_types collection::garbage collection::retired",
     "anti_entropy::leaves",
     "placement",

@@ -10,7 +10,6 @@ mod s3_server;
 mod surroundings;
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::process::{Child, Command};
 use std::time::Duration;
 
