@@ -80,11 +80,22 @@ fn list_files(dir: &Path, out: &mut Report) -> std::io::Result<Files> {
             Some(EngineFile::DamagedTable) => {
                 out.add_unused(&path, "a damaged SSTable that no engine reads");
             }
+            None if is_summary_file(&path) => {
+                out.add_unused(
+                    &path,
+                    "summaries of an SSTable, which a node checks and can do without",
+                );
+            }
             None => out.add_unknown(&path),
         }
     }
     files.manifests.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
     Ok(files)
+}
+
+fn is_summary_file(path: &Path) -> bool {
+    let table = EngineFile::of(&path.with_extension("sst"));
+    path.extension().is_some_and(|it| it == "sum") && matches!(table, Some(EngineFile::Table(_)))
 }
 
 /// Verifies all manifests and returns the one that an engine would open. Returns none if that one

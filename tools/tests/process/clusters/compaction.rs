@@ -37,4 +37,9 @@ fn compact_frees_the_space_of_one_node_or_of_all() {
         fail(&["compact", "--all-nodes"], "does not respond")
     });
     assert!(String::from_utf8_lossy(&expect_success(addr, &["compact"])).starts_with("default: "));
+
+    cluster.stop_node(1);
+    let dir = cluster.data_dir(1);
+    let verified = expect_success(addr, &["datadir", "verify", "--json", dir.to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&verified).contains(".sum"));
 }
