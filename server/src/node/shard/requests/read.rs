@@ -289,8 +289,10 @@ impl<E: NodeEnv> Reads<E> {
             || (self.context.replica_sets().version(), self.store.garbage().horizon().cycle);
         let fences = read_fences();
         let from_disk = std::pin::pin!(self.store.read_for_core(&keyspace.tree, &engine_key, to));
-        let time_left = to_nanos(request.deadline).since(self.context.env().now());
-        let delay = READ_FAILOVER_DELAY.min(time_left / 4);
+        let time_until = |at| to_nanos(at).since(self.context.env().now());
+        let patience =
+            if needs_quorum { time_until(request.hedge_at) } else { READ_FAILOVER_DELAY };
+        let delay = patience.min(time_until(request.deadline) / 4);
         let timeout = std::pin::pin!(self.context.env().sleep(delay));
         if let Either::Left((Ok(stored), _)) = select(from_disk, timeout).await
             && !self.store.is_incomplete(reply.partition, &keyspace)
