@@ -427,10 +427,15 @@ fn encode_applied(write: AppliedWrite, stored: bool) -> ReplicaResponse {
     let AppliedWrite { object, delta, note, result, hlc, siblings } = write;
     let context = match (note, result) {
         (None, WriteResult::Context(context)) => context,
-        (note, result) => to_bytes(&[], |into| {
-            note.iter().for_each(|note| note.borrow().write(into));
-            result.write(into);
-        }),
+        (note, result) => {
+            let note = note.as_ref().map(OwnedNote::borrow);
+            let result_bytes = if let WriteResult::Context(it) = &result { it.len() } else { 8 };
+            let note_bytes = note.as_ref().map_or(0, Note::encoded_bytes);
+            let mut bytes = Vec::with_capacity(note_bytes + result_bytes);
+            note.iter().for_each(|note| note.write(&mut bytes));
+            result.write(&mut bytes);
+            bytes
+        }
     };
     ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored }
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::Hlc;
 use crate::causality::context::ContextError;
 use crate::causality::repetition::Repetition;
@@ -37,7 +39,7 @@ impl OwnedPreface {
 #[derive(Debug, Clone, Default)]
 pub struct Copies {
     pub(super) buffer: Vec<u8>,
-    pub(super) ranges: Vec<Range<usize>>,
+    pub(super) ranges: SmallVec<[Range<usize>; 2]>,
 }
 
 impl Copies {
