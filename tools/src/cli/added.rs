@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anstream::eprintln;
+use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 use super::compact::{CompactArgs, compact_keyspaces};
@@ -62,7 +63,10 @@ async fn run(matches: &ArgMatches) -> Result<(), CliError> {
             result
         }
         AddedCommand::Compact(args) => {
-            compact_keyspaces(&client::connect_pinned(global("addr")).await?, &args).await
+            let is_selected =
+                matches.value_source("in_keyspace") != Some(ValueSource::DefaultValue);
+            let selected = matches.get_one("in_keyspace").filter(|_| is_selected);
+            compact_keyspaces(&client::connect_pinned(global("addr")).await?, &args, selected).await
         }
         AddedCommand::Export(args) => {
             let prefix = parse_key(&args.prefix, args.escaped)?;

@@ -18,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct CompactArgs {
-    /// Rewrite only this keyspace. Defaults to all.
+    /// Rewrite only this keyspace. Defaults to that of --keyspace, or else to all.
     #[arg(value_name = "KEYSPACE")]
     name: Option<String>,
     /// Rewrite on all nodes at once, instead of on the node of --addr.
@@ -37,12 +37,17 @@ struct Rewritten {
     bytes_after: u64,
 }
 
-pub(super) async fn compact_keyspaces(client: &Client, args: &CompactArgs) -> Result<(), CliError> {
+/// `selected`: the keyspace of `--keyspace` or its variable, which the argument overrides.
+pub(super) async fn compact_keyspaces(
+    client: &Client,
+    args: &CompactArgs,
+    selected: Option<&String>,
+) -> Result<(), CliError> {
     let mut names: Vec<_> = client.keyspaces().await?.into_iter().map(|it| it.name).collect();
-    if let Some(name) = &args.name {
+    if let Some(name) = args.name.as_ref().or(selected) {
         if !names.contains(name) {
             let text = format!("there is no keyspace {name:?}: see `coronet keyspace ls`");
-            return Err(CliError::new(Exit::Usage, text));
+            return Err(CliError::new(Exit::Unavailable, text));
         }
         names = vec![name.clone()];
     }

@@ -32,6 +32,11 @@ fn compact_frees_the_space_of_one_node_or_of_all() {
         !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(words)
     };
     assert!(fail(&["compact", "absent"], "no keyspace \"absent\""));
+    assert!(fail(&["compact", "--keyspace", "absent"], "no keyspace \"absent\""));
+    expect_success(addr, &["keyspace", "create", "other"]);
+    let list =
+        |args: &[&str]| String::from_utf8(expect_success(addr, args)).unwrap().lines().count();
+    assert_eq!([list(&["compact"]), list(&["compact", "--keyspace", "other"])], [2, 1]);
     cluster.kill_node(2);
     wait_until("the silent node is named", || {
         fail(&["compact", "--all-nodes"], "does not respond")
