@@ -83,6 +83,8 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     work = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
     founders = f"initial_nodes = {json.dumps([f'127.0.0.1:{port + n + 1}' for n in (0, 10, 20)])}"
     settings = [founders] * 3 + [f'join = "127.0.0.1:{port}"'] * 2
+    # With few hints, it takes a repair to bring a node the writes that it has missed.
+    settings = [f'{setting}\ncluster.max_hint_bytes = "1 KiB"' for setting in settings]
     nodes = [Node(work, cleanup, port + 10 * n, setting) for n, setting in enumerate(settings)]
     programs = [old, old, new, old, new]
     first = nodes[0]
@@ -102,8 +104,11 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     for count in (4, 5):
         joiner = nodes[count - 1]
         joiner.start(programs[count - 1])
-        wait_until("a change is accepted", lambda: first.call(new, "cluster commit --wait").returncode == 0)
         wait_for(nodes[:count])
+        epoch = first.read_status(new)["epoch"]
+        require(first.call(new, "cluster commit --wait").returncode == 0, "the join")
+        wait_for(nodes[:count])
+        require(first.read_status(new)["epoch"] > epoch, "the placement has not changed")
         tickets.add_client(joiner)
         tickets.wait_for_grants()
     require(not tickets.errors, f"requests have failed during the joins: {tickets.errors[:3]}")
@@ -120,7 +125,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
         require(first.call(new, "repair").returncode == 0, "the repair")
         tickets.wait_for_grants()
     repaired = count_repaired_keys(nodes, new)
-    require(repaired > 0, "no key was repaired")
+    require(repaired >= MISSED_KEYS // 10, f"only {repaired} keys were repaired")
     tickets.stop()
     for node in nodes:
         tickets.check(node)
