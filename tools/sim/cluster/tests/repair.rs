@@ -305,7 +305,11 @@ fn quorum_reads_of_cold_keys_read_one_disk_and_find_newer_copies_also_after_a_re
         watch.marks().get(&Mark::ColdCopyMatches).copied().unwrap_or(0)
     };
     write(&script, 1, 1);
-    script.while_stopped(&[0, 1, 2], |_| ());
+    // A power failure could lose the files of summaries, which are not synced.
+    script.settle();
+    (0..3).for_each(|host| script.world.stop_process(host, false));
+    script.world.sim.run_for(START_TIME);
+    (0..3).for_each(|host| script.world.start_process(host));
     script.settle();
     let count_disk_reads = |host| {
         script.read_counter(host, "engine.gets") - script.read_counter(host, "engine.gets_cached")
@@ -313,7 +317,7 @@ fn quorum_reads_of_cold_keys_read_one_disk_and_find_newer_copies_also_after_a_re
     let before = [0, 1, 2].map(count_disk_reads);
     let confirmed = read(&script, &|_| 1);
     let [first, second, own] = [0, 1, 2].map(|host| count_disk_reads(host) - before[host]);
-    assert!(confirmed > 50 && first + second < own / 4, "{confirmed}: {first}, {second}, {own}");
+    assert!(confirmed > 150 && first + second < own / 4, "{confirmed}: {first}, {second}, {own}");
     script.cut_off(2);
     write(&script, 2, 2);
     script.world.peer_network.heal(script.world.normal_conditions);
