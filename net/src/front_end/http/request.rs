@@ -154,7 +154,9 @@ pub(super) fn decode<'a>(
     }
     // An explanation is a field of the JSON body.
     let is_raw = is_raw && !header.flags.contains(RequestFlags::EXPLAIN);
-    Ok(Call { header, token: head.get(Field::IdempotencyKey).map(derive_token), action, is_raw })
+    // Some clients send an unset key as the empty text. It would make all their writes one.
+    let token = head.get(Field::IdempotencyKey).filter(|key| !key.is_empty()).map(derive_token);
+    Ok(Call { header, token, action, is_raw })
 }
 
 /// Splits a request target into path and query. Proxies may send a whole URL.

@@ -218,6 +218,16 @@ fn format_patch(idempotency_key: usize, body: &str) -> String {
 }
 
 #[test]
+fn empty_idempotency_key_is_no_token() {
+    let node = TestNode::new(1);
+    let conn = node.connect_as(0, HTTP);
+    let patch = format_patch(0, r#"{"increment":1}"#).replace("Key: 0", "Key:");
+    for result in [r#"{"result":1}"#, r#"{"result":2}"#] {
+        assert_eq!(send_request(&conn, patch.clone()).1, result);
+    }
+}
+
+#[test]
 fn repeated_patches_change_a_typed_value_once() {
     let node = TestNode::new(1);
     let conn = node.connect_as(0, HTTP);
