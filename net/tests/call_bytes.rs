@@ -12,13 +12,13 @@ use coronet_ring::anti_entropy::inventory::{
 use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
 use coronet_ring::anti_entropy::log::LogPosition;
 use coronet_ring::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
-use coronet_ring::causality::repetition::Repetition;
+use coronet_ring::causality::repetition::{Repetition, bind_token};
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
-    Action, Condition, ConditionalWrite, Content, HandoverRequest, Operation, PlainRules, Promise,
-    Register, RegisterPage, Step, Write,
+    Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, LoneRound,
+    Operation, PlainRules, Promise, Register, RegisterPage, Step, Terms, Write,
 };
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
@@ -318,6 +318,27 @@ fn messages_of_reads_have_fixed_bytes() {
 fn numbered_messages_have_fixed_bytes() {
     pin_call("compact", CallKind::Compact, Call::Compact { starts: true });
     pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
+    pin_call("describe_keyspace", CallKind::DescribeKeyspace, Call::DescribeKeyspace);
+    let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
+    let mut write = operation.write.take().unwrap();
+    let lone = LoneRound { actor: Actor(7), ballot: 8, write: write.clone() };
+    pin_call("decide", CallKind::Decide, Call::Decide(Box::new(lone.clone())));
+    let first =
+        Terms { is_linearizable: true, spares_unseen: true, is_restore: true, ..Terms::default() };
+    write.terms = Some(first);
+    let lone = LoneRound { write: write.clone(), ..lone };
+    pin_call("decide.terms", CallKind::Decide, Call::Decide(Box::new(lone)));
+    let second =
+        Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };
+    write.terms = Some(Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second });
+    operation.write = Some(write);
+    pin_call("forward.terms", CallKind::Forward, Call::Forward(Box::new(operation)));
+    let delete = ConditionalWrite::new(Condition::Always, Action::Delete);
+    let mut step = BatchStep::new(delete, Some(Expiry(9)));
+    step.is_relative = true;
+    let batch = Batch::new(7, vec![step]);
+    assert_eq!(Batch::decode(&pin_bytes("batch.relative", &batch.encode())), Some(batch));
+    pin_bytes("token.bound", &bind_token(&[7; 16], 2, b"context", b"value"));
     let envelope = Envelope { number: 0xfffe, body: "body".into() };
     pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
     pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));

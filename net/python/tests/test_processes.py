@@ -71,6 +71,15 @@ class StandaloneTest(TestCase):
         self.client.delete_if("seat", caught.exception.current.unchanged)
         self.assertRaises(ConditionFailedError, self.client.delete_if, "seat", "present")
 
+    def test_linearizable_keyspace_serves_plain_requests(self) -> None:
+        self.client.create_keyspace("ids", linearizable=True)
+        ids = self.client.keyspace("ids")
+        self.assertEqual([ids.mutate("n", Mutation.increment(1)).result for _ in range(3)], [1, 2, 3])
+        written = ids.put("k", "v", ttl=600)
+        self.assertEqual(ids.get("k").value, b"v")
+        ids.delete("k", context=written.context)
+        self.assertIsNone(ids.get("k").value)
+
     def test_timedelta_is_a_duration(self) -> None:
         hour = timedelta(hours=1)
         with Client(STANDALONE_ADDRESS, request_timeout=hour, connect_timeout=hour) as client:

@@ -51,6 +51,7 @@ impl Client {
     /// | `n` | number of replicas; `coronet cluster plan` changes it later | the cluster's |
     /// | `r`, `w` | default quorum: `one`, `quorum`, `all`, `available` or a number up to `n` | `quorum` |
     /// | `conflicts` | `siblings`, or `lww` for last write wins | `siblings` |
+    /// | `linearizable` | `yes`: all requests for a key take effect in one order, and need a majority | `no` |
     /// | `ttl` | lifetime of a key after its latest write, such as `30s` or `7d` | unlimited |
     /// | `compression` | `none`, `lz4` or `zstd`, or one per level separated by `/` | the node's |
     /// | `blob_threshold` | size from which values are stored in blob files, or `off` | `16KiB` |

@@ -18,13 +18,15 @@ mod text;
 
 use std::fmt;
 
-use coronet_ring::{CoreId, Token};
+use coronet_ring::{CoreId, KeyspaceId, Token};
 
 use crate::codec::{Credentials, Hello, Request};
-use crate::frame::{ReplyFrame, RequestHeader};
+use crate::frame::{Quorum, ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
-use resp::RespConnection;
+#[doc(hidden)]
+pub use resp::is_database;
+use resp::{NodeState, RespConnection};
 
 /// Most requests that are translated before the first is executed.
 const MAX_GROUP_REQUESTS: usize = 16;
@@ -84,6 +86,20 @@ pub struct ReadContext {
     /// no other node takes part.
     pub writes_are_ordered: bool,
 }
+
+/// Which Redis commands of a keyspace take effect in one order with its conditional writes: at least
+/// deletions and changes of expiry, which become such writes.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyOrder {
+    /// W of the keyspace, which those commands retain.
+    pub w: Quorum,
+    /// The node orders all other requests, too, so no command has to read before it writes.
+    pub is_total: bool,
+}
+
+/// Returns `None` for a keyspace whose commands must succeed without a majority.
+type FindOrder<'a> = &'a dyn Fn(KeyspaceId) -> Option<KeyOrder>;
 
 /// The result of translating the first request of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,6 +190,27 @@ impl FrontEnd {
     /// Translates requests from the front of `input` and returns their length. The next call must
     /// pass the rest and what has arrived since.
     pub fn read_requests(&mut self, input: &[u8], context: ReadContext) -> usize {
+        self.read_ordered_requests(input, context, &|_| None)
+    }
+
+    /// From now on, requests have the flag LIFETIME in place of an expiry that counts from their
+    /// arrival.
+    #[doc(hidden)]
+    pub fn pass_on_lifetimes(&mut self) {
+        match &mut self.connection {
+            Connection::Http(http) => http.passes_lifetimes = true,
+            Connection::Resp(resp) => resp.passes_lifetimes = true,
+        }
+    }
+
+    /// Like [`Self::read_requests`]. Calls `find_order` only for commands that depend on it.
+    #[doc(hidden)]
+    pub fn read_ordered_requests(
+        &mut self,
+        input: &[u8],
+        context: ReadContext,
+        find_order: FindOrder<'_>,
+    ) -> usize {
         let mut at = 0;
         self.has_partial_request = false;
         for _ in 0..MAX_GROUP_REQUESTS {
@@ -185,7 +222,9 @@ impl FrontEnd {
             let output = &mut self.output;
             let consumed = match &mut self.connection {
                 Connection::Http(http) => http.read_request(rest, context, frames, output),
-                Connection::Resp(resp) => resp.read_request(rest, context, frames, output),
+                Connection::Resp(resp) => {
+                    resp.read_request(rest, &NodeState { context, find_order }, frames, output)
+                }
             };
             match consumed {
                 ReadOutcome::Bytes(len) => at += len,

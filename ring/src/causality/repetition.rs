@@ -1,6 +1,7 @@
 //! Keeps a repeated write from being applied again, however many writes came between.
 
 use coronet_probe::{Bug, seeded};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::expiry::Expiry;
 use super::hlc::Hlc;
@@ -119,6 +120,14 @@ impl Repetition {
         };
         forgotten != Hlc(0) && forgotten.micros() >= first.saturating_sub(LATE_WRITE_AGE_MICROS)
     }
+}
+
+/// The token of one request: a token that an application uses again for another one names another
+/// write.
+#[doc(hidden)]
+pub fn bind_token(token: &Token, op: u8, context: &[u8], value: &[u8]) -> Token {
+    let [context, value] = [context, value].map(|bytes| xxh3_128(bytes).to_le_bytes());
+    xxh3_128(&[&[op][..], token, &context, &value].concat()).to_le_bytes()
 }
 
 /// A refusal says that nothing was written, which is wrong if the object knows the token.

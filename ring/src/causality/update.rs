@@ -62,7 +62,7 @@ impl Attempt {
     }
 
     /// Whether the write is late and `other` may have been applied in between.
-    fn is_late_after(self, other: Hlc) -> bool {
+    pub(crate) fn is_late_after(self, other: Hlc) -> bool {
         other.micros() > self.first.saturating_add(LATE_WRITE_AGE_MICROS) && self.is_late()
     }
 }

@@ -4,13 +4,15 @@ use coronet_probe::{Bug, seeded};
 
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
-use super::operation::Write;
+use super::operation::{Terms, Write};
 use super::request::{Action, Condition, ConditionalWrite};
+use crate::causality::repetition::Repetition;
 use crate::causality::token_clock::TokenClock;
-use crate::causality::touch;
 use crate::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
 };
+use crate::causality::{restore, touch};
+use crate::collection::retired::MAX_UNWORN_ACTORS;
 use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
@@ -25,6 +27,8 @@ pub(super) struct Stamp {
     pub last_dot: Dot,
     pub clock: TokenClock,
     pub stable_point: Hlc,
+    /// An extension needs a [reservation](crate::causality::reservation) first.
+    pub must_reserve: bool,
 }
 
 impl Stamp {
@@ -75,6 +79,27 @@ impl<'a> Subject<'a> {
         self.values.iter().find_map(|(_, typed)| typed.as_ref())
     }
 
+    fn terms(&self) -> Terms {
+        self.write.terms.unwrap_or_default()
+    }
+
+    fn find_requested_expiry(&self) -> Option<Expiry> {
+        let lifetime = self.terms().lifetime.filter(|_| !seeded(Bug::LifetimeRunsWhileWaiting));
+        let relative = lifetime.map(|millis| Expiry(self.now_millis().saturating_add(millis)));
+        relative.or(self.write.expiry)
+    }
+
+    /// Refuses a value whose expiry has passed while its write was waiting: every rival would find
+    /// the key absent, and succeed too. `asked_at`: milliseconds since the Unix epoch.
+    fn check_expiry(&self, expiry: Option<Expiry>, asked_at: u64) -> Result<(), ChangeError> {
+        let has_passed = |now| expiry.is_some_and(|expiry| expiry.has_passed(now));
+        let is_overdue = has_passed(self.now_millis())
+            && !has_passed(asked_at)
+            && self.write.plain_rules.is_none()
+            && !seeded(Bug::LifetimeRunsWhileWaiting);
+        if is_overdue { Err(ChangeError::TooOld) } else { Ok(()) }
+    }
+
     /// `None` if the key is absent.
     fn find_expiry(&self) -> Option<Expiry> {
         self.find_typed()
@@ -98,11 +123,11 @@ impl<'a> Subject<'a> {
                 _ => false,
             };
         };
-        let requested = self.write.expiry.unwrap_or(Expiry::NEVER);
+        let requested = self.find_requested_expiry().unwrap_or(Expiry::NEVER);
         match request.condition {
             Condition::Always | Condition::Present => true,
             Condition::Absent => false,
-            Condition::Unchanged => self.is_covered(),
+            Condition::Unchanged => self.is_covered() && self.has_seen_context(),
             Condition::Equal(expected) => self.is_equal(expected),
             Condition::FieldAbsent(name) => {
                 !matches!(typed, Some(TypedValue::Map(fields)) if fields.contains_key(name))
@@ -120,6 +145,15 @@ impl<'a> Subject<'a> {
         live.all(|sibling| self.write.context.contains(sibling.dot))
     }
 
+    /// False for a context from writes that the key has lost, as by a restored disk. A worn key
+    /// drops actors by itself.
+    fn has_seen_context(&self) -> bool {
+        let context = &self.write.context;
+        self.object.context().covers(context)
+            || context.vector().len() > MAX_UNWORN_ACTORS
+            || seeded(Bug::LostHistoryUnchanged)
+    }
+
     fn is_equal(&self, expected: &[u8]) -> bool {
         match &self.values[..] {
             [(plain, None)] => plain.value == expected,
@@ -135,7 +169,11 @@ impl<'a> Subject<'a> {
         request: &ConditionalWrite<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
-        let expiry = if request.keeps_expiry { self.find_expiry() } else { self.write.expiry };
+        let expiry =
+            if request.keeps_expiry { self.find_expiry() } else { self.find_requested_expiry() };
+        if matches!(request.action, Action::Put(_) | Action::Mutate(_)) {
+            self.check_expiry(expiry, self.write.first_attempt / 1000)?;
+        }
         self.apply_action(request.action, expiry, into)
     }
 
@@ -148,10 +186,14 @@ impl<'a> Subject<'a> {
     fn build_change(&self, expiry: Option<Expiry>) -> Change<'a> {
         let rules = self.write.plain_rules;
         let if_unchanged = rules.is_some_and(|rules| rules.if_unchanged);
+        let Terms { is_linearizable, spares_unseen, .. } = self.terms();
+        // In one order a write that has waited undoes nothing. But its first attempt may be from
+        // before the keyspace became linearizable.
+        let is_aged = !is_linearizable || self.write.repetition == Some(Repetition::Retry);
         Change {
-            attempt: rules.map(|_| self.stamp.to_attempt(self.write)),
+            attempt: rules.filter(|_| is_aged).map(|_| self.stamp.to_attempt(self.write)),
             if_unchanged,
-            context: if_unchanged.then_some(&self.write.context),
+            context: (if_unchanged || spares_unseen).then_some(&self.write.context),
             token: Some(&self.write.token),
             replace: self.write.conflicts == Conflicts::LastWriteWins,
             ttl: self.write.ttl,
@@ -173,6 +215,9 @@ impl<'a> Subject<'a> {
         let touch = Change { expiry: Some(expiry), ..mutation };
         match action {
             Action::Batch(batch) => self.apply_batch(batch, into),
+            Action::Put(part) if self.terms().is_restore => {
+                restore::apply(self.stored(), &Change { value: Some(part), ..change }, into)
+            }
             Action::Put(value) => self.apply_change(Change { value: Some(value), ..change }, into),
             Action::Delete => self.apply_change(deletion, into),
             Action::Mutate(it) => self.apply_change(Change { value: Some(it), ..mutation }, into),
@@ -210,13 +255,28 @@ impl<'a> Subject<'a> {
     }
 
     fn apply_batch(&self, bytes: &[u8], into: &mut Vec<u8>) -> Result<AppliedChange, ChangeError> {
-        let batch = Batch::decode(bytes).ok_or(MutationError::Malformed)?;
+        let mut batch = Batch::decode(bytes).ok_or(MutationError::Malformed)?;
+        let is_moved = !seeded(Bug::LifetimeRunsWhileWaiting) && batch.move_to(self.now_millis());
+        let mut applied = self.apply_steps(&batch, into)?;
+        if is_moved {
+            // The client runs the steps again, for which it needs their time.
+            applied.result = Some(batch.now.cast_signed());
+        }
+        Ok(applied)
+    }
+
+    fn apply_steps(
+        &self,
+        batch: &Batch<'_>,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
         let mut draft = self.start_draft();
         for step in &batch.steps {
             // The client finds the error of a step by itself.
             let _ = draft.apply_step(step, batch.now);
         }
         let expiry = draft.find_new_expiry();
+        self.check_expiry(expiry, batch.now)?;
         match draft.build_write()? {
             None => Ok(self.skip_write()),
             Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
@@ -256,7 +316,7 @@ impl<'a> Subject<'a> {
         if draft.is_touched() {
             origin.hlc = self.stamp.to_hlc().max(Hlc(self.object.latest_hlc().0.saturating_add(1)));
         }
-        Ok(Some(Conversion { origin, retains_after }))
+        Ok(Some(Conversion { origin, written: number.hlc, retains_after }))
     }
 
     fn describe_issuer(&self) -> (Issuer, Surroundings) {
@@ -273,7 +333,7 @@ impl<'a> Subject<'a> {
         (issuer, surroundings)
     }
 
-    /// The write has seen all of the object, so timestamps decide nothing.
+    /// Unless it has a context, the write has seen all of the object, so timestamps decide nothing.
     fn apply_change(
         &self,
         change: Change<'_>,
@@ -281,9 +341,10 @@ impl<'a> Subject<'a> {
     ) -> Result<AppliedChange, ChangeError> {
         let (last_dot, wall_micros) = (self.stamp.last_dot, self.stamp.clock.wall_micros);
         let now = self.stamp.to_hlc();
-        let mut seen = self.object.context();
+        let mut seen = change.context.cloned().unwrap_or_else(|| self.object.context());
         if touch::is_touch(&change) {
-            let change = Change { context: Some(&seen), ..change };
+            let if_unchanged = self.stamp.must_reserve;
+            let change = Change { context: Some(&seen), if_unchanged, ..change };
             return touch::apply(self.stored(), &change, last_dot, wall_micros, into);
         }
         if data_types::is_typed_write(self.stored(), &change) {
@@ -297,6 +358,9 @@ impl<'a> Subject<'a> {
             seen.merge(&self.write.context);
         }
         let change = Change { context: Some(&seen), ..change };
-        update::apply_at(self.stored(), &change, last_dot, WriteTime::new(now, wall_micros), into)
+        let time = WriteTime::new(now, wall_micros);
+        let applied = update::apply_at(self.stored(), &change, last_dot, time, into)?;
+        applied.check_size(&change, into.len(), self.write.max_value_bytes)?;
+        Ok(applied)
     }
 }

@@ -4,8 +4,11 @@ use super::request::{Action, Condition, ConditionalWrite};
 use crate::Expiry;
 use crate::bytes::Reader;
 
+const RELATIVE_BIT: u32 = 1 << 31;
+
 /// Encoded as the time u64, and per step its expiry u64 (0 for none) and its write (u32 length,
-/// bytes). A [`Draft`](super::Draft) defines the result.
+/// bytes). The highest bit of the length marks a relative expiry. A [`Draft`](super::Draft) defines
+/// the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Batch<'a> {
@@ -20,11 +23,14 @@ pub struct BatchStep<'a> {
     /// Neither a batch nor with the condition `Unchanged`.
     pub write: ConditionalWrite<'a>,
     pub expiry: Option<Expiry>,
+    /// The expiry moves with the time of the batch. Needs cluster version 3.
+    #[doc(hidden)]
+    pub is_relative: bool,
 }
 
 impl<'a> BatchStep<'a> {
     pub fn new(write: ConditionalWrite<'a>, expiry: Option<Expiry>) -> Self {
-        BatchStep { write, expiry }
+        BatchStep { write, expiry, is_relative: false }
     }
 }
 
@@ -36,12 +42,26 @@ impl<'a> Batch<'a> {
         Batch { now, steps }
     }
 
+    /// Lets the relative expiries count from `now`. Without any, the batch retains its time, and
+    /// the result is false.
+    pub(super) fn move_to(&mut self, now: u64) -> bool {
+        let mut is_moved = false;
+        for step in self.steps.iter_mut().filter(|step| step.is_relative) {
+            let lifetime = step.expiry.map(|expiry| expiry.0.saturating_sub(self.now));
+            step.expiry = lifetime.map(|lifetime| Expiry(now.saturating_add(lifetime)));
+            is_moved = true;
+        }
+        self.now = if is_moved { now } else { self.now };
+        is_moved
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.now.to_le_bytes().to_vec();
         for step in &self.steps {
             let write = step.write.encode();
             bytes.extend(step.expiry.map_or(0, |expiry| expiry.0.max(1)).to_le_bytes());
-            bytes.extend((write.len() as u32).to_le_bytes()); // a frame is below 4 GiB
+            let len = write.len() as u32; // a frame is below 2 GiB
+            bytes.extend((len | if step.is_relative { RELATIVE_BIT } else { 0 }).to_le_bytes());
             bytes.extend(write);
         }
         bytes
@@ -53,14 +73,14 @@ impl<'a> Batch<'a> {
         while !reader.is_empty() {
             let expiry = Some(Expiry(reader.u64()?)).filter(|expiry| expiry.0 > 0);
             let len = reader.u32()?;
-            let write = ConditionalWrite::decode(reader.take(len as usize)?)?;
+            let write = ConditionalWrite::decode(reader.take((len & !RELATIVE_BIT) as usize)?)?;
             if batch.steps.len() == Self::MAX_STEPS
                 || write.condition == Condition::Unchanged
                 || matches!(write.action, Action::Batch(_))
             {
                 return None;
             }
-            batch.steps.push(BatchStep { write, expiry });
+            batch.steps.push(BatchStep { write, expiry, is_relative: len & RELATIVE_BIT != 0 });
         }
         Some(batch)
     }

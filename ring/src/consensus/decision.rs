@@ -4,32 +4,61 @@ use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Stamp, Subject};
-use super::operation::{Verdict, Write, Written};
-use super::register::Refusal;
+use super::operation::{LoneRound, Verdict, Write, Written};
+use super::register::{Refusal, Register};
 use super::request::{Action, ConditionalWrite};
-use crate::ObjectRef;
 use crate::causality::repetition::{Repetition, remember_token};
+use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
+use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, find_earlier_attempt,
 };
 use crate::coordinate::message::ReplicaError;
+use crate::{Dot, Hlc, ObjectRef};
 
-/// 16 KiB in a register. Further repetitions whose condition fails are in doubt.
+/// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
 const MAX_REFUSALS: usize = 1024;
 /// So many stay at any age, because the clock may be ahead.
 const MIN_REFUSALS: usize = 4;
 
-pub(super) struct Decision {
+#[derive(Debug)]
+pub struct Decision {
     pub result: Result<Verdict, ReplicaError>,
     /// The new object, if the key changes.
     pub object: Option<Vec<u8>>,
+    /// The object is the current one with a reservation, and the write needs another round.
+    pub(super) is_reservation: bool,
 }
 
 impl Decision {
     pub(super) fn without_change(result: Result<Verdict, ReplicaError>) -> Self {
-        Decision { result, object: None }
+        Decision { result, object: None, is_reservation: false }
     }
+}
+
+impl LoneRound {
+    /// `register` must be committed. The replica stores it if it or the key changes.
+    pub fn decide(
+        &self,
+        current: ObjectRef<'_>,
+        clock: TokenClock,
+        stable_point: Hlc,
+        register: &mut Register,
+    ) -> Decision {
+        let last_dot = Dot::new(self.actor, self.ballot - 1);
+        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false };
+        decide_write(&self.write, current, stamp, &mut register.refusals)
+    }
+}
+
+/// What a register knows of the other attempts of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempts {
+    NoneRefused,
+    Refused,
+    /// The write is as old as a refusal that had to make room.
+    Unknown,
 }
 
 /// Adds to `refusals` if the write is not applied while another attempt of it may be under way.
@@ -44,20 +73,31 @@ pub(super) fn decide_write(
     let Some(request) = ConditionalWrite::decode(&write.body) else {
         return Decision::without_change(Err(ReplicaError::Invalid));
     };
-    let decision = Trial { write, request, current, stamp }.run(is_refused);
-    let decision = decision.unwrap_or_else(|error| Decision::without_change(Err(error.into())));
-    let is_negative = match &decision.result {
-        Ok(verdict) => verdict.written.is_none(),
-        // A plain mutation that was refused may succeed later.
-        Err(error) => *error != ReplicaError::TooOld && write.plain_rules.is_none(),
-    };
     while refusals.len() > MIN_REFUSALS && refusals[0].at.abs_diff(refusal.at) > TOKEN_AGE_MICROS {
         refusals.remove(0);
     }
+    let is_full = refusals.len() >= MAX_REFUSALS;
+    let can_be_evicted = is_full
+        && write.first_attempt <= refusals[0].at
+        && write.plain_rules.is_none()
+        && !seeded(Bug::EvictedRefusalIgnored);
+    let attempts = match (is_refused, can_be_evicted) {
+        (true, _) => Attempts::Refused,
+        (false, true) => Attempts::Unknown,
+        (false, false) => Attempts::NoneRefused,
+    };
+    let decision = Trial { write, request, current, stamp }.run(attempts);
+    let decision = decision.unwrap_or_else(|error| Decision::without_change(Err(error.into())));
+    let is_negative = match &decision.result {
+        Ok(verdict) => verdict.written.is_none(),
+        // A plain write that was refused may succeed later.
+        Err(error) => *error != ReplicaError::TooOld && write.plain_rules.is_none(),
+    };
     if is_negative && write.repetition.is_some() && !is_refused && !seeded(Bug::RefusalForgotten) {
-        if refusals.len() >= MAX_REFUSALS {
+        if is_full && write.terms.is_none() {
             return Decision::without_change(Err(ReplicaError::TooOld));
         }
+        refusals.drain(..usize::from(is_full));
         refusals.push(refusal);
     }
     decision
@@ -71,7 +111,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    fn run(&self, is_refused: bool) -> Result<Decision, ChangeError> {
+    fn run(&self, attempts: Attempts) -> Result<Decision, ChangeError> {
         let Trial { write, request, current, stamp } = self;
         let subject = Subject::new(write, *current, *stamp)?;
         let attempt = stamp.to_attempt(write);
@@ -82,14 +122,21 @@ impl Trial<'_> {
         {
             return self.repeat_verdict(&subject, earlier);
         }
-        if !is_refused && self.can_be_forgotten(&change, attempt) {
+        if attempts != Attempts::Refused && self.can_be_forgotten(&change, attempt) {
             return Err(ChangeError::TooOld);
         }
         if !subject.is_met(request) {
             return Ok(Decision::without_change(Ok(self.build_verdict(None))));
         }
-        if is_refused {
-            return Err(ChangeError::Changed);
+        match attempts {
+            Attempts::Refused => return Err(ChangeError::Changed),
+            Attempts::Unknown => return Err(ChangeError::TooOld),
+            Attempts::NoneRefused => {}
+        }
+        if write.terms.is_some_and(|terms| terms.is_dated)
+            && attempt.is_late_after(current.latest_hlc())
+        {
+            return Err(ChangeError::TooOld);
         }
         if request.action == Action::Delete && subject.is_absent() && write.repetition.is_none() {
             let nothing = subject.skip_write();
@@ -102,8 +149,13 @@ impl Trial<'_> {
             let verdict = write.repetition.is_none().then(|| self.build_verdict(Some(applied)));
             return Ok(Decision::without_change(Ok(verdict.ok_or(ChangeError::TooOld)?)));
         }
-        remember_token(&mut object, (&write.token, applied.hlc), write.repetition, stamp.clock)?;
-        Ok(Decision { result: Ok(self.build_verdict(Some(applied))), object: Some(object) })
+        let is_reservation = stamp.must_reserve && applied.hlc == reservation::TIMESTAMP;
+        if !is_reservation {
+            let token = (&write.token, applied.hlc);
+            remember_token(&mut object, token, write.repetition, stamp.clock)?;
+        }
+        let result = Ok(self.build_verdict(Some(applied)));
+        Ok(Decision { result, object: Some(object), is_reservation })
     }
 
     /// The object does not remember what an earlier attempt has replaced.

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coronet_probe::{Bug, seeded};
+
 use super::batch::BatchStep;
 use super::request::{Action, Condition};
 use crate::Expiry;
@@ -51,6 +53,8 @@ pub struct Draft {
     is_touched: bool,
     /// The stored number that has become a counter.
     converted: Option<i64>,
+    /// The number to which the increments of a replaced value have added.
+    start: i64,
     edits: BTreeMap<Vec<u8>, Edit>,
 }
 
@@ -153,11 +157,12 @@ impl Draft {
     fn increment_key(&mut self, amount: i64) -> Result<i64, StepError> {
         let count = add_amount(self.value.as_ref(), amount)?;
         if self.has_plain_value || matches!(self.value, Some(TypedValue::Register(_))) {
-            let stored = self.value.as_ref().filter(|_| !self.is_replaced);
-            let converted = stored.and_then(TypedValue::to_integer);
+            let start = self.value.as_ref().and_then(TypedValue::to_integer);
+            let converted = start.filter(|_| !self.is_replaced);
             let is_touched = self.is_touched;
             self.replace_value(None, self.expiry);
             (self.converted, self.is_touched) = (converted, is_touched);
+            self.start = start.unwrap_or(0);
         }
         *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(amount);
         self.value = Some(TypedValue::Counter(count));
@@ -198,7 +203,8 @@ impl Draft {
     fn list_mutations(&self) -> Result<Vec<Mutation>, MutationError> {
         // The start is a register, so that no concurrent number takes it for a later increment.
         if let (true, Some(TypedValue::Counter(count))) = (self.is_replaced, &self.value) {
-            let amount = self.converted.and_then(|start| count.checked_sub(start)).unwrap_or(0);
+            let is_folded = self.converted.is_none() && seeded(Bug::AmountFoldedIntoStart);
+            let amount = count.checked_sub(self.start).filter(|_| !is_folded).unwrap_or(0);
             let start = Mutation::assign((count - amount).to_string());
             return Ok(vec![start, Mutation::increment(amount)]);
         }

@@ -11,7 +11,8 @@
 //!
 //! Each step needs a majority, and during a move one of both replica sets. A round that changes
 //! nothing ends after its first step if all replicas have responded. Otherwise it commits, so that
-//! its ballot buries a proposal that it has not seen.
+//! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
+//! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
 //! Invariants: only a chosen object reaches a copy, where plain requests, repair and the feed find
 //! it. A register passes to another key only once a majority has merged its object. Registers are
@@ -40,9 +41,13 @@ mod tests;
 mod votes;
 
 pub use batch::{Batch, BatchStep};
+#[doc(hidden)]
+pub use decision::Decision;
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use message::{HandoverRequest, Promise, RegisterPage, Step};
+#[doc(hidden)]
+pub use operation::{LoneRound, Terms};
 pub use operation::{Operation, PlainRules, Verdict, Write, Written};
 pub use promises::Promises;
 pub use proposer::Proposer;

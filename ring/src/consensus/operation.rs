@@ -5,12 +5,13 @@ use std::time::Duration;
 use super::codec::{
     read_object, read_optional, read_string, write_object, write_optional, write_string, write_u64,
 };
+use super::register::Ballot;
 use crate::bytes::Reader;
 use crate::causality::repetition::Repetition;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::AckSummary;
 use crate::data_types::Surroundings;
-use crate::{CausalContext, Conflicts, Expiry, Hlc, Token};
+use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
 
 /// Without a write, a linearizable read.
 #[derive(Debug, Clone, Default)]
@@ -42,9 +43,44 @@ pub struct Write {
     /// The time in it is ignored.
     pub surroundings: Surroundings,
     pub plain_rules: Option<PlainRules>,
+    /// `None` below cluster version 3.
+    #[doc(hidden)]
+    pub terms: Option<Terms>,
 }
 
-/// The client has sent a plain mutation, which is refused if it is late and would undo others.
+/// What a write asks of its rounds from cluster version 3 on.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// Milliseconds from the round that decides. Takes the place of the expiry.
+    pub lifetime: Option<u64>,
+    /// All writes of the key are rounds.
+    pub is_linearizable: bool,
+    /// The round waits a moment for all promises. A plain write that it misses is then later by the
+    /// clock of its issuing replica, and wins for a client that sees only the newest sibling.
+    pub awaits_all: bool,
+    /// The write supersedes only what its context covers.
+    pub spares_unseen: bool,
+    /// Like a plain write, it is refused if it is late and the key has been written meanwhile.
+    pub is_dated: bool,
+    /// The value is a [part of a backup](crate::causality::restore).
+    pub is_restore: bool,
+    /// The reply waits for so many commits. 0 if a majority is enough.
+    pub min_acks: u8,
+    /// The same for their racks.
+    pub min_racks: u8,
+}
+
+/// A write for the only replica of its key, which takes all steps of the round at once.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct LoneRound {
+    pub actor: Actor,
+    pub ballot: Ballot,
+    pub write: Write,
+}
+
+/// The client has sent a plain write, whose refusal no register remembers.
 #[derive(Debug, Clone, Copy)]
 pub struct PlainRules {
     pub if_unchanged: bool,
@@ -69,20 +105,7 @@ impl Operation {
 
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         into.extend([self.n, self.is_sweep.into()]);
-        let Some(write) = &self.write else { return };
-        let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = write.surroundings;
-        let is_lww = write.conflicts == Conflicts::LastWriteWins;
-        let flags = [is_lww, write.can_have_imports, has_peers, has_partners, has_stale_nodes];
-        into.extend(flags.map(u8::from));
-        write_string(&write.body, into);
-        write_context(&write.context, into);
-        into.extend(write.token);
-        into.push(write.repetition.map_or(0, |repetition| repetition as u8));
-        write_u64(write.first_attempt, into);
-        write_optional(write.expiry.map(|expiry| expiry.0), into);
-        write_optional(write.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
-        write_u64(write.max_value_bytes as u64, into);
-        into.extend(write.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
+        self.write.iter().for_each(|write| write.encode(into));
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
@@ -90,9 +113,81 @@ impl Operation {
         let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
         Some(Operation { n, is_sweep: is_sweep != 0, write })
     }
+
+    pub(crate) fn find_terms(&self) -> Option<Terms> {
+        self.write.as_ref()?.terms
+    }
+}
+
+impl Terms {
+    /// Whether the reply needs more than the commits of a majority.
+    pub fn needs_spread(self) -> bool {
+        self.min_acks > 0 || self.min_racks > 0
+    }
+
+    pub(crate) fn write(self, into: &mut Vec<u8>) {
+        let Terms { is_linearizable, awaits_all, spares_unseen, is_dated, is_restore, .. } = self;
+        into.extend(
+            [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore].map(u8::from),
+        );
+        into.extend([self.min_acks, self.min_racks]);
+        write_optional(self.lifetime, into);
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore] =
+            reader.array()?.map(|flag| flag != 0);
+        Some(Terms {
+            is_linearizable,
+            awaits_all,
+            spares_unseen,
+            is_dated,
+            is_restore,
+            min_acks: reader.u8()?,
+            min_racks: reader.u8()?,
+            lifetime: read_optional(reader)?,
+        })
+    }
+}
+
+impl LoneRound {
+    pub(crate) fn encode(actor: Actor, ballot: Ballot, write: &Write, into: &mut Vec<u8>) {
+        write_u64(actor.0, into);
+        write_u64(ballot, into);
+        into.push(write.terms.is_some().into());
+        write.terms.iter().for_each(|terms| terms.write(into));
+        write.encode(into);
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let (actor, ballot) = (Actor(reader.u64()?), reader.u64()?);
+        let terms = if reader.u8()? == 0 { None } else { Some(Terms::read(reader)?) };
+        (ballot > 0).then_some(LoneRound {
+            actor,
+            ballot,
+            write: Write { terms, ..Write::read(reader)? },
+        })
+    }
 }
 
 impl Write {
+    /// Leaves out the terms.
+    fn encode(&self, into: &mut Vec<u8>) {
+        let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = self.surroundings;
+        let is_lww = self.conflicts == Conflicts::LastWriteWins;
+        let flags = [is_lww, self.can_have_imports, has_peers, has_partners, has_stale_nodes];
+        into.extend(flags.map(u8::from));
+        write_string(&self.body, into);
+        write_context(&self.context, into);
+        into.extend(self.token);
+        into.push(self.repetition.map_or(0, |repetition| repetition as u8));
+        write_u64(self.first_attempt, into);
+        write_optional(self.expiry.map(|expiry| expiry.0), into);
+        write_optional(self.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
+        write_u64(self.max_value_bytes as u64, into);
+        into.extend(self.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
+    }
+
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let [is_lww, can_have_imports, has_peers, has_partners, has_stale_nodes] =
             reader.array()?.map(|flag| flag != 0);
@@ -116,6 +211,7 @@ impl Write {
             conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
             can_have_imports,
             surroundings,
+            terms: None,
         })
     }
 }

@@ -4,9 +4,10 @@
 //! competition: any number of replicas may propose at once. So another replica takes a *shortcut*
 //! for a key that is not busy, and runs one round itself. If that fails, it turns to the leader.
 
+use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::operation::Operation;
+use super::operation::{Operation, Terms, Verdict};
 use super::round::{Progress, Round, Task, World};
 use super::votes::Vote;
 use crate::anti_entropy::leaves::leaf_of;
@@ -41,9 +42,12 @@ enum Phase {
     Inquiring(NodeId),
     Queued,
     Running(Box<Round>),
+    /// This node's data core runs a [`LoneRound`](super::LoneRound). No other replica could take
+    /// over, so only the deadline ends the wait.
+    Alone,
     /// Has the turn, and starts a round at the next tick.
     Paused,
-    /// Has replied, and waits to see which replicas need a hint.
+    /// Has the result, and waits to see which replicas need a hint.
     Finishing(Box<Round>),
     Done,
 }
@@ -61,6 +65,8 @@ pub struct Proposer {
     bypassed_leader: Option<NodeId>,
     /// A leader has got the operation, and has not said what became of it.
     has_lost_attempt: bool,
+    /// The reply that waits for more commits than those of a majority.
+    held_verdict: Option<Verdict>,
     failures: u32,
     forward_timeout: Micros,
     round_timeout: Micros,
@@ -76,12 +82,13 @@ impl Proposer {
     pub fn new(key: Vec<u8>, operation: Operation, is_inbound: bool, deadline: Micros) -> Self {
         let transfer_time = operation.estimate_bytes() as u64 / BYTES_PER_MICRO;
         Proposer {
-            task: Task { key, operation, proposed: Vec::new() },
+            task: Task::new(key, operation),
             phase: Phase::Routing,
             is_inbound,
             passed_leaders: Vec::new(),
             bypassed_leader: None,
             has_lost_attempt: false,
+            held_verdict: None,
             failures: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
             round_timeout: ROUND_TIMEOUT + transfer_time,
@@ -133,6 +140,7 @@ impl Proposer {
             Phase::Forwarded(leader) | Phase::Inquiring(leader) => {
                 self.on_response(*leader, None, world, effects)
             }
+            Phase::Alone => self.on_lone_reply(None, world, effects),
             Phase::Queued => {
                 self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
                 self.give_up(world, effects);
@@ -149,7 +157,10 @@ impl Proposer {
             Phase::Paused | Phase::Yielding(_) => self.start_round(None, world, effects),
             Phase::Routing => {
                 let is_busy = world.ballots.recent_keys.mark_busy(&self.task.key, world.now);
-                let can_bypass = !is_busy && self.failures == 0 && !self.task.operation.is_sweep;
+                let can_bypass = !is_busy
+                    && self.failures == 0
+                    && !self.task.operation.is_sweep
+                    && !self.task.terms().needs_spread();
                 self.choose_leader(can_bypass, world, effects);
             }
         }
@@ -170,13 +181,19 @@ impl Proposer {
             Phase::Inquiring(leader) if *leader == from => {
                 self.on_inquiry_reply(decode_leader_reply(response), world, effects);
             }
+            Phase::Alone if from == world.me => {
+                let reply = response.and_then(|it| Reply::decode(CallKind::Decide, it));
+                self.on_lone_reply(reply, world, effects);
+            }
             Phase::Running(round) => {
                 round.record(from, response, world.ballots);
                 self.advance_round(world, effects);
             }
             Phase::Finishing(round) => {
                 round.record(from, response, world.ballots);
-                if !round.votes().has_pending() {
+                let has_pending = round.votes().has_pending();
+                self.release_verdict(effects);
+                if !has_pending {
                     self.finish(effects);
                 }
             }
@@ -241,6 +258,39 @@ impl Proposer {
         self.choose_leader(false, world, effects);
     }
 
+    fn on_lone_reply(
+        &mut self,
+        reply: Option<Reply>,
+        world: &mut World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        match reply {
+            Some(Reply::Verdict { verdict, acks }) => {
+                self.reply(verdict.into_outcome(acks), effects)
+            }
+            Some(Reply::Refused(error)) if error.is_final() => {
+                self.reply(self.to_failure(error, world), effects);
+            }
+            Some(Reply::Refused(error)) => {
+                self.error = Some(CoordinationError::Refused(error));
+                match is_transient(&Vote::Refused(error)) {
+                    true => self.pause(Phase::Paused, world, effects),
+                    false => self.give_up(world, effects),
+                }
+            }
+            // Also the reply if the register is not committed, as after a move.
+            Some(Reply::Outbid(highest)) => {
+                world.ballots.observe(highest);
+                self.task.is_settling = true;
+                self.pause(Phase::Paused, world, effects);
+            }
+            _ => {
+                self.has_lost_attempt = true;
+                self.give_up(world, effects);
+            }
+        }
+    }
+
     /// Further rounds could starve beside those of the leader. But the leader would know a proposal
     /// only by its token, which a busy key forgets.
     fn end_shortcut(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
@@ -302,6 +352,20 @@ impl Proposer {
             return self.give_up(world, effects);
         }
         self.basis = (world.topology, world.cycle);
+        let is_alone = replicas.replicas.len() == 1 && replicas.moving.is_empty();
+        if let Some(write) = &self.task.operation.write
+            && is_alone
+            && key.is_none()
+            && !self.task.is_settling
+            && self.task.proposed.is_empty()
+            && !seeded(Bug::LoneRoundHasSteps)
+        {
+            let ballot = world.ballots.take_next();
+            let request = Call::encode_decide(world.ballots.actor, ballot, write);
+            effects.push(Effect::Send { to: world.me, request });
+            (self.phase, self.wakes_at) = (Phase::Alone, self.deadline);
+            return;
+        }
         self.wakes_at = world.now.saturating_add(self.round_timeout);
         let key = key.unwrap_or_else(|| self.task.key.clone());
         self.phase = Phase::Running(Box::new(Round::start(key, world, effects)));
@@ -312,7 +376,14 @@ impl Proposer {
         let Phase::Running(round) = &mut self.phase else { return };
         match round.advance(&mut self.task, world, effects) {
             Progress::Waiting => {}
-            Progress::Next(key) => self.start_round(key, world, effects),
+            Progress::Next(key) => {
+                self.task.is_settling &= key.is_some();
+                self.start_round(key, world, effects);
+            }
+            Progress::Reserved => {
+                self.task.has_reserved = true;
+                self.start_round(None, world, effects);
+            }
             Progress::Failed => {
                 let votes = round.votes();
                 self.error = Some(votes.to_error());
@@ -329,10 +400,16 @@ impl Proposer {
             Progress::Decided(result) => {
                 let acks = round.votes().summarize();
                 let has_pending = round.votes().has_pending();
-                effects.push(Effect::Reply(match result {
-                    Ok(verdict) => verdict.into_outcome(acks),
-                    Err(error) => self.to_failure(error, world),
-                }));
+                match result {
+                    Ok(verdict)
+                        if verdict.written.is_some() && self.task.terms().needs_spread() =>
+                    {
+                        self.held_verdict = Some(verdict);
+                        self.release_verdict(effects);
+                    }
+                    Ok(verdict) => effects.push(Effect::Reply(verdict.into_outcome(acks))),
+                    Err(error) => effects.push(Effect::Reply(self.to_failure(error, world))),
+                }
                 if !has_pending {
                     self.finish(effects);
                 } else if let Phase::Running(round) =
@@ -366,7 +443,7 @@ impl Proposer {
         self.reply(RequestOutcome::Failed(error), effects);
     }
 
-    /// No register remembers the refusal of a plain mutation, so its lost attempt can still succeed.
+    /// No register remembers the refusal of a plain write, so its lost attempt can still succeed.
     fn to_failure(&self, error: ReplicaError, world: &World<'_>) -> RequestOutcome {
         let is_plain =
             self.task.operation.write.as_ref().is_some_and(|it| it.plain_rules.is_some());
@@ -382,7 +459,24 @@ impl Proposer {
         effects.extend([Effect::Reply(outcome), Effect::Done]);
     }
 
+    /// Replies once the replicas that the terms ask for have committed.
+    fn release_verdict(&mut self, effects: &mut Vec<Effect>) {
+        let (Phase::Running(round) | Phase::Finishing(round)) = &self.phase else { return };
+        let Terms { min_acks, min_racks, .. } = self.task.terms();
+        let votes = round.votes();
+        let verdict = self.held_verdict.take_if(|_| votes.is_stored_on(min_acks, min_racks));
+        effects.extend(verdict.map(|it| Effect::Reply(it.into_outcome(votes.summarize()))));
+    }
+
     fn finish(&mut self, effects: &mut Vec<Effect>) {
+        if let Phase::Running(round) | Phase::Finishing(round) = &self.phase
+            && self.held_verdict.take().is_some()
+        {
+            let acknowledgments = round.votes().summarize().acknowledgments;
+            let required = self.task.terms().min_acks.max(acknowledgments);
+            let error = CoordinationError::InDoubt { acknowledgments, required };
+            effects.push(Effect::Reply(RequestOutcome::Failed(error)));
+        }
         if let Phase::Running(round) | Phase::Finishing(round) = &self.phase
             && let Some(object) = round.find_committed()
         {

@@ -5,7 +5,7 @@ use coronet_probe::{Bug, seeded};
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
 use super::message::Step;
-use super::operation::{Operation, Verdict};
+use super::operation::{Operation, Terms, Verdict};
 use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
 use super::survey::Survey;
@@ -40,6 +40,15 @@ impl Ballots {
     pub fn new(actor: Actor) -> Self {
         Ballots { actor, last: 0, clock: None, recent_keys: RecentKeys::new() }
     }
+
+    pub(super) fn take_next(&mut self) -> Ballot {
+        self.last = self.last.saturating_add(1);
+        self.last
+    }
+
+    pub(super) fn observe(&mut self, ballot: Ballot) {
+        self.last = self.last.max(ballot);
+    }
 }
 
 /// What the caller of a proposer knows at each input.
@@ -60,12 +69,18 @@ pub(super) struct Task {
     pub key: Vec<u8>,
     pub operation: Operation,
     pub proposed: Vec<(Ballot, Verdict)>,
+    /// The rounds only finish what earlier ones have left in the register.
+    pub is_settling: bool,
+    /// A majority has committed the reservation for an extension.
+    pub has_reserved: bool,
 }
 
 pub(super) enum Progress {
     Waiting,
     /// Start a round for this key of the leaf, or else for that of the task.
     Next(Option<Vec<u8>>),
+    /// Start the round of the extension.
+    Reserved,
     Failed,
     Decided(Result<Verdict, ReplicaError>),
 }
@@ -101,8 +116,7 @@ pub(super) struct Round {
 
 impl Round {
     pub(super) fn start(key: Vec<u8>, world: &mut World<'_>, effects: &mut Vec<Effect>) -> Self {
-        world.ballots.last = world.ballots.last.saturating_add(1);
-        let register = Register { ballot: world.ballots.last, key, ..Register::default() };
+        let register = Register { ballot: world.ballots.take_next(), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
         let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
         votes.ask_all(&Call::Step(prepare).encode(), effects);
@@ -160,7 +174,7 @@ impl Round {
             Some(Reply::Refused(error)) => (Vote::Refused(error), 0),
             _ => (Vote::Lost, 0),
         };
-        ballots.last = ballots.last.max(highest);
+        ballots.observe(highest);
         self.votes.record(from, vote);
     }
 
@@ -231,6 +245,15 @@ impl Round {
         if survey.has_outdated_proposal(self.cycle) && !survey.is_complete() {
             return Ok(if can_become_complete { Progress::Waiting } else { Progress::Failed });
         }
+        let terms = task.terms();
+        let is_own = self.register.key == task.key && !task.is_settling;
+        if is_own && terms.awaits_all && self.votes.has_pending() {
+            let until = self.next_tick().unwrap_or(self.compute_late_time(world.now));
+            if world.now < until {
+                self.stage = Stage::Prepare { stragglers_until: Some(until) };
+                return Ok(Progress::Waiting);
+            }
+        }
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
         let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
@@ -238,16 +261,26 @@ impl Round {
             last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
             clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
             stable_point: survey.stable_point(),
+            must_reserve: task.operation.find_terms().is_some_and(|terms| !terms.is_linearizable)
+                && !task.has_reserved
+                && !self.is_alone(),
         };
         let mut changed = None;
         self.result = Progress::Next(None);
-        if self.register.key == task.key {
+        if is_own {
             let decision = task.decide(current.as_deref(), stamp, &mut self.register)?;
             changed = decision.object;
-            self.result = Progress::Decided(decision.result);
+            self.result = match decision.is_reservation {
+                true => Progress::Reserved,
+                false => Progress::Decided(decision.result),
+            };
+            // A reservation changes no value, so it need not be chosen.
+            if decision.is_reservation && is_settled {
+                return Ok(self.commit(changed, effects));
+            }
         }
         if is_settled && changed.is_none() {
-            let is_spread = survey.is_on_majority(current.as_deref());
+            let is_spread = survey.is_on_majority(current.as_deref()) && !terms.needs_spread();
             let is_read_only =
                 !task.operation.is_sweep && self.register.refusals == survey.latest().refusals;
             if is_read_only && is_spread && survey.is_complete() {
@@ -271,11 +304,15 @@ impl Round {
         }
     }
 
+    /// When a replica counts as late whose step a majority has taken by `now`.
+    fn compute_late_time(&self, now: Micros) -> Micros {
+        now + STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at)
+    }
+
     fn start_accept(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         let request = Call::encode_store(&self.register, None);
-        if self.votes.has_pending() && self.register.estimate_bytes() <= MAX_NARROW_BYTES {
-            let delay = STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at);
-            self.stage = Stage::NarrowAccept { until: now + delay };
+        if self.votes.has_spare() && self.register.estimate_bytes() <= MAX_NARROW_BYTES {
+            self.stage = Stage::NarrowAccept { until: self.compute_late_time(now) };
             self.votes.ask_granted(&request, effects);
         } else {
             self.stage = Stage::Accept { was_stored: false };
@@ -291,6 +328,14 @@ impl Round {
 }
 
 impl Task {
+    pub(super) fn new(key: Vec<u8>, operation: Operation) -> Self {
+        Task { key, operation, proposed: Vec::new(), is_settling: false, has_reserved: false }
+    }
+
+    pub(super) fn terms(&self) -> Terms {
+        self.operation.find_terms().unwrap_or_default()
+    }
+
     /// The verdict of the proposal that `current` descends from. Exact, unlike a token: the actor
     /// proposes nothing else for the key meanwhile.
     pub(super) fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Verdict> {
@@ -318,7 +363,9 @@ impl Task {
             return Ok(Decision::without_change(Ok(verdict)));
         }
         let decision = decide_write(write, current, stamp, &mut register.refusals);
-        if let (Some(_), Ok(verdict)) = (&decision.object, &decision.result) {
+        if let (Some(_), Ok(verdict)) = (&decision.object, &decision.result)
+            && !decision.is_reservation
+        {
             self.proposed.push((register.ballot, verdict.clone()));
         }
         Ok(decision)

@@ -38,6 +38,8 @@ struct Voter {
     /// Whether the node is in the serving set, and in the second one.
     sets: [bool; 2],
     vote: Vote,
+    /// The others were a majority before this vote.
+    is_spare: bool,
 }
 
 pub(super) struct Votes(Vec<Voter>);
@@ -46,7 +48,8 @@ impl Votes {
     pub(super) fn new(set: &ReplicaSet) -> Self {
         let serving = set.replicas.iter().map(|peer| (*peer, [true, set.is_moving(peer.node)]));
         let all = serving.chain(set.list_moving_only().map(|moving| (moving.peer, [false, true])));
-        Votes(all.map(|(peer, sets)| Voter { peer, sets, vote: Vote::Unasked }).collect())
+        let to_voter = |(peer, sets)| Voter { peer, sets, vote: Vote::Unasked, is_spare: false };
+        Votes(all.map(to_voter).collect())
     }
 
     /// Begins a step.
@@ -57,10 +60,10 @@ impl Votes {
         }
     }
 
-    /// Begins a step with the replicas that have granted the last one.
+    /// Begins a step with the majority that has granted the last one first.
     pub(super) fn ask_granted(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
-            if std::mem::replace(&mut voter.vote, Vote::Unasked).is_granted() {
+            if std::mem::replace(&mut voter.vote, Vote::Unasked).is_granted() && !voter.is_spare {
                 voter.vote = Vote::Pending;
                 effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
             }
@@ -69,9 +72,11 @@ impl Votes {
 
     /// A replica whose link is lost may return without its disk, so its vote ends, too.
     pub(super) fn record(&mut self, from: NodeId, vote: Vote) {
+        let had_majority = self.has_majority(Vote::is_granted);
         if let Some(voter) = self.0.iter_mut().find(|voter| voter.peer.node == from)
             && (voter.vote == Vote::Pending || (voter.vote.is_granted() && vote == Vote::Lost))
         {
+            voter.is_spare = had_majority && vote.is_granted();
             voter.vote = vote;
         }
     }
@@ -82,6 +87,21 @@ impl Votes {
 
     pub(super) fn has_pending(&self) -> bool {
         self.iter().any(|vote| *vote == Vote::Pending)
+    }
+
+    /// Whether the first majority leaves out a replica that has responded, or may yet.
+    pub(super) fn has_spare(&self) -> bool {
+        self.has_pending() || self.0.iter().any(|voter| voter.is_spare)
+    }
+
+    /// Whether so many nodes of each set, and so many racks, have stored the last step.
+    pub(super) fn is_stored_on(&self, nodes: u8, racks: u8) -> bool {
+        let has_nodes = |set: usize| {
+            let voters = self.0.iter().filter(|voter| voter.sets[set]);
+            let stored = voters.clone().filter(|voter| voter.vote == Vote::Stored).count();
+            stored >= voters.count().min(nodes.into())
+        };
+        has_nodes(0) && has_nodes(1) && self.summarize().racks >= racks
     }
 
     pub(super) fn can_have_stored(&self) -> bool {
@@ -140,7 +160,7 @@ mod tests {
             (full(), CoordinationError::Refused(ReplicaError::DiskFull)),
         ] {
             let peer = Peer { node: NodeId(1), rack: 0, alive: true };
-            let to_voter = |vote| Voter { peer, sets: [true, false], vote };
+            let to_voter = |vote| Voter { peer, sets: [true, false], vote, is_spare: false };
             assert_eq!(Votes([full(), Vote::Stored, third].map(to_voter).into()).to_error(), error);
         }
     }

@@ -59,7 +59,8 @@ impl QuorumSize {
 
     /// The error if [`Self::count_required`] returns `None` for `n` replicas. With `n` = 0 the
     /// placement is not known yet, so a retry may succeed.
-    pub(super) fn to_out_of_range_error(self, n: usize) -> CoordinationError {
+    #[doc(hidden)]
+    pub fn to_out_of_range_error(self, n: usize) -> CoordinationError {
         let requested = match self {
             QuorumSize::Count(count) | QuorumSize::AtMost(count) => count,
             QuorumSize::Quorum | QuorumSize::All => saturate_to_u8(n).max(1),

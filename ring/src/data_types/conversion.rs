@@ -45,6 +45,8 @@ impl Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conversion {
     pub origin: Origin,
+    /// When the number was written. Of concurrent conversions, that of the later number wins.
+    pub written: Hlc,
     /// The increments after this time stay, under their own dots: a deletion may have seen the
     /// number with or without them.
     pub retains_after: Option<Hlc>,
@@ -217,7 +219,7 @@ mod tests {
         apply_parts(
             stored,
             &change,
-            (&parts, Some(Conversion { origin, retains_after: None })),
+            (&parts, Some(Conversion { origin, written: origin.hlc, retains_after: None })),
             (issuer, around),
             &mut counter,
         )

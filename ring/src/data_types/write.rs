@@ -109,7 +109,7 @@ pub fn apply_in(
     write.state.replace_seen(write.context.vector().clone());
     let old_size = write.state.measure_entries();
     write.update_lifetime();
-    let result = write.change_entries()?;
+    let result = write.change_entries(write.first_attempt())?;
     write.consolidate_actors();
     // With a new timestamp, last write wins would hide a plain value that this replica has missed.
     let is_noop = mutation.is_some()
@@ -150,7 +150,11 @@ pub(crate) fn apply_parts(
             (None, Some(number)) => {
                 write.state.retain_later_increments(number, &stored, write.dot, write.hlc)
             }
-            _ => drop(write.change_entries()?),
+            _ => {
+                let dated = conversion.filter(|_| !seeded(Bug::ConversionDatesNumber));
+                let time = dated.map_or(write.first_attempt(), |it| it.written.micros());
+                write.change_entries(time)?;
+            }
         }
         if mutation.is_none() {
             write.update_lifetime();
@@ -358,10 +362,9 @@ impl<'a> TypedWrite<'a> {
         }
     }
 
-    /// Returns the result for the client.
-    fn change_entries(&mut self) -> Result<i64, ChangeError> {
+    /// Returns the result for the client. Of concurrent assignments, that with the later `time` wins.
+    fn change_entries(&mut self, time: u64) -> Result<i64, ChangeError> {
         let existed = self.count_existing_targets();
-        let time = self.first_attempt();
         match self.mutation.map(|mutation| &mutation.op) {
             Some(MutationOp::Increment(amount)) => return Ok(self.increment_counter(*amount)?),
             Some(MutationOp::Touch) => return Ok(self.state.has_value(&[]).into()),

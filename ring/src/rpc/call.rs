@@ -7,7 +7,7 @@ use crate::anti_entropy::leaves::LeafSet;
 use crate::anti_entropy::message::SumsRequest;
 use crate::collection::collected::CollectedDots;
 use crate::consensus::message::{HandoverRequest, Step};
-use crate::consensus::operation::Operation;
+use crate::consensus::operation::{LoneRound, Operation};
 use crate::coordinate::lookahead::ChunkLimit;
 use crate::coordinate::message::{ClientWrite, Durability, KnownKeys};
 use crate::feed::log::LogRead;
@@ -80,6 +80,11 @@ pub enum Call {
     Step(Step),
     /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`.
     Forward(Box<Operation>),
+    /// Decide a write as the only replica. Only within a node. Reply: `Verdict`, once that is
+    /// durable; or `Outbid`, also if the register is not committed.
+    Decide(Box<LoneRound>),
+    /// Say whether this data core serves the keyspace as linearizable. Reply: `Counters`.
+    DescribeKeyspace,
     /// Report on the rewrite of the keyspace on this data core, after starting one if asked. Reply:
     /// `Counters`.
     Compact { starts: bool },
@@ -98,7 +103,7 @@ impl Call {
             // An import may be older than the stable point, and a rebuild would drop it as a ghost.
             Call::Relay(request) => matches!(request, RelayRequest::Import { .. }),
             // The replica can become incomplete while their handlers wait, so those check it.
-            Call::Sums(_) | Call::Step(_) | Call::Inventory(_) => false,
+            Call::Sums(_) | Call::Step(_) | Call::Decide(_) | Call::Inventory(_) => false,
             Call::Merge { .. }
             | Call::MergeDelta { .. }
             | Call::HintPartition { .. }
@@ -113,6 +118,7 @@ impl Call {
             | Call::Handover(_)
             | Call::ExchangeCollected(_)
             | Call::Forward(_)
+            | Call::DescribeKeyspace
             | Call::Compact { .. }
             | Call::Unknown(_) => false,
         }

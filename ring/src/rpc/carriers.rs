@@ -2,7 +2,7 @@
 //! bytes. A new message gets no carrier of its own, but a number (`envelope.rs`).
 
 use super::call::{Call, MAX_MONOTONIC_INLINE_BYTES};
-use super::envelope::Envelope;
+use super::envelope::{CALL_DECIDE, CALL_FORWARD, Envelope};
 use super::kind::CallKind;
 use super::reply::Reply;
 use super::write::{AppliedWrite, Copies, OwnedNote, OwnedPreface, WriteResult};
@@ -11,8 +11,8 @@ use crate::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
 use crate::bytes::Reader;
 use crate::collection::collected::CollectedDots;
 use crate::consensus::message::{HandoverRequest, Promise, RegisterPage, Step};
-use crate::consensus::operation::{Operation, Verdict};
-use crate::consensus::register::Register;
+use crate::consensus::operation::{LoneRound, Operation, Verdict, Write};
+use crate::consensus::register::{Ballot, Register};
 use crate::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys, Section};
 use crate::coordinate::message::{
     ClientWrite, Durability, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
@@ -22,7 +22,7 @@ use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::preface::{Note, Preface};
 use crate::coordinate::quorum::{AckSummary, CoordinationError};
 use crate::region::message::RelayRequest;
-use crate::{Cycle, Hlc};
+use crate::{Actor, Cycle, Hlc};
 
 // These begin the cursor of a listing of forgotten dots, and two of them that of the response.
 const SUMS: &[u8] = b"full sums:\0";
@@ -200,6 +200,8 @@ impl Call {
                 Call::encode_store(&register, object.as_deref())
             }
             Call::Forward(operation) => Call::encode_forward(&operation),
+            Call::Decide(round) => Call::encode_decide(round.actor, round.ballot, &round.write),
+            Call::DescribeKeyspace => Envelope::of_describe_keyspace().into_request(),
             Call::Compact { starts } => Envelope::of_compact(starts).into_request(),
             Call::Unknown(envelope) => envelope.into_request(),
         }
@@ -221,7 +223,23 @@ impl Call {
 
     /// Encodes a [`Call::Forward`] whose sender retains the operation.
     pub(crate) fn encode_forward(operation: &Operation) -> ReplicaRequest {
-        to_delta(TAG_FORWARD, operation.estimate_bytes(), |into| operation.encode(into))
+        let capacity = operation.estimate_bytes();
+        let Some(terms) = operation.find_terms() else {
+            return to_delta(TAG_FORWARD, capacity, |into| operation.encode(into));
+        };
+        to_delta(TAG_ENVELOPE, capacity, |into| {
+            into.extend(CALL_FORWARD.to_le_bytes());
+            terms.write(into);
+            operation.encode(into);
+        })
+    }
+
+    /// Encodes a [`Call::Decide`] whose sender retains the write.
+    pub(crate) fn encode_decide(actor: Actor, ballot: Ballot, write: &Write) -> ReplicaRequest {
+        to_delta(TAG_ENVELOPE, write.body.len() + 192, |into| {
+            into.extend(CALL_DECIDE.to_le_bytes());
+            LoneRound::encode(actor, ballot, write, into);
+        })
     }
 
     pub fn decode(request: ReplicaRequest) -> Option<Self> {
@@ -390,11 +408,14 @@ impl Reply {
                 Reply::Promise(Promise::decode(&bytes?)?)
             }
             (CallKind::Forward, ReplicaResponse::Copy(None)) => Reply::InDoubt,
-            (CallKind::Forward, ReplicaResponse::Copy(Some(bytes))) => decode_verdict(&bytes)?,
-            (_, ReplicaResponse::Copy(copy)) => Reply::Copy(copy),
-            (CallKind::Prepare | CallKind::Store, ReplicaResponse::Digest(highest)) => {
-                Reply::Outbid(highest)
+            (CallKind::Forward | CallKind::Decide, ReplicaResponse::Copy(Some(bytes))) => {
+                decode_verdict(&bytes)?
             }
+            (_, ReplicaResponse::Copy(copy)) => Reply::Copy(copy),
+            (
+                CallKind::Prepare | CallKind::Store | CallKind::Decide,
+                ReplicaResponse::Digest(highest),
+            ) => Reply::Outbid(highest),
             (_, ReplicaResponse::Digest(digest)) => Reply::Digest(digest),
             (_, ReplicaResponse::Keys { entries, complete }) => {
                 Reply::Keys(decode_chunk(entries, complete)?)

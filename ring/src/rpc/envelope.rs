@@ -2,9 +2,14 @@
 
 use super::{Call, CallKind, Reply};
 use crate::bytes::Reader;
+use crate::consensus::operation::{LoneRound, Operation, Terms};
 use crate::gossip::codec::{read_text, write_text};
 
 const CALL_COMPACT: u16 = 1;
+/// The terms of a write, then the operation.
+pub(super) const CALL_FORWARD: u16 = 2;
+pub(super) const CALL_DECIDE: u16 = 3;
+const CALL_DESCRIBE_KEYSPACE: u16 = 4;
 
 const REPLY_COUNTERS: u16 = 1;
 
@@ -21,6 +26,9 @@ impl CallKind {
     pub(super) fn of_number(number: u16) -> Self {
         match number {
             CALL_COMPACT => CallKind::Compact,
+            CALL_FORWARD => CallKind::Forward,
+            CALL_DECIDE => CallKind::Decide,
+            CALL_DESCRIBE_KEYSPACE => CallKind::DescribeKeyspace,
             _ => CallKind::Unknown,
         }
     }
@@ -29,6 +37,10 @@ impl CallKind {
 impl Envelope {
     pub(super) fn of_compact(starts: bool) -> Self {
         Envelope { number: CALL_COMPACT, body: vec![starts.into()] }
+    }
+
+    pub(super) fn of_describe_keyspace() -> Self {
+        Envelope { number: CALL_DESCRIBE_KEYSPACE, body: Vec::new() }
     }
 
     pub(super) fn of_counters(counters: &[(String, u64)]) -> Self {
@@ -44,6 +56,14 @@ impl Envelope {
         let reader = &mut Reader::new(&self.body);
         Some(match self.number {
             CALL_COMPACT => Call::Compact { starts: reader.u8()? != 0 },
+            CALL_FORWARD => {
+                let terms = Terms::read(reader)?;
+                let mut operation = Operation::read(reader)?;
+                operation.write.as_mut()?.terms = Some(terms);
+                Call::Forward(Box::new(operation))
+            }
+            CALL_DECIDE => Call::Decide(Box::new(LoneRound::read(reader)?)),
+            CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
             _ => Call::Unknown(self),
         })
     }

@@ -39,6 +39,8 @@ pub enum CallKind {
     Prepare,
     Store,
     Forward,
+    Decide,
+    DescribeKeyspace,
     Compact,
     /// In an [`Envelope`](super::Envelope) with a number that this release does not know.
     Unknown,
@@ -108,6 +110,8 @@ impl CallKind {
             CallKind::Prepare => (Key, "prepare"),
             CallKind::Store => (Key, "accept or commit"),
             CallKind::Forward => (Key, "run the rounds as the leader"),
+            CallKind::Decide => (Key, "decide the write as the only replica"),
+            CallKind::DescribeKeyspace => (Partition, "describe the keyspace"),
             CallKind::Compact => (Partition, "compact the keyspace"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }

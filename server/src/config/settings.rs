@@ -103,7 +103,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cluster.quorum_mode",
         |c, v| set_field(&mut c.cluster.quorum_mode, cluster::read_quorum_mode(v)))
         .default("sloppy").live()
-        .help("For requests that do not choose: sloppy counts fallback replicas, strict does not."),
+        .help("For requests that do not choose: sloppy counts fallback replicas, strict does not. \
+               While this is not set, Redis clients get strict quorums."),
     Setting::new("cluster.repair_rate",
         |c, v| set_field(&mut c.cluster.repair_rate, read_rate(v, 0)))
         .default("16 MiB").live()
@@ -202,6 +203,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .default("10 s")
         .help("How long a node behind a load balancer still serves after SIGTERM."),
+    super::resp::DATABASES,
     super::resp::TRANSACTIONS,
     legacy_clients::CLIENTS,
     legacy_clients::EXCEPTIONS,

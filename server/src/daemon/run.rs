@@ -25,6 +25,7 @@ use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, prefault};
+use crate::config::resp;
 use crate::config::{Config, ControlCores, LegacyClients};
 use crate::data_dir::legacy::{Converted, MigrationOptions, migrate};
 use crate::data_dir::{DataDir, DataDirOptions};
@@ -71,7 +72,6 @@ struct NodeSetup {
     cluster: ClusterConfig,
     security: Security,
     client_policy: ClientPolicy,
-    needs_atomic_transactions: bool,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -131,7 +131,6 @@ pub(super) fn run_node(
         peer_listener: Mutex::new(peer_listener),
         security,
         client_policy: LegacyClients::new(config).derive_policy(converted.is_some()),
-        needs_atomic_transactions: crate::config::resp::needs_atomic_transactions(config),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -442,7 +441,8 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         let opened = Shard::open(env.clone(), &dir, setup.shard.clone()).await;
         let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
         shard.set_client_policy(setup.client_policy.clone());
-        shard.set_atomic_transactions(setup.needs_atomic_transactions);
+        shard.set_atomic_transactions(resp::needs_atomic_transactions(&setup.settings));
+        shard.set_resp_settings(resp::derive_settings(&setup.settings));
         Some(shard)
     } else {
         None

@@ -102,6 +102,9 @@ impl<E: NodeEnv> Control<E> {
     /// Replaces the default settings with those that the data cores were opened with.
     #[must_use]
     pub fn with_settings(self, settings: Config) -> Self {
+        if crate::config::resp::derive_settings(&settings).has_linearizable_databases {
+            self.cluster.require_linearizable_databases();
+        }
         self.state.borrow_mut().settings = settings;
         self
     }
@@ -206,6 +209,10 @@ impl<E: NodeEnv> Control<E> {
         state.env.log(&format!("{name} is {} until the next restart", value.trim()));
         let live = state.settings.live_settings();
         self.cluster.set_repair_rate(live.repair_rate);
+        let resp = crate::config::resp::derive_settings(&state.settings);
+        for core in (0..state.layout.data_cores).map(CoreId) {
+            state.env.send(core, CoreMessage::Secondary(SecondaryMessage::RespSettings(resp)));
+        }
         state.start_admin_job(reply_to, AdminTask::ApplySettings(live));
     }
 

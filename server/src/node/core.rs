@@ -134,7 +134,9 @@ impl<E: NodeEnv> NodeCore<E> {
             (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary)))
                 if !matches!(
                     message,
-                    SecondaryMessage::Time(_) | SecondaryMessage::FromControl(_)
+                    SecondaryMessage::Time(_)
+                        | SecondaryMessage::FromControl(_)
+                        | SecondaryMessage::RespSettings(_)
                 ) =>
             {
                 secondary.on_message(message);

@@ -63,6 +63,7 @@ pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> S
         }
         Some(Reply::Outbid(ballot)) => format!("outbid by ballot {ballot}"),
         Some(Reply::Verdict { verdict, .. }) => match verdict.written {
+            Some(_) if kind == CallKind::Decide => "has written".to_owned(),
             Some(_) => "the leader has written".to_owned(),
             None => format!("the leader has found: {}", describe_object(verdict.found.as_deref())),
         },

@@ -45,3 +45,14 @@ impl Default for LiveSettings {
         }
     }
 }
+
+/// The settings of RESP that [`LiveSettings`] and the configuration of a core have no room for.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RespSettings {
+    /// The operator has chosen the quorum mode. Otherwise Redis clients get strict quorums, because
+    /// no reply can tell them of a sloppy one.
+    pub has_chosen_mode: bool,
+    /// The keyspaces that SELECT can name are linearizable, whatever their definitions say.
+    pub has_linearizable_databases: bool,
+}

@@ -305,6 +305,19 @@ impl ReplyTo {
     }
 }
 
+/// Not derived, which would offer it.
+#[doc(hidden)]
+impl Clone for ReplyTo {
+    fn clone(&self) -> Self {
+        match *self {
+            ReplyTo::Client(ref client) => ReplyTo::Client(client.clone()),
+            ReplyTo::MultiGet { core, multi_get, index, ref explained } => {
+                ReplyTo::MultiGet { core, multi_get, index, explained: explained.clone() }
+            }
+        }
+    }
+}
+
 impl From<ClientReply> for ReplyTo {
     fn from(client: ClientReply) -> Self {
         ReplyTo::Client(Box::new(client))

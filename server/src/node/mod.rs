@@ -52,6 +52,8 @@ pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, DIAL_TIMEOUT, NodeEnv, OutputState};
+#[doc(hidden)]
+pub use live_settings::RespSettings;
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,

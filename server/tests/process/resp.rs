@@ -218,3 +218,16 @@ fn setting_refuses_only_transactions_on_several_keys() {
     assert!(node.exchange_text("MULTI\nINCR a\nINCR b\nEXEC\n").contains("-EXECABORT"));
     check_transaction(&node, &[("INCR a", ":1"), ("EXPIRE a 600", ":1")]);
 }
+
+#[test]
+fn setting_passes_the_plain_commands_of_all_databases_to_the_proposer() {
+    for (databases, is_linearizable) in [("as_defined", false), ("linearizable", true)] {
+        let node = RespNode::start_with(&[("CORONET_RESP_DATABASES", databases)]);
+        for database in [0, 15] {
+            let commands = format!("SELECT {database}\nSET k v\nCORONET.EXPLAIN GET k\n");
+            let replies = node.exchange_text(&commands);
+            assert!(replies.ends_with("$1 v "), "{replies}");
+            assert_eq!(replies.contains("linearizable keyspace"), is_linearizable, "{replies}");
+        }
+    }
+}

@@ -305,5 +305,33 @@ crate::named_enum! {
         RetryFailsOwnCondition = "retry-fails-own-condition",
         /// The first attempt of a conditional write is applied after its retry has failed.
         RefusalForgotten = "refusal-forgotten",
+        /// A lifetime in a conditional write counts from the arrival of the request.
+        LifetimeRunsWhileWaiting = "lifetime-runs-while-waiting",
+        /// Redis clients get sloppy quorums although the operator has not asked for them.
+        RespIsSloppy = "resp-is-sloppy",
+        /// A read of a linearizable keyspace takes the path of a plain one.
+        OrderedReadIsPlain = "ordered-read-is-plain",
+        /// A write to a linearizable keyspace takes the path of a plain one.
+        OrderedWriteIsPlain = "ordered-write-is-plain",
+        /// A keyspace counts as linearizable before the other nodes know that.
+        SwitchNotAwaited = "switch-not-awaited",
+        /// Deletions and changes of expiry through RESP are plain writes.
+        DeletionPassesConditions = "deletion-passes-conditions",
+        /// A conditional write of RESP does not wait for the replica that has issued a plain one.
+        IssuerNotAwaited = "issuer-not-awaited",
+        /// The only replica takes plain writes between the steps of a round.
+        LoneRoundHasSteps = "lone-round-has-steps",
+        /// A transaction adds its increments to the number that it has set.
+        AmountFoldedIntoStart = "amount-folded-into-start",
+        /// A number that becomes a counter gets the time of that conversion.
+        ConversionDatesNumber = "conversion-dates-number",
+        /// A replica that lags refuses a mutation for the type of its own copy.
+        StaleCopyDecidesType = "stale-copy-decides-type",
+        /// A context with writes that the key has lost counts as unchanged.
+        LostHistoryUnchanged = "lost-history-unchanged",
+        /// A token that the application has chosen names any write of its key.
+        TokenNotBound = "token-not-bound",
+        /// A late attempt is applied once the register has forgotten the failure of its retry.
+        EvictedRefusalIgnored = "evicted-refusal-ignored",
     }
 }

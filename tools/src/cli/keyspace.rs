@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgMatches, Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
 use serde::Serialize;
@@ -11,6 +11,8 @@ use serde::Serialize;
 use super::confirm::require_flag;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
+
+const LINEARIZABLE: &str = "linearizable";
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {
@@ -59,7 +61,18 @@ pub struct ListArgs {
     pub json: bool,
 }
 
+/// A further field would break the users of [`SettingArgs`].
+fn define_linearizable() -> Arg {
+    Arg::new(LINEARIZABLE)
+        .long(LINEARIZABLE)
+        .value_name("yes|no")
+        .num_args(0..=1)
+        .default_missing_value("yes")
+        .help("Give all reads and writes of a key one order; each then needs a majority. Put it after NAME")
+}
+
 #[derive(Debug, Args)]
+#[command(arg = define_linearizable())]
 pub struct SettingArgs {
     /// Set how many replicas must respond to a read by default: a number, one, quorum, all or
     /// available.
@@ -136,16 +149,29 @@ impl SettingArgs {
 }
 
 pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, CliError> {
+    run_with_flags(client, command, &ArgMatches::default()).await
+}
+
+/// `matches`: those of the whole command line.
+pub(super) async fn run_with_flags(
+    client: &Client,
+    command: &KeyspaceCommand,
+    matches: &ArgMatches,
+) -> Result<Exit, CliError> {
+    let flags = matches.subcommand().and_then(|(_, keyspace)| keyspace.subcommand());
+    let value = flags.and_then(|(_, flags)| flags.try_get_one::<String>(LINEARIZABLE).ok()?);
+    let linearizable = value.map(|value| (LINEARIZABLE, value.as_str()));
     let (keyspaces, json) = match command {
         KeyspaceCommand::Create(args) => {
             let n = args.n.map(|n| n.to_string());
             let mut settings = args.settings.collect_settings();
-            settings.extend(n.as_deref().map(|n| ("n", n)));
+            settings.extend(n.as_deref().map(|n| ("n", n)).into_iter().chain(linearizable));
             let created = client.create_keyspace(&args.name, &settings).await?;
             (vec![created], args.settings.json)
         }
         KeyspaceCommand::Set(args) => {
-            let settings = args.settings.collect_settings();
+            let mut settings = args.settings.collect_settings();
+            settings.extend(linearizable);
             if settings.is_empty() {
                 return Err(CliError::new(
                     Exit::Usage,

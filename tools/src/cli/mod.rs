@@ -224,7 +224,9 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             quorum::run(&client::connect(addr).await?.keyspace(&options.keyspace), command).await
         }
         Command::Route(args) => verbs::print_route(&client::connect(addr).await?, args).await,
-        Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
+        Command::Keyspace(command) => {
+            keyspace::run_with_flags(&client::connect(addr).await?, command, matches).await
+        }
         Command::Trace(command) => {
             print(lab::trace::run(addr, &options.keyspace, command).await?.as_bytes())?;
             Ok(Exit::Ok)

@@ -1,13 +1,16 @@
-//! Blind writes, changes of expiry and repetitions never undo or miss an acknowledged write.
+//! Blind writes, changes of expiry and repetitions never undo or miss an acknowledged write; a
+//! linearizable keyspace has one order.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use coronet_net::client::blocking::Client;
 use coronet_net::{ErrorCode, Mutation};
 
-use crate::cluster::{Cluster, with_strict_quorum};
+use crate::cluster::{Cluster, wait_until, with_strict_quorum};
 use crate::support::find_free_addresses;
+use crate::{expect_failure, run_line};
 
 const SETTINGS: &[(&str, &str)] =
     &[("CORONET_PARTITIONS", "16"), ("CORONET_CLUSTER_REPAIR_RATE", "0")];
@@ -100,9 +103,13 @@ impl Redis {
         self
     }
 
+    fn read_line(&mut self) -> String {
+        (&mut self.0).lines().next().unwrap().unwrap()
+    }
+
     /// Panics at an error.
     fn read(&mut self) -> String {
-        let line = (&mut self.0).lines().next().unwrap().unwrap();
+        let line = self.read_line();
         assert!(!line.starts_with('-'), "{line}");
         if line.starts_with('$') && line != "$-1" { self.read() } else { line }
     }
@@ -131,4 +138,80 @@ fn change_of_expiry_neither_undoes_nor_fails_beside_a_write() {
             }
         }
     }
+}
+
+#[test]
+fn increments_get_unique_numbers_once_the_keyspace_is_linearizable() {
+    let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
+    let addr = &cluster.addresses()[2];
+    run_line(addr, "cluster upgrade --yes");
+    let mut clients = [0, 1].map(|node| Redis::connect(&mut cluster, node)).into_iter().flatten();
+    let mut clients: [Redis; 4] = std::array::from_fn(|_| clients.next().unwrap());
+    clients[0].send("SET n 100").read();
+    cluster.wait_until_connected(2);
+    run_line(addr, "keyspace set default --linearizable");
+    assert!(run_line(addr, "keyspace ls").contains("linearizable"));
+    let mut numbers = BTreeSet::new();
+    for _ in 0..25 {
+        clients.iter_mut().for_each(|client| _ = client.send("INCR n"));
+        numbers.extend(clients.iter_mut().map(Redis::read));
+    }
+    assert_eq!(numbers, BTreeSet::from_iter((101..=200).map(|number| format!(":{number}"))));
+    assert_eq!(run_line(addr, "get n --r 1").trim(), "200");
+    expect_failure(addr, "keyspace set default --w available", 2, "available");
+    expect_failure(addr, "keyspace create odd --linearizable maybe", 2, "yes or no");
+
+    cluster.kill_node(0);
+    cluster.kill_node(1);
+    let weak = with_strict_quorum().w(coronet_net::Quorum(1)).max_retries(0);
+    cluster.connect_client(2).put_with(b"alone", b"v", &weak).unwrap_err();
+    run_line(addr, "keyspace set default --linearizable no");
+    wait_until("one replica is enough", || {
+        cluster.connect_client(2).put_with(b"alone", b"v", &weak).is_ok()
+    });
+}
+
+#[test]
+fn setting_of_one_node_makes_the_databases_linearizable_on_all() {
+    let mut cluster = Cluster::start_with::<3>(3, SETTINGS);
+    let [addr, other, _] = &cluster.addresses()[..] else { unreachable!() };
+    run_line(addr, "cluster upgrade --yes");
+    run_line(addr, "keyspace create db1");
+    run_line(addr, "keyspace create db2 --w available");
+    run_line(addr, "keyspace create own");
+    cluster.stop_node(0);
+    cluster.settings.push(("CORONET_RESP_DATABASES", "linearizable"));
+    cluster.restart_node(0);
+    cluster.wait_until_connected(0);
+    let list_switched = || {
+        let listing = run_line(other, "keyspace ls");
+        let lines = listing.lines().filter(|line| line.contains("linearizable"));
+        BTreeSet::from_iter(lines.map(|line| line.split(' ').next().unwrap().to_owned()))
+    };
+    wait_until("the other nodes follow", || list_switched().iter().eq(["db1", "default"]));
+    assert!(cluster.read_log(0).contains("cannot switch db2: w is available"));
+    expect_failure(addr, "keyspace set db1 --linearizable no", 2, "resp.databases");
+    expect_failure(addr, "keyspace set db1 --r available", 2, "always needs a majority");
+    expect_failure(addr, "keyspace create db3 --compaction fifo(ttl=7d)", 2, "FIFO");
+    assert!(run_line(addr, "keyspace create db3").contains("linearizable"));
+}
+
+#[test]
+fn redis_clients_get_no_fallback_replica_until_the_operator_asks_for_it() {
+    let mut cluster = Cluster::start_with::<2>(1, SETTINGS);
+    let [mut client, _] = Redis::connect(&mut cluster, 0);
+    let addr = &cluster.addresses()[0];
+    cluster.kill_node(1);
+    let keys = || (0..30).map(|number| format!("key-{number}"));
+    let binary = cluster.connect_client(0);
+    wait_until("fallback replicas serve", || {
+        keys().all(|key| binary.put(key.as_bytes(), b"v").is_ok())
+    });
+    let mut set_all = || -> BTreeSet<_> {
+        let replies = keys().map(|key| client.send(&format!("SET {key} v")).read_line());
+        replies.map(|reply| reply.split(' ').next().unwrap().to_owned()).collect()
+    };
+    assert_eq!(set_all(), BTreeSet::from(["+OK", "-NOREPLICAS"].map(str::to_owned)));
+    run_line(addr, "config set cluster.quorum_mode sloppy");
+    assert_eq!(set_all(), BTreeSet::from(["+OK".to_owned()]));
 }

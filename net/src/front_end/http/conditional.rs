@@ -68,7 +68,7 @@ impl Conditional {
         let header = RequestHeader {
             op: Op::Get,
             request_id: reply.header.request_id,
-            flags: header.flags | RequestFlags::LINEARIZABLE,
+            flags: header.flags.without(RequestFlags::LIFETIME) | RequestFlags::LINEARIZABLE,
             expiry: None,
             ..*header
         };

@@ -71,6 +71,7 @@ pub(super) struct HttpConnection {
     stream: Option<Box<EventStream>>,
     tokens: TokenSource,
     /// No further requests are read: the client or an error ended the connection.
+    pub(super) passes_lifetimes: bool,
     is_closed: bool,
     pub(super) is_next_request_last: bool,
 }
@@ -124,6 +125,7 @@ impl HttpConnection {
             keyspaces: KeyspaceNames::default(),
             stream: None,
             tokens,
+            passes_lifetimes: false,
             is_closed: false,
             is_next_request_last: false,
         }
@@ -236,6 +238,10 @@ impl HttpConnection {
         frames: &mut Vec<u8>,
     ) -> Result<bool, Refusal> {
         let mut call = request::decode(message, &self.limits, context.now)?;
+        if !self.passes_lifetimes {
+            call.header.expiry = call.header.resolve_expiry(|| context.now);
+            call.header.flags.set(crate::RequestFlags::LIFETIME, false);
+        }
         self.keyspaces.record_target(call.header.keyspace, message.head.target);
         let Some(headers) = &message.head.conditions else {
             self.last_get.record_request(input, message, &call);

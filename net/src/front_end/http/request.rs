@@ -147,8 +147,9 @@ pub(super) fn decode<'a>(
         let ttl = parse_duration(text).or_else(|| scale_duration(text, 1000));
         let ttl = ttl.filter(|ttl| !ttl.is_zero());
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
-        let at = ttl.and_then(|ttl| ttl.checked_add(now / 1000)).filter(|at| *at < Expiry::NEVER.0);
-        header.expiry = Some(at.map(Expiry).ok_or_else(|| {
+        let ttl = ttl.filter(|ttl| ttl.saturating_add(now / 1000) < Expiry::NEVER.0);
+        header.flags.set(RequestFlags::LIFETIME, true);
+        header.expiry = Some(ttl.map(Expiry).ok_or_else(|| {
             Refusal::header("TTL", text, "seconds above 0, or a time such as 30s, 5min or 7d")
         })?);
     }

@@ -9,14 +9,14 @@ use coronet_ring::consensus::{
 };
 use coronet_ring::data_types::MutationError;
 
-use super::command::{INTEGER_ERROR, ReadReply};
+use super::command::{INTEGER_ERROR, NewExpiry, ReadReply, Timeout, Update};
 use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, name_type};
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
 use super::watch::WatchedKey;
-use crate::codec::{ConditionalReply, GetReply, PutBody, ReplySibling};
-use crate::{Op, ReplyFrame, TypedValue};
+use crate::codec::{ConditionalReply, GetReply, PutBody, PutReply, ReplySibling};
+use crate::{Op, Quorum, ReplyFrame, TypedValue};
 
 /// What a write returns to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,14 +32,14 @@ pub(super) enum WriteReply {
 pub(super) struct AtomicWrite {
     /// A [`ConditionalWrite`].
     encoded: Vec<u8>,
-    expiry: Option<Expiry>,
+    expiry: Option<Timeout>,
     reply: WriteReply,
 }
 
 impl AtomicWrite {
     pub(super) fn new(
         mut write: ConditionalWrite<'_>,
-        expiry: Option<Expiry>,
+        expiry: Option<Timeout>,
         reply: WriteReply,
     ) -> Self {
         write.returns_previous = reply == WriteReply::OldValue;
@@ -52,8 +52,31 @@ impl AtomicWrite {
         Self::new(ConditionalWrite::new(Condition::Always, Action::Mutate(mutation)), None, reply)
     }
 
+    pub(super) fn from_update(update: &Update) -> Self {
+        let expiry = update.expiry.time();
+        let mut write = match &update.value {
+            Some(value) => ConditionalWrite::new(Condition::Always, Action::Put(value)),
+            None if expiry == Some(Expiry::NEVER.into()) => {
+                ConditionalWrite::new(Condition::Expiring, Action::Touch)
+            }
+            None => ConditionalWrite::new(Condition::Present, Action::Touch),
+        };
+        write.keeps_expiry = update.expiry == NewExpiry::Keep;
+        Self::new(write, expiry, update.reply)
+    }
+
     pub(super) fn to_step(&self) -> Option<BatchStep<'_>> {
-        Some(BatchStep::new(ConditionalWrite::decode(&self.encoded)?, self.expiry))
+        let expiry = self.expiry.map(|timeout| timeout.at);
+        Some(BatchStep::new(ConditionalWrite::decode(&self.encoded)?, expiry))
+    }
+
+    /// The step of a batch with the time `now`, from which its lifetime counts.
+    fn to_step_at(&self, now: u64) -> Option<BatchStep<'_>> {
+        let mut step = self.to_step()?;
+        if let Some(lifetime) = self.expiry.and_then(|timeout| timeout.lifetime) {
+            (step.expiry, step.is_relative) = (Some(Expiry(now.saturating_add(lifetime))), true);
+        }
+        Some(step)
     }
 
     /// The bytes of both operands.
@@ -66,12 +89,9 @@ impl AtomicWrite {
         })
     }
 
-    pub(super) fn send_request(&self, id: u64, key: &[u8], requests: &mut Requests<'_>) {
-        requests.send_conditional(
-            id,
-            PutBody { key, context: &[], value: &self.encoded },
-            self.expiry,
-        );
+    pub(super) fn send_request(&self, id: u64, key: &[u8], w: Quorum, requests: &mut Requests<'_>) {
+        let put = PutBody { key, context: &[], value: &self.encoded };
+        requests.send_conditional(id, put, self.expiry, w);
     }
 
     /// Whether the condition has failed for a reason that the client could not see.
@@ -172,7 +192,7 @@ impl BatchTask {
     /// `None` if all commands only read, and no key is watched.
     pub(super) fn encode_batch(&self) -> Option<Vec<u8>> {
         let writes = self.steps.iter().filter_map(|step| match step {
-            AtomicStep::Write(write) => write.to_step(),
+            AtomicStep::Write(write) => write.to_step_at(self.now),
             _ => None,
         });
         let batch = Batch::new(self.now, writes.collect());
@@ -187,23 +207,31 @@ impl BatchTask {
         let (condition, context) = watched.unwrap_or((Condition::Always, &[]));
         let mut write = ConditionalWrite::new(condition, Action::Batch(&batch));
         write.returns_previous = true;
-        requests.send_conditional(id, PutBody { key, context, value: &write.encode() }, None);
+        let put = PutBody { key, context, value: &write.encode() };
+        requests.send_conditional(id, put, None, Quorum::DEFAULT);
     }
 
-    /// `last` must not be an error.
-    pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
+    /// `last` must not be an error. `now`: milliseconds since the Unix epoch.
+    pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, now: u64, encoder: &mut Encoder<'_>) {
         let found = match last.header.op == Op::Get.to_u8() {
-            true => GetReply::decode(last.body).map(Some),
-            false => ConditionalReply::decode(last.body).map(|it| it.written.and(Some(it.found))),
+            true => GetReply::decode(last.body).map(|found| Some((found, now))),
+            false => ConditionalReply::decode(last.body)
+                .map(|it| it.written.map(|written| (it.found, self.find_time(written)))),
         };
         match found {
             Ok(None) => encoder.write_null_array(),
-            Ok(Some(found)) => self.write_results(start_draft(&found), encoder),
+            Ok(Some((found, now))) => self.write_results(start_draft(&found), now, encoder),
             Err(error) => encoder.write_invalid_reply(error),
         }
     }
 
-    fn write_results(&self, mut draft: Draft, encoder: &mut Encoder<'_>) {
+    /// A batch with lifetimes has the time of its round as its result. That of any other is 0 or 1.
+    fn find_time(&self, written: PutReply<'_>) -> u64 {
+        let result = written.context.try_into().map(u64::from_le_bytes);
+        result.ok().filter(|time| *time > 1).unwrap_or(self.now)
+    }
+
+    fn write_results(&self, mut draft: Draft, now: u64, encoder: &mut Encoder<'_>) {
         if self.is_transaction {
             encoder.write_array(self.steps.len());
         }
@@ -215,8 +243,8 @@ impl BatchTask {
                 AtomicStep::Write(write) => {
                     let needs_old = write.reply == WriteReply::OldValue;
                     let old = string.filter(|_| needs_old && has_room).map(Cow::into_owned);
-                    let step = write.to_step().ok_or(StepError::WrongType);
-                    let result = step.and_then(|step| draft.apply_step(&step, self.now));
+                    let step = write.to_step_at(now).ok_or(StepError::WrongType);
+                    let result = step.and_then(|step| draft.apply_step(&step, now));
                     match has_room || !needs_old {
                         true => write.write_result(result, old.as_deref(), encoder),
                         false => write_overflow(encoder),
@@ -227,7 +255,7 @@ impl BatchTask {
                     encoder.write_integer(draft.value().map_or(0, |_| *count as i64));
                 }
                 _ if !has_room => write_overflow(encoder),
-                AtomicStep::Read(reply) => write_property(*reply, &draft, self.now, encoder),
+                AtomicStep::Read(reply) => write_property(*reply, &draft, now, encoder),
                 AtomicStep::Query(query) => query.write_reply(draft.value(), encoder),
                 AtomicStep::Values => {
                     encoder.write_array(1);

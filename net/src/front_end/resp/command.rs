@@ -84,17 +84,32 @@ pub(super) enum ReadReply {
     Siblings,
 }
 
+/// The expiry that a command asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Timeout {
+    /// If the command takes effect when it is read.
+    pub(super) at: Expiry,
+    /// Milliseconds from when it takes effect; `None` if it names a point in time, or a past one.
+    pub(super) lifetime: Option<u64>,
+}
+
+impl From<Expiry> for Timeout {
+    fn from(at: Expiry) -> Self {
+        Timeout { at, lifetime: None }
+    }
+}
+
 /// The expiry of a value that replaces another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewExpiry {
     /// The keyspace's time to live applies.
     Default,
     Keep,
-    At(Expiry),
+    At(Timeout),
 }
 
 impl NewExpiry {
-    pub(super) fn time(self) -> Option<Expiry> {
+    pub(super) fn time(self) -> Option<Timeout> {
         if let NewExpiry::At(time) = self { Some(time) } else { None }
     }
 }
@@ -136,7 +151,7 @@ pub(super) enum Command<'a> {
     Write {
         key: &'a [u8],
         value: &'a [u8],
-        expiry: Option<Expiry>,
+        expiry: Option<Timeout>,
     },
     /// CORONET.PUT: replies with the new context.
     Put {
@@ -217,7 +232,7 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "EXPIREAT" => decode_expire(args, 0, 1000),
         "PEXPIREAT" => decode_expire(args, 0, 1),
         "PERSIST" => {
-            let expiry = NewExpiry::At(Expiry::NEVER);
+            let expiry = NewExpiry::At(Expiry::NEVER.into());
             let update = Update { value: None, expiry, reply: WriteReply::Number };
             Ok(Command::Update { key: args.get(1), update })
         }
@@ -316,11 +331,12 @@ fn describe_invalid_expiry(args: Arguments<'_>) -> String {
 }
 
 /// Adds the argument at index `at`, in units of `unit` milliseconds, to `base`. The argument may be
-/// negative.
-fn add_time(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Expiry, String> {
+/// negative. With the base 0 it is a point in time.
+fn add_time(args: Arguments<'_>, at: usize, base: u64, unit: i64) -> Result<Timeout, String> {
     let time =
         args.decode_number(at)?.checked_mul(unit).and_then(|time| time.checked_add_unsigned(base));
-    time.map(|time| Expiry(time.max(1).unsigned_abs())).ok_or_else(|| describe_invalid_expiry(args))
+    let time = time.ok_or_else(|| describe_invalid_expiry(args))?.max(1).unsigned_abs();
+    Ok(Timeout { at: Expiry(time), lifetime: (base > 0 && time > base).then(|| time - base) })
 }
 
 /// Like [`add_time`], for an argument that must be positive.
@@ -329,7 +345,7 @@ fn add_positive_time(
     at: usize,
     base: u64,
     unit: i64,
-) -> Result<Expiry, String> {
+) -> Result<Timeout, String> {
     if args.decode_number(at)? > 0 {
         add_time(args, at, base, unit)
     } else {
@@ -370,7 +386,7 @@ fn decode_expire_condition(args: Arguments<'_>) -> Result<Condition<'static>, St
 }
 
 /// The expiry set by an option such as `EX 10`; `None` for any other option.
-fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Expiry>, String> {
+fn decode_expiry(args: Arguments<'_>, at: usize, now: u64) -> Result<Option<Timeout>, String> {
     let (now, unit) = match args.read_keyword(at).as_str() {
         "EX" => (now, 1000),
         "PX" => (now, 1),
@@ -437,7 +453,7 @@ fn decode_getex<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, String
             let r = Quorum::DEFAULT;
             return Ok(Command::Read { key, reply, r });
         }
-        (3, "PERSIST") => Expiry::NEVER,
+        (3, "PERSIST") => Expiry::NEVER.into(),
         (4, _) => decode_expiry(args, 2, now)?.ok_or(SYNTAX_ERROR)?,
         _ => return Err(SYNTAX_ERROR.to_owned()),
     };

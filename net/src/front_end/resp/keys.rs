@@ -1,10 +1,13 @@
 //! KEYS and FLUSHDB. Both list first, so a keyspace beyond their limits is refused and unchanged.
 
+use coronet_ring::consensus::Condition;
+
 use super::glob;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::format_error;
 use crate::codec::{DeleteBody, ListBody, ListPage, Request};
+use crate::front_end::KeyOrder;
 use crate::limits::MAX_LIST_PAGE_ENTRIES;
 use crate::{Op, ReplyFrame, Status};
 
@@ -17,6 +20,7 @@ const MAX_PENDING_DELETIONS: usize = 128;
 pub(super) struct KeysTask {
     /// `None` for FLUSHDB.
     pattern: Option<Vec<u8>>,
+    order: Option<KeyOrder>,
     keys: Vec<Vec<u8>>,
     listed_keys: usize,
     listed_bytes: usize,
@@ -25,8 +29,8 @@ pub(super) struct KeysTask {
 }
 
 impl KeysTask {
-    pub(super) fn new(pattern: Option<Vec<u8>>) -> Self {
-        KeysTask { pattern, ..KeysTask::default() }
+    pub(super) fn new(pattern: Option<Vec<u8>>, order: Option<KeyOrder>) -> Self {
+        KeysTask { pattern, order, ..KeysTask::default() }
     }
 
     pub(super) fn collected_bytes(&self) -> usize {
@@ -88,7 +92,10 @@ impl KeysTask {
         if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
             self.pending_deletions += 1;
             self.listed_bytes -= key.len();
-            requests.send_delete(id, DeleteBody { key: &key, context: &[] });
+            match self.order {
+                Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
+                None => requests.send_delete(id, DeleteBody { key: &key, context: &[] }),
+            }
         }
     }
 

@@ -26,13 +26,15 @@ mod transaction;
 mod update;
 mod watch;
 
+use coronet_ring::consensus::Condition;
 use coronet_ring::{KeyspaceId, key_hash};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
-use super::{FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
+use super::{FindOrder, FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
 use crate::codec::PutBody;
-use crate::{Limits, ReplyFrame, Status};
-use command::{Arguments, Command};
+use crate::{Limits, Quorum, ReplyFrame, Status};
+use atomic::AtomicWrite;
+use command::{Arguments, Command, ManyKeys};
 use data_types::TypedCommand;
 use explain::Explanations;
 use footprint::KeyHashes;
@@ -44,6 +46,7 @@ use reply::Encoder;
 use requests::{Requests, WriteOptions};
 use scan::{KeyCount, Scan};
 use select::SelectTask;
+pub use select::is_database;
 use session::Session;
 use task::{ManyTask, Task};
 use transaction::Scope;
@@ -54,6 +57,12 @@ use watch::Watch;
 const MAX_COMMAND_REQUESTS: u64 = 1 << 16;
 /// Bytes that a command may have besides its values: names, lengths and options.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
+
+/// What a command needs to know of the node.
+pub(super) struct NodeState<'a> {
+    pub context: ReadContext,
+    pub find_order: FindOrder<'a>,
+}
 
 /// The RESP state of one client connection.
 #[derive(Debug)]
@@ -73,6 +82,7 @@ pub(super) struct RespConnection {
     has_barrier: bool,
     /// Transactions on several keys are refused.
     pub(super) needs_atomic_transactions: bool,
+    pub(super) passes_lifetimes: bool,
     is_closed: bool,
 }
 
@@ -118,6 +128,7 @@ impl RespConnection {
             collected_bytes: 0,
             has_barrier: false,
             needs_atomic_transactions: false,
+            passes_lifetimes: false,
             is_closed: false,
         }
     }
@@ -147,7 +158,7 @@ impl RespConnection {
     pub(super) fn read_request(
         &mut self,
         input: &[u8],
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> ReadOutcome {
@@ -175,7 +186,7 @@ impl RespConnection {
         }
         let parser = std::mem::take(&mut self.parser);
         let arguments = Arguments { input, ranges: parser.arguments() };
-        let is_started = self.execute_command(arguments, context, frames, output);
+        let is_started = self.execute_command(arguments, node, frames, output);
         self.parser = parser;
         if is_started { ReadOutcome::Bytes(length) } else { ReadOutcome::Blocked }
     }
@@ -184,7 +195,7 @@ impl RespConnection {
     fn execute_command(
         &mut self,
         args: Arguments<'_>,
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> bool {
@@ -200,10 +211,10 @@ impl RespConnection {
         }
         if self.session.transaction.is_some() {
             match (args.read_keyword(0).as_str(), args.len()) {
-                ("EXEC", 1) => return self.execute_transaction(context, frames, output),
+                ("EXEC", 1) => return self.execute_transaction(node, frames, output),
                 ("MULTI" | "DISCARD" | "RESET", 1) | ("QUIT", _) => {}
                 _ => {
-                    self.queue_command(args, context.now / 1000, output);
+                    self.queue_command(args, node.context.now / 1000, output);
                     return true;
                 }
             }
@@ -227,7 +238,7 @@ impl RespConnection {
                 }
             }
         }
-        self.run_command(args, context, frames, output)
+        self.run_command(args, node, frames, output)
     }
 
     fn queue_command(&mut self, args: Arguments<'_>, now: u64, output: &mut Vec<u8>) {
@@ -247,7 +258,7 @@ impl RespConnection {
     /// EXEC. Returns false while it waits; it is then read again after the next reply.
     fn execute_transaction(
         &mut self,
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> bool {
@@ -257,12 +268,13 @@ impl RespConnection {
                 self.session.transaction = Some(transaction);
                 return false;
             }
-            match transaction.build_batch(&mut self.session, context.now / 1000).map(Box::new) {
+            match transaction.build_batch(&mut self.session, node.context.now / 1000).map(Box::new)
+            {
                 Ok(batch) => {
                     return self.start_command(
                         Command::Batch { key, batch },
                         false,
-                        context,
+                        node,
                         frames,
                         output,
                     );
@@ -285,7 +297,7 @@ impl RespConnection {
         }
         while self.queue.is_empty() {
             let Some(command) = transaction.take_command() else { return true };
-            let is_started = self.run_command(command.arguments(), context, frames, output);
+            let is_started = self.run_command(command.arguments(), node, frames, output);
             debug_assert!(is_started, "a command waits although none is pending");
         }
         self.session.transaction = Some(transaction);
@@ -297,12 +309,12 @@ impl RespConnection {
     fn run_command(
         &mut self,
         args: Arguments<'_>,
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> bool {
         let (args, is_explained) = explain::strip_prefix(args);
-        let command = match command::decode(args, context.now / 1000) {
+        let command = match command::decode(args, node.context.now / 1000) {
             Ok(Command::Session) if is_explained => {
                 self.refuse_command(
                     "ERR CORONET.EXPLAIN takes a command that reads or writes keys",
@@ -325,7 +337,7 @@ impl RespConnection {
                 return true;
             }
         };
-        self.start_command(command, is_explained, context, frames, output)
+        self.start_command(command, is_explained, node, frames, output)
     }
 
     #[inline(always)] // as `run_command`
@@ -333,7 +345,7 @@ impl RespConnection {
         &mut self,
         command: Command<'_>,
         is_explained: bool,
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) -> bool {
@@ -350,11 +362,11 @@ impl RespConnection {
         }
         let key_hashes = KeyHashes::of(&command);
         let key_use = command.key_use();
-        let is_ordered = context.writes_are_ordered && self.batches.is_empty();
+        let is_ordered = node.context.writes_are_ordered && self.batches.is_empty();
         if key_hashes.iter().any(|hash| self.keys.has_conflict(*hash, key_use, is_ordered)) {
             return false;
         }
-        let Some(task) = self.start_task(command, is_explained, context, frames) else {
+        let Some(task) = self.start_task(command, is_explained, node, frames) else {
             self.refuse_command("ERR invalid cursor", output);
             return true;
         };
@@ -376,17 +388,19 @@ impl RespConnection {
         &mut self,
         command: Command<'_>,
         is_explained: bool,
-        context: ReadContext,
+        node: &NodeState<'_>,
         frames: &mut Vec<u8>,
     ) -> Option<Task> {
         let mut requests = Requests {
             frames,
             tokens: &mut self.tokens,
-            now: context.now,
+            now: node.context.now,
             is_explained,
+            passes_lifetimes: self.passes_lifetimes,
             keyspace: self.session.keyspace,
         };
         let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
+        let find_order = || (node.find_order)(self.session.keyspace);
         let task = match command {
             Command::Read { key, reply, r } => {
                 requests.send_get(first_id, key, r);
@@ -402,22 +416,34 @@ impl RespConnection {
                 requests.send_put(first_id, PutBody { key, context: &context, value }, options);
                 Task::Put
             }
-            Command::Update { key, update } => {
-                requests.send_get(first_id, key, crate::Quorum::DEFAULT);
-                Task::Update(Box::new(UpdateTask::new(key, update)))
-            }
+            Command::Update { key, update } => match find_order() {
+                Some(order) => {
+                    let write = AtomicWrite::from_update(&update);
+                    write.send_request(first_id, key, order.w, &mut requests);
+                    Task::Conditional(Box::new((key.to_vec(), write)))
+                }
+                None => {
+                    requests.send_get(first_id, key, Quorum::DEFAULT);
+                    Task::Update(Box::new(UpdateTask::new(key, update)))
+                }
+            },
             Command::Typed { key, command } => match *command {
                 TypedCommand::Query(query) => {
                     requests.send_selective_get(first_id, key, &query.encode_selection());
                     Task::Query(Box::new(query))
                 }
-                TypedCommand::Mutate(mutate) => {
-                    mutate.send_first_request(first_id, !context.writes_are_ordered, &mut requests);
+                TypedCommand::Mutate(mut mutate) => {
+                    if find_order().is_some_and(|order| order.is_total) {
+                        mutate.send_without_read(first_id, &mut requests);
+                    } else {
+                        let has_peers = !node.context.writes_are_ordered;
+                        mutate.send_first_request(first_id, has_peers, &mut requests);
+                    }
                     Task::Mutate(Box::new(mutate))
                 }
             },
             Command::Conditional { key, write } => {
-                write.send_request(first_id, key, &mut requests);
+                write.send_request(first_id, key, Quorum::DEFAULT, &mut requests);
                 Task::Conditional(Box::new((key.to_vec(), write)))
             }
             Command::Batch { key, batch } => {
@@ -429,7 +455,7 @@ impl RespConnection {
                 Task::Watch(key.into())
             }
             Command::Keys(pattern) => {
-                let keys = KeysTask::new(pattern);
+                let keys = KeysTask::new(pattern, find_order());
                 keys.request_page(first_id, &[], &mut requests);
                 Task::Keys(Box::new(keys))
             }
@@ -440,9 +466,15 @@ impl RespConnection {
                 select.send_request(first_id, &mut requests);
                 Task::Select(Box::new(select))
             }
+            Command::Many { keys, kind: ManyKeys::Delete } if let Some(order) = find_order() => {
+                for (id, key) in (first_id..).zip(&keys) {
+                    requests.send_delete_if(id, key, Condition::Present, order.w);
+                }
+                Task::Many(Box::new(ManyTask::delete_in_order(keys.len())))
+            }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_get(id, key, crate::Quorum::DEFAULT);
+                    requests.send_get(id, key, Quorum::DEFAULT);
                 }
                 Task::Many(Box::new(ManyTask::read(kind, &keys)))
             }
@@ -520,6 +552,7 @@ impl RespConnection {
             tokens: &mut self.tokens,
             now,
             is_explained,
+            passes_lifetimes: self.passes_lifetimes,
             keyspace: pending.keyspace,
         };
         let before = pending.task.collected_bytes();

@@ -72,6 +72,14 @@ impl MutateTask {
         }
     }
 
+    /// For a key whose requests have one order: the replica that decides has all earlier writes.
+    pub(super) fn send_without_read(&mut self, id: u64, requests: &mut Requests<'_>) {
+        if self.kind == Kind::Removal {
+            self.kind = Kind::BlindRemoval;
+        }
+        self.send_mutation(id, &[], requests);
+    }
+
     fn send_mutation(&self, id: u64, context: &[u8], requests: &mut Requests<'_>) {
         let body = PutBody { key: &self.key, context, value: &self.mutation };
         requests.send_mutation(id, body, WriteOptions::default());

@@ -1,7 +1,9 @@
 //! Encodes the binary-protocol requests of Redis commands.
 
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::{Expiry, KeyspaceId, Token};
 
+use super::command::Timeout;
 use crate::codec::{DeleteBody, PutBody, Request, SelectiveGet};
 use crate::front_end::TokenSource;
 use crate::{Op, Quorum, RequestFlags, RequestHeader};
@@ -14,6 +16,7 @@ pub(super) struct Requests<'a> {
     /// Microseconds since the Unix epoch.
     pub(super) now: u64,
     pub(super) is_explained: bool,
+    pub(super) passes_lifetimes: bool,
     pub(super) keyspace: KeyspaceId,
 }
 
@@ -66,14 +69,25 @@ impl Requests<'_> {
         Request::Get { key }.encode_without_checksum(&header, None, self.frames);
     }
 
-    /// The value is an encoded conditional write.
-    pub(super) fn send_conditional(&mut self, id: u64, put: PutBody<'_>, expiry: Option<Expiry>) {
-        let mut header = self.build_header(Op::Put, id);
+    /// The value is an encoded conditional write. With the default as `w`, a majority is enough.
+    pub(super) fn send_conditional(
+        &mut self,
+        id: u64,
+        put: PutBody<'_>,
+        expiry: Option<Timeout>,
+        w: Quorum,
+    ) {
+        let mut header = RequestHeader { w, ..self.build_header(Op::Put, id) };
         header.flags.set(RequestFlags::LINEARIZABLE, true);
-        header.expiry = expiry;
+        self.set_expiry(&mut header, expiry);
         header.first_attempt = Some(self.now);
         let request = Request::Put(put);
         request.encode_without_checksum(&header, Some(&self.tokens.next()), self.frames);
+    }
+
+    pub(super) fn send_delete_if(&mut self, id: u64, key: &[u8], when: Condition<'_>, w: Quorum) {
+        let value = &ConditionalWrite::new(when, Action::Delete).encode();
+        self.send_conditional(id, PutBody { key, context: &[], value }, None, w);
     }
 
     /// Deletes what the context covers, and what the issuing replica has beyond it.
@@ -107,7 +121,7 @@ impl Requests<'_> {
         let mut header = self.build_header(request.op(), id);
         header.w = options.w;
         header.consistency.lww = options.replace;
-        header.expiry = options.expiry;
+        self.set_expiry(&mut header, options.expiry);
         header.first_attempt = Some(sent.at);
         // As after a failover, a busy key does not refuse the repetition as too old.
         header.flags.set(RequestFlags::GIVEN_TOKEN, options.repeats.is_some());
@@ -117,6 +131,15 @@ impl Requests<'_> {
         }
         request.encode_without_checksum(&header, Some(&sent.token), self.frames);
         sent
+    }
+
+    #[inline]
+    fn set_expiry(&self, header: &mut RequestHeader, timeout: Option<Timeout>) {
+        if let Some(Timeout { at, lifetime }) = timeout {
+            let lifetime = lifetime.filter(|_| self.passes_lifetimes);
+            header.expiry = Some(lifetime.map_or(at, Expiry));
+            header.flags.set(RequestFlags::LIFETIME, lifetime.is_some());
+        }
     }
 }
 
@@ -132,7 +155,7 @@ pub(super) struct SentWrite {
 pub(super) struct WriteOptions {
     pub(super) w: Quorum,
     /// `None` applies the keyspace's time to live.
-    pub(super) expiry: Option<Expiry>,
+    pub(super) expiry: Option<Timeout>,
     /// Refuse the write if another client has written the key since the context was read. For a
     /// touch: first make a reservation, if it needs one.
     pub(super) if_unchanged: bool,

@@ -1,6 +1,7 @@
 //! SELECT. Database 0 is the keyspace `default`; database n is `dbn`, which its first use creates.
 
 use coronet_ring::KeyspaceId;
+use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 
 use super::reply::Encoder;
 use super::requests::Requests;
@@ -13,6 +14,14 @@ pub(super) const DATABASES: i64 = 16;
 /// A keyspace may be listed for this long before all nodes serve it. Creating it again waits for
 /// them.
 const MAX_ROLLOUT_MICROS: u64 = 5_000_000;
+
+/// Whether SELECT can name the keyspace.
+#[doc(hidden)]
+pub fn is_database(keyspace: &str) -> bool {
+    let number = keyspace.strip_prefix("db").filter(|digits| !digits.starts_with('0'));
+    keyspace == DEFAULT_NAME
+        || number.and_then(|it| it.parse().ok()).is_some_and(|it| (1..DATABASES).contains(&it))
+}
 
 #[derive(Debug)]
 pub(super) struct SelectTask {

@@ -81,6 +81,8 @@ enum ManyKind {
     Delete(Vec<(Vec<u8>, Option<Vec<u8>>)>),
     /// Each key that existed; `None` once its deletion was sent again.
     Deleting(Vec<Option<Vec<u8>>>),
+    /// The number of keys whose conditional deletion has found a value.
+    DeletedInOrder(usize),
     Write,
 }
 
@@ -98,6 +100,10 @@ impl ManyTask {
 
     pub(super) fn write(count: usize) -> Self {
         ManyTask { kind: ManyKind::Write, missing: count, collected_bytes: 0, error: None }
+    }
+
+    pub(super) fn delete_in_order(count: usize) -> Self {
+        ManyTask { kind: ManyKind::DeletedInOrder(0), ..ManyTask::write(count) }
     }
 
     /// Handles the reply for the key at position `part`; true once all replies have arrived.
@@ -118,6 +124,11 @@ impl ManyTask {
         self.missing -= 1;
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
+        }
+        if let ManyKind::DeletedInOrder(count) = &mut self.kind {
+            let reply = ConditionalReply::decode(reply.body);
+            *count += usize::from(reply.is_ok_and(|reply| reply.written.is_some()));
+            return self.missing == 0;
         }
         let found = GetReply::decode(reply.body).ok();
         match (&mut self.kind, found.as_ref().and_then(find_newest_sibling)) {
@@ -173,7 +184,7 @@ impl ManyTask {
                 encoder.write_array(values.len());
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
-            (None, ManyKind::Count(count)) => {
+            (None, ManyKind::Count(count) | ManyKind::DeletedInOrder(count)) => {
                 encoder.write_integer(*count as i64); // at most 16,384 keys
             }
             (None, ManyKind::Deleting(keys)) => encoder.write_integer(keys.len() as i64),
@@ -259,7 +270,7 @@ impl Task {
                 Err(error) => encoder.write_invalid_reply(error),
             },
             (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
-            (Task::Batch(batch), _) => batch.write_reply(last, encoder),
+            (Task::Batch(batch), _) => batch.write_reply(last, now, encoder),
             (Task::Login, _) => {}
             (Task::Write | Task::Watch(_), _) => encoder.write_simple("OK"),
             (Task::Put, _) => {

@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use coronet_ring::KeyspaceId;
 use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
-use coronet_ring::{Expiry, KeyspaceId};
 
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
-use super::command::{self, Arguments, Command, ManyKeys, NewExpiry, ReadReply};
+use super::command::{self, Arguments, Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
 use super::reply::Encoder;
 use super::session::Session;
@@ -187,17 +187,7 @@ fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {
         Command::Many { kind: ManyKeys::Count, keys } => AtomicStep::Count(keys.len()),
         Command::Many { kind: ManyKeys::Values, keys } if keys.len() == 1 => AtomicStep::Values,
         Command::Conditional { write, .. } => AtomicStep::Write(write),
-        Command::Update { update, .. } => {
-            let mut write = match (&update.value, update.expiry) {
-                (Some(value), _) => ConditionalWrite::new(Condition::Always, Action::Put(value)),
-                (None, NewExpiry::At(Expiry::NEVER)) => {
-                    ConditionalWrite::new(Condition::Expiring, Action::Touch)
-                }
-                (None, _) => ConditionalWrite::new(Condition::Present, Action::Touch),
-            };
-            write.keeps_expiry = update.expiry == NewExpiry::Keep;
-            AtomicStep::Write(AtomicWrite::new(write, update.expiry.time(), update.reply))
-        }
+        Command::Update { update, .. } => AtomicStep::Write(AtomicWrite::from_update(&update)),
         Command::Typed { command, .. } => match *command {
             TypedCommand::Query(query) => AtomicStep::Query(query),
             TypedCommand::Mutate(mutate) => AtomicStep::Write(mutate.to_atomic_write()),

@@ -1,4 +1,5 @@
-//! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL.
+//! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL, in
+//! a keyspace without a [`KeyOrder`](crate::front_end::KeyOrder).
 //! Under cluster version 1, which has no conditional writes, also SET with GET.
 
 use std::borrow::Cow;
@@ -8,7 +9,7 @@ use coronet_ring::causality::reservation::{RESERVED, RESERVED_IN_DOUBT};
 use coronet_ring::consensus::{Action, Condition};
 
 use super::atomic::{AtomicWrite, WriteReply};
-use super::command::{NewExpiry, Update};
+use super::command::{NewExpiry, Timeout, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
 use super::requests::{Requests, SentWrite, WriteOptions};
@@ -103,7 +104,7 @@ impl UpdateTask {
             return None;
         };
         let unset = if step.write.keeps_expiry { NewExpiry::Keep } else { NewExpiry::Default };
-        let expiry = step.expiry.map_or(unset, NewExpiry::At);
+        let expiry = step.expiry.map(Timeout::from).map_or(unset, NewExpiry::At);
         let update = Update { value: Some(value.to_vec()), expiry, reply: WriteReply::OldValue };
         Some(Self::new(key, update))
     }
@@ -196,8 +197,8 @@ impl UpdateTask {
     fn repeat_set(&mut self, id: u64, requests: &mut Requests<'_>) {
         let (Some(sent), Some(value)) = (&self.sent_set, &self.update.value) else { return };
         self.step = Step::Repeat;
-        let options =
-            WriteOptions { expiry: sent.expiry, repeats: Some(sent.write), ..Default::default() };
+        let expiry = sent.expiry.map(Timeout::from);
+        let options = WriteOptions { expiry, repeats: Some(sent.write), ..Default::default() };
         requests.send_put(id, PutBody { key: &self.key, context: &sent.context, value }, options);
     }
 
@@ -226,7 +227,7 @@ impl UpdateTask {
         let expiry = match self.update.expiry {
             NewExpiry::Default => None,
             NewExpiry::Keep => newest.map(|sibling| sibling.expiry),
-            NewExpiry::At(expiry) => Some(expiry),
+            NewExpiry::At(timeout) => Some(timeout.at),
         };
         let is_persistent = found.iter().all(|sibling| sibling.expiry == Expiry::NEVER);
         let is_noop = newest.is_none() || (is_persistent && expiry == Some(Expiry::NEVER));
@@ -261,13 +262,13 @@ impl UpdateTask {
         }
         if self.step == Step::TypedTouch {
             let value = &Mutation::from(MutationOp::Touch).encode();
-            let options = WriteOptions { expiry, ..WriteOptions::default() };
+            let options = WriteOptions { expiry: expiry.map(Timeout::from), ..Default::default() };
             return requests.send_mutation(id, PutBody { key, context: &[], value }, options);
         }
         let value = self.update.value.as_deref().or(self.old.as_deref()).unwrap_or_default();
         let replace = self.update.value.is_some() && self.attempts >= MAX_ATTEMPTS;
         let options = WriteOptions {
-            expiry,
+            expiry: expiry.map(Timeout::from),
             if_unchanged: !(replace || (self.step == Step::Touch && self.is_reserved)),
             is_touch: self.step == Step::Touch,
             replace,

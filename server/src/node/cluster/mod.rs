@@ -134,6 +134,10 @@ impl<E: NodeEnv> Cluster<E> {
         });
     }
 
+    pub(super) fn require_linearizable_databases(&self) {
+        self.state_mut().schema.require_linearizable_databases();
+    }
+
     pub(super) fn set_repair_rate(&self, bytes_per_second: u64) {
         self.state_mut().repair.set_rate(bytes_per_second);
     }

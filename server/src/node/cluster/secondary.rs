@@ -101,6 +101,7 @@ impl<E: NodeEnv> State<E> {
             SecondaryMessage::Links(plan) => coordination.set_link_plan(*plan),
             // `NodeCore` routes these elsewhere.
             SecondaryMessage::Time(_)
+            | SecondaryMessage::RespSettings(_)
             | SecondaryMessage::FromControl(_)
             | SecondaryMessage::Consensus(_)
             | SecondaryMessage::PageFetched(_)

@@ -30,6 +30,9 @@ pub(super) const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
 const FILTER_PREFIX: &str = "filter_prefix";
 const MAX_USER_PREFIX_BYTES: u32 = 256;
+/// Option: a proposer decides all requests. A definition has it as [`YES`], or not at all.
+pub const LINEARIZABLE: &str = "linearizable";
+pub const YES: &str = "yes";
 /// Engine keys begin with the partition.
 const PARTITION_BYTES: u32 = 2;
 
@@ -54,6 +57,7 @@ pub struct EngineSettings {
     pub ttl: Option<Duration>,
     /// Prefix length in the filters, in bytes of the user key; 0 turns prefix filters off.
     pub filter_prefix: Option<u32>,
+    pub is_linearizable: bool,
 }
 
 impl EngineSettings {
@@ -78,6 +82,8 @@ impl EngineSettings {
                 MEMTABLE => settings.memtable_bytes = Some(parse_memtable_bytes(value)?),
                 // The level `available`, which does not concern the engine.
                 "r" | "w" => {}
+                LINEARIZABLE if value == YES => settings.is_linearizable = true,
+                LINEARIZABLE => return Err(format!("{LINEARIZABLE} is `{value}`, use yes or no")),
                 FEED => settings.feed_bytes = parse_feed_bytes(value)?,
                 TTL => settings.ttl = Some(parse_duration(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),
@@ -85,7 +91,7 @@ impl EngineSettings {
                     return Err(format!(
                         "unknown setting `{name}`, use n, r, w, conflicts, {COMPACTION}, \
                          {COMPRESSION}, {BLOB_THRESHOLD}, {FILTER_BITS}, {FILTER_PREFIX}, \
-                         {FEED}, {MEMTABLE} or {TTL}"
+                         {FEED}, {LINEARIZABLE}, {MEMTABLE} or {TTL}"
                     ));
                 }
             }

@@ -9,9 +9,10 @@ mod rollout;
 mod settings;
 mod spelling;
 
-pub(super) use engine::EngineSettings;
+pub(super) use engine::{EngineSettings, LINEARIZABLE, YES};
 pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};
 pub(super) use settings::{
     alter_definition, check_cluster_version, create_definition, default_keyspace,
-    has_same_settings, read_quorums, resolve_definition, to_keyspace_info, with_replicas,
+    has_same_settings, is_linearizable, is_switch_requested, read_quorums, resolve_definition,
+    to_keyspace_info, with_replicas,
 };

@@ -1,5 +1,6 @@
 //! Keyspace definitions from and to the settings that clients send and read.
 
+use coronet_lsm::CompactionPolicy;
 use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
 use coronet_ring::causality::resolve::Conflicts;
@@ -7,7 +8,7 @@ use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
-use super::engine::EngineSettings;
+use super::engine::{EngineSettings, LINEARIZABLE};
 use super::spelling::respell_option;
 use crate::node::message::KeyspaceCommand;
 
@@ -99,8 +100,36 @@ fn apply_settings(
             }
         }
     }
-    EngineSettings::parse(&keyspace.options)?;
+    let settings = EngineSettings::parse(&keyspace.options)?;
+    if settings.is_linearizable {
+        check_order(keyspace, &settings)?;
+    }
     keyspace.validate().map_err(|error| error.to_string())
+}
+
+/// Refuses the settings whose promises a linearizable keyspace cannot keep.
+fn check_order(keyspace: &KeyspaceDefinition, settings: &EngineSettings) -> Result<(), String> {
+    if let Some(name) = ["r", "w"].iter().find(|name| is_available(keyspace, name)) {
+        return Err(format!(
+            "{name} is {AVAILABLE}, but a linearizable keyspace always needs a majority: set \
+             {name} to quorum"
+        ));
+    }
+    if let Some(CompactionPolicy::Fifo(_)) = settings.policy {
+        let text = "a linearizable keyspace cannot have FIFO compaction, by which each replica \
+                    drops values on its own: choose another policy, with a ttl";
+        return Err(text.to_owned());
+    }
+    Ok(())
+}
+
+pub fn is_linearizable(keyspace: &KeyspaceDefinition) -> bool {
+    keyspace.options.iter().any(|(name, _)| name == LINEARIZABLE)
+}
+
+/// Whether the ALTER request, of which `altered` is the result, asks for a linearizable keyspace.
+pub fn is_switch_requested(request: &KeyspaceCommand, altered: &KeyspaceDefinition) -> bool {
+    is_linearizable(altered) && request.settings.iter().any(|(name, _)| name == LINEARIZABLE)
 }
 
 /// `options` is sorted by name; an empty value removes the option.
@@ -158,6 +187,12 @@ pub fn check_cluster_version(
     {
         return Err(format!(
             "`{AVAILABLE}` as a setting needs cluster version 2, the cluster has {version}: see \
+             `coronet status`"
+        ));
+    }
+    if version < ClusterVersion::THIRD && is_linearizable(keyspace) {
+        return Err(format!(
+            "a linearizable keyspace needs cluster version 3, the cluster has {version}: see \
              `coronet status`"
         ));
     }
@@ -262,6 +297,20 @@ mod tests {
             assert!(check_cluster_version(&carts, ClusterVersion(2)).is_err());
             assert!(check_cluster_version(&carts, ClusterVersion(3)).is_ok());
         }
+    }
+
+    #[test]
+    fn linearizable_keyspace_refuses_what_it_cannot_keep() {
+        let locks = create_keyspace("locks", &[("linearizable", "true")]).unwrap();
+        assert_eq!(locks.options, [("linearizable".to_owned(), "yes".to_owned())]);
+        assert!(check_cluster_version(&locks, ClusterVersion(2)).is_err());
+        assert!(check_cluster_version(&locks, ClusterVersion(3)).is_ok());
+        for setting in
+            [("w", "available"), ("compaction", "fifo(ttl=1h)"), ("linearizable", "perhaps")]
+        {
+            assert!(alter_keyspace(&locks, &[setting]).unwrap_err().contains("linearizable"));
+        }
+        assert!(!is_linearizable(&alter_keyspace(&locks, &[("linearizable", "no")]).unwrap()));
     }
 
     #[test]

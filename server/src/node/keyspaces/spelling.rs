@@ -1,11 +1,13 @@
-//! Rewrites the sizes and times in options as every release reads them: a definition is stored and
+//! Rewrites the values of options as every release reads them: a definition is stored and
 //! gossiped as text.
 
 use std::time::Duration;
 
 use coronet_lsm::CompactionPolicy;
 
-use super::engine::{self, BLOB_THRESHOLD, COMPACTION, DURATION_UNITS, FEED, MEMTABLE, TTL};
+use super::engine::{
+    self, BLOB_THRESHOLD, COMPACTION, DURATION_UNITS, FEED, LINEARIZABLE, MEMTABLE, TTL, YES,
+};
 use crate::config::{parse_duration, parse_size};
 
 const RELEASED_SIZE_UNITS: [&str; 15] =
@@ -25,6 +27,11 @@ pub(super) fn respell_option(name: &str, value: &str) -> Option<String> {
         BLOB_THRESHOLD | FEED | MEMTABLE if !is_released_size(value) => respell_size(value),
         TTL if engine::parse_duration(value).is_err() => respell_duration(value),
         COMPACTION if value.parse::<CompactionPolicy>().is_err() => respell_policy(value),
+        LINEARIZABLE => match value.trim().to_ascii_lowercase().as_str() {
+            "yes" | "true" | "on" => Some(YES.to_owned()),
+            "no" | "false" | "off" => Some(String::new()),
+            _ => None,
+        },
         _ => None,
     }
 }

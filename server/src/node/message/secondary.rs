@@ -13,8 +13,9 @@ use coronet_ring::time::TimeBase;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::batch::{ControlBatch, DataBatch};
-use super::{ClientReply, ReplyAddress};
+use super::{ReplyAddress, ReplyTo};
 use crate::node::counters::{ClientStats, CoordinationCounters};
+use crate::node::live_settings::RespSettings;
 use crate::node::replica_sets::PlacementView;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,13 +26,15 @@ pub struct ClusterTime {
     pub(crate) linked_at: Nanos,
 }
 
-/// The first seven go to other cores; the released `CoreMessage` can get no further variant.
+/// The first eight go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
     /// For a data core.
     Time(ClusterTime),
     /// For a data core.
     FromControl(Arc<ControlBatch>),
+    /// For a data core.
+    RespSettings(RespSettings),
     /// For any control core.
     FromData(Arc<DataBatch>),
     /// For any control core.
@@ -72,7 +75,7 @@ pub struct PageCall {
 #[derive(Debug, Clone)]
 pub struct ConsensusRequest {
     /// `None` for a sweep, and for the operation of another node.
-    pub client: Option<ClientReply>,
+    pub client: Option<ReplyTo>,
     pub keyspace: KeyspaceId,
     pub leaf: Subpartition,
     pub key: Vec<u8>,

@@ -20,6 +20,8 @@ pub struct RequestTag {
     pub(crate) is_explained: bool,
     /// A proposer decides the request.
     pub(crate) is_linearizable: bool,
+    /// The request has no condition, and gets the reply of a plain one.
+    pub(crate) is_plain: bool,
     /// A majority has the mutation already.
     pub(crate) is_agreed: bool,
     /// A front end reads the reply.

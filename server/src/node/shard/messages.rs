@@ -90,6 +90,9 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Secondary(SecondaryMessage::Time(time)) => {
                 store.dots().adopt_time(time);
             }
+            CoreMessage::Secondary(SecondaryMessage::RespSettings(settings)) => {
+                context.set_resp_settings(settings);
+            }
             CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
                 inner.replica.execute_records(&batch);
                 inner.requests.send_fast_replies(&batch.replies);

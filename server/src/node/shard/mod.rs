@@ -152,6 +152,11 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.set_atomic_transactions(is_required);
     }
 
+    #[doc(hidden)]
+    pub fn set_resp_settings(&self, settings: crate::node::RespSettings) {
+        self.inner.context.set_resp_settings(settings);
+    }
+
     /// Checks timeouts; called about every 50 ms.
     pub fn tick(&self) {
         let inner = &self.inner;

@@ -41,7 +41,10 @@ fn random_runs_find_seeded_bugs() {
     for (bug, first) in [
         (Bug::RetryFailsOwnCondition, 0),
         (Bug::ConditionCheckedBeforeWrite, 3),
-        (Bug::PromisePruned, 3),
+        (Bug::PromisePruned, 7),
+        (Bug::OrderedWriteIsPlain, 1),
+        (Bug::DeletionPassesConditions, 3),
+        (Bug::LoneRoundHasSteps, 35),
     ] {
         let finds = |seed: &u64| {
             run(*seed, Some(bug)).violations.iter().any(|it| it.contains("not linearizable"))

@@ -21,6 +21,7 @@ mod links;
 mod losses;
 mod node;
 mod operator;
+mod order;
 mod parallel;
 mod redis_numbers;
 mod regions;

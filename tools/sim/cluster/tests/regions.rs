@@ -1,14 +1,15 @@
-//! Typed values that two regions write.
+//! Typed values and transactions that two regions write.
 
 use std::time::Duration;
 
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Mutation, Op, Quorum, RequestHeader, Status, TypedValue};
+use coronet_probe::Bug;
 use coronet_ring::data_types::read_value;
 use coronet_ring::{KeyspaceId, ObjectRef};
 use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::relays::Relays;
-use coronet_sim_cluster::cluster::requests::connect;
+use coronet_sim_cluster::cluster::requests::{call_redis, connect};
 use coronet_sim_cluster::cluster::world::{PARTITIONS, World};
 
 const KEY: &[u8] = b"count";
@@ -26,9 +27,9 @@ fn increment(region: &World, host: usize) {
     });
 }
 
-#[test]
-fn counter_that_two_regions_write_sheds_its_actors_and_stays_exact() {
+fn start_regions(bug: Option<Bug>) -> (World, Relays) {
     let options = Options {
+        bug,
         nodes: Some(2),
         faults: Some(Vec::new()),
         repair_interval: Some(3),
@@ -46,6 +47,53 @@ fn counter_that_two_regions_write_sheds_its_actors_and_stays_exact() {
     partner.bootstrap();
     world.partner = Some(Box::new(partner));
     let relays = Relays::pair_regions(&world).unwrap();
+    (world, relays)
+}
+
+/// Runs each command in its region while the two are apart, and returns the value that both have.
+fn merge_commands(commands: &[(usize, &str)], bug: Option<Bug>) -> String {
+    let (mut world, relays) = start_regions(bug);
+    let send = |region: &World, command: &str| {
+        let node = region.directory.borrow()[0].clone().unwrap();
+        let env = region.sim.node_env("clients");
+        let reply = region.sim.block_on(call_redis(&env, node, command)).unwrap();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        reply.lines().last().unwrap().to_owned()
+    };
+    relays.cut_regions_apart(&mut world, |world| {
+        for (region, command) in commands {
+            send(world.regions().nth(*region).unwrap(), command);
+            world.run_for(Duration::from_secs(1));
+        }
+    });
+    world.run_for(Duration::from_secs(30));
+    let values: Vec<_> = world.regions().map(|region| send(region, "GET k")).collect();
+    assert_eq!(values[0], values[1]);
+    values[0].clone()
+}
+
+fn check_merge(bug: Bug, commands: &[(usize, &str)], expected: &str) {
+    assert_eq!(merge_commands(commands, None), expected);
+    if cfg!(debug_assertions) {
+        assert_ne!(merge_commands(commands, Some(bug)), expected, "{bug}");
+    }
+}
+
+#[test]
+fn transactions_that_create_a_quota_in_two_regions_add_up() {
+    let quota = "MULTI\nSET k 0 NX\nINCRBY k 500\nEXEC";
+    check_merge(Bug::AmountFoldedIntoStart, &[(0, quota), (1, quota)], "1000");
+}
+
+#[test]
+fn later_number_wins_although_the_earlier_one_is_converted_last() {
+    let commands = [(0, "SET k 10"), (1, "SET k 200"), (1, "INCR k"), (0, "INCR k")];
+    check_merge(Bug::ConversionDatesNumber, &commands, "202");
+}
+
+#[test]
+fn counter_that_two_regions_write_sheds_its_actors_and_stays_exact() {
+    let (mut world, relays) = start_regions(None);
     for _ in 0..260 {
         world.stop_process(1, false);
         world.start_process(1);

@@ -75,6 +75,16 @@ impl Script {
         bug: Option<Bug>,
         configure: impl Fn(&mut Host),
     ) -> Script {
+        let prepare = |world: &mut World| world.hosts.iter_mut().for_each(configure);
+        Script::start_prepared(setting, stale_after, bug, prepare)
+    }
+
+    pub fn start_prepared(
+        setting: &str,
+        stale_after: u64,
+        bug: Option<Bug>,
+        prepare: impl FnOnce(&mut World),
+    ) -> Script {
         let options = Options {
             bug,
             nodes: Some(3),
@@ -86,7 +96,7 @@ impl Script {
         let mut worlds = (0..400).step_by(4).map(|seed| World::new(seed, &options));
         let mut world =
             worlds.find(|world| world.build_report().setting.contains(setting)).unwrap();
-        world.hosts.iter_mut().for_each(configure);
+        prepare(&mut world);
         for host in 0..3 {
             let env = world.hosts[host].env.clone();
             world.sim.block_on(env.create_dir_all(Path::new("/var"))).unwrap();

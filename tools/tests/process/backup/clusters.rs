@@ -169,3 +169,37 @@ fn other_cluster_retains_its_settings_and_limits_and_cannot_displace_backups() {
     assert!(client.get(b"at-limit").unwrap().exists());
     expect_failure(&target.addr, &format!("backup create {repository} other"), 2, "--new-cluster");
 }
+
+#[test]
+fn linearizable_keyspace_takes_a_restore_and_an_import() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [repository, records] =
+        ["repository", "all.jsonl"].map(|name| format!("{}/{name}", scratch.path().display()));
+    let (_data, source) = start_node();
+    run_line(&source.addr, "keyspace set default --linearizable");
+    write_samples(&connect(&source.addr));
+    let samples = read_samples(&source.addr);
+    assert_eq!((samples.len(), samples["sample/siblings"].len()), (SAMPLE_KEYS, 2));
+    let found = connect(&source.addr).multi_get(&["sample/siblings", "sample/10", "sample/2"]);
+    let siblings = found.into_iter().map(|result| result.unwrap().siblings.len());
+    assert_eq!(Vec::from_iter(siblings), [2, 0, 1]);
+    run_line(&source.addr, &format!("backup create {repository}"));
+    run_line(&source.addr, &format!("export {records}"));
+
+    let target = Cluster::start_with::<3>(3, &[("CORONET_PARTITIONS", "16")]);
+    let addr = &target.addresses()[0];
+    run_line(addr, "cluster upgrade --yes");
+    run_line(addr, "keyspace set default --linearizable");
+    run_line(addr, &format!("restore {repository}"));
+    assert_same_contents(&read_samples(addr), &samples);
+    assert_eq!(run_json(addr, &format!("restore {repository}"))["restored"], 0);
+    run_line(addr, "delete sample/counter");
+    run_line(addr, &format!("restore {repository} --overwrite"));
+    assert_eq!(run_line(addr, "get sample/counter").trim(), "42");
+
+    run_line(addr, "keyspace create copy --linearizable");
+    run_line(addr, &format!("import {records} --keyspace copy"));
+    let count_siblings = |contents: &Contents| Vec::from_iter(contents.values().map(Vec::len));
+    assert_eq!(count_siblings(&read_contents(addr, "copy", "")), count_siblings(&samples));
+    assert_eq!(run_line(addr, "get sample/counter --keyspace copy").trim(), "42");
+}

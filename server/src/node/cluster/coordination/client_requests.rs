@@ -55,7 +55,7 @@ impl<E: NodeEnv> Coordination<E> {
         let id = self.requests.next_request_id();
         self.requests.record_starts(client.is_some().into());
         let info = RequestInfo {
-            reply_to: client.map(Into::into),
+            reply_to: client,
             keyspace,
             n: operation.n,
             partition: leaf.partition,

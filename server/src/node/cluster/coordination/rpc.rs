@@ -85,7 +85,7 @@ pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> Replica
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
 fn can_predict_reads(kind: CallKind, response: &ReplicaResponse) -> bool {
     match kind {
-        CallKind::Prepare | CallKind::Store | CallKind::Forward => false,
+        CallKind::Prepare | CallKind::Store | CallKind::Forward | CallKind::Decide => false,
         CallKind::ReadFeed => matches!(response, ReplicaResponse::Refused(_)),
         CallKind::List => !Reply::has_lookahead(response),
         _ => true,

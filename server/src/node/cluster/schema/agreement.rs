@@ -1,5 +1,6 @@
 //! Delays the reply to CREATE until the other nodes serve the keyspace, so that the client can use
-//! it on any of them.
+//! it on any of them. Likewise the reply to an ALTER that makes a keyspace linearizable, so that the
+//! order holds for all later requests.
 //!
 //! The definition travels by gossip. To find out whether it has arrived, this node requests sums of
 //! the new keyspace on every data core of every reachable node; a core without the definition
@@ -9,25 +10,45 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_net::ErrorCode;
+use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::gossip::member::Member;
+use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
 
 use crate::node::NodeEnv;
 use crate::node::cluster::coordination::{Coordination, OutgoingRequest, RpcPurpose};
 use crate::node::cluster::membership::Members;
-use crate::node::keyspaces::Rollout;
+use crate::node::keyspaces::{LINEARIZABLE, Rollout};
 use crate::node::message::ReplyAddress;
 
 /// After 2 s the client gets its reply without agreement; the remaining nodes receive the
 /// definition later.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// After 6 s the switch to a linearizable keyspace is in doubt.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(6);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A new keyspace that waits for the other nodes.
+/// What the data cores of the other nodes must serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaited {
+    Keyspace,
+    /// The keyspace as a linearizable one.
+    Order,
+}
+
+/// The other nodes that are reachable, or have data.
+pub(super) fn list_serving(members: &Members) -> impl Iterator<Item = &Member> {
+    let placed = members.topology().map(|known| known.nodes()).unwrap_or_default();
+    let is_serving = move |id| members.is_reachable(id) || placed.contains(&id);
+    members.iter().filter(move |member| member.id != members.me() && is_serving(member.id))
+}
+
+/// A definition that waits for the other nodes.
 struct SchemaAgreement {
     reply_to: ReplyAddress,
     keyspace: KeyspaceId,
+    awaited: Awaited,
     /// The save that makes the definition durable on this node.
     save: u64,
     deadline: Nanos,
@@ -46,28 +67,27 @@ impl<E: NodeEnv> Agreements<E> {
         Agreements { env, partitions, waiting: Vec::new() }
     }
 
-    /// Replies to the client once this node and all reachable nodes serve the keyspace.
+    /// Replies to the client once this node and the others serve the definition.
     pub(super) fn reply_when_agreed(
         &mut self,
         reply_to: ReplyAddress,
-        keyspace: KeyspaceId,
+        (keyspace, awaited): (KeyspaceId, Awaited),
         save: u64,
         members: &Members,
     ) {
         let now = self.env.now();
         let first_check = now.after(CHECK_INTERVAL / 2);
-        let others = members
-            .iter()
-            .filter(|member| member.id != members.me() && members.is_reachable(member.id));
-        let cores = others.flat_map(|member| {
+        let timeout = if awaited == Awaited::Order { SWITCH_TIMEOUT } else { AGREEMENT_TIMEOUT };
+        let cores = list_serving(members).flat_map(|member| {
             (0..member.cores).map(|core| ((member.id, CoreId(core)), first_check))
         });
         self.waiting.push(SchemaAgreement {
             reply_to,
             keyspace,
+            awaited,
             save,
             pending: cores.collect(),
-            deadline: now.after(AGREEMENT_TIMEOUT),
+            deadline: now.after(timeout),
         });
     }
 
@@ -81,7 +101,14 @@ impl<E: NodeEnv> Agreements<E> {
     ) {
         let now = self.env.now();
         for mut agreement in std::mem::take(&mut self.waiting) {
-            agreement.pending.retain(|(node, _), _| members.is_reachable(*node));
+            let needs_all = agreement.awaited == Awaited::Order;
+            agreement.pending.retain(|(node, _), _| needs_all || members.is_reachable(*node));
+            if needs_all && !agreement.pending.is_empty() && now >= agreement.deadline {
+                let text = "the keyspace is not linearizable on all nodes yet: repeat the command \
+                            while `coronet status` shows all nodes";
+                agreement.reply_to.send_error(&self.env, ErrorCode::InDoubt, text);
+                continue;
+            }
             if agreement.pending.is_empty() || now >= agreement.deadline {
                 let SchemaAgreement { reply_to, keyspace, save, .. } = agreement;
                 rollout.reply_when_served(reply_to, keyspace, save);
@@ -91,7 +118,8 @@ impl<E: NodeEnv> Agreements<E> {
                 if now >= *next_check {
                     *next_check = now.after(CHECK_INTERVAL);
                     if let Some(member) = members.member(*node) {
-                        self.check_keyspace(agreement.keyspace, member, *core, cycle, coordination);
+                        let subject = (agreement.keyspace, agreement.awaited);
+                        self.check_keyspace(subject, member, *core, cycle, coordination);
                     }
                 }
             }
@@ -101,20 +129,24 @@ impl<E: NodeEnv> Agreements<E> {
 
     pub(super) fn check_keyspace(
         &self,
-        keyspace: KeyspaceId,
+        (keyspace, awaited): (KeyspaceId, Awaited),
         member: &Member,
         core: CoreId,
         cycle: Cycle,
         coordination: &mut Coordination<E>,
     ) {
         let Ok(map) = PartitionMap::new(self.partitions, member.cores) else { return };
+        let call = match awaited {
+            Awaited::Keyspace => Call::SumLeaves { known_total: Some(0) },
+            Awaited::Order => Call::DescribeKeyspace,
+        };
         let request = OutgoingRequest {
             cycle,
             keyspace,
             partition: PartitionId(map.range_of(core).start),
             key: Vec::new(),
             deadline: Some(self.env.now().after(AGREEMENT_TIMEOUT)),
-            request: ReplicaRequest::SumLeaves { known_total: Some(0) },
+            request: call.encode(),
         };
         // After a failure the next check follows in 100 ms.
         let _ = coordination.send_request(
@@ -131,15 +163,21 @@ impl<E: NodeEnv> Agreements<E> {
         core: CoreId,
         response: &ReplicaResponse,
     ) {
-        // A replica checks for an incomplete partition only in a keyspace that it has.
-        if matches!(
-            response,
-            ReplicaResponse::LeafSums(_) | ReplicaResponse::Refused(ReplicaError::Incomplete)
-        ) {
-            for agreement in &mut self.waiting {
-                if agreement.keyspace == keyspace {
-                    agreement.pending.remove(&(from, core));
-                }
+        let served = match Reply::decode(CallKind::DescribeKeyspace, response.clone()) {
+            // A replica checks for an incomplete partition only in a keyspace that it has.
+            Some(Reply::LeafSums(_) | Reply::Refused(ReplicaError::Incomplete)) => {
+                Awaited::Keyspace
+            }
+            Some(Reply::Counters(flags))
+                if flags.iter().any(|it| it.0 == LINEARIZABLE && it.1 > 0) =>
+            {
+                Awaited::Order
+            }
+            _ => return,
+        };
+        for agreement in &mut self.waiting {
+            if (agreement.keyspace, agreement.awaited) == (keyspace, served) {
+                agreement.pending.remove(&(from, core));
             }
         }
     }

@@ -4,12 +4,14 @@
 //! what a command makes of them, and owns their rollout to the data cores and the waiting clients.
 //!
 //! Guarantees: a change is acknowledged only once it is durable on this node and all its data cores
-//! serve it; a CREATE also waits up to 2 s for the other nodes ([`agreement`]). A new name needs
-//! a majority of the nodes, and the voters choose its definition ([`creations`]). The name of a
-//! dropped keyspace is used again only on request, once all nodes have deleted it ([`reuse`]).
+//! serve it; a CREATE also waits up to 2 s for the other nodes, and the switch to a linearizable
+//! keyspace needs all of them ([`agreement`]). A new name needs a majority of the nodes, and the
+//! voters choose its definition ([`creations`]). The name of a dropped keyspace is used again only
+//! on request, once all nodes have deleted it ([`reuse`]).
 
 mod agreement;
 mod creations;
+mod databases;
 mod reuse;
 
 use std::rc::Rc;
@@ -28,12 +30,14 @@ use crate::node::cluster::coordination::Coordination;
 use crate::node::cluster::membership::{Members, Membership};
 use crate::node::cluster::peers::PeerLinks;
 use crate::node::keyspaces::{
-    Rollout, alter_definition, check_cluster_version, create_definition, default_keyspace,
-    has_same_settings, reply_keyspaces, resolve_definition, to_keyspace_info,
+    LINEARIZABLE, Rollout, alter_definition, check_cluster_version, create_definition,
+    default_keyspace, has_same_settings, is_switch_requested, reply_keyspaces, resolve_definition,
+    to_keyspace_info,
 };
 use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
-use agreement::Agreements;
+use agreement::{Agreements, Awaited, list_serving};
 use creations::{Creation, Creations, can_vote};
+use databases::LinearizableDatabases;
 use reuse::{DropChecks, list_cores};
 
 /// Returns the request without [`REUSE_NAME`], and whether it is a CREATE that had that setting.
@@ -80,6 +84,20 @@ fn require_majority(members: &Members) -> Result<(), (ErrorCode, String)> {
     Err((ErrorCode::NotEnoughReplicas, text))
 }
 
+/// A node that is cut off would go on taking plain writes.
+fn require_all_nodes(members: &Members) -> Result<(), (ErrorCode, String)> {
+    let Some(missing) = list_serving(members).find(|member| !members.is_reachable(member.id))
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "a keyspace becomes linearizable only while all nodes are reachable, and {} is not: start \
+         or remove it",
+        missing.client_address
+    );
+    Err((ErrorCode::NotEnoughReplicas, text))
+}
+
 enum Decision {
     /// The view has the result of the command.
     Defined(KeyspaceId),
@@ -93,6 +111,7 @@ pub(super) struct Schema<E: NodeEnv> {
     agreements: Agreements<E>,
     creations: Creations,
     drop_checks: DropChecks,
+    databases: Option<LinearizableDatabases>,
 }
 
 impl<E: NodeEnv> Schema<E> {
@@ -102,6 +121,7 @@ impl<E: NodeEnv> Schema<E> {
             agreements: Agreements::new(env.clone(), partition_map.partitions()),
             creations: Creations::default(),
             drop_checks: DropChecks::default(),
+            databases: None,
             env,
             config,
         }
@@ -119,10 +139,17 @@ impl<E: NodeEnv> Schema<E> {
             let _ =
                 self.on_keyspace_command(reply_to, &request, membership, coordination.links_mut());
         }
+        self.switch_databases(membership, coordination.links_mut());
         self.agreements.tick(&mut self.rollout, membership.members(), coordination, cycle);
         for keyspace in self.drop_checks.take_due_keyspaces(self.env.now()) {
             for (member, core) in list_cores(membership.members()) {
-                self.agreements.check_keyspace(keyspace, member, core, cycle, coordination);
+                self.agreements.check_keyspace(
+                    (keyspace, Awaited::Keyspace),
+                    member,
+                    core,
+                    cycle,
+                    coordination,
+                );
             }
         }
         self.rollout.tick(membership.saves(), membership.members().topology());
@@ -196,11 +223,19 @@ impl<E: NodeEnv> Schema<E> {
                 let is_dropped = self.deploy_keyspace(id, membership.members());
                 let save = membership.request_save();
                 membership.announce_keyspace(id, links);
-                match request.action {
-                    KeyspaceAction::Create => {
-                        self.agreements.reply_when_agreed(reply_to, id, save, membership.members())
+                let members = membership.members();
+                let is_switch =
+                    members.keyspace(id).is_some_and(|it| is_switch_requested(request, it))
+                        && !seeded(Bug::SwitchNotAwaited);
+                let awaited = match request.action {
+                    KeyspaceAction::Create => Some(Awaited::Keyspace),
+                    _ => is_switch.then_some(Awaited::Order),
+                };
+                match awaited {
+                    Some(it) => {
+                        self.agreements.reply_when_agreed(reply_to, (id, it), save, members)
                     }
-                    _ => self.rollout.reply_when_served(reply_to, id, save),
+                    None => self.rollout.reply_when_served(reply_to, id, save),
                 }
                 return is_dropped;
             }
@@ -255,7 +290,9 @@ impl<E: NodeEnv> Schema<E> {
         has_voters: bool,
         membership: &mut Membership<E>,
     ) -> Result<Decision, (ErrorCode, String)> {
-        let (request, can_reuse) = &split_off_reuse(request);
+        let (mut request, can_reuse) = split_off_reuse(request);
+        self.amend_request(&mut request);
+        let request = &request;
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
             let text = "the cluster is not bootstrapped yet: not all initial nodes have joined; \
@@ -285,7 +322,7 @@ impl<E: NodeEnv> Schema<E> {
                 version: present.next_range_version(),
                 ..present
             },
-            (_, Some(present)) if present.dropped && *can_reuse => {
+            (_, Some(present)) if present.dropped && can_reuse => {
                 let definition = create_definition(request, n, max_n).map_err(invalid)?;
                 self.check_reuse(&present, membership)?;
                 KeyspaceDefinition { version: present.next_range_version(), ..definition }
@@ -297,8 +334,12 @@ impl<E: NodeEnv> Schema<E> {
                 )));
             }
             (KeyspaceAction::Alter, Some(present)) => {
-                alter_keyspace(request, &present, membership.members().topology())
-                    .map_err(invalid)?
+                let altered = alter_keyspace(request, &present, membership.members().topology())
+                    .map_err(invalid)?;
+                if is_switch_requested(request, &altered) {
+                    require_all_nodes(membership.members())?;
+                }
+                altered
             }
             (KeyspaceAction::Alter | KeyspaceAction::Drop, None) => {
                 let text = format!(
@@ -323,6 +364,9 @@ impl<E: NodeEnv> Schema<E> {
                 }
             }
         };
+        if request.settings.iter().any(|(name, _)| name == LINEARIZABLE) {
+            self.check_database(&definition).map_err(invalid)?;
+        }
         let cluster_version = membership.upgrade().cluster_version();
         check_cluster_version(&definition, cluster_version).map_err(|text| {
             // A new cluster raises its version within seconds, for which clients wait.

@@ -140,6 +140,11 @@ impl Connection {
     }
 
     /// Whether the client still has to log in. Its first error then closes the connection.
+    #[inline]
+    pub fn is_redis(&self) -> bool {
+        self.front_end.as_ref().is_some_and(|front_end| front_end.is_redis())
+    }
+
     pub fn is_anonymous(&self) -> bool {
         self.session.as_deref().is_some_and(ClientSession::is_anonymous)
     }

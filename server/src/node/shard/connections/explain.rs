@@ -55,7 +55,7 @@ impl<E: NodeEnv> Explainer<E> {
         if let Some(keyspace) = self.keyspaces.get(header.keyspace)
             && header.op.has_keyspace()
         {
-            explanation.quorum = self.describe_quorum(header, &keyspace);
+            explanation.quorum = self.describe_quorum(conn, header, &keyspace);
             let keys: Vec<_> = match &request.body {
                 Request::MultiGet(keys) => keys.iter().take(MAX_EXPLAINED_KEYS).collect(),
                 body => body.key().into_iter().collect(),
@@ -82,17 +82,22 @@ impl<E: NodeEnv> Explainer<E> {
         conn.explanations.push(PendingExplanation { request_id, hash, explanation });
     }
 
-    fn describe_quorum(&self, header: &RequestHeader, keyspace: &OpenKeyspace<E>) -> String {
-        let options = self.context.build_put_options(
-            header,
-            keyspace.quorum_defaults(),
-            self.context.env().now(),
-        );
+    fn describe_quorum(
+        &self,
+        conn: &Connection,
+        header: &RequestHeader,
+        keyspace: &OpenKeyspace<E>,
+    ) -> String {
+        let n = self.context.count_replicas(keyspace.replication());
+        if keyspace.is_linearizable(&self.context) {
+            return format!("a strict majority of N = {n}, in a linearizable keyspace");
+        }
+        let defaults = keyspace.quorum_defaults(conn.is_redis());
+        let options = self.context.build_put_options(header, defaults, self.context.env().now());
         let (name, quorum) = match header.op.is_write() {
             true => ("W", options.quorum),
-            false => ("R", self.context.resolve_read_quorum(header, keyspace.quorum_defaults())),
+            false => ("R", self.context.resolve_read_quorum(header, defaults)),
         };
-        let n = self.context.count_replicas(keyspace.replication());
         let mode = if options.mode == QuorumMode::Strict { "strict" } else { "sloppy" };
         match quorum.count_required(n) {
             _ if header.flags.contains(RequestFlags::LINEARIZABLE) => {

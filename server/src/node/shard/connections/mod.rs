@@ -27,6 +27,7 @@ use std::rc::Rc;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Credentials, OperatorCommand, Request};
 use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
@@ -123,6 +124,11 @@ impl<E: NodeEnv> Connections<E> {
             // A failed condition returns the value.
             Request::Put(put) if header.flags.contains(RequestFlags::LINEARIZABLE) => {
                 authorize(request)?;
+                // FLUSHDB returns nothing of its deletions.
+                let blind = ConditionalWrite::new(Condition::Always, Action::Delete);
+                if conn.is_redis() && ConditionalWrite::decode(put.value) == Some(blind) {
+                    return Ok(());
+                }
                 authorize(&Request::Get { key: put.key })
             }
             _ => authorize(request),

@@ -123,7 +123,7 @@ impl<E: NodeEnv> Connections<E> {
             is_explained,
             is_linearizable: header.flags.contains(RequestFlags::LINEARIZABLE),
             is_translated,
-            is_redis: conn.front_end.as_ref().is_some_and(|front_end| front_end.is_redis()),
+            is_redis: conn.is_redis(),
             is_old_client: conn.is_old_client,
             sample,
             key: KeyStart::of(key),

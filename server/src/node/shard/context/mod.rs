@@ -18,6 +18,7 @@ use std::cell::{Cell, Ref, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::OperatorCommand;
@@ -36,13 +37,17 @@ use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, SecondaryM
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
-use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply};
+use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
+
+/// A new cluster raises its version within this time.
+const FIRST_RAISE_TIME: Duration = Duration::from_secs(8);
 
 pub(super) struct Context<E: NodeEnv> {
     env: E,
     me: CoreId,
     config: ShardConfig,
     live: Cell<LiveSettings>,
+    resp: Cell<RespSettings>,
     partition_map: PartitionMap,
     replica_sets: RefCell<ReplicaSets>,
     wire_limits: coronet_net::Limits,
@@ -63,6 +68,7 @@ impl<E: NodeEnv> Context<E> {
         Ok(Context {
             me: env.core(),
             live: Cell::new(config.live),
+            resp: Cell::default(),
             partition_map: PartitionMap::new(config.partitions, config.cores)?,
             replica_sets: RefCell::new(ReplicaSets::new(config.node_id)),
             wire_limits: coronet_net::Limits::new(
@@ -99,6 +105,14 @@ impl<E: NodeEnv> Context<E> {
         self.live.set(settings);
     }
 
+    pub fn resp_settings(&self) -> RespSettings {
+        self.resp.get()
+    }
+
+    pub fn set_resp_settings(&self, settings: RespSettings) {
+        self.resp.set(settings);
+    }
+
     pub fn partition_map(&self) -> &PartitionMap {
         &self.partition_map
     }
@@ -114,8 +128,11 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow_mut().update(view);
     }
 
-    pub fn placed_at(&self) -> Nanos {
-        self.placed_at.get()
+    /// Whether the cluster may be a new one, which is about to raise its version.
+    pub fn expects_first_raise(&self) -> bool {
+        self.cluster_version() == ClusterVersion::FIRST
+            && self.config.is_new_node
+            && self.env.now().since(self.placed_at.get()) < FIRST_RAISE_TIME
     }
 
     pub fn wire_limits(&self) -> &coronet_net::Limits {

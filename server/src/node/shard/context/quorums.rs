@@ -53,9 +53,20 @@ pub(in crate::node::shard) struct QuorumDefaults {
     pub n: u8,
     /// R and W; `None`: a majority of the replicas.
     pub quorums: Option<(u8, u8)>,
+    /// The request is that of a Redis client.
+    pub is_redis: bool,
 }
 
 impl QuorumDefaults {
+    pub fn has_available(self) -> bool {
+        self.quorums.is_some_and(|(r, w)| [r, w].contains(&Quorum::AVAILABLE.0))
+    }
+
+    /// W of a request that names none.
+    pub fn to_write_quorum(self) -> QuorumSize {
+        to_quorum_size(Quorum::DEFAULT, self.quorums.map(|(_, w)| w), self.n)
+    }
+
     /// Whether two writes overlap, while a read can miss them.
     fn can_write_overlap_more(self) -> bool {
         let Some((r, w)) = self.quorums else { return false };
@@ -95,6 +106,16 @@ pub(in crate::node::shard) fn compute_deadline(header: &RequestHeader, arrived: 
 }
 
 impl<E: NodeEnv> Context<E> {
+    /// The mode of a request that names none.
+    #[inline]
+    pub fn resolve_mode(&self, defaults: QuorumDefaults) -> QuorumMode {
+        let is_strict = defaults.is_redis
+            && !self.resp.get().has_chosen_mode
+            && !defaults.has_available()
+            && !seeded(Bug::RespIsSloppy);
+        if is_strict { QuorumMode::Strict } else { self.live.get().quorum_mode }
+    }
+
     pub fn resolve_read_quorum(
         &self,
         header: &RequestHeader,
@@ -119,7 +140,7 @@ impl<E: NodeEnv> Context<E> {
     ) -> GetRequest {
         GetRequest {
             quorum: self.resolve_read_quorum(header, defaults),
-            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
+            mode: header.consistency.mode.unwrap_or_else(|| self.resolve_mode(defaults)),
             monotonic: header.consistency.monotonic,
             deadline: compute_deadline(header, arrived),
             hedge_at: to_micros(now.after(HEDGE_DELAY)),
@@ -136,7 +157,7 @@ impl<E: NodeEnv> Context<E> {
         PutOptions {
             quorum: to_quorum_size(header.w, defaults.quorums.map(|(_, w)| w), defaults.n),
             min_racks: header.consistency.racks,
-            mode: header.consistency.mode.unwrap_or(self.live.get().quorum_mode),
+            mode: header.consistency.mode.unwrap_or_else(|| self.resolve_mode(defaults)),
             durability: header.consistency.durability.unwrap_or(self.live.get().durability),
             deadline: compute_deadline(header, arrived),
             apply_timeout: u64::try_from(APPLY_TIMEOUT.as_micros()).unwrap_or(u64::MAX),

@@ -17,6 +17,7 @@ impl<E: NodeEnv> Intake<E> {
         let config = FrontEndConfig { limits: *self.context.wire_limits(), partitions };
         let seed = [self.context.env().random(), self.context.env().random()];
         let mut front_end = FrontEnd::new(protocol, config, seed);
+        front_end.pass_on_lifetimes();
         if self.needs_atomic_transactions.get() {
             front_end.require_atomic_transactions();
         }
@@ -42,9 +43,10 @@ impl<E: NodeEnv> Intake<E> {
                 }
                 let context = ReadContext {
                     now: self.engine.wall_micros(),
-                    writes_are_ordered: self.context.replica_sets().member_count() == 1,
+                    writes_are_ordered: self.requests.are_writes_ordered(),
                 };
-                let used = front_end.read_requests(&bytes[at..], context);
+                let find_order = |keyspace| self.requests.find_key_order(keyspace);
+                let used = front_end.read_ordered_requests(&bytes[at..], context, &find_order);
                 at += used;
                 if used == 0 && !front_end.has_frames() {
                     break;

@@ -4,18 +4,22 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{Ballot, HandoverRequest, Promise, Register, Step};
+use coronet_ring::consensus::{
+    Ballot, Content, HandoverRequest, LoneRound, Promise, Register, Step,
+};
 use coronet_ring::coordinate::message::{Durability, ReplicaError};
+use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Subpartition};
 
 use super::header::CallHeader;
-use super::write::{WriteOptions, update_replica};
+use super::write::{CopyWriter, RegisterWrite, WriteOptions, update_replica};
+use crate::node::object_view::decode_object;
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
-use crate::node::{ControlId, NodeEnv, transit};
+use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv, transit};
 
 /// This replica in one request.
 pub(super) struct Acceptor<E: NodeEnv> {
@@ -104,14 +108,19 @@ impl<E: NodeEnv> Acceptor<E> {
         engine_key
     }
 
-    /// Reads the register first, so that the copy has what the register calls committed.
+    fn find_proposer(&self) -> CoreId {
+        self.store.context().config().control_layout().address_of(ControlId::of_rpc(self.rpc_id))
+    }
+
+    /// Reads the register first, so that the copy has what the register calls committed. Reads the
+    /// clock before the copy, so that a plain write that it issues and the copy lacks is later.
     async fn read_promise(&self, id: RegisterId, key: &[u8]) -> Result<Reply, ReplicaError> {
         let store = &self.store;
         let mut promise = Promise::default();
         promise.register = store.registers().read(id).await?;
+        let clock = store.dots().read_token_clock();
         store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
-        let layout = store.context().config().control_layout();
-        let control = layout.address_of(ControlId::of_rpc(self.rpc_id));
+        let control = self.find_proposer();
         let proposal = promise.register.find_proposal().map(|(object, _)| object);
         if !transit::has_room(store.context().env(), proposal, || control) {
             return Err(ReplicaError::Busy);
@@ -121,7 +130,6 @@ impl<E: NodeEnv> Acceptor<E> {
         promise.copy = copy.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
         promise.highest = store.registers().highest_ballot();
-        let clock = store.dots().read_token_clock();
         promise.wall_micros = clock.wall_micros;
         promise.is_time_unsteady = clock.is_unsteady;
         promise.stable_point = store.garbage().stable_point();
@@ -137,23 +145,115 @@ impl<E: NodeEnv> Acceptor<E> {
         };
         let engine_key = self.to_engine_key(&register.key);
         let ballot = register.ballot;
-        let options = WriteOptions {
+        let options = self.build_options(RegisterWrite { id, register, is_answered: true });
+        update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
+            self.confirm_ballot(ballot)?;
+            writer.merge_object(key, stored, object)
+        });
+    }
+
+    fn build_options(&self, commit: RegisterWrite) -> WriteOptions<E> {
+        WriteOptions {
             rpc_id: self.rpc_id,
             cycle: self.cycle,
             keyspace: Rc::clone(&self.keyspace),
             durability: Durability::Durable,
             hint_for: None,
             is_reported: false,
-            register: Some(Box::new((id, register))),
-        };
-        update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
-            // The lock of the key may have taken a while.
-            self.check_vote()?;
-            if !can_store(ballot, self.promise(ballot)?) {
-                return Err(ReplicaError::Outdated);
-            }
-            writer.merge_object(key, stored, object)
+            register: Some(Box::new(commit)),
+        }
+    }
+
+    /// The lock of the key may have taken a while.
+    fn confirm_ballot(&self, ballot: Ballot) -> Result<(), ReplicaError> {
+        self.check_vote()?;
+        if can_store(ballot, self.promise(ballot)?) { Ok(()) } else { Err(ReplicaError::Outdated) }
+    }
+
+    /// Takes all steps of a round as the only replica.
+    pub(super) fn decide_alone(self, key: Vec<u8>, round: LoneRound) {
+        let store = Rc::clone(&self.store);
+        store.context().env().spawn(TaskClass::Foreground, async move {
+            let id = RegisterId::new(&self.keyspace, self.leaf.partition, &key);
+            let mut register = match self.prepare_alone(id, &key, round.ballot).await {
+                Ok(Some(register)) => register,
+                Ok(None) => {
+                    let highest = self.store.registers().highest_ballot();
+                    return self.respond(Ok(Reply::Outbid(highest)));
+                }
+                Err(error) => return self.respond(Err(error)),
+            };
+            let engine_key = self.to_engine_key(&key);
+            (register.ballot, register.key) = (round.ballot, key);
+            let commit = RegisterWrite { id, register: register.clone(), is_answered: false };
+            let options = self.build_options(commit);
+            update_replica(
+                &Rc::clone(&self.store),
+                engine_key,
+                options,
+                move |writer, key, stored| {
+                    self.commit_alone(&round, (id, register), writer, (key, stored))
+                },
+            );
         });
+    }
+
+    /// `None` if the ballot is too low, or an earlier round has left work in the register.
+    async fn prepare_alone(
+        &self,
+        id: RegisterId,
+        key: &[u8],
+        ballot: Ballot,
+    ) -> Result<Option<Register>, ReplicaError> {
+        self.check_vote().and(self.check_key(key))?;
+        if !self.store.registers().has_tree() {
+            self.store.registers().create_tree().await?;
+        }
+        if self.promise(ballot)? >= ballot {
+            return Ok(None);
+        }
+        let register = self.store.registers().read(id).await?;
+        Ok(Some(register).filter(|it| it.content == Content::Committed))
+    }
+
+    /// Runs under the lock of the key, and returns its object. The verdict may depend on writes
+    /// that are not durable yet, so it follows a sync.
+    fn commit_alone(
+        self,
+        round: &LoneRound,
+        (id, mut register): (RegisterId, Register),
+        writer: &CopyWriter<'_, E>,
+        (key, stored): (&[u8], Option<&[u8]>),
+    ) -> Result<Vec<u8>, ReplicaError> {
+        self.confirm_ballot(round.ballot)?;
+        let store = Rc::clone(&self.store);
+        if !transit::has_room(store.context().env(), stored, || self.find_proposer()) {
+            return Err(ReplicaError::Busy);
+        }
+        let current = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
+        let (clock, stable_point) =
+            (store.dots().read_token_clock(), store.garbage().stable_point());
+        let before = register.clone();
+        let decision = round.decide(current, clock, stable_point, &mut register);
+        let object = match decision.object {
+            Some(object) => writer.merge_object(key, stored, object)?,
+            None => {
+                if register != before {
+                    drop(store.registers().write(id, &register)?);
+                }
+                stored.unwrap_or_default().to_vec()
+            }
+        };
+        let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
+        let reply = decision.result.map(|it| Reply::Verdict { verdict: Box::new(it), acks });
+        store.context().env().spawn(TaskClass::Foreground, async move {
+            let lost = ControlMessage::ResponseLost { rpc_id: self.rpc_id };
+            match self.store.engine().sync_wal().await {
+                Ok(()) => self.respond(reply),
+                Err(_) => self.store.context().send_to_control(lost),
+            }
+        });
+        Ok(object)
     }
 
     pub(super) fn hand_over(self, request: HandoverRequest) {

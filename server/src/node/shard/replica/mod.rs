@@ -34,8 +34,9 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES};
+use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, Reply};
 
+use crate::node::keyspaces::LINEARIZABLE;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
 use crate::node::shard::store::{
@@ -162,6 +163,14 @@ impl<E: NodeEnv> Replica<E> {
                 Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
             }
             Call::Step(step) => self.admit_step(&request, step),
+            Call::Decide(round) => {
+                Acceptor::new(&self.store, keyspace, &request).decide_alone(request.key, *round);
+            }
+            Call::DescribeKeyspace => {
+                let flag =
+                    (LINEARIZABLE.to_owned(), keyspace.is_linearizable(&self.context).into());
+                self.context.send_reply(rpc_id, Reply::Counters(vec![flag]));
+            }
             Call::Sums(sums) => {
                 SumsHandler { store: Rc::clone(&self.store), keyspace, partition }
                     .start(rpc_id, sums);

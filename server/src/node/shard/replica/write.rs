@@ -37,7 +37,14 @@ pub(super) struct WriteOptions<E: NodeEnv> {
     /// The coordinator wants to know if this replica has more than the merged object.
     pub is_reported: bool,
     /// The commit of a conditional write, which follows the object in the WAL.
-    pub register: Option<Box<(RegisterId, Register)>>,
+    pub register: Option<Box<RegisterWrite>>,
+}
+
+pub(super) struct RegisterWrite {
+    pub id: RegisterId,
+    pub register: Register,
+    /// Otherwise the caller responds, once it has synced the WAL.
+    pub is_answered: bool,
 }
 
 /// Changes the copy of one key for a replica request, under the lock of that key.
@@ -178,11 +185,13 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             BatchOptions { logging, hint_for, durability },
         );
         let written = written.map_err(|error| to_replica_error(&error))?;
-        let last = match self.options.register.as_deref() {
+        let commit = self.options.register.as_deref();
+        let last = match commit {
             None => Ok(written),
-            Some((id, register)) => self.store.registers().write(*id, register),
+            Some(RegisterWrite { id, register, .. }) => self.store.registers().write(*id, register),
         };
         match last {
+            Ok(_) if commit.is_some_and(|it| !it.is_answered) => {}
             Ok(last) => self.store.queue_response(last, rpc_id),
             // A refusal would deny the object.
             Err(_) => self.context.send_to_control(ControlMessage::ResponseLost { rpc_id }),

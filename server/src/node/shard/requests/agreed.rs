@@ -40,8 +40,9 @@ pub(super) fn choose_agreement<E: NodeEnv>(
     {
         return None;
     }
-    let options =
-        context.build_put_options(request.header, keyspace.quorum_defaults(), request.now);
+    // Redis clients choose no tokens.
+    let defaults = keyspace.quorum_defaults(false);
+    let options = context.build_put_options(request.header, defaults, request.now);
     let set = context.replicas(key.leaf, keyspace.replication());
     let required = options.quorum.count_required(set.replicas.len())?;
     let majority = set.replicas.len() / 2 + 1;

@@ -4,6 +4,7 @@ use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFlags, RequestFrame, Status,
 };
+use coronet_probe::{Bug, seeded};
 
 use super::Requests;
 use super::agreed::choose_agreement;
@@ -13,6 +14,13 @@ use crate::node::message::ReplyAddress;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::{ControlMessage, NodeEnv, PendingReply};
+
+/// A mutation that is being spread has had its round.
+fn can_order(request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
+    let is_write = request.header.op.is_write();
+    !reply.to.tag.is_agreed
+        && !seeded(if is_write { Bug::OrderedWriteIsPlain } else { Bug::OrderedReadIsPlain })
+}
 
 impl<E: NodeEnv> Requests<E> {
     /// Executes a request or sends it to the core that does. Writes the reply to `out` if the
@@ -52,6 +60,15 @@ impl<E: NodeEnv> Requests<E> {
         self.tracer.observe_request(request, reply);
         match &request.body {
             _ if reply.to.tag.is_linearizable => {
+                self.conditionals.execute(request, &keyspace, reply)
+            }
+            Request::Get { .. }
+            | Request::Put(_)
+            | Request::Mutate(_)
+            | Request::Restore(_)
+            | Request::Delete(_)
+                if keyspace.is_linearizable(&self.context) && can_order(request, reply) =>
+            {
                 self.conditionals.execute(request, &keyspace, reply)
             }
             Request::Get { key } => match self.router.route_key(&keyspace, key, reply) {

@@ -10,10 +10,12 @@ use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{Scan, ScanRange};
+use coronet_net::RequestHeader;
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::outcome::ListPosition;
+use coronet_ring::coordinate::quorum::QuorumSize;
 use coronet_ring::{
     Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, Subpartition, select_visible,
 };
@@ -87,6 +89,18 @@ impl<E: NodeEnv> Lists<E> {
         }
     }
 
+    /// In a linearizable keyspace a listing sees all writes that were acknowledged before it.
+    fn resolve_quorum(&self, header: &RequestHeader, keyspace: &OpenKeyspace<E>) -> QuorumSize {
+        let quorum = self.context.resolve_read_quorum(header, keyspace.quorum_defaults(false));
+        let replicas = self.context.count_replicas(keyspace.replication());
+        let is_small = quorum.count_required(replicas).is_some_and(|it| it <= replicas / 2);
+        if is_small && keyspace.is_linearizable(&self.context) {
+            QuorumSize::Quorum
+        } else {
+            quorum
+        }
+    }
+
     pub(super) fn execute_list(
         self: &Rc<Self>,
         request: &DecodedRequest<'_>,
@@ -114,9 +128,7 @@ impl<E: NodeEnv> Lists<E> {
                     after: (!start.last_key.is_empty()).then(|| start.last_key.to_vec()),
                 },
                 limit: list.page_limit,
-                quorum: self
-                    .context
-                    .resolve_read_quorum(request.header, keyspace.quorum_defaults()),
+                quorum: self.resolve_quorum(request.header, keyspace),
                 conflicts: resolve_conflict_policy(request.header, keyspace.conflicts),
                 wall_millis: self.engine.wall_micros() / 1000,
                 deadline: compute_deadline(request.header, reply.to.arrived),

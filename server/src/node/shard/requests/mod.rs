@@ -4,7 +4,8 @@
 //! with its own buffers: `read`, `write`, `conditional`, `multi`, `list`, `watch`,
 //! `checkpoint_files` and `trace`.
 //! The `router` passes on what this core cannot finish, to the core that owns the key or to a
-//! coordinator. The result of a coordinator or of a commit becomes a reply in `outcome`.
+//! coordinator; a proposer gets a write as a `proposal`. The result of a coordinator or of a commit
+//! becomes a reply in `outcome`, that of a proposer in `verdict`.
 //!
 //! Invariants: a request that was accepted gets exactly one reply, unless its connection closes. A
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
@@ -18,13 +19,18 @@ mod local_write;
 mod multi;
 mod outcome;
 mod parsed_write;
+mod proposal;
 mod read;
 mod router;
 mod trace;
+mod verdict;
 mod watch;
 mod write;
 
 use std::rc::Rc;
+
+use coronet_net::front_end::KeyOrder;
+use coronet_ring::KeyspaceId;
 
 use crate::node::NodeEnv;
 use crate::node::message::KeyReads;
@@ -78,6 +84,18 @@ impl<E: NodeEnv> Requests<E> {
             router,
             reads,
         }
+    }
+
+    pub fn find_key_order(&self, keyspace: KeyspaceId) -> Option<KeyOrder> {
+        self.conditionals.find_key_order(keyspace)
+    }
+
+    /// Whether the writes of a connection to one key are applied in the order of their frames.
+    /// Neither other nodes nor proposers retain that order.
+    #[inline]
+    pub fn are_writes_ordered(&self) -> bool {
+        self.context.replica_sets().member_count() == 1
+            && !self.store.keyspaces().can_have_linearizable()
     }
 
     /// Reads keys of a MULTI_GET that this core owns, for the core of the connection.

@@ -3,7 +3,8 @@
 //! The core of the connection reads [`MAX_BATCH_KEYS`] keys at a time. It sends each key to the
 //! core that owns it, which reads it alone or passes it to a coordinator. Once a batch has
 //! [`MAX_BATCH_BYTES`], the remaining keys move to the next batch. The next batch is sized for the
-//! largest object of the previous one, and waits until the client has read most of the reply.
+//! largest object of the previous one, and waits until the client has read most of the reply. In a
+//! linearizable keyspace each key goes to a proposer instead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -11,6 +12,8 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::{KeyList, MultiGetWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::consensus::{self, Verdict};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
@@ -20,8 +23,8 @@ use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
 use super::read::Reads;
 use super::router::{HashedKey, Router};
 use crate::node::counters::count;
-use crate::node::message::{KeyReads, Operation, ReplyTo};
-use crate::node::object_view::resolve_conflict_policy;
+use crate::node::message::{ConsensusRequest, KeyReads, Operation, ReplyTo};
+use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::connections::{
     Connections, KeyBatch, KeyResult, MAX_BATCH_BYTES, MAX_EXPLAINED_KEYS, combine_acks,
 };
@@ -46,6 +49,8 @@ struct MultiGet<E: NodeEnv> {
     keyspace: Rc<OpenKeyspace<E>>,
     request: GetRequest,
     conflicts: Conflicts,
+    /// The results are verdicts in place of objects.
+    is_linearizable: bool,
     keys: Vec<Vec<u8>>,
     /// Positions of the keys that have no result yet, ascending.
     remaining: VecDeque<u16>,
@@ -93,11 +98,13 @@ impl<E: NodeEnv> MultiGets<E> {
             reply: reply.clone(),
             request: self.context.build_get_request(
                 header,
-                keyspace.quorum_defaults(),
+                keyspace.quorum_defaults(reply.to.tag.is_redis),
                 arrived,
                 request.now,
             ),
             conflicts: resolve_conflict_policy(header, keyspace.conflicts),
+            is_linearizable: keyspace.is_linearizable(&self.context)
+                && !seeded(Bug::OrderedReadIsPlain),
             keyspace,
             remaining: (0..keys.len() as u16).collect(), // the codec's limit fits a u16
             batch_keys: MAX_BATCH_KEYS,
@@ -173,6 +180,7 @@ impl<E: NodeEnv> MultiGets<E> {
                 explained,
             };
             match core == self.context.me() {
+                _ if multi_get.is_linearizable => self.start_proposers(&multi_get.keyspace, reads),
                 true => self.read_own_keys(reads),
                 false => self.context.env().send(core, CoreMessage::ReadKeys(reads)),
             }
@@ -180,13 +188,27 @@ impl<E: NodeEnv> MultiGets<E> {
         self.connections.batches().wait_for_batch(self.context.env(), id).await
     }
 
+    fn start_proposers(&self, keyspace: &OpenKeyspace<E>, reads: KeyReads) {
+        for (index, key) in &reads.keys {
+            let partition = self.context.partition_map().partition_of(key);
+            let mut operation = consensus::Operation::default();
+            operation.n = keyspace.n;
+            self.router.start_proposer(ConsensusRequest {
+                client: Some(address_key(&reads, *index)),
+                keyspace: keyspace.id,
+                leaf: Subpartition::of_key(partition, key),
+                key: key.clone(),
+                deadline: reads.request.deadline,
+                operation,
+            });
+        }
+    }
+
     /// Reads keys that this core owns, for the core of the connection.
-    pub(super) fn read_own_keys(self: &Rc<Self>, reads: KeyReads) {
-        let KeyReads { reply_to: core, multi_get, keyspace, request, keys, explained } = reads;
-        let address_key = |index| {
-            let explained = explained.clone().filter(|_| usize::from(index) < MAX_EXPLAINED_KEYS);
-            ReplyTo::MultiGet { core, multi_get, index, explained }
-        };
+    pub(super) fn read_own_keys(self: &Rc<Self>, mut reads: KeyReads) {
+        let keys = std::mem::take(&mut reads.keys);
+        let KeyReads { reply_to: core, keyspace, ref request, .. } = reads;
+        let address_key = |index| address_key(&reads, index);
         let Some(keyspace) = self.store.keyspaces().get(keyspace) else {
             for (index, _) in keys {
                 self.refuse_key(address_key(index), ReplicaError::UnknownKeyspace);
@@ -207,7 +229,7 @@ impl<E: NodeEnv> MultiGets<E> {
             let replicas = self.context.replicas(leaf, keyspace.replication());
             let path = match self.store.is_incomplete(partition, &keyspace) {
                 true => ReadPath::Remote,
-                false => self.context.choose_read_path(&request, &replicas),
+                false => self.context.choose_read_path(request, &replicas),
             };
             let hashed = HashedKey { key: &key, hash, leaf };
             let own_copy = match path {
@@ -335,7 +357,15 @@ impl<E: NodeEnv> MultiGets<E> {
                             multi_get.conflicts,
                             self.context.env().now(),
                         );
-                        view.write_result(&mut writer, *index, object.as_deref());
+                        let object = object.as_deref();
+                        if !multi_get.is_linearizable {
+                            view.write_result(&mut writer, *index, object);
+                        } else if let Some(verdict) = object.and_then(Verdict::decode) {
+                            let view = ObjectView { now: verdict.tested_at, ..view };
+                            view.write_result(&mut writer, *index, verdict.found.as_deref());
+                        } else {
+                            writer.push_error(*index, ErrorCode::Corruption);
+                        }
                     }
                     Some(Err(code)) => writer.push_error(*index, *code),
                     None => writer.push_error(*index, ErrorCode::DeadlineExceeded),
@@ -368,6 +398,11 @@ impl<E: NodeEnv> MultiGet<E> {
         (batch.indexes, batch.results) = finished.into_iter().unzip();
         busy.into_iter().rev().for_each(|(index, _)| self.remaining.push_front(index));
     }
+}
+
+fn address_key(reads: &KeyReads, index: u16) -> ReplyTo {
+    let explained = reads.explained.clone().filter(|_| usize::from(index) < MAX_EXPLAINED_KEYS);
+    ReplyTo::MultiGet { core: reads.reply_to, multi_get: reads.multi_get, index, explained }
 }
 
 fn is_busy(result: &Option<KeyResult>) -> bool {

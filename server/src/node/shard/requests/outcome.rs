@@ -9,8 +9,8 @@ use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;
-use super::conditional::{describe_failure, write_verdict};
 use super::read::write_reply;
+use super::verdict::{describe_failure, write_verdict};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastOperation, FastRequest, ReplyTo, Ticket};
@@ -84,10 +84,12 @@ impl<E: NodeEnv> Requests<E> {
             RequestOutcome::Failed(error) if client.reply.to.tag.is_agreed => {
                 write_failure(&RequestError::not_spread(), &count_known_acks(error), out);
             }
-            RequestOutcome::Failed(error)
-                if is_linearizable && client.reply.to.op != Op::Mutate.to_u8() =>
-            {
-                write_failure(&describe_failure(error), &count_known_acks(error), out);
+            RequestOutcome::Failed(error) if is_linearizable => {
+                write_failure(
+                    &describe_failure(&client.reply, error),
+                    &count_known_acks(error),
+                    out,
+                );
             }
             RequestOutcome::Written { context, hlc, acks, .. } => {
                 write_put_reply(&build_header(Status::Ok, acks), *hlc, context, out);

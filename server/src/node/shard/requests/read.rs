@@ -119,7 +119,7 @@ impl<E: NodeEnv> Reads<E> {
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let get = self.context.build_get_request(
             request.header,
-            keyspace.quorum_defaults(),
+            keyspace.quorum_defaults(reply.to.tag.is_redis),
             reply.to.arrived,
             request.now,
         );

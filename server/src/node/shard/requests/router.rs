@@ -162,7 +162,7 @@ impl<E: NodeEnv> Router<E> {
 
     /// Like [`Self::start_coordinator`], for a conditional operation.
     pub(super) fn start_proposer(&self, request: ConsensusRequest) {
-        if request.client.as_ref().is_some_and(|client| client.reply.is_forwarded) {
+        if matches!(&request.client, Some(ReplyTo::Client(client)) if client.reply.is_forwarded) {
             self.connections.finish_forwarded();
         }
         self.context.send_consensus_request(request);

@@ -23,7 +23,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts};
 
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
-use super::parsed_write::{ParsedWrite, classify_write, find_repetition, is_touch};
+use super::parsed_write::{ParsedWrite, classify_write, derive_token, find_repetition, is_touch};
 use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
@@ -212,7 +212,7 @@ impl<E: NodeEnv> Writes<E> {
         Ok(ParsedWrite {
             kind,
             context,
-            token: request.token.copied(),
+            token: derive_token(&self.context, request, reply),
             repetition: request.token.and(find_repetition(request.header)),
             first_attempt: request.header.first_attempt,
             attempt: self.store.dots().build_attempt(request.header.first_attempt),
@@ -222,7 +222,7 @@ impl<E: NodeEnv> Writes<E> {
             replace: conflicts == Conflicts::LastWriteWins || blind_replace,
             options: self.context.build_put_options(
                 request.header,
-                keyspace.quorum_defaults(),
+                keyspace.quorum_defaults(reply.to.tag.is_redis),
                 reply.to.arrived,
             ),
             hash,
@@ -277,6 +277,9 @@ impl<E: NodeEnv> Writes<E> {
         let applied = match applied {
             _ if needs_lookup => return Ok(Issued::No),
             Ok(Some(Err(ChangeError::Changed))) if touch::is_touch(&change) => {
+                return Ok(Issued::No);
+            }
+            Ok(Some(Err(error))) if self.store.dots().can_be_stale(&error) => {
                 return Ok(Issued::No);
             }
             Ok(None) if is_fast => return Ok(Issued::NeedsRead),

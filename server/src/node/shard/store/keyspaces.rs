@@ -10,6 +10,7 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Millis, ScanOptions};
 use coronet_net::ErrorCode;
+use coronet_net::front_end::is_database;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
@@ -22,7 +23,7 @@ use super::incomplete::IncompletePartitions;
 use super::reader::TreeReader;
 use super::sums::scramble_sums;
 use crate::node::counters::{ClientStats, add};
-use crate::node::keyspaces::{EngineSettings, read_quorums};
+use crate::node::keyspaces::{EngineSettings, is_linearizable, read_quorums};
 use crate::node::map::{Map, new_map};
 use crate::node::message::DefinitionResult;
 use crate::node::shard::context::{Context, QuorumDefaults};
@@ -59,8 +60,15 @@ impl<E: NodeEnv> OpenKeyspace<E> {
             || expiry.map_or(self.settings.ttl.is_some(), |expiry| expiry.has_passed(now.0))
     }
 
-    pub fn quorum_defaults(&self) -> QuorumDefaults {
-        QuorumDefaults { n: self.n, quorums: self.quorums }
+    pub fn quorum_defaults(&self, is_redis: bool) -> QuorumDefaults {
+        QuorumDefaults { n: self.n, quorums: self.quorums, is_redis }
+    }
+
+    /// Whether a proposer decides every request for a key.
+    #[inline]
+    pub fn is_linearizable(&self, context: &Context<E>) -> bool {
+        self.settings.is_linearizable
+            || (context.resp_settings().has_linearizable_databases && is_database(&self.name))
     }
 }
 
@@ -96,6 +104,7 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     is_applying: Cell<bool>,
     /// Some tree was opened before the cluster version permitted the new formats.
     has_old_formats: Cell<bool>,
+    had_linearizable: Cell<bool>,
     removals: Cell<u64>,
     /// Bytes that clients have written to keyspaces that were dropped since.
     dropped_client_bytes: Cell<u64>,
@@ -138,6 +147,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             queue: RefCell::default(),
             is_applying: Cell::new(false),
             has_old_formats: Cell::new(true),
+            had_linearizable: Cell::new(false),
             removals: Cell::new(0),
             dropped_client_bytes: Cell::new(0),
         })
@@ -168,6 +178,7 @@ impl<E: NodeEnv> Keyspaces<E> {
     }
 
     fn enqueue_definition(&self, definition: KeyspaceDefinition) {
+        self.had_linearizable.update(|had| had || is_linearizable(&definition));
         self.update_default_keyspace(&definition);
         self.queue.borrow_mut().push_back(definition);
     }
@@ -176,13 +187,14 @@ impl<E: NodeEnv> Keyspaces<E> {
         self.queue.borrow_mut().pop_front()
     }
 
-    /// Applies N, quorums, conflict policy, time to live and feed of the default keyspace at once:
-    /// it is open from the start, and requests that arrive after the definition must follow it.
+    /// Applies all that requests depend on to the default keyspace at once: it is
+    /// open from the start, and requests that arrive after the definition must follow it.
     fn update_default_keyspace(&self, definition: &KeyspaceDefinition) {
         if definition.id() != KeyspaceId::DEFAULT {
             return;
         }
-        let Ok(EngineSettings { ttl, feed_bytes, .. }) = EngineSettings::parse(&definition.options)
+        let Ok(EngineSettings { ttl, feed_bytes, is_linearizable, .. }) =
+            EngineSettings::parse(&definition.options)
         else {
             return; // `apply_definition` reports the error
         };
@@ -195,7 +207,12 @@ impl<E: NodeEnv> Keyspaces<E> {
             n: definition.n,
             quorums: Some(read_quorums(definition)),
             conflicts: definition.conflicts,
-            settings: EngineSettings { ttl, feed_bytes, ..default.settings.clone() },
+            settings: EngineSettings {
+                ttl,
+                feed_bytes,
+                is_linearizable,
+                ..default.settings.clone()
+            },
             feed: default.feed.clone(),
             client_data: Rc::clone(&default.client_data),
         });
@@ -206,6 +223,11 @@ impl<E: NodeEnv> Keyspaces<E> {
             KeyspaceId::DEFAULT => Some(Rc::clone(&self.default.borrow())),
             id => self.others.borrow().get(&id.0).map(Rc::clone),
         }
+    }
+
+    /// Stays true until the process ends.
+    pub fn can_have_linearizable(&self) -> bool {
+        self.had_linearizable.get() || self.context.resp_settings().has_linearizable_databases
     }
 
     /// Whether some definitions are not served yet.

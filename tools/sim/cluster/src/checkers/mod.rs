@@ -6,11 +6,13 @@
 //!
 //! * [`linear`]: linearizability of one register (search of Wing, Gong and Lowe).
 //! * `swaps`: the same with compare-and-swap.
+//! * `commands`: the same with the commands of Redis, and lifetimes.
 //! * [`regular`]: regular register: one writer, strict quorums, R + W > N.
 //! * [`session`]: read-your-writes and monotonic reads of one client.
 //! * [`staleness`]: share of stale reads where R + W <= N promises nothing, compared with the
 //!   expectation of [`pbs`]; [`plot`] draws both.
 
+pub(crate) mod commands;
 pub mod linear;
 pub mod pbs;
 pub mod plot;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, Nanos};
 use coronet_net::codec::{PutReply, Request};
 use coronet_net::frame::TOKEN_BYTES;
-use coronet_net::{Durability, RequestFlags, RequestHeader, Status};
+use coronet_net::{Durability, ErrorCode, RequestFlags, RequestHeader, Status};
 
 use super::availability::{Ending, MAX_LATENCY, MajorityRequest};
 use super::clients::Clients;
@@ -99,6 +99,14 @@ impl Delivery<'_> {
             Some(Status::Ok | Status::NotFound) => Ending::Success,
             None => Ending::NoResponse,
         };
+        // A replica that takes over from a silent one cannot refuse what that may have applied.
+        let culprits = history.disturbances.find_culprits(since, self.clients.env.now());
+        if ending == Ending::Refused(ErrorCode::InDoubt)
+            && culprits.is_none_or(|hosts| !hosts.is_empty())
+            && self.token.is_some_and(|id| history.can_exceed_limit(id))
+        {
+            return;
+        }
         let request = MajorityRequest { what: "write", coordinator: client.host(), since };
         history.check_availability(&request, ending, self.clients.env.now());
     }

@@ -103,6 +103,9 @@ impl World {
             match &*host.start_result.borrow() {
                 Some(Ok(node)) => {
                     host.node = node.network().node_id();
+                    for shard in node.network().node_cores().iter().filter_map(|it| it.shard()) {
+                        shard.set_resp_settings(self.resp_settings);
+                    }
                     directory[at] = Some(Rc::clone(node.network()));
                     if let Some(clients) = self.clients.as_ref().filter(|_| node.is_rebuilding()) {
                         clients.read_at_replaced_disk(Rc::clone(node.network()));

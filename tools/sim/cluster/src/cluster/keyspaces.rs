@@ -73,21 +73,30 @@ impl SpecialKeyspace {
     /// Creates the keyspace; retries until `timeout`. Returns whether the cluster has it.
     pub async fn create(self, env: &SimEnv, client: &Client, timeout: Duration) -> bool {
         let (name, value) = self.to_setting();
-        let mut buffer = Vec::new();
-        let settings = Settings::encode([(name, value.as_str())], &mut buffer);
-        let request =
-            KeyspaceRequest { action: KeyspaceAction::Create, name: KEYSPACE_NAME, settings };
-        let request = Request::Keyspace(request);
-        let header = RequestHeader::new(Op::Keyspace, 0);
-        let end = env.now().after(timeout);
-        while env.now() < end {
-            let reply = client.call(&request, &header, None);
-            let reply = with_timeout(env, RESPONSE_TIMEOUT, reply).await.flatten();
-            if reply.is_some_and(|reply| reply.header.status == Status::Ok) {
-                return true;
-            }
-            env.sleep(Duration::from_millis(100)).await;
-        }
-        false
+        create_keyspace(env, client, KEYSPACE_NAME, (name, &value), timeout).await
     }
+}
+
+pub(super) async fn create_keyspace(
+    env: &SimEnv,
+    client: &Client,
+    name: &str,
+    setting: (&str, &str),
+    timeout: Duration,
+) -> bool {
+    let mut buffer = Vec::new();
+    let settings = Settings::encode([setting], &mut buffer);
+    let request = KeyspaceRequest { action: KeyspaceAction::Create, name, settings };
+    let request = Request::Keyspace(request);
+    let header = RequestHeader::new(Op::Keyspace, 0);
+    let end = env.now().after(timeout);
+    while env.now() < end {
+        let reply = client.call(&request, &header, None);
+        let reply = with_timeout(env, RESPONSE_TIMEOUT, reply).await.flatten();
+        if reply.is_some_and(|reply| reply.header.status == Status::Ok) {
+            return true;
+        }
+        env.sleep(Duration::from_millis(100)).await;
+    }
+    false
 }

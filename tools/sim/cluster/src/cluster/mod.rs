@@ -27,6 +27,7 @@
 //! * [`availability`]: requests succeed in time while a majority of the replicas is healthy.
 //! * `data_types`: clients of counters and sets, and their checks.
 //! * [`conditions`]: conditional writes and linearizable reads.
+//! * `order`: commands of all protocols on keys that have one order.
 //! * `queue`: longer runs in which deleted keys must vanish for good.
 //! * `bulk`: large values and many hints on links of limited bandwidth.
 //! * `feed`: consumers of the change feed must receive every acknowledged write.
@@ -67,6 +68,7 @@ pub mod nemesis;
 mod network_faults;
 pub mod operations;
 pub mod operator;
+mod order;
 mod pace;
 mod queue;
 mod rebalance;

@@ -198,7 +198,7 @@ impl Nemesis {
                 world.peer_network.set_conditions(conditions);
                 Some(Recovery::NormalConditions)
             }
-            Fault::Skew if world.has_applications && rng.below(4) > 0 => {
+            Fault::Skew if world.has_clock_steps() && rng.below(4) > 0 => {
                 let hours = [-3, -1, 1, 3][rng.index(4)];
                 world.hosts[host].env.set_wall_offset(hours * HOUR_MICROS);
                 Some(Recovery::CorrectClock(host))
@@ -223,6 +223,8 @@ impl Nemesis {
             Fault::Rebalance | Fault::Replicas | Fault::Join | Fault::Leave | Fault::Remove => {
                 world.history.borrow_mut().disturbances.may_be_busy = true;
                 world.history.borrow_mut().topology_changes += 1;
+                let now = world.hosts[host].env.now();
+                world.history.borrow_mut().first_topology_change.get_or_insert(now);
                 match fault {
                     Fault::Rebalance => rebalance::start_change(world, &mut rng, None),
                     Fault::Replicas => {

@@ -16,7 +16,7 @@ use coronet_ring::{CoreId, KeyspaceId};
 use coronet_server::node::ConnKind;
 use coronet_sim::SimEnv;
 use futures_util::future::{Either, select};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::applications::resp;
 use super::availability::Ending;
@@ -37,16 +37,29 @@ pub async fn with_timeout<T>(
     }
 }
 
-/// Sends a command on a connection of its own. The reply must be no array.
+/// Sends commands, one per line, on a connection of its own. Returns the reply to the last one.
 pub async fn call_redis(env: &SimEnv, node: Rc<NodeTransport>, command: &str) -> Option<String> {
     let kind = ConnKind::FrontEnd(FrontEndProtocol::Resp);
-    let mut stream = socket::connect(env, node, kind, Rc::default())?;
-    stream.write_all(resp::encode_line(command).as_bytes()).await.ok()?;
-    let mut input = Vec::new();
-    while !resp::is_complete(str::from_utf8(&input).ok()?) {
+    let stream = socket::connect(env, node, kind, Rc::default())?;
+    let count = command.lines().count();
+    let decode = |input: &str| resp::find_last_reply(input, count).map(str::to_owned);
+    exchange_text(stream, &resp::encode_lines(command), decode).await
+}
+
+/// Reads until `decode` finds the response complete; `None` if the connection ends before.
+pub(super) async fn exchange_text<T>(
+    mut stream: DuplexStream,
+    request: &str,
+    decode: impl Fn(&str) -> Option<T>,
+) -> Option<T> {
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut input = Vec::with_capacity(1024);
+    loop {
         stream.read_buf(&mut input).await.ok().filter(|len| *len > 0)?;
+        if let Some(response) = decode(&String::from_utf8_lossy(&input)) {
+            return Some(response);
+        }
     }
-    String::from_utf8(input).ok()
 }
 
 /// Only replicas of the preference list count toward a strict quorum.

@@ -13,7 +13,7 @@ use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::upgrade::Release;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;
-use coronet_server::node::{BlindWrites, Limits};
+use coronet_server::node::{BlindWrites, Limits, RespSettings};
 use coronet_sim::{Rng, Sim};
 
 use super::availability::FaultScope;
@@ -74,7 +74,11 @@ impl World {
         let peer_network =
             PeerNetwork::new(network_env, rng.fork(), &addresses, normal_conditions, &recorder);
         let mode = if rng.below(2) == 0 { QuorumMode::Sloppy } else { QuorumMode::Strict };
-        let engine = draw_engine_options(&mut rng, seed);
+        let mut engine = draw_engine_options(&mut rng, seed);
+        // The syncs of all workloads would fill a tiny segment before its successor is prepared.
+        if options.is_soak {
+            engine.wal_segment_bytes = engine.max_wal_bytes / 4;
+        }
         let cores = u16::try_from(rng.range(1, 2)).unwrap_or(1);
         let has_applications = applications::is_chosen(seed, options);
         let blind_writes = match rng.below(4) {
@@ -178,6 +182,8 @@ impl World {
             bug: options.bug,
             has_feed: options.has_feed,
             max_value_bytes,
+            // In the other half of the seeds a sloppy mode is the default, which spares RESP.
+            resp_settings: RespSettings { has_chosen_mode: seed % 4 < 2, ..Default::default() },
             special_keyspace: SpecialKeyspace::draw(&mut rng),
             watch,
             sim,
@@ -202,6 +208,8 @@ impl World {
             false => self.settings().effective_replicas(),
         };
         history.is_strict = self.settings().quorum_mode == QuorumMode::Strict;
+        history.is_resp_strict = history.is_strict || !self.resp_settings.has_chosen_mode;
+        history.max_value_bytes = self.max_value_bytes;
         history.has_monotonic_reads = self.rng.below(2) == 0;
         drop(history);
         let drawn = self.rng.range(2, 12);

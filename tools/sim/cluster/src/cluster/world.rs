@@ -8,6 +8,7 @@ use std::time::Duration;
 use coronet_lsm::env::Env;
 use coronet_probe::{Bug, Watch};
 use coronet_server::config::ClusterSettings;
+use coronet_server::node::{BlindWrites, RespSettings};
 use coronet_sim::{Rng, Sim};
 
 use super::Report;
@@ -48,6 +49,9 @@ pub struct World {
     pub recorder: Rc<Recorder>,
     /// Limit of the nodes for one value, in seeds that write values near it.
     pub max_value_bytes: Option<usize>,
+    /// Each node gets them before its first client.
+    #[doc(hidden)]
+    pub resp_settings: RespSettings,
     pub(super) special_keyspace: Option<SpecialKeyspace>,
     pub(super) nemesis: Nemesis,
     /// Present in runs whose nodes may join or leave.
@@ -86,6 +90,18 @@ impl World {
     /// Whether every disk of all regions lasts for the whole run.
     pub(super) fn has_stable_disks(&self) -> bool {
         self.regions().all(|region| region.history.borrow().has_stable_disks)
+    }
+
+    /// Whether clocks step by hours, and back within a minute. In a soak run faults last longer.
+    pub(super) fn has_clock_steps(&self) -> bool {
+        self.has_applications && !self.is_soak
+    }
+
+    /// Overrides the draw of the seed, before the nodes start.
+    #[doc(hidden)]
+    pub fn use_default_blind_writes(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.membership.blind_writes = BlindWrites::Replace);
+        self.history.borrow_mut().blind_writes_replace = true;
     }
 
     pub fn bootstrap(&mut self) {
@@ -160,7 +176,7 @@ impl World {
     fn observe_clocks(&self) {
         // The clocks are right while the first nodes start.
         if self.clients.is_some() || self.applications.is_some() {
-            self.history.borrow_mut().clock_errors.observe(&self.hosts, !self.has_applications);
+            self.history.borrow_mut().clock_errors.observe(&self.hosts, !self.has_clock_steps());
         }
     }
 
@@ -179,7 +195,7 @@ impl World {
         for at in 0..self.hosts.len() {
             self.resume_process(at);
             self.hosts[at].env.hang_disk(Duration::ZERO);
-            if self.has_applications || self.nemesis.has_any(&[Fault::ClockSpike]) {
+            if self.has_clock_steps() || self.nemesis.has_any(&[Fault::ClockSpike]) {
                 self.hosts[at].env.set_wall_offset(0);
             }
             self.repair_disk(at);

@@ -1,6 +1,7 @@
 //! Applies a write that a coordinator has sent: with the copies of other replicas, as a repetition,
 //! or as the second step of a blind write.
 
+use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::{Repetition, can_spare_twin, guard_refusal};
 use coronet_ring::causality::replacement::Replacement;
@@ -10,7 +11,7 @@ use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteK
 use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaError};
 use coronet_ring::coordinate::preface::{Note, Preface};
-use coronet_ring::data_types::can_lack_read_increments;
+use coronet_ring::data_types::{MutationError, can_lack_read_increments};
 use coronet_ring::rpc::{AppliedWrite, OwnedNote, OwnedPreface, Reply, WriteResult};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
@@ -75,6 +76,9 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
                 // Another replica may have the value.
                 Err(ChangeError::Changed) if touch::is_touch(&change) && !write.is_last_resort => {
                     return Err(ReplicaError::Incomplete.into());
+                }
+                Err(error) if !preface.is_informed && self.dots.can_be_stale(&error) => {
+                    return Err(NotApplied::NeedsCopies);
                 }
                 applied => applied.map_err(ReplicaError::from)?,
             };
@@ -212,6 +216,15 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             )?;
         }
         Ok(applied)
+    }
+}
+
+impl<E: NodeEnv> Dots<E> {
+    /// Whether the copies of other replicas may show that the value of another type is gone.
+    pub fn can_be_stale(&self, error: &ChangeError) -> bool {
+        *error == ChangeError::Mutation(MutationError::WrongType)
+            && self.context.cluster_version() > ClusterVersion::FIRST
+            && !seeded(Bug::StaleCopyDecidesType)
     }
 }
 

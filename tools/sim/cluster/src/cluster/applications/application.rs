@@ -11,6 +11,7 @@ use super::command::{Action, Command, Protocol, Success};
 use super::connections::Connections;
 use super::judge::Judge;
 use super::machine::Machine;
+use crate::cluster::pace::Pace;
 use crate::record::Lane;
 
 /// Keys that all replicas store before the first fault, and that never change.
@@ -19,7 +20,7 @@ pub(super) const CONSTANT_KEYS: [&str; 3] = ["app/a", "app/b", "app/c"];
 const TICKS_PER_KEY: u64 = 40;
 /// Leaves 30 s of the documented minute for a request that waits at a paused node.
 const MAX_REPETITION_AGE: Duration = Duration::from_secs(30);
-/// Longer than a run, shorter than a step of a clock.
+/// Longer than an ordinary run, shorter than a step of a clock.
 const MEDIUM_LIFETIME: Duration = Duration::from_secs(1800);
 /// Longer than any error of a clock.
 const LONG_LIFETIME: Duration = Duration::from_secs(86_400);
@@ -54,23 +55,33 @@ pub(super) struct Application {
     connections: Connections,
     lane: Lane,
     habits: Habits,
+    pace: Rc<Pace>,
     rng: Rng,
     /// Recent writes with an idempotency key, and the times of their first attempts.
     repeatable: Vec<(Nanos, Command)>,
 }
 
 impl Application {
-    pub fn new(judge: Rc<Judge>, machine: Rc<Machine>, lane: Lane, habits: Habits) -> Self {
+    pub fn new(
+        judge: Rc<Judge>,
+        machine: Rc<Machine>,
+        lane: Lane,
+        habits: Habits,
+        pace: &Rc<Pace>,
+    ) -> Self {
         let rng = Rng::new(machine.env.random());
         let connections = Connections::new(Rc::clone(&machine), 0);
-        Application { judge, machine, connections, lane, habits, rng, repeatable: Vec::new() }
+        let pace = Rc::clone(pace);
+        Application { judge, machine, connections, lane, habits, pace, rng, repeatable: Vec::new() }
     }
 
     pub async fn wait_for_tick(&mut self) {
         let env = &self.machine.env;
         let left = self.habits.tick * self.rng.range(1, 3) - env.now().0 % self.habits.tick;
         let spread = [200_000, 5_000_000][self.rng.index(2)];
-        env.sleep(Duration::from_nanos(left + self.rng.below(spread))).await;
+        let pause = Duration::from_nanos(left + self.rng.below(spread));
+        let longest = Duration::from_nanos(3 * self.habits.tick);
+        env.sleep(self.pace.stretch_pause(env.now(), pause, longest)).await;
     }
 
     pub async fn run_step(&mut self) {
@@ -115,7 +126,8 @@ impl Application {
 
     fn draw_key(&mut self) -> String {
         let Habits { tick, keys, .. } = self.habits;
-        let generation = self.machine.env.now().0 / (tick * TICKS_PER_KEY * keys);
+        let busy_time = self.pace.busy_time(self.machine.env.now()).as_nanos() as u64; // below 2^64
+        let generation = busy_time / (tick * TICKS_PER_KEY * keys);
         format!("app/{:03}", generation * keys + self.rng.below(keys))
     }
 

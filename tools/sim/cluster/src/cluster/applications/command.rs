@@ -52,7 +52,7 @@ pub(super) struct Command {
     pub protocol: Protocol,
     pub key: String,
     pub action: Action,
-    /// R or W. RESP always uses a majority, in the mode of the cluster.
+    /// R or W. RESP always uses a majority, in the mode that the nodes choose.
     pub quorum: Quorum,
     pub mode: QuorumMode,
     /// In the library, a token that the application has chosen.
@@ -92,7 +92,7 @@ impl Success {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Failure {
+pub(in crate::cluster) struct Failure {
     /// `None` if no node responded.
     pub code: Option<ErrorCode>,
     pub is_in_doubt: bool,
@@ -113,6 +113,14 @@ impl Failure {
 }
 
 pub(super) type Response = Result<Success, Failure>;
+
+impl Command {
+    /// Whether strict quorums make the command a conditional write.
+    pub fn can_be_ordered(&self) -> bool {
+        self.protocol == Protocol::Resp
+            && !matches!(self.action, Action::Get | Action::Set(..) | Action::Increment)
+    }
+}
 
 /// One request that has ended.
 #[derive(Debug, Clone)]

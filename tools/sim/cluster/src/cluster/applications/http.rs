@@ -33,20 +33,27 @@ pub(super) fn encode_request(command: &Command) -> String {
     format!("{}\r\n\r\n{body}", lines.join("\r\n"))
 }
 
-/// Returns `None` until the response is complete.
-pub(super) fn decode_response(input: &str) -> Option<Response> {
+fn find_header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    head.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+}
+
+/// The status, the head and the body; `None` until the response is complete.
+pub fn split_response(input: &str) -> Option<(u16, &str, Value)> {
     let (head, body) = input.split_once("\r\n\r\n")?;
-    let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    if body.len() < header("Content-Length:")?.parse().ok()? {
+    if body.len() < find_header(head, "Content-Length:")?.parse().ok()? {
         return None;
     }
-    let Ok(json) = serde_json::from_str::<Value>(body) else {
-        panic!("invalid HTTP response {input:?}")
-    };
-    let status = head.split(' ').nth(1)?;
-    if !matches!(status, "200" | "300" | "404") {
-        let is_in_doubt = matches!(status, "500" | "504");
-        return Some(Err(Failure { is_in_doubt, ..Failure::from_text(body) }));
+    let Ok(json) = serde_json::from_str(body) else { panic!("invalid HTTP response {input:?}") };
+    Some((head.split(' ').nth(1)?.parse().ok()?, head, json))
+}
+
+/// Returns `None` until the response is complete.
+pub(super) fn decode_response(input: &str) -> Option<Response> {
+    let (status, head, json) = split_response(input)?;
+    let header = |name| find_header(head, name);
+    if !matches!(status, 200 | 300 | 404) {
+        let is_in_doubt = matches!(status, 500 | 504);
+        return Some(Err(Failure { is_in_doubt, ..Failure::from_text(&json.to_string()) }));
     }
     let versions = json["versions"].as_array().map_or(std::slice::from_ref(&json), Vec::as_slice);
     let values = versions.iter().filter_map(|version| version["value"].as_str());

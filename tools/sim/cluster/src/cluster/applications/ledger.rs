@@ -74,6 +74,8 @@ pub(super) struct Conditions {
     pub skew: Duration,
     /// Hints and repair have brought every write to all replicas.
     pub is_repaired: bool,
+    /// Changes of lifetimes are conditional writes.
+    pub is_ordered: bool,
 }
 
 /// Judges one read.
@@ -189,7 +191,17 @@ impl<'a> ReadCheck<'a> {
 
     /// The earliest and the latest time at which the value of `write` expires.
     fn bound_expiry(&self, write: &Entry) -> (Nanos, Nanos) {
-        let changes = || self.changes.iter().copied().filter(|change| change.end >= write.start);
+        // A conditional change that is in doubt applies to the value that it finds, unless it is late.
+        let late = if self.conditions.is_ordered {
+            LATE_TIME + self.conditions.skew
+        } else {
+            Duration::ZERO
+        };
+        let can_find = move |change: &&Entry| {
+            change.end.after(if change.ack.is_some() { Duration::ZERO } else { late })
+                >= write.start
+        };
+        let changes = || self.changes.iter().copied().filter(can_find);
         let last = changes().rfind(|change| self.is_owed(change) && self.has_found(change, write));
         let mut bounds = (NEVER, Nanos(0));
         for entry in changes().chain([write]) {

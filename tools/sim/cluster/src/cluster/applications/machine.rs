@@ -17,7 +17,7 @@ use crate::cluster::clients::Directory;
 use crate::cluster::setup::build_address;
 use crate::socket::{self, Breaks};
 
-pub(super) struct Machine {
+pub(in crate::cluster) struct Machine {
     pub env: SimEnv,
     directory: Directory,
     breaks: Rc<Breaks>,

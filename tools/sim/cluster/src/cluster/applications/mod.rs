@@ -13,7 +13,7 @@ mod application;
 mod command;
 mod connections;
 mod crash_loop;
-mod http;
+pub(super) mod http;
 mod judge;
 mod ledger;
 mod library;
@@ -26,13 +26,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use application::{Application, CONSTANT_KEYS, Habits};
+pub(super) use command::Failure;
 use command::{Action, Command, Protocol};
 use connections::Connections;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::Quorum;
 use coronet_sim::Rng;
 use judge::Judge;
-use machine::Machine;
+pub(super) use machine::Machine;
 
 use super::Options;
 use super::check::SERVE_TIMEOUT;
@@ -41,10 +42,13 @@ use crate::record::Lane;
 
 const APPLICATIONS: usize = 6;
 
-/// Applications run in 6 of 13 seeds whose faults and clients are drawn, and in all seeds without
-/// other clients. Takes no draw, so the other seeds do not depend on it.
+/// Applications run in 6 of 13 seeds whose faults and clients are drawn, in all seeds without
+/// other clients, and in 2 of 3 soak runs. Takes no draw, so the other seeds do not depend on it.
 pub(super) fn is_chosen(seed: u64, options: &Options) -> bool {
-    let is_ordinary = !(options.is_queue || options.is_soak || options.is_bulk);
+    if options.is_soak {
+        return !seed.is_multiple_of(3);
+    }
+    let is_ordinary = !(options.is_queue || options.is_bulk);
     let has_other_workload = options.has_feed || options.has_backups || options.has_data_types;
     let is_drawn = options.faults.is_none() && seed % 13 >= 7;
     is_ordinary && !has_other_workload && options.clients.map_or(is_drawn, |clients| clients == 0)
@@ -78,7 +82,8 @@ impl Applications {
             let own_env = world.sim.node_env(&format!("application-{number}"));
             let machine = Machine::new(own_env, Rc::clone(&world.directory), breaks);
             let lane = Lane::Client(this.first_lane + number);
-            let mut application = Application::new(Rc::clone(&this.judge), machine, lane, habits);
+            let mut application =
+                Application::new(Rc::clone(&this.judge), machine, lane, habits, &world.pace);
             let this = Rc::clone(&this);
             env.spawn(TaskClass::Foreground, async move {
                 while !this.is_stopped.get() {
@@ -100,7 +105,7 @@ impl Applications {
         for key in self.judge.list_keys() {
             self.require_success(world, &key, Action::Get);
         }
-        if crash_loop::is_chosen(world) {
+        if crash_loop::is_chosen(world) && !world.is_soak {
             crash_loop::run(self, world);
         }
     }

@@ -22,14 +22,29 @@ pub(super) fn encode_request(command: &Command) -> String {
     encode_line(&line)
 }
 
-pub fn encode_line(line: &str) -> String {
+fn encode_line(line: &str) -> String {
     let words: Vec<_> =
         line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
     format!("*{}\r\n{}", words.len(), words.concat())
 }
 
-pub fn is_complete(input: &str) -> bool {
-    decode_response(input).is_some()
+pub fn encode_lines(lines: &str) -> String {
+    lines.lines().map(encode_line).collect()
+}
+
+/// Returns `None` until all of `count` replies are complete.
+pub fn find_last_reply(input: &str, count: usize) -> Option<&str> {
+    let last = (1..count).try_fold(input, |rest, _| skip_reply(rest))?;
+    skip_reply(last).map(|_| last)
+}
+
+fn skip_reply(input: &str) -> Option<&str> {
+    let (line, rest) = input.split_once("\r\n")?;
+    match (line.get(..1)?, line[1..].parse::<usize>()) {
+        ("$", Ok(len)) => rest.get(len + 2..),
+        ("*", Ok(len)) => (0..len).try_fold(rest, |rest, _| skip_reply(rest)),
+        _ => Some(rest),
+    }
 }
 
 /// Returns `None` until the reply is complete.

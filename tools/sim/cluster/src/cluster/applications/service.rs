@@ -44,8 +44,9 @@ fn check_failure(
     let is_library = command.protocol == Protocol::Library;
     let can_store =
         command.mode == QuorumMode::Sloppy || history.hosts <= usize::from(history.min_replicas());
-    let is_healthy = !exchange.has_lost_connection
-        && disturbances.find_culprits(*start, *end).is_some_and(|hosts| hosts.is_empty());
+    let has_fault = disturbances.find_culprits(*start, *end).is_none_or(|hosts| !hosts.is_empty());
+    let is_healthy = !exchange.has_lost_connection && !has_fault;
+    let is_ordered = command.can_be_ordered() && history.is_resp_strict;
     let can_be_repetition = command.idempotency_key.is_some() || (is_library && !is_healthy);
     match failure.code {
         Some(ErrorCode::Changed) => return Some("lifetime: refused because the key is busy"),
@@ -60,6 +61,22 @@ fn check_failure(
         }
         Some(ErrorCode::Busy) if disturbances.may_be_busy => return None,
         Some(ErrorCode::TooOld) if can_be_repetition => return None,
+        // The replica that was to decide the write has fallen silent. A mutation has no other that
+        // knows its receipt, and a busy key forgets the token of a conditional write.
+        Some(ErrorCode::InDoubt | ErrorCode::TooOld)
+            if has_fault && command.action == Action::Increment =>
+        {
+            return None;
+        }
+        Some(ErrorCode::TooOld) if has_fault && is_ordered => return None,
+        // Only a replica with the value can change its expiry.
+        Some(ErrorCode::NotEnoughReplicas)
+            if command.action.is_lifetime_change()
+                && !is_ordered
+                && !history.corrupt_disks.is_empty() =>
+        {
+            return None;
+        }
         // The connection broke.
         None if !is_library && end.since(*start) < RESPONSE_TIMEOUT => return None,
         _ => {}

@@ -1,7 +1,7 @@
 //! Runs whose clients send conditional writes and linearizable reads, under all kinds of faults.
 //!
 //! Several clients compete for three keys, two of which share a register. One more has keys of its
-//! own, on which it mixes in plain requests. Every history must be linearizable, and after the
+//! own, on which it mixes in plain requests. The clients of `order` run beside them. Every history must be linearizable, and after the
 //! faults every key must be served. A run loses fewer disks than a majority, so nothing is excused.
 
 mod clients;
@@ -12,6 +12,7 @@ use coronet_probe::Bug;
 use coronet_sim::Rng;
 
 use super::fault::{DISK_LOSSES, Fault, MEMBERSHIP, draw_swarm};
+use super::order::OrderedClients;
 use super::world::World;
 use super::{Options, Report, membership};
 use clients::Contenders;
@@ -31,9 +32,11 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     let millis = Some(CHAOS_TIME.as_secs() * 1000);
     let options = Options { faults: Some(faults), millis, bug, ..Options::default() };
     let mut world = World::new(seed, &options);
+    world.use_default_blind_writes();
     world.bootstrap();
     membership::start_operator(&world);
     let contenders = Contenders::start(&mut world);
+    let ordered = OrderedClients::start(&world);
     let start = world.sim.elapsed();
     let mut spare_disks = 0..world.history.borrow().replicas / 2;
     while let Some(planned) = world.nemesis.take_next_fault() {
@@ -45,8 +48,10 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     world.run_until(start + CHAOS_TIME);
     world.heal();
     contenders.stop();
+    ordered.stop();
     world.run_for(QUIESCE_TIME);
     membership::wait_until_settled(&mut world);
     world.sim.block_on(contenders.check_results());
+    ordered.check_results(&world);
     world.build_report()
 }

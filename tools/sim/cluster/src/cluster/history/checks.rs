@@ -96,7 +96,14 @@ impl History {
 
     fn select_linearizable_ops(&self, ops: Vec<Op>) -> Vec<Op> {
         match self.replicas {
-            1 if !self.has_any_process_ended() => ops,
+            // A partition that moves has two replicas, on which simultaneous writes can both stay.
+            1 if !self.has_any_process_ended() => {
+                let moves_at = self.first_topology_change.map(|at| at.0);
+                let is_late = |op: &Op| moves_at.is_some() && op.ret > moves_at;
+                ops.into_iter()
+                    .filter(|op| matches!(op.kind, Kind::Write(_)) || !is_late(op))
+                    .collect()
+            }
             0 | 1 => Vec::new(),
             _ if self.has_monotonic_reads => self.remove_unsafe_reads(retain_newest_values(ops)),
             _ => Vec::new(),

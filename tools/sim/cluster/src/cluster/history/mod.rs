@@ -170,6 +170,10 @@ pub struct History {
     pub is_resizing: bool,
     /// Whether the default quorum mode is strict.
     pub is_strict: bool,
+    /// Whether Redis clients get strict quorums.
+    pub(super) is_resp_strict: bool,
+    /// The limit of the nodes, in seeds that write values near it.
+    pub(super) max_value_bytes: Option<usize>,
     /// Writes without a context replace what the issuing replica has.
     pub blind_writes_replace: bool,
     /// Process ends; each may have lost buffered writes.
@@ -190,6 +194,7 @@ pub struct History {
     pub hosts: usize,
     /// Changes of the topology that were attempted.
     pub topology_changes: usize,
+    pub(super) first_topology_change: Option<Nanos>,
     /// Upper bound of the cycles of garbage collection while clients write.
     pub cycles: usize,
     pub disturbances: Disturbances,
@@ -353,6 +358,16 @@ impl History {
     }
 
     /// Reports a request that had to succeed.
+    /// Whether the write and the values that it may leave as siblings exceed the limit together.
+    pub(super) fn can_exceed_limit(&self, id: WriteId) -> bool {
+        let Some(write) = self.writes.get(&id).filter(|it| !it.replaces && !it.is_delete) else {
+            return false;
+        };
+        let left = self.writes_of(&write.key).filter(|(other, _)| !write.seen.contains(other));
+        let bytes: usize = left.map(|(_, other)| other.value.len()).sum();
+        self.max_value_bytes.is_some_and(|limit| bytes > limit)
+    }
+
     pub fn check_availability(&mut self, request: &MajorityRequest, ending: Ending, now: Nanos) {
         let found = self.disturbances.find_violation(request, ending, now, self.min_replicas());
         found.iter().for_each(|what| self.report_violation(b"", what));

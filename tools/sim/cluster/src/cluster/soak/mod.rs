@@ -5,10 +5,11 @@
 //! slowly (`pace`). So tokens and receipts age, values expire, and anti-entropy and garbage
 //! collection run their cycles. The last fault of a burst may last for minutes.
 //!
-//! With two regions, both have faults, typed mutations and queue items. The other clients use the
+//! With two regions, both have faults, typed mutations, transactions (`quotas`) and queue items. The other clients use the
 //! first region, and in the end the second must have the same values (`convergence`).
 
 mod convergence;
+mod quotas;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,10 +18,12 @@ use coronet_lsm::env::Nanos;
 
 use super::clients::Clients;
 use super::nemesis::PlannedFault;
+use super::order::OrderedClients;
 use super::queue::{self, Items};
 use super::relays::Relays;
 use super::world::World;
 use super::{Options, membership};
+use quotas::Quotas;
 
 pub(super) const BURST_TIME: Duration = Duration::from_secs(8);
 /// Longest quiet span, in repair intervals (one minute by default).
@@ -79,6 +82,10 @@ pub(super) fn run(world: &mut World, options: &Options) {
     let interval = world.settings().repair_interval;
     // The checks of a queue excuse no loss.
     let items = world.has_stable_disks().then(|| Items::start(world, interval, false));
+    // These count on the default for writes without a context, as the applications do.
+    let is_exact = world.has_stable_disks() && world.has_applications;
+    let ordered = is_exact.then(|| OrderedClients::start(world));
+    let quotas = (world.has_stable_disks() && options.has_regions).then(|| Quotas::start(world));
     for burst in 0..count_bursts(world.chaos_time) {
         run_episode(world, &workloads.clients, relays.as_mut(), BURST_TIME * burst);
     }
@@ -87,11 +94,15 @@ pub(super) fn run(world: &mut World, options: &Options) {
     items.iter().for_each(|items| finish_queue(world, items));
 
     let stopped_at = world.sim.elapsed();
+    ordered.iter().for_each(|clients| clients.stop());
+    quotas.iter().for_each(|quotas| quotas.stop(world));
     workloads.stop(world);
     world.run_for(interval * SETTLE_INTERVALS * world.regions().count() as u32); // at most 2
     set_quiet_span(world, Duration::ZERO);
     convergence::check_partner(world, &workloads);
     workloads.check_results(world);
+    ordered.iter().for_each(|clients| clients.check_results(world));
+    quotas.iter().for_each(|quotas| quotas.check_results(world));
     let activity = &mut world.history.borrow_mut().activity;
     activity.burst_time = world.chaos_time;
     activity.idle_time = world.sim.elapsed() - stopped_at;

@@ -1,0 +1,65 @@
+//! Turns the verdict of a proposer into a reply.
+
+use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutReply};
+use coronet_net::{FrameWriter, Op, ReplyHeader};
+use coronet_ring::consensus::Verdict;
+use coronet_ring::coordinate::quorum::CoordinationError;
+
+use super::outcome::write_put_reply;
+use super::read::write_reply;
+use crate::node::PendingReply;
+use crate::node::object_view::ObjectView;
+use crate::node::shard::error::RequestError;
+
+/// Writes nothing and returns `None` if object or context cannot be encoded.
+pub(super) fn write_verdict(
+    reply: &PendingReply,
+    header: &ReplyHeader,
+    view: ObjectView,
+    verdict: &[u8],
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    let Verdict { written, found, tested_at, .. } = Verdict::decode(verdict)?;
+    let found = found.as_deref();
+    let view = ObjectView { now: tested_at, ..view };
+    if reply.to.op == Op::Get.to_u8() {
+        return write_reply(reply, header, view, found, out).ok();
+    }
+    let mut context = Vec::new();
+    if let Some(written) = &written {
+        match written.result {
+            Some(result) => context.extend(result.to_le_bytes()),
+            None => {
+                written.context.encode(view.hash, view.context_secret, &mut context).ok()?;
+            }
+        }
+    }
+    if reply.to.tag.is_plain {
+        write_put_reply(header, written?.hlc, &context, out);
+        return Some(());
+    }
+    let mut frame = FrameWriter::reply(out, header);
+    let written = written.map(|written| PutReply { hlc: written.hlc, context: &context });
+    ConditionalReply::write_start(frame.body(), written);
+    view.write_get_reply(found, GetReplyWriter::new(frame.body())).ok()?;
+    frame.finish();
+    Some(())
+}
+
+/// The advice for plain requests does not apply: no smaller quorum would do.
+pub(super) fn describe_failure(reply: &PendingReply, error: &CoordinationError) -> RequestError {
+    let is_conditional = !reply.to.tag.is_plain && !reply.to.tag.is_redis;
+    let text = match error {
+        CoordinationError::Unavailable { alive, required } => {
+            let what = if is_conditional { "a conditional request" } else { "the request" };
+            format!(
+                "{alive} replicas can take part, {what} needs {required}: retry when more are back"
+            )
+        }
+        CoordinationError::InDoubt { .. } if is_conditional => "no majority has confirmed the \
+            conditional write: read the key, or repeat the write if it has a token"
+            .to_owned(),
+        _ => return error.into(),
+    };
+    RequestError { text: text.into(), ..error.into() }
+}

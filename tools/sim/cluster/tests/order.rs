@@ -1,0 +1,347 @@
+//! One order per key: locks, limits and logouts through RESP, and linearizable keyspaces.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{
+    ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply, Request,
+};
+use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
+use coronet_probe::Bug;
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_server::node::RespSettings;
+use coronet_sim_cluster::Reply;
+use futures_util::future::{join, join_all};
+
+use crate::script::{START_TIME, Script};
+
+const LINEARIZABLE: [(&str, &str); 1] = [("linearizable", "yes")];
+
+/// The nodes have their default settings.
+fn start(setting: &str, bug: Option<Bug>) -> Script {
+    Script::start_prepared(setting, 3600, bug, |world| {
+        world.resp_settings = RespSettings::default();
+        world.use_default_blind_writes();
+    })
+}
+
+/// The history must end well, but not with the bug.
+fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+    assert!(ends_well(&mut start(setting, None)));
+    if cfg!(debug_assertions) {
+        assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
+    }
+}
+
+/// Sends two commands through two nodes, the second after this delay.
+fn race(script: &Script, first: &str, delay: Duration, second: &str) {
+    let env = script.world.sim.node_env("clients");
+    let delayed = async {
+        env.sleep(delay).await;
+        script.send_redis(0, second).await
+    };
+    script.world.sim.block_on(join(script.send_redis(1, first), delayed));
+}
+
+/// Whether 30 simultaneous increments through all nodes get as many numbers.
+fn are_numbers_unique(script: &Script, commands: [&str; 2]) -> bool {
+    let env = &script.world.sim.node_env("clients");
+    let increments = (0..30).map(|client| async move {
+        env.sleep(Duration::from_micros(client as u64 * 50)).await;
+        script.send_redis(client % 3, commands[client % 2]).await
+    });
+    BTreeSet::from_iter(script.world.sim.block_on(join_all(increments))).len() == 30
+}
+
+#[test]
+fn lifetime_has_one_winner_although_its_clients_have_waited_for_a_silent_node() {
+    let commands = [
+        ("SET # me NX PX 900", "+OK"),
+        ("SET # me NX PXAT %", "+OK"),
+        ("MULTI\nINCR #\nPEXPIRE # 900 NX\nEXEC", "*2\r\n:1\r\n"),
+    ];
+    for (command, success) in commands {
+        check_trap("N=3", Bug::LifetimeRunsWhileWaiting, |script| {
+            // One of the nodes leads the key.
+            (0..3).all(|silent| {
+                let env = script.world.sim.node_env("clients");
+                let end = (env.wall_micros() / 1000 + 900).to_string();
+                let command = &command.replace('#', "key").replace('%', &end);
+                script.cut_off(silent);
+                let start = env.now();
+                let clients =
+                    (0..10).map(|it| script.exchange_redis((silent + 1 + it % 2) % 3, command));
+                let replies = script.world.sim.block_on(join_all(clients));
+                let lifetimes = 1 + env.now().since(start).as_millis() as usize / 900;
+                script.heal();
+                let winners = replies.iter().filter(|reply| reply.starts_with(success)).count();
+                // A fixed time may have passed for all.
+                (usize::from(!command.contains("PXAT"))..=lifetimes).contains(&winners)
+            })
+        });
+    }
+}
+
+#[test]
+fn transaction_reads_the_lifetime_that_its_round_has_stored() {
+    let script = start("N=3", None);
+    let inside = script.redis(0, "MULTI\nSET k v EX 100\nPEXPIRETIME k\nEXEC");
+    assert_eq!(script.redis(1, "PEXPIRETIME k"), inside);
+    assert_eq!(script.redis(0, "MULTI\nPEXPIRE k 5000\nPTTL k\nEXEC"), "5000");
+}
+
+#[test]
+fn redis_client_misses_no_acknowledged_write_unless_the_operator_has_asked_for_sloppy() {
+    let is_never_stale = |script: &mut Script| {
+        (0..10).for_each(|key| drop(script.redis(1, &format!("SET {key} old"))));
+        script.cut_off(0);
+        script.world.run_for(START_TIME * 3);
+        (0..10).all(|key| {
+            let send = |host, command: String| {
+                script.world.sim.block_on(script.exchange_redis(host, &command))
+            };
+            let is_set = send(0, format!("SET {key} new")).starts_with("+OK");
+            let found = send(1, format!("GET {key}"));
+            !is_set || found.starts_with('-') || found.contains("new")
+        })
+    };
+    check_trap("N=1, Sloppy", Bug::RespIsSloppy, is_never_stale);
+    assert!(!is_never_stale(&mut Script::start_world("N=1, Sloppy", 3600)));
+}
+
+#[test]
+fn logout_is_not_undone_by_the_simultaneous_save_of_its_session() {
+    check_trap("N=3", Bug::DeletionPassesConditions, |script| {
+        (0..60).all(|key| {
+            script.redis(0, &format!("SET {key} old"));
+            let delay = Duration::from_micros(key * key);
+            race(script, &format!("SET {key} new XX"), delay, &format!("DEL {key}"));
+            script.redis(2, &format!("GET {key}")) == "$-1"
+        })
+    });
+}
+
+#[test]
+fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
+    check_trap("N=3", Bug::IssuerNotAwaited, |script| {
+        let mut even = script.world.normal_conditions;
+        (even.delay, even.late) = (200, 0);
+        script.world.peer_network.heal(even);
+        [0, 2].into_iter().for_each(|to| script.world.peer_network.slow_down(1, to, 10));
+        (0..60).all(|key| {
+            script.redis(0, &format!("SET {key} old"));
+            script.world.run_for(Duration::from_millis(100));
+            let delay = Duration::from_micros(key * 50);
+            race(
+                script,
+                &format!("SET {key} reset"),
+                delay,
+                &format!("SET {key} swapped IFEQ old"),
+            );
+            script.redis(2, &format!("GET {key}")) == "reset"
+        })
+    });
+}
+
+#[test]
+fn single_replica_orders_plain_increments_with_transactions() {
+    check_trap("N=1", Bug::LoneRoundHasSteps, |script| {
+        are_numbers_unique(script, ["INCR k", "MULTI\nINCR k\nEXEC"])
+    });
+}
+
+#[test]
+fn keyspace_has_its_order_on_all_nodes_once_the_switch_is_acknowledged() {
+    check_trap("N=3", Bug::SwitchNotAwaited, |script| {
+        assert!(!are_numbers_unique(script, ["INCR before"; 2]));
+        let slow_down = |factor| {
+            (1..3).for_each(|to| script.world.peer_network.slow_down(0, to, factor));
+        };
+        slow_down(2000);
+        let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &LINEARIZABLE);
+        assert_eq!(script.world.sim.block_on(alter).header.status, Status::Ok);
+        slow_down(1);
+        are_numbers_unique(script, ["INCR before"; 2])
+    });
+}
+
+#[test]
+fn replica_that_is_cut_off_serves_no_read_of_a_linearizable_keyspace() {
+    check_trap("N=3", Bug::OrderedReadIsPlain, |script| {
+        script.alter_default_keyspace(&LINEARIZABLE);
+        script.redis(0, "SET k old");
+        script.cut_off(2);
+        script.settle();
+        script.redis(0, "SET k new");
+        script.read(2, b"k", Quorum(1)) == Status::Error(ErrorCode::NotEnoughReplicas)
+    });
+}
+
+#[test]
+fn switch_is_refused_or_in_doubt_while_a_node_is_cut_off() {
+    let mut script = start("N=3", None);
+    let switch = |script: &Script| {
+        let alter = script.send_keyspace(0, KeyspaceAction::Alter, "default", &LINEARIZABLE);
+        script.world.sim.block_on(alter).header.status
+    };
+    script.cut_off(2);
+    assert_eq!(switch(&script), Status::Error(ErrorCode::InDoubt));
+    assert_eq!(switch(&script), Status::Error(ErrorCode::NotEnoughReplicas));
+    script.heal();
+    assert_eq!(switch(&script), Status::Ok);
+}
+
+#[test]
+fn setting_of_the_nodes_makes_all_databases_linearizable() {
+    let script = Script::start_prepared("N=3", 3600, None, |world| {
+        world.resp_settings.has_linearizable_databases = true;
+    });
+    assert!(are_numbers_unique(&script, ["INCR k"; 2]));
+    script.redis(0, "SELECT 15");
+    assert!(are_numbers_unique(&script, ["SELECT 15\nINCR k"; 2]));
+}
+
+fn put(script: &Script, context: &[u8], value: &[u8], w: Quorum) -> Reply {
+    let header = RequestHeader { w, ..RequestHeader::new(Op::Put, 0) };
+    script.call(0, &Request::Put(PutBody { key: b"k", context, value }), &header)
+}
+
+/// The sorted values and the context.
+fn get(script: &Script, host: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
+    let reply = script.call(host, &Request::Get { key: b"k" }, &RequestHeader::new(Op::Get, 0));
+    let found = GetReply::decode(&reply.body).unwrap();
+    let values = BTreeSet::from_iter(found.iter().map(|sibling| sibling.value.to_vec()));
+    (values.into_iter().collect(), found.context().to_vec())
+}
+
+#[test]
+fn linearizable_keyspace_loses_no_write_to_an_old_context() {
+    let mut script = start("N=3", None);
+    script.alter_default_keyspace(&LINEARIZABLE);
+    let first = put(&script, &[], b"milk", Quorum::DEFAULT);
+    let context = PutReply::decode(&first.body).unwrap().context;
+    put(&script, context, b"eggs", Quorum::DEFAULT);
+    let (_, before_tea) = get(&script, 1);
+    put(&script, context, b"tea", Quorum::DEFAULT);
+    assert_eq!(get(&script, 1).0, [&b"eggs"[..], b"tea"]);
+    script.delete(2, b"k", &before_tea);
+    assert_eq!(get(&script, 1).0, [b"tea"]);
+    put(&script, &[], b"rice", Quorum::DEFAULT);
+    assert_eq!(get(&script, 2).0, [b"rice"]);
+}
+
+#[test]
+fn ordered_write_waits_for_more_replicas_on_request_and_never_for_fewer() {
+    let mut script = start("N=3", None);
+    script.alter_default_keyspace(&LINEARIZABLE);
+    let write = |script: &Script, w| {
+        let header = put(script, &[], b"v", w).header;
+        (header.status, header.acks)
+    };
+    assert_eq!(write(&script, Quorum::ALL), (Status::Ok, 3));
+    assert_eq!(write(&script, Quorum(4)).0, Status::Error(ErrorCode::InvalidArgument));
+    script.cut_off(2);
+    assert_eq!(write(&script, Quorum::ALL).0, Status::Error(ErrorCode::InDoubt));
+    script.settle();
+    let refused = Status::Error(ErrorCode::NotEnoughReplicas);
+    assert_eq!(write(&script, Quorum::ALL).0, refused);
+    assert_eq!(write(&script, Quorum(1)), (Status::Ok, 2));
+    assert_eq!(script.read(2, b"k", Quorum(1)), refused);
+    script.heal();
+    script.alter_default_keyspace(&[("linearizable", "no"), ("w", "all")]);
+    script.cut_off(2);
+    script.settle();
+    let deletion = script.world.sim.block_on(script.exchange_redis(0, "DEL k"));
+    assert!(deletion.starts_with("-NOREPLICAS"), "{deletion}");
+}
+
+#[test]
+fn replica_that_lags_does_not_refuse_a_mutation_for_a_value_that_is_gone() {
+    check_trap("N=3", Bug::StaleCopyDecidesType, |script| {
+        script.redis(0, "SET k text");
+        script.world.run_for(START_TIME);
+        (1..3).for_each(|from| script.world.peer_network.slow_down(from, 0, 200));
+        script.redis(1, "DEL k");
+        script.world.sim.block_on(script.exchange_redis(0, "SADD k member")) == ":1\r\n"
+    });
+}
+
+fn put_if(
+    script: &Script,
+    condition: Condition<'_>,
+    context: &[u8],
+    token: u128,
+    header: RequestHeader,
+) -> Result<bool, Status> {
+    let value = &ConditionalWrite::new(condition, Action::Put(b"new")).encode();
+    let request = Request::Put(PutBody { key: b"k", context, value });
+    let header = RequestHeader { flags: header.flags | RequestFlags::LINEARIZABLE, ..header };
+    let reply = script.call_with_token(0, &request, &header, Some(&token.to_le_bytes()));
+    match reply.header.status {
+        Status::Ok => Ok(ConditionalReply::decode(&reply.body).unwrap().written.is_some()),
+        status => Err(status),
+    }
+}
+
+fn with_given_token(op: Op) -> RequestHeader {
+    RequestHeader { flags: RequestFlags::GIVEN_TOKEN, ..RequestHeader::new(op, 0) }
+}
+
+#[test]
+fn any_number_of_conditions_is_false_and_none_of_them_is_applied_late() {
+    check_trap("N=3", Bug::EvictedRefusalIgnored, |script| {
+        script.redis(0, "SET k taken");
+        let first_attempt = Some(script.world.sim.node_env("clients").wall_micros());
+        let header = with_given_token(Op::Put);
+        for token in 0..1100 {
+            assert_eq!(put_if(script, Condition::Absent, &[], token, header), Ok(false));
+        }
+        script.redis(0, "DEL k");
+        let late =
+            put_if(script, Condition::Absent, &[], 0, RequestHeader { first_attempt, ..header });
+        late == Err(Status::Error(ErrorCode::TooOld))
+            && put_if(script, Condition::Absent, &[], 2000, header) == Ok(true)
+    });
+}
+
+#[test]
+fn context_from_a_history_that_a_restore_has_undone_meets_no_condition() {
+    check_trap("N=3", Bug::LostHistoryUnchanged, |script| {
+        put(script, &[], b"saved", Quorum::ALL);
+        let list_disks = |world: &coronet_sim_cluster::cluster::world::World| {
+            Vec::from_iter(world.hosts.iter().map(|host| host.env.disk().image()))
+        };
+        let copies = script.while_stopped(&[0, 1, 2], list_disks);
+        script.settle();
+        put(script, &[], b"undone", Quorum::ALL);
+        let (_, undone) = get(script, 0);
+        script.while_stopped(&[0, 1, 2], |world| {
+            world.hosts.iter().zip(&copies).for_each(|(host, copy)| host.env.disk().restore(copy));
+        });
+        script.settle();
+        let (values, saved) = get(script, 0);
+        assert_eq!(values, [b"saved"]);
+        let header = RequestHeader::new(Op::Put, 0);
+        put_if(script, Condition::Unchanged, &undone, 1, header) == Ok(false)
+            && put_if(script, Condition::Unchanged, &saved, 2, header) == Ok(true)
+    });
+}
+
+#[test]
+fn used_token_with_another_request_names_another_write() {
+    check_trap("N=3", Bug::TokenNotBound, |script| {
+        let send = |request: Request<'_>| {
+            script.call_with_token(0, &request, &with_given_token(request.op()), Some(&[7; 16]))
+        };
+        for value in [&b"first"[..], b"second", b"first"] {
+            send(Request::Put(PutBody { key: b"k", context: &[], value }));
+        }
+        let results = [1, 10, 10].map(|amount| {
+            let value = &Mutation::increment(amount).encode();
+            let reply = send(Request::Mutate(PutBody { key: b"n", context: &[], value }));
+            MutateReply::decode(&reply.body).unwrap().result
+        });
+        get(script, 1).0 == [b"second"] && results == [1, 11, 11]
+    });
+}
