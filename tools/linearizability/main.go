@@ -1,4 +1,5 @@
-// Checks a history of run.py with Porcupine: each key is a register with compare-and-swap.
+// Checks a history of run.py with Porcupine: each key is a register with compare-and-swap, or a
+// number of Redis.
 package main
 
 import (
@@ -21,12 +22,16 @@ const ended = "(end)"
 type operation struct {
 	Client                 int
 	Key, Outcome           string
+	Name, Command          string // only for Redis
 	Expected, Value, Found string
 	Start, End             int64
 }
 
 func step(state, input, _ any) (bool, any) {
 	op := input.(operation)
+	if op.Command != "" {
+		return stepCommand(state.(string), op)
+	}
 	switch op.Outcome {
 	case "read":
 		return state == op.Found, state
@@ -50,7 +55,8 @@ func step(state, input, _ any) (bool, any) {
 func splitByKey(history []porcupine.Operation) (parts [][]porcupine.Operation) {
 	keys := map[string][]porcupine.Operation{}
 	for _, op := range history {
-		key := op.Input.(operation).Key
+		input := op.Input.(operation)
+		key := input.Key + "/" + input.Name
 		keys[key] = append(keys[key], op)
 	}
 	end := porcupine.Operation{Input: operation{Outcome: ended}, Call: math.MaxInt64 - 1, Return: math.MaxInt64}

@@ -13,7 +13,7 @@ from coronet import AsyncClient, CoronetError
 HOST = "127.0.0.1"
 INITIAL_NODES = 3
 WAIT_SECONDS = 180
-CLIENTS, PEERS, HTTP, PROXY = range(4)
+CLIENTS, PEERS, HTTP, PROXY, RESP = range(5)
 """Offsets of a node's ports."""
 SENDER = slice(22, 38)
 """The node id in the first frame of a peer connection."""
@@ -54,6 +54,7 @@ class Nodes:
         settings = {
             "LISTEN_PEERS": self.address(node, PEERS),
             "LISTEN_HTTP": self.address(node, HTTP),
+            "LISTEN_RESP": self.address(node, RESP),
             "CLUSTER_ADVERTISE_ADDRESS": self.address(node, PROXY),
             "PARTITIONS": "16",
         }

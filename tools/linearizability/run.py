@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Checks with Porcupine that conditional operations on real nodes are linearizable. Needs Go.
 
+With --redis it checks plain commands in a linearizable keyspace instead.
 Nodes are killed and cut off throughout. Meanwhile a fourth node takes over all partitions of the first.
 Exits with 0 only if the history is linearizable and enough writes were applied before and after the move.
 """
@@ -14,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import asdict
 from functools import partial
@@ -27,7 +28,8 @@ sys.dont_write_bytecode = True
 sys.path.append(str(HERE.parents[1] / "net/python"))
 
 from coronet import AsyncClient
-from nodes import INITIAL_NODES, Nodes, wait_until
+from nodes import HOST, INITIAL_NODES, RESP, Nodes, wait_until
+from redis_workload import Command, Names, RedisWorker
 from workload import KEYS, Operation, Worker
 
 NODES = range(INITIAL_NODES + 1)
@@ -83,22 +85,41 @@ async def disturb(nodes: Nodes, seconds: float) -> tuple[int, int]:
     return began, ended
 
 
-async def record_history(args: argparse.Namespace, directory: Path) -> tuple[list[Operation], tuple[int, int]]:
+def create_workers(nodes: Nodes, stack: AsyncExitStack, is_plain: bool) -> list[Worker]:
+    # Pinned clients go on asking a node that is cut off; the others retry on another node.
+    addresses = [nodes.address(node) for node in NODES]
+    clients = [AsyncClient(addresses, request_timeout=5, attempt_timeout=0.5) for _ in NODES]
+    clients += [AsyncClient(address, request_timeout=1, pinned=True) for address in addresses]
+    for client in clients:
+        stack.push_async_callback(client.close)
+    return [Worker(number, client, is_plain) for number, client in enumerate(clients)]
+
+
+async def create_redis_workers(nodes: Nodes, is_plain: bool) -> list[RedisWorker]:
+    async def switch_keyspace() -> bool:
+        return (await nodes.run_command("keyspace", "set", "default", "--linearizable")).returncode == 0
+
+    if not is_plain:
+        await wait_until("the keyspace is linearizable", switch_keyspace)
+    names = Names()
+    # The first worker reads at the end, when node 0 has left.
+    return [RedisWorker(n, (HOST, nodes.port((n + 1) % len(NODES), RESP)), names) for n in range(2 * len(NODES))]
+
+
+async def record_history(
+    args: argparse.Namespace, directory: Path
+) -> tuple[list[Operation | Command], tuple[int, int]]:
     nodes = Nodes(args.programs.resolve(), directory, args.port)
     async with AsyncExitStack() as stack:
         stack.callback(nodes.close)
         await asyncio.gather(*map(nodes.add, NODES[:-1]))
-        # Pinned clients go on asking a node that is cut off; the others retry on another node.
-        addresses = [nodes.address(node) for node in NODES]
-        clients = [AsyncClient(addresses, request_timeout=5, attempt_timeout=0.5) for _ in NODES]
-        clients += [AsyncClient(address, request_timeout=1, pinned=True) for address in addresses]
-        for client in clients:
-            stack.push_async_callback(client.close)
-        workers = [Worker(number, client, args.plain) for number, client in enumerate(clients)]
+        workers: Sequence[Worker | RedisWorker] = (
+            await create_redis_workers(nodes, args.plain) if args.redis else create_workers(nodes, stack, args.plain)
+        )
 
         async def read_all_keys() -> None:
             for key in KEYS:
-                await wait_until(f"{key} can be read", partial(workers[0].run_operation, key, is_read=True))
+                await wait_until(f"{key} can be read", partial(workers[0].read, key))
 
         try:
             await read_all_keys()
@@ -112,7 +133,8 @@ async def record_history(args: argparse.Namespace, directory: Path) -> tuple[lis
             await read_all_keys()
             nodes.check_running()
         finally:
-            history = sorted((op for worker in workers for op in worker.history), key=lambda op: op.start)
+            history: list[Operation | Command] = [op for worker in workers for op in worker.history]
+            history.sort(key=lambda op: op.start)
             (directory / "history.jsonl").write_text("".join(json.dumps(asdict(op)) + "\n" for op in history))
     return history, move
 
@@ -123,7 +145,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=60, help="duration of the faults, besides the move")
     parser.add_argument("--port", type=int, default=14720, help="first of 40 free loopback ports")
     parser.add_argument("--min-writes", type=int, default=20, help="per key, both before and after the move")
-    parser.add_argument("--plain", action="store_true", help="read, compare and write with plain requests: must fail")
+    parser.add_argument("--redis", action="store_true", help="send SET, GET, DEL, INCR, EXPIRE, PERSIST and TTL")
+    parser.add_argument("--plain", action="store_true", help="use plain requests in a plain keyspace: must fail")
     args = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="coronet-linearizability."))
     print(f"after a failure, {directory} has the history and the logs", flush=True)

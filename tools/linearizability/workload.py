@@ -47,6 +47,9 @@ class Worker:
                 await self.run_operation(key, is_read=random.random() < 0.3)
             await asyncio.sleep(random.uniform(0, MAX_PAUSE_SECONDS))
 
+    async def read(self, key: str) -> bool:
+        return await self.run_operation(key, is_read=True)
+
     async def run_operation(self, key: str, is_read: bool) -> bool:
         """Returns whether it got an answer."""
         op = Operation(self._number, key, monotonic_ns())

@@ -1,0 +1,108 @@
+"""Redis clients that send plain commands for a few keys, and record what they are told."""
+
+import asyncio
+import random
+from collections import Counter
+from dataclasses import dataclass
+from time import monotonic_ns
+from typing import Literal
+
+from workload import KEYS, MAX_PAUSE_SECONDS
+
+TIMEOUT_SECONDS = 3
+# Each write in doubt doubles the search of the checker, so a name is then only read.
+MAX_UNKNOWN_WRITES = 5
+# No key expires during a run.
+LIFETIME = "86400"
+COMMANDS = ["GET", "GET", "TTL", "SET", "SET", "INCR", "INCR", "DEL", "EXPIRE", "PERSIST"]
+READS = ("GET", "TTL")
+REFUSALS = ("-NOREPLICAS", "-ERR busy")
+
+
+@dataclass
+class Command:
+    """The input of commands.go."""
+
+    client: int
+    key: str
+    name: str
+    command: str
+    start: int
+    value: str = ""
+    end: int = 0
+    outcome: Literal["read", "applied", "unknown", "refused"] = "refused"
+    found: str = ""
+    error: str = ""
+
+
+class Names:
+    """The names under which the keys are stored."""
+
+    def __init__(self) -> None:
+        self.of_key = {key: [key] for key in KEYS}
+        self._unknown_writes: Counter[str] = Counter()
+
+    def record_unknown_write(self, op: Command) -> None:
+        self._unknown_writes[op.name] += 1
+        if self._unknown_writes[op.name] == MAX_UNKNOWN_WRITES:
+            self.of_key[op.key].append(f"{op.key}.{len(self.of_key[op.key])}")
+
+
+class RedisWorker:
+    def __init__(self, number: int, address: tuple[str, int], names: Names) -> None:
+        self.history: list[Command] = []
+        self._number = number
+        self._address = address
+        self._names = names
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    async def run(self, stop: asyncio.Event) -> None:
+        while not stop.is_set():
+            key = random.choice(KEYS)
+            names = self._names.of_key[key]
+            for _ in range(3):
+                await self._run_command(key, names[-1], random.choice(COMMANDS))
+            await self._run_command(key, random.choice(names), "GET")
+            await asyncio.sleep(random.uniform(0, MAX_PAUSE_SECONDS))
+
+    async def read(self, key: str) -> bool:
+        """Returns whether it got all answers."""
+        return all([await self._run_command(key, name, "GET") for name in self._names.of_key[key]])
+
+    async def _run_command(self, key: str, name: str, command: str) -> bool:
+        op = Command(self._number, key, name, command, monotonic_ns())
+        if command == "SET":
+            # Increments reach no other value that is set.
+            op.value = f"{self._number + 1}{len(self.history):07}0000"
+        arguments = {"SET": [op.value], "EXPIRE": [LIFETIME]}.get(command, [])
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                await self._send(op, " ".join([command, name, *arguments]))
+        except (OSError, asyncio.IncompleteReadError) as error:
+            op.error = repr(error)
+            if self._streams:
+                self._streams[1].close()
+            self._streams = None
+        op.end = monotonic_ns()
+        self.history.append(op)
+        if op.outcome == "unknown":
+            self._names.record_unknown_write(op)
+        if op.error:
+            await asyncio.sleep(0.1)
+        return not op.error
+
+    async def _send(self, op: Command, line: str) -> None:
+        reader, writer = self._streams = self._streams or await asyncio.open_connection(*self._address)
+        is_read = op.command in READS
+        op.outcome = "refused" if is_read else "unknown"
+        writer.write(f"{line}\r\n".encode())
+        reply = (await reader.readuntil(b"\r\n")).decode().strip()
+        if reply.startswith("-"):
+            op.error = reply
+            op.outcome = "refused" if reply.startswith(REFUSALS) else op.outcome
+            return
+        if not reply.startswith("$"):
+            op.found = reply[1:]
+        elif reply != "$-1":
+            op.found = (await reader.readuntil(b"\r\n")).decode().strip()
+        op.outcome = "read" if is_read else "applied"
