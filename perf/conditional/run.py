@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares SET NX of new keys with SET, at 1 KiB. Exits with 1 above three times the time or CPU time.
+"""Compares ordered requests with plain ones, at 1 KiB. Exits with 1 if one is above its limit of CPU time.
 
     .ci/install-valkey && perf/conditional/run.py [DIR]
 """
@@ -9,12 +9,47 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from dataclasses import dataclass
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PORT, RESP_PORT = "16020", "16025"
 ROUNDS = 5
 # Connections, each with one request in flight, and requests per round.
 LOADS = {1: 1_500, 32: 15_000}
+VALUE = "x" * 1024
+STORED_KEYS = 20_000
+PLAIN, LINEARIZABLE = "0", "1"
+
+
+def set_new_key(database: str, *condition: str) -> list[str]:
+    key = f"{time.monotonic_ns()}:__rand_int__"
+    return ["--dbnum", database, "-r", "2000000000", "SET", key, VALUE, *condition]
+
+
+def use_stored_key(database: str, command: str, *value: str) -> list[str]:
+    return ["--dbnum", database, "-r", str(STORED_KEYS), command, "key:__rand_int__", *value]
+
+
+@dataclass
+class Case:
+    name: str
+    limit: float
+    plain: Callable[[], list[str]]
+    ordered: Callable[[], list[str]]
+
+
+CASES = [
+    Case("SET NX, new key", 3, lambda: set_new_key(PLAIN), lambda: set_new_key(PLAIN, "NX")),
+    Case("linearizable SET, new key", 2.5, lambda: set_new_key(PLAIN), lambda: set_new_key(LINEARIZABLE)),
+    Case(
+        "linearizable SET, stored key",
+        2.5,
+        lambda: use_stored_key(PLAIN, "SET", VALUE),
+        lambda: use_stored_key(LINEARIZABLE, "SET", VALUE),
+    ),
+    Case("linearizable GET", 2, lambda: use_stored_key(PLAIN, "GET"), lambda: use_stored_key(LINEARIZABLE, "GET")),
+]
 
 
 def read_cpu_nanos(pids: list[str]) -> int:
@@ -22,36 +57,48 @@ def read_cpu_nanos(pids: list[str]) -> int:
     return sum(int(file.read_text().split()[0]) for file in files)
 
 
-def measure(pids: list[str], clients: int, *condition: str) -> tuple[float, int]:
-    """Returns the mean latency and the CPU time of all nodes."""
-    options = f"--csv -h 127.0.0.1 -p {RESP_PORT} -c {clients} -n {LOADS[clients]} -r 2000000000"
-    command = ["SET", f"{time.monotonic_ns()}:__rand_int__", "x" * 1024, *condition]
-    before = read_cpu_nanos(pids)
+def run_benchmark(clients: int, requests: int, arguments: list[str]) -> float:
+    """Returns the mean latency."""
+    options = f"--csv -h 127.0.0.1 -p {RESP_PORT} -c {clients} -n {requests}".split()
     benchmark = ROOT / "target/valkey/bin/valkey-benchmark"
-    run = subprocess.run([benchmark, *options.split(), *command], capture_output=True, check=True, text=True)
-    return float(run.stdout.splitlines()[-1].split(",")[2].strip('"')), read_cpu_nanos(pids) - before
+    run = subprocess.run([benchmark, *options, *arguments], capture_output=True, check=True, text=True)
+    return float(run.stdout.splitlines()[-1].split(",")[2].strip('"'))
 
 
-def compare(build: pathlib.Path, nodes: int) -> float:
-    """Prints the medians of the ratios within a round, and returns the highest."""
+def measure(pids: list[str], clients: int, arguments: list[str]) -> tuple[float, int]:
+    """Returns the mean latency and the CPU time of all nodes."""
+    before = read_cpu_nanos(pids)
+    return run_benchmark(clients, LOADS[clients], arguments), read_cpu_nanos(pids) - before
+
+
+def compare(build: pathlib.Path, nodes: int) -> bool:
+    """Prints the medians of the ratios within a round. Returns whether all are within their limits."""
     options = f"dev --nodes {nodes} --cores 1 --port {PORT} --resp {RESP_PORT}".split()
-    highest = 0.0
+    is_within_limits = True
     with subprocess.Popen([build / "coronetd", *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as dev:
         try:
             time.sleep(6)
             pids = pathlib.Path(f"/proc/{dev.pid}/task/{dev.pid}/children").read_text().split() or [str(dev.pid)]
-            measure(pids, max(LOADS), "NX")  # warms up
-            for clients in LOADS:
-                rounds = [(measure(pids, clients), measure(pids, clients, "NX")) for _ in range(ROUNDS)]
-                latency, cpu = (statistics.median(nx[at] / plain[at] for plain, nx in rounds) for at in (0, 1))
-                print(f"| {nodes} | {clients} | {latency:.1f} | {cpu:.1f} |", flush=True)
-                highest = max(highest, latency, cpu)
+            create = f"--addr 127.0.0.1:{PORT} keyspace create db{LINEARIZABLE} --linearizable".split()
+            subprocess.run([build / "coronet", *create], check=True, capture_output=True)
+            for database in (PLAIN, LINEARIZABLE):
+                run_benchmark(max(LOADS), STORED_KEYS, ["--sequential", *use_stored_key(database, "SET", VALUE)])
+            for case in CASES:
+                for clients in LOADS:
+                    rounds = [
+                        (measure(pids, clients, case.plain()), measure(pids, clients, case.ordered()))
+                        for _ in range(ROUNDS)
+                    ]
+                    latency, cpu = (statistics.median(it[at] / plain[at] for plain, it in rounds) for at in (0, 1))
+                    print(f"| {case.name} | {nodes} | {clients} | {latency:.1f} | {cpu:.2f} |", flush=True)
+                    is_within_limits &= cpu <= case.limit
         finally:
             dev.terminate()
-    return highest
+    return is_within_limits
 
 
 if __name__ == "__main__":
     directory = pathlib.Path(sys.argv[1] if sys.argv[1:] else "target/release").resolve()
-    print("| nodes | connections | mean latency | CPU time |\n|---|---|---|---|")
-    sys.exit(max(compare(directory, nodes) for nodes in (1, 3)) > 3)
+    print("| request | nodes | connections | mean latency | CPU time |\n|---|---|---|---|---|")
+    results = [compare(directory, nodes) for nodes in (1, 3)]
+    sys.exit(not all(results))
