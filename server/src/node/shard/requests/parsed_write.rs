@@ -59,8 +59,8 @@ pub(super) fn is_touch(header: &RequestHeader) -> bool {
 }
 
 /// A token that the application has chosen is bound to its request, so that it can drop no other
-/// write. All nodes must agree on that, so it waits for cluster version 3. RESP sets the flag only
-/// to repeat an automatic token.
+/// write. All nodes must agree on that, so it waits for cluster version 3, except in a new cluster.
+/// RESP sets the flag only to repeat an automatic token.
 #[inline]
 pub(super) fn derive_token<E: NodeEnv>(
     context: &Context<E>,
@@ -70,7 +70,9 @@ pub(super) fn derive_token<E: NodeEnv>(
     let token = request.token?;
     let is_bound = request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
         && !reply.to.tag.is_redis
-        && (context.cluster_version() >= ClusterVersion::THIRD || context.expects_first_raise())
+        && (context.cluster_version() >= ClusterVersion::THIRD
+            || context.expects_first_raise()
+            || (context.config().is_new_node && context.replica_sets().member_count() == 1))
         && !seeded(Bug::TokenNotBound);
     let op = request.header.op.to_u8();
     Some(match &request.body {
