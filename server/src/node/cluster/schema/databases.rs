@@ -35,9 +35,11 @@ impl<E: NodeEnv> Schema<E> {
         self.databases.get_or_insert_default();
     }
 
-    /// Adds the option to the creation of a database, unless that names it.
-    pub(super) fn amend_request(&self, request: &mut KeyspaceCommand) {
+    /// Adds the option to the creation of a database, unless that names it. Under an earlier version
+    /// the database is switched later.
+    pub(super) fn amend_request(&self, request: &mut KeyspaceCommand, version: ClusterVersion) {
         if self.databases.is_some()
+            && version >= ClusterVersion::THIRD
             && request.action == KeyspaceAction::Create
             && is_database(&request.name)
         {

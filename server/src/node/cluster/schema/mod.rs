@@ -291,7 +291,7 @@ impl<E: NodeEnv> Schema<E> {
         membership: &mut Membership<E>,
     ) -> Result<Decision, (ErrorCode, String)> {
         let (mut request, can_reuse) = split_off_reuse(request);
-        self.amend_request(&mut request);
+        self.amend_request(&mut request, membership.upgrade().cluster_version());
         let request = &request;
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
