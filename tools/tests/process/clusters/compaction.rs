@@ -9,6 +9,7 @@ use crate::support::{Random, expect_success, run_coronet};
 fn compact_frees_the_space_of_one_node_or_of_all() {
     let mut cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
+    expect_success(addr, &["cluster", "upgrade", "--yes"]);
     let client = cluster.connect_client(0);
     let compact = |flags: &[&str]| {
         let output = expect_success(addr, &[&["compact", "default", "--json"], flags].concat());
