@@ -75,7 +75,7 @@ impl World {
             PeerNetwork::new(network_env, rng.fork(), &addresses, normal_conditions, &recorder);
         let mode = if rng.below(2) == 0 { QuorumMode::Sloppy } else { QuorumMode::Strict };
         let mut engine = draw_engine_options(&mut rng, seed);
-        // The syncs of all workloads would fill a tiny segment before its successor is prepared.
+        // All workloads write at once.
         if options.is_soak {
             engine.wal_segment_bytes = engine.max_wal_bytes / 4;
         }
