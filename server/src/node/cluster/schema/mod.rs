@@ -356,8 +356,11 @@ impl<E: NodeEnv> Schema<E> {
                         return Ok(Decision::Defined(id));
                     }
                     Some(_) => {
-                        let text =
-                            format!("keyspace {} already exists: alter it instead", request.name);
+                        let text = format!(
+                            "keyspace {} already exists: alter it instead, as with `coronet \
+                             keyspace set`",
+                            request.name
+                        );
                         return Err(invalid(text));
                     }
                     None => require_majority(membership.members()).map(|()| definition)?,

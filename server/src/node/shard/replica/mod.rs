@@ -167,8 +167,10 @@ impl<E: NodeEnv> Replica<E> {
                 Acceptor::new(&self.store, keyspace, &request).decide_alone(request.key, *round);
             }
             Call::DescribeKeyspace => {
-                let flag =
-                    (LINEARIZABLE.to_owned(), keyspace.is_linearizable(&self.context).into());
+                // An earlier definition that is still being applied would undo the switch.
+                let is_switched = keyspace.is_linearizable(&self.context)
+                    && !self.store.keyspaces().is_applying();
+                let flag = (LINEARIZABLE.to_owned(), is_switched.into());
                 self.context.send_reply(rpc_id, Reply::Counters(vec![flag]));
             }
             Call::Sums(sums) => {

@@ -199,6 +199,9 @@ impl<E: NodeEnv> Keyspaces<E> {
             return; // `apply_definition` reports the error
         };
         let mut default = self.default.borrow_mut();
+        // Writes must wait for a feed that has run before the start, but not for a new one.
+        let is_first = default.quorums.is_none();
+        let feed_bytes = if is_first { feed_bytes } else { default.settings.feed_bytes };
         *default = Rc::new(OpenKeyspace {
             id: default.id,
             name: default.name.clone(),

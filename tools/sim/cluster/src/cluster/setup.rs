@@ -74,11 +74,7 @@ impl World {
         let peer_network =
             PeerNetwork::new(network_env, rng.fork(), &addresses, normal_conditions, &recorder);
         let mode = if rng.below(2) == 0 { QuorumMode::Sloppy } else { QuorumMode::Strict };
-        let mut engine = draw_engine_options(&mut rng, seed);
-        // All workloads write at once.
-        if options.is_soak {
-            engine.wal_segment_bytes = engine.max_wal_bytes / 4;
-        }
+        let engine = draw_engine_options(&mut rng, seed);
         let cores = u16::try_from(rng.range(1, 2)).unwrap_or(1);
         let has_applications = applications::is_chosen(seed, options);
         let blind_writes = match rng.below(4) {
