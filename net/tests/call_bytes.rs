@@ -12,7 +12,7 @@ use coronet_ring::anti_entropy::inventory::{
 use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
 use coronet_ring::anti_entropy::log::LogPosition;
 use coronet_ring::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
-use coronet_ring::causality::repetition::{Repetition, bind_token};
+use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
@@ -338,7 +338,8 @@ fn numbered_messages_have_fixed_bytes() {
     step.is_relative = true;
     let batch = Batch::new(7, vec![step]);
     assert_eq!(Batch::decode(&pin_bytes("batch.relative", &batch.encode())), Some(batch));
-    pin_bytes("token.bound", &bind_token(&[7; 16], 2, b"context", b"value"));
+    let change = Change { value: Some(b"value"), ..Change::default() };
+    pin_bytes("token.bound", &toggle_binding(&[7; 16], &change));
     let envelope = Envelope { number: 0xfffe, body: "body".into() };
     pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
     pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));

@@ -1,7 +1,7 @@
 //! Keeps a repeated write from being applied again, however many writes came between.
 
 use coronet_probe::{Bug, seeded};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::expiry::Expiry;
 use super::hlc::Hlc;
@@ -12,6 +12,8 @@ use super::token_clock::TokenClock;
 use super::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
 };
+use crate::CausalContext;
+use crate::data_types::has_receipt;
 
 /// Why a write may have other attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,12 +124,32 @@ impl Repetition {
     }
 }
 
-/// The token of one request: a token that an application uses again for another one names another
-/// write.
+/// Turns a token that an application has chosen into that of one request, and back. So the same
+/// token with another request names another write, and a replica can look for both forms.
 #[doc(hidden)]
-pub fn bind_token(token: &Token, op: u8, context: &[u8], value: &[u8]) -> Token {
-    let [context, value] = [context, value].map(|bytes| xxh3_128(bytes).to_le_bytes());
-    xxh3_128(&[&[op][..], token, &context, &value].concat()).to_le_bytes()
+pub fn toggle_binding(token: &Token, change: &Change<'_>) -> Token {
+    let mut context = Vec::new();
+    // Cannot fail: contexts of clients are within the limits.
+    let _ = change.context.unwrap_or(&CausalContext::default()).encode(0, 0, &mut context);
+    let kind = u64::from(change.kind.is_mutation()) << 1 | u64::from(change.value.is_some());
+    let seed = xxh3_64_with_seed(&context, kind);
+    let request = xxh3_128_with_seed(change.value.unwrap_or_default(), seed);
+    (u128::from_le_bytes(*token) ^ request).to_le_bytes()
+}
+
+/// The other form of a chosen token, if an earlier attempt has left it in `stored`. Nodes bind
+/// tokens from cluster version 3 on, and the attempts of a write may span the raise.
+#[doc(hidden)]
+pub fn find_other_form(stored: Option<&[u8]>, change: &Change<'_>) -> Option<Token> {
+    let other = toggle_binding(change.token?, change);
+    knows_token(&ObjectRef::decode(stored?).ok()?, &other).then_some(other)
+}
+
+pub(crate) fn knows_token(object: &ObjectRef<'_>, token: &Token) -> bool {
+    let is_known = object.siblings().any(|sibling| sibling.token == Some(token))
+        || object.superseded().find(token).is_some()
+        || has_receipt(object, token);
+    is_known && !seeded(Bug::OtherFormIgnored)
 }
 
 /// A refusal says that nothing was written, which is wrong if the object knows the token.

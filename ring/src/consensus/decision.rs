@@ -7,7 +7,7 @@ use super::action::{Stamp, Subject};
 use super::operation::{LoneRound, Verdict, Write, Written};
 use super::register::{Refusal, Register};
 use super::request::{Action, ConditionalWrite};
-use crate::causality::repetition::{Repetition, remember_token};
+use crate::causality::repetition::{Repetition, knows_token, remember_token};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
 use crate::causality::token_clock::TokenClock;
@@ -68,6 +68,8 @@ pub(super) fn decide_write(
     stamp: Stamp,
     refusals: &mut Vec<Refusal>,
 ) -> Decision {
+    let as_earlier = adopt_other_form(write, &current, refusals);
+    let write = as_earlier.as_ref().unwrap_or(write);
     let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.clock.wall_micros };
     let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
     let Some(request) = ConditionalWrite::decode(&write.body) else {
@@ -101,6 +103,16 @@ pub(super) fn decide_write(
         refusals.push(refusal);
     }
     decision
+}
+
+/// The write with the [other form](crate::causality::repetition::find_other_form) of its token, if
+/// an earlier attempt had that.
+fn adopt_other_form(write: &Write, current: &ObjectRef<'_>, refusals: &[Refusal]) -> Option<Write> {
+    let token =
+        (write.repetition == Some(Repetition::GivenToken)).then(|| write.toggle_binding())?;
+    let hash = xxh3_64(&token);
+    let is_known = knows_token(current, &token) || refusals.iter().any(|it| it.token_hash == hash);
+    is_known.then(|| Write { token, ..write.clone() })
 }
 
 struct Trial<'a> {

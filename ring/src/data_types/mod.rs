@@ -56,9 +56,11 @@ pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write}
 
 use std::collections::BTreeSet;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::collection::retired::{MAX_UNWORN_ACTORS, to_settled_mark};
 use crate::{
-    Actor, Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, select_visible,
+    Actor, Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef, Token, select_visible,
 };
 use consolidation::Phase;
 use state::TypedState;
@@ -106,6 +108,12 @@ pub fn read_siblings<'a>(
         }
     }
     Ok(siblings)
+}
+
+pub(crate) fn has_receipt(object: &ObjectRef<'_>, token: &Token) -> bool {
+    let typed = object.siblings().filter(|sibling| sibling.typed);
+    let mut states = typed.filter_map(|sibling| codec::decode_state(sibling.value).ok());
+    states.any(|state| state.receipts.find_token(xxh3_64(token)).is_some())
 }
 
 /// The step of a consolidation that waits for the cycles of collection.

@@ -331,6 +331,8 @@ crate::named_enum! {
         LostHistoryUnchanged = "lost-history-unchanged",
         /// A token that the application has chosen names any write of its key.
         TokenNotBound = "token-not-bound",
+        /// A repetition after the raise to cluster version 3 misses the attempt from before it.
+        OtherFormIgnored = "other-form-ignored",
         /// A late attempt is applied once the register has forgotten the failure of its retry.
         EvictedRefusalIgnored = "evicted-refusal-ignored",
     }

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::Request;
 use coronet_net::{Op, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::causality::repetition::{Repetition, bind_token};
+use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::update::{Attempt, Change, WriteKind};
 use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Expiry, Token};
 
 use crate::node::shard::context::Context;
-use crate::node::shard::request::DecodedRequest;
 use crate::node::{NodeEnv, PendingReply};
 
 /// A client's write without its value.
@@ -59,29 +57,20 @@ pub(super) fn is_touch(header: &RequestHeader) -> bool {
 }
 
 /// A token that the application has chosen is bound to its request, so that it can drop no other
-/// write. All nodes must agree on that, so it waits for cluster version 3, except in a new cluster.
-/// RESP sets the flag only to repeat an automatic token.
+/// write. All replicas must know both forms, so that waits for cluster version 3, except in a new
+/// cluster. RESP sets the flag only to repeat an automatic token.
 #[inline]
-pub(super) fn derive_token<E: NodeEnv>(
+pub(super) fn must_bind_token<E: NodeEnv>(
     context: &Context<E>,
-    request: &DecodedRequest<'_>,
+    header: &RequestHeader,
     reply: &PendingReply,
-) -> Option<Token> {
-    let token = request.token?;
-    let is_bound = request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
+) -> bool {
+    header.flags.contains(RequestFlags::GIVEN_TOKEN)
         && !reply.to.tag.is_redis
         && (context.cluster_version() >= ClusterVersion::THIRD
             || context.expects_first_raise()
             || (context.config().is_new_node && context.replica_sets().member_count() == 1))
-        && !seeded(Bug::TokenNotBound);
-    let op = request.header.op.to_u8();
-    Some(match &request.body {
-        Request::Put(put) | Request::Mutate(put) if is_bound => {
-            bind_token(token, op, put.context, put.value)
-        }
-        Request::Delete(delete) if is_bound => bind_token(token, op, delete.context, &[]),
-        _ => *token,
-    })
+        && !seeded(Bug::TokenNotBound)
 }
 
 pub(super) fn find_repetition(header: &RequestHeader) -> Option<Repetition> {

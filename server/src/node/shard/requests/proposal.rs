@@ -10,7 +10,7 @@ use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
 use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::{CausalContext, Conflicts};
 
-use super::parsed_write::{derive_token, find_repetition, is_touch};
+use super::parsed_write::{find_repetition, is_touch, must_bind_token};
 use super::router::RoutedRequest;
 use crate::node::counters::count;
 use crate::node::object_view::resolve_conflict_policy;
@@ -32,6 +32,16 @@ impl<E: NodeEnv> Proposal<'_, E> {
 
     /// `None` for a read.
     pub(super) fn build_write(&self) -> Result<Option<Write>, RequestError> {
+        let mut write = self.build_unbound()?;
+        if let Some(write) = &mut write
+            && must_bind_token(self.context(), self.routed.request.header, self.reply)
+        {
+            write.token = write.toggle_binding();
+        }
+        Ok(write)
+    }
+
+    fn build_unbound(&self) -> Result<Option<Write>, RequestError> {
         let request = self.routed.request;
         let (context, action) = match request.body {
             Request::Put(put) if !self.reply.to.tag.is_plain => {
@@ -156,8 +166,8 @@ impl<E: NodeEnv> Proposal<'_, E> {
         let random = || u128::from(self.context().env().random());
         write.body = body;
         // The proposer needs a token to try another leader.
-        write.token = derive_token(self.context(), request, self.reply)
-            .unwrap_or_else(|| (random() << 64 | random()).to_le_bytes());
+        write.token =
+            request.token.copied().unwrap_or_else(|| (random() << 64 | random()).to_le_bytes());
         write.repetition = request.token.and(find_repetition(request.header));
         write.first_attempt = request.header.first_attempt.unwrap_or(now);
         write.expiry = request.header.resolve_expiry(|| now);

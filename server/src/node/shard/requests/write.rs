@@ -11,6 +11,7 @@ use std::rc::Rc;
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
 use coronet_ring::causality::object::count_actors;
+use coronet_ring::causality::repetition::toggle_binding;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
@@ -23,7 +24,9 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts};
 
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
-use super::parsed_write::{ParsedWrite, classify_write, derive_token, find_repetition, is_touch};
+use super::parsed_write::{
+    ParsedWrite, classify_write, find_repetition, is_touch, must_bind_token,
+};
 use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
@@ -106,6 +109,9 @@ impl<E: NodeEnv> Writes<E> {
             }
         };
         let mut write = self.parse_write(routed, context, reply)?;
+        if must_bind_token(&self.context, request.header, reply) {
+            write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
+        }
         if reply.to.tag.is_agreed {
             write.kind = WriteKind::RetriedMutation;
         } else if pass == Pass::First {
@@ -212,7 +218,7 @@ impl<E: NodeEnv> Writes<E> {
         Ok(ParsedWrite {
             kind,
             context,
-            token: derive_token(&self.context, request, reply),
+            token: request.token.copied(),
             repetition: request.token.and(find_repetition(request.header)),
             first_attempt: request.header.first_attempt,
             attempt: self.store.dots().build_attempt(request.header.first_attempt),

@@ -3,7 +3,9 @@
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_all;
-use coronet_ring::causality::repetition::{Repetition, can_spare_twin, guard_refusal};
+use coronet_ring::causality::repetition::{
+    Repetition, can_spare_twin, find_other_form, guard_refusal,
+};
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
@@ -130,7 +132,10 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let Some(repetition) = repetition else {
             return self.dots.apply_change(self.keyspace, self.entry, change, object);
         };
-        let change = &repetition.limit_lifetime(change);
+        let is_given = repetition == Repetition::GivenToken;
+        let other_form = is_given.then(|| find_other_form(self.entry.stored, change)).flatten();
+        let change = Change { token: other_form.as_ref().or(change.token), ..*change };
+        let change = &repetition.limit_lifetime(&change);
         let applied = self.dots.apply_change(self.keyspace, self.entry, change, object);
         let applied = applied.map_err(|error| guard_refusal(self.entry.stored, change, error))?;
         let now = self.dots.read_token_clock();
