@@ -88,7 +88,7 @@ impl<E: NodeEnv> Shard<E> {
                 inner.handoff.on_hint_response(*delivery, is_stored);
             }
             CoreMessage::Secondary(SecondaryMessage::Time(time)) => {
-                store.dots().adopt_time(time);
+                store.adopt_time(time);
             }
             CoreMessage::Secondary(SecondaryMessage::RespSettings(settings)) => {
                 context.set_resp_settings(settings);

@@ -226,6 +226,28 @@ fn put_large_value_before(script: &Script, later: &[u8]) {
     script.write(0, &Request::Put(PutBody { key, context: &[], value: &[0; 40 << 10] }), None);
 }
 
+#[test]
+fn value_that_a_wrong_clock_has_ended_on_one_replica_returns() {
+    check_with_bugs(&[Bug::SumsNotScrambled], |bug| {
+        let mut script = Script::start_with_bug("N=3", 3600, bug);
+        script.put(1, b"key", expire_in(&script, 1800));
+        script.settle();
+        script.cut_off(0);
+        script.world.hosts[0].env.set_wall_offset(3_600_000_000);
+        script.while_stopped(&[0], |_| {});
+        script.world.run_for(START_TIME * 4);
+        script.put(0, b"key", None);
+        script.world.hosts[0].env.set_wall_offset(0);
+        script.heal();
+        script.settle();
+        script.settle();
+        let count_values = |host| {
+            ObjectRef::decode(&fetch_copy(&script, host, b"key").unwrap()).unwrap().values().count()
+        };
+        [0, 1, 2].map(count_values) == [2; 3]
+    });
+}
+
 /// The earlier release is this one with a bug that keeps expiring values out of the sums.
 #[test]
 fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgrade() {

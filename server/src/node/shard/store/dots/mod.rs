@@ -88,7 +88,7 @@ impl<E: NodeEnv> Dots<E> {
         self.clock.borrow_mut().observe(self.context.env(), stamp, self.engine.wall_micros());
     }
 
-    pub fn adopt_time(&self, time: ClusterTime) {
+    pub(super) fn adopt_time(&self, time: ClusterTime) {
         self.clock.borrow_mut().adopt_time(&self.engine, time, self.context.env().now());
     }
 

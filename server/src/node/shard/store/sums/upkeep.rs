@@ -1,4 +1,5 @@
-//! Begins the repair log, writes its waiting entries and adapts its size.
+//! Begins the repair log, writes its waiting entries and adapts its size. Scrambles the sums that
+//! a clock has spoiled.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,6 +12,7 @@ use coronet_ring::upgrade::ClusterVersion;
 
 use super::legacy::{begin_partition, search_partitions};
 use crate::node::NodeEnv;
+use crate::node::message::ClusterTime;
 use crate::node::shard::store::Store;
 
 /// A crash loses the entries of at most a minute.
@@ -19,16 +21,38 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The log takes 1/64 to 1/32 of the core's SSTables, and at least the size of a memtable. With values
 /// of 1 KiB it wraps once half of the data has been written, and a listing costs no more than that.
 const DATA_PER_LOG_BYTE: u64 = 64;
+/// What a smaller step has ended early expires before a round would bring it back.
+const MAX_HARMLESS_STEP_MICROS: u64 = 10_000_000;
 
 #[derive(Default)]
 pub(in crate::node::shard::store) struct Upkeep {
     due_at: Cell<Nanos>,
     is_searching: Cell<bool>,
+    /// Values may have vanished by a time that was ahead. The sums would take them for residue.
+    has_stepped_back: Cell<bool>,
+}
+
+impl<E: NodeEnv> Store<E> {
+    pub fn adopt_time(&self, time: ClusterTime) {
+        let before = self.engine.wall_micros();
+        self.dots().adopt_time(time);
+        if before.saturating_sub(self.engine.wall_micros()) > MAX_HARMLESS_STEP_MICROS {
+            self.upkeep.has_stepped_back.set(true);
+        }
+    }
 }
 
 impl Upkeep {
     pub fn tick<E: NodeEnv>(&self, store: &Rc<Store<E>>, now: Nanos) {
         let context = store.context();
+        if self.has_stepped_back.take() {
+            let store = Rc::clone(store);
+            context.env().spawn(TaskClass::Background, async move {
+                while scramble_expiring(&store).await.is_err() && !store.context.is_draining() {
+                    store.context.env().sleep(RETRY_DELAY).await;
+                }
+            });
+        }
         if now < self.due_at.get()
             || context.cluster_version() == ClusterVersion::FIRST
             || !context.has_peers()
@@ -48,6 +72,18 @@ impl Upkeep {
             }
         });
     }
+}
+
+async fn scramble_expiring<E: NodeEnv>(store: &Store<E>) -> Result<()> {
+    for partition in store.context.own_partitions().map(PartitionId) {
+        for keyspace in store.keyspaces.all() {
+            if keyspace.settings.ttl.is_some() || store.expiring.contains(keyspace.id) {
+                store.ledger.scramble_sums(&keyspace, partition)?;
+            }
+        }
+        store.context.env().coop().await;
+    }
+    Ok(())
 }
 
 async fn run_upkeep<E: NodeEnv>(store: &Store<E>) -> Result<()> {
