@@ -367,8 +367,7 @@ impl Proposer {
             return;
         }
         self.wakes_at = world.now.saturating_add(self.round_timeout);
-        let key = key.unwrap_or_else(|| self.task.key.clone());
-        self.phase = Phase::Running(Box::new(Round::start(key, world, effects)));
+        self.phase = Phase::Running(Box::new(Round::start(key, &mut self.task, world, effects)));
         self.advance_round(world, effects);
     }
 

@@ -19,6 +19,8 @@ use crate::{Actor, Cycle, Dot, NodeId, ObjectError, ObjectRef};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;
+/// Above the waits of a busy replica, because a second prepare adds to its load.
+const NARROW_PREPARE_TIME: Micros = 50_000;
 /// A narrow accept gets that delay, and 4 times the duration of the prepare, which grows with load.
 const PREPARES_PER_ACCEPT: u64 = 4;
 /// A larger object could be sent twice only because it takes long to arrive.
@@ -73,6 +75,7 @@ pub(super) struct Task {
     pub is_settling: bool,
     /// A majority has committed the reservation for an extension.
     pub has_reserved: bool,
+    has_prepared: bool,
 }
 
 pub(super) enum Progress {
@@ -86,6 +89,10 @@ pub(super) enum Progress {
 }
 
 enum Stage {
+    /// Only a majority is asked. Unless it promises by then and is settled, a new round asks all.
+    NarrowPrepare {
+        until: Micros,
+    },
     Prepare {
         stragglers_until: Option<Micros>,
     },
@@ -115,12 +122,26 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn start(key: Vec<u8>, world: &mut World<'_>, effects: &mut Vec<Effect>) -> Self {
+    /// For the key of the task, unless another one is given.
+    pub(super) fn start(
+        key: Option<Vec<u8>>,
+        task: &mut Task,
+        world: &mut World<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> Self {
+        let key = key.unwrap_or_else(|| task.key.clone());
         let register = Register { ballot: world.ballots.take_next(), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
         let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
-        votes.ask_all(&Call::Step(prepare).encode(), effects);
-        let stage = Stage::Prepare { stragglers_until: None };
+        let prepare = Call::Step(prepare).encode();
+        let is_first = !std::mem::replace(&mut task.has_prepared, true);
+        let stage = if is_first && task.is_unconditional() && world.replicas.moving.is_empty() {
+            votes.ask_first(&prepare, effects);
+            Stage::NarrowPrepare { until: world.now + NARROW_PREPARE_TIME }
+        } else {
+            votes.ask_all(&prepare, effects);
+            Stage::Prepare { stragglers_until: None }
+        };
         Round {
             stage,
             started_at: world.now,
@@ -140,7 +161,7 @@ impl Round {
         match self.stage {
             _ if self.outbid_until.is_some() => self.outbid_until,
             Stage::Prepare { stragglers_until } => stragglers_until,
-            Stage::NarrowAccept { until } => Some(until),
+            Stage::NarrowPrepare { until } | Stage::NarrowAccept { until } => Some(until),
             Stage::Accept { .. } | Stage::Commit { .. } => None,
         }
     }
@@ -157,7 +178,8 @@ impl Round {
         response: Option<ReplicaResponse>,
         ballots: &mut Ballots,
     ) {
-        let is_preparing = matches!(self.stage, Stage::Prepare { .. });
+        let is_preparing =
+            matches!(self.stage, Stage::NarrowPrepare { .. } | Stage::Prepare { .. });
         let kind = if is_preparing { CallKind::Prepare } else { CallKind::Store };
         let (vote, highest) = match response.and_then(|it| Reply::decode(kind, it)) {
             // A later round has passed while the replica was reading.
@@ -184,6 +206,17 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Progress {
+        if let Stage::NarrowPrepare { until } = self.stage {
+            let is_outbid = self.votes.iter().any(|vote| *vote == Vote::Outbid)
+                && !self.votes.iter().any(|vote| matches!(vote, Vote::Refused(_)));
+            if is_outbid || Survey::new(&self.votes).is_some_and(|it| it.is_settled()) {
+                self.stage = Stage::Prepare { stragglers_until: None };
+            } else if self.votes.has_pending() && world.now < until {
+                return Progress::Waiting;
+            } else {
+                return Progress::Next(None);
+            }
+        }
         if let Stage::NarrowAccept { until } = self.stage
             && !self.votes.has_majority(Vote::is_granted)
         {
@@ -215,7 +248,9 @@ impl Round {
                 }
                 Progress::Waiting
             }
-            Stage::Prepare { .. } => self.propose(task, world, effects).unwrap_or(Progress::Failed),
+            Stage::NarrowPrepare { .. } | Stage::Prepare { .. } => {
+                self.propose(task, world, effects).unwrap_or(Progress::Failed)
+            }
             Stage::NarrowAccept { .. } | Stage::Accept { .. } => {
                 match std::mem::take(&mut self.register.content) {
                     Content::Proposed { object, .. } => self.commit(Some(object), effects),
@@ -329,7 +364,20 @@ impl Round {
 
 impl Task {
     pub(super) fn new(key: Vec<u8>, operation: Operation) -> Self {
-        Task { key, operation, proposed: Vec::new(), is_settling: false, has_reserved: false }
+        Task {
+            key,
+            operation,
+            proposed: Vec::new(),
+            is_settling: false,
+            has_reserved: false,
+            has_prepared: false,
+        }
+    }
+
+    /// Such a write stores its ballot anyway, so the promises of all would not save it a step.
+    fn is_unconditional(&self) -> bool {
+        self.terms().is_linearizable
+            && self.operation.write.as_ref().is_some_and(|write| write.plain_rules.is_some())
     }
 
     pub(super) fn terms(&self) -> Terms {

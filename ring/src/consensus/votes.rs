@@ -60,6 +60,16 @@ impl Votes {
         }
     }
 
+    /// Begins a step with the first majority of the reachable replicas, which are the fastest.
+    pub(super) fn ask_first(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+        for at in 0..self.0.len() {
+            if self.0[at].peer.alive && !self.has_majority(Vote::is_hopeful) {
+                self.0[at].vote = Vote::Pending;
+                effects.push(Effect::Send { to: self.0[at].peer.node, request: request.clone() });
+            }
+        }
+    }
+
     /// Begins a step with the majority that has granted the last one first.
     pub(super) fn ask_granted(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
@@ -89,9 +99,10 @@ impl Votes {
         self.iter().any(|vote| *vote == Vote::Pending)
     }
 
-    /// Whether the first majority leaves out a replica that has responded, or may yet.
+    /// Whether the first majority leaves out a replica that has responded, or could.
     pub(super) fn has_spare(&self) -> bool {
-        self.has_pending() || self.0.iter().any(|voter| voter.is_spare)
+        let is_left_out = |voter: &Voter| voter.peer.alive && voter.vote == Vote::Unasked;
+        self.has_pending() || self.0.iter().any(|voter| voter.is_spare || is_left_out(voter))
     }
 
     /// Whether so many nodes of each set, and so many racks, have stored the last step.

@@ -94,6 +94,8 @@ pub struct FastGet {
     pub head: u64,
     /// Set if `copy` is only the excerpt for this selection.
     pub selection: Option<Span>,
+    /// Set in a linearizable keyspace: a time in milliseconds at which no part of `copy` had expired.
+    pub tested_at: Option<u64>,
 }
 
 #[derive(Debug)]

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{
-    ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply, Request,
+    ClusterRequest, ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply,
+    Request,
 };
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
+use coronet_ring::upgrade::{ClusterVersion, Release};
 use coronet_server::node::RespSettings;
 use coronet_sim_cluster::Reply;
 use futures_util::future::{join, join_all};
@@ -179,6 +181,41 @@ fn replica_that_is_cut_off_serves_no_read_of_a_linearizable_keyspace() {
 }
 
 #[test]
+fn only_equal_copies_that_have_not_expired_spare_a_read_its_round() {
+    let script = &mut start("N=3", None);
+    script.alter_default_keyspace(&LINEARIZABLE);
+    let get = |script: &Script, command| {
+        let count_confirmed = || {
+            script.read_counter(2, "cluster.fast_requests")
+                - script.read_counter(2, "cluster.promoted_requests")
+        };
+        let before = count_confirmed();
+        (script.redis(2, command), count_confirmed() - before)
+    };
+    script.redis(0, "SET brief value PX 100");
+    script.redis(0, "SET k old");
+    script.settle();
+    assert_eq!(get(script, "GET k"), ("old".into(), 1));
+    assert_eq!(get(script, "GET absent"), ("$-1".into(), 1));
+    assert_eq!(get(script, "GET brief"), ("$-1".into(), 0));
+    script.world.peer_network.cut(0, 2);
+    script.redis(0, "SET k new");
+    assert_eq!(get(script, "GET k"), ("new".into(), 0));
+}
+
+#[test]
+fn write_that_has_asked_a_silent_replica_turns_to_the_other() {
+    for silent in [1, 2] {
+        let script = &mut start("N=3", None);
+        script.alter_default_keyspace(&LINEARIZABLE);
+        script.cut_off(silent);
+        let writes = (0..20).map(|n| format!("SET key{n} value")).collect::<Vec<_>>();
+        let replies = join_all(writes.iter().map(|write| script.send_redis(0, write)));
+        assert_eq!(script.world.sim.block_on(replies), ["OK"; 20]);
+    }
+}
+
+#[test]
 fn switch_is_refused_or_in_doubt_while_a_node_is_cut_off() {
     let mut script = start("N=3", None);
     let switch = |script: &Script| {
@@ -344,4 +381,34 @@ fn used_token_with_another_request_names_another_write() {
         });
         get(script, 1).0 == [b"second"] && results == [1, 11, 11]
     });
+}
+
+#[test]
+fn repetition_that_spans_the_raise_changes_nothing() {
+    let is_applied_once = |bug| {
+        let mut script =
+            Script::start_configured("N=3", 3600, bug, |host| host.set_release(Release::first()));
+        script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
+        script.while_stopped(&[0, 1, 2], |_| {});
+        script.settle();
+        let send_both = |script: &Script| {
+            let send = |request: Request<'_>| {
+                script.call_with_token(0, &request, &with_given_token(request.op()), Some(&[7; 16]))
+            };
+            send(Request::Put(PutBody { key: b"k", context: &[], value: b"first" }));
+            let value = &Mutation::increment(1).encode();
+            send(Request::Mutate(PutBody { key: b"n", context: &[], value }));
+        };
+        send_both(&script);
+        script.redis(1, "SET k second");
+        let raise = ClusterVersion::NEWEST.encode_request();
+        script.operate(0, &Request::Cluster(ClusterRequest::Change(&raise)));
+        script.settle();
+        send_both(&script);
+        [script.redis(1, "GET k") == "second", script.redis(1, "GET n") == "1"]
+    };
+    assert_eq!(is_applied_once(None), [true; 2]);
+    if cfg!(debug_assertions) {
+        assert_eq!(is_applied_once(Some(Bug::OtherFormIgnored)), [false; 2]);
+    }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
 use coronet_ring::Replication;
-use coronet_ring::consensus::Proposer;
-use coronet_ring::coordinate::Effect;
+use coronet_ring::consensus::{self, Proposer};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::rpc::CallKind;
 
@@ -21,11 +21,21 @@ use super::fast::Slot;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo};
 use super::turns::Forwarder;
-use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation};
+use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation, ReplyTo};
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
 
 impl Operation {
+    fn deadline(&self) -> Micros {
+        match self {
+            Operation::Get { request, .. } => request.deadline,
+            Operation::Put(put) => put.options.deadline,
+            Operation::PutApplied { options, .. } => options.deadline,
+            Operation::List(list) => list.deadline,
+            Operation::Watch(watch) => watch.deadline,
+        }
+    }
+
     /// Approximate size of the values that the operation carries.
     fn estimate_bytes(&self) -> usize {
         match self {
@@ -40,20 +50,41 @@ impl Operation {
     }
 }
 
+impl CoordinatedRequest {
+    /// Whether this is a read of a linearizable keyspace, which equal copies have not answered.
+    fn needs_round(&self) -> bool {
+        matches!(&self.reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_linearizable)
+    }
+
+    fn into_round(self) -> ConsensusRequest {
+        let CoordinatedRequest { reply_to, keyspace, n, leaf, key, .. } = self;
+        let mut operation = consensus::Operation::default();
+        operation.n = n;
+        let deadline = self.operation.deadline();
+        ConsensusRequest { client: Some(reply_to), keyspace, leaf, key, deadline, operation }
+    }
+}
+
 impl<E: NodeEnv> Coordination<E> {
     pub fn coordinate_request(&mut self, request: CoordinatedRequest) {
-        if let Some((id, effects)) = self.start_coordinator(request, None) {
+        if request.needs_round() {
+            self.start_proposer(request.into_round(), None);
+        } else if let Some((id, effects)) = self.start_coordinator(request, None) {
             self.requests.record_starts(1);
             self.run_effects(id, effects);
         }
     }
 
     pub fn start_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
+        self.requests.record_starts(request.client.is_some().into());
+        self.run_proposer(request, forwarder);
+    }
+
+    fn run_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
         let ConsensusRequest { client, keyspace, leaf, key, deadline, operation } = request;
         let bytes = key.len() + operation.estimate_bytes();
         let has_room = self.requests.has_room_for(bytes);
         let id = self.requests.next_request_id();
-        self.requests.record_starts(client.is_some().into());
         let info = RequestInfo {
             reply_to: client,
             keyspace,
@@ -104,6 +135,14 @@ impl<E: NodeEnv> Coordination<E> {
         mark(Mark::Promoted);
         self.requests.counters_mut().promoted_requests += 1;
         let request = slot.to_general_request();
+        if request.needs_round() {
+            // Its RPCs end here, so a silent replica must lose its rank now.
+            slot.list_pending().for_each(|node| self.record_latency(node, slot.sent_at()));
+            if !slot.has_replied() {
+                self.run_proposer(request.into_round(), None);
+            }
+            return;
+        }
         let partition = request.leaf.partition;
         let Some((id, mut effects)) = self.start_coordinator(request, Some(slot)) else { return };
         if slot.has_replied() {
@@ -141,13 +180,7 @@ impl<E: NodeEnv> Coordination<E> {
             self.send_outcome(reply_to, outcome);
             return None;
         }
-        let deadline = match &operation {
-            Operation::Get { request, .. } => request.deadline,
-            Operation::Put(put) => put.options.deadline,
-            Operation::PutApplied { options, .. } => options.deadline,
-            Operation::List(list) => list.deadline,
-            Operation::Watch(watch) => watch.deadline,
-        };
+        let deadline = operation.deadline();
         let id = self.requests.next_request_id();
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());

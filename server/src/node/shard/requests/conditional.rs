@@ -1,5 +1,5 @@
-//! Passes requests to a proposer: conditional writes, linearizable reads, and all requests for the
-//! keys of a linearizable keyspace.
+//! Passes requests to a proposer: conditional writes, linearizable reads, and the requests for the
+//! keys of a linearizable keyspace, whose reads try [without one](super::read) first.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use coronet_ring::{KeyspaceId, Topology};
 
 use super::agreed::Agreement;
 use super::proposal::{Proposal, strip_terms};
+use super::read::Reads;
 use super::router::{RoutedRequest, Router};
 use crate::node::message::{ConsensusRequest, ReplyTo};
 use crate::node::shard::connections::Connections;
@@ -32,6 +33,7 @@ pub(super) struct Conditionals<E: NodeEnv> {
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
+    reads: Rc<Reads<E>>,
 }
 
 impl<E: NodeEnv> Conditionals<E> {
@@ -40,12 +42,14 @@ impl<E: NodeEnv> Conditionals<E> {
         store: &Rc<Store<E>>,
         connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
+        reads: &Rc<Reads<E>>,
     ) -> Self {
         Conditionals {
             context: Rc::clone(context),
             store: Rc::clone(store),
             connections: Rc::clone(connections),
             router: Rc::clone(router),
+            reads: Rc::clone(reads),
         }
     }
 
@@ -78,6 +82,7 @@ impl<E: NodeEnv> Conditionals<E> {
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: &mut PendingReply,
+        out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         let is_plain = !reply.to.tag.is_linearizable;
         let is_valid = is_plain || matches!(request.body, Request::Get { .. } | Request::Put(_));
@@ -95,6 +100,11 @@ impl<E: NodeEnv> Conditionals<E> {
         }
         (reply.to.tag.is_linearizable, reply.to.tag.is_plain) = (true, is_plain);
         let routed = &RoutedRequest { request, keyspace, key };
+        let is_raised = self.context.cluster_version() >= ClusterVersion::THIRD;
+        // With the flag, a read also buries the proposals that it does not return.
+        if is_plain && is_raised && matches!(request.body, Request::Get { .. }) {
+            return self.reads.execute_get(routed, reply, out);
+        }
         let write = Proposal { store: &self.store, routed, reply }.build_write()?;
         let request = build_request(routed, reply, write);
         let version = match keyspace.is_linearizable(&self.context) {

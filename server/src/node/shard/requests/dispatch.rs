@@ -60,7 +60,7 @@ impl<E: NodeEnv> Requests<E> {
         self.tracer.observe_request(request, reply);
         match &request.body {
             _ if reply.to.tag.is_linearizable => {
-                self.conditionals.execute(request, &keyspace, reply)
+                self.conditionals.execute(request, &keyspace, reply, out)
             }
             Request::Get { .. }
             | Request::Put(_)
@@ -69,7 +69,7 @@ impl<E: NodeEnv> Requests<E> {
             | Request::Delete(_)
                 if keyspace.is_linearizable(&self.context) && can_order(request, reply) =>
             {
-                self.conditionals.execute(request, &keyspace, reply)
+                self.conditionals.execute(request, &keyspace, reply, out)
             }
             Request::Get { key } => match self.router.route_key(&keyspace, key, reply) {
                 Some(key) => {

@@ -48,8 +48,9 @@ impl<E: NodeEnv> Requests<E> {
                 FastOperation::Put(put) => {
                     write_put_reply(&header, put.hlc, strip_note(ticket.bytes(put.context)), out);
                 }
-                FastOperation::Get(_) => {
-                    let view = self.reads.build_object_view(reply, *hash, *conflicts, now);
+                FastOperation::Get(get) => {
+                    let mut view = self.reads.build_object_view(reply, *hash, *conflicts, now);
+                    view.now = get.tested_at.unwrap_or(view.now);
                     if let Err(error) = write_reply(reply, &header, view, ticket.find_copy(), out) {
                         reply.write_error(&error, out);
                     }

@@ -1,4 +1,7 @@
 //! GET. A value in memory goes from the engine's bytes to the reply without an intermediate copy.
+//!
+//! In a linearizable keyspace, copies hold only chosen objects, and whatever a client has been told
+//! is on a majority. So equal copies of a majority are the current object, and need no round.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,11 +10,11 @@ use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
 use coronet_net::{FrameWriter, ReplyHeader, Status};
-use coronet_ring::Conflicts;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::quorum::ReplicaSet;
+use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::data_types::{ExcerptCutter, Selection};
+use coronet_ring::{Conflicts, ObjectRef};
 use futures_util::future::{Either, select};
 
 use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
@@ -117,12 +120,15 @@ impl<E: NodeEnv> Reads<E> {
         let RoutedRequest { request, keyspace, key } = *routed;
         count(&self.context.counters().gets);
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
-        let get = self.context.build_get_request(
+        let mut get = self.context.build_get_request(
             request.header,
             keyspace.quorum_defaults(reply.to.tag.is_redis),
             reply.to.arrived,
             request.now,
         );
+        if reply.to.tag.is_linearizable {
+            (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
+        }
         let path = match self.store.is_incomplete(key.leaf.partition, keyspace) {
             true => ReadPath::Remote,
             false => self.context.choose_read_path(&get, &replicas),
@@ -179,7 +185,8 @@ impl<E: NodeEnv> Reads<E> {
             start_coordinator(None);
             return Ok(());
         }
-        let is_fast = !get.monotonic && self.context.has_fast_path(reply);
+        let is_fast =
+            (!get.monotonic || reply.to.tag.is_linearizable) && self.context.has_fast_path(reply);
         let start_with_copy = |copy: Option<&[u8]>| {
             let target = routed.to_target(reply);
             if !is_fast || !self.try_fast_path(&target, &get, request.selection(), copy) {
@@ -206,7 +213,7 @@ impl<E: NodeEnv> Reads<E> {
         Ok(())
     }
 
-    /// Lets other replicas confirm a copy. False if it is too large for that.
+    /// Lets other replicas confirm a copy. False if it is too large for that, or needs a round.
     #[inline(always)]
     fn try_fast_path(
         &self,
@@ -220,7 +227,9 @@ impl<E: NodeEnv> Reads<E> {
             Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
             None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
         };
-        if is_large {
+        let is_ordered = target.reply.to.tag.is_linearizable;
+        let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
+        if is_large || tested_at.zip(copy).is_some_and(|(now, copy)| has_expired_part(copy, now)) {
             return false;
         }
         self.router.start_fast_request(target, |batch| {
@@ -229,7 +238,7 @@ impl<E: NodeEnv> Reads<E> {
             let copy = excerpt.as_deref().or(copy);
             batch.transit_bytes += transit::count_value(copy);
             let copy = copy.map(|copy| batch.arena.push(copy));
-            FastOperation::Get(FastGet { request: get.clone(), copy, head, selection })
+            FastOperation::Get(FastGet { request: get.clone(), copy, head, selection, tested_at })
         });
         true
     }
@@ -330,6 +339,12 @@ impl<E: NodeEnv> Reads<E> {
             }
         });
     }
+}
+
+/// Only a round may end a value of a linearizable keyspace, by the earliest clock of its replicas.
+fn has_expired_part(copy: &[u8], now: u64) -> bool {
+    let is_live = |object: ObjectRef<'_>| object.siblings().all(|it| !it.expiry.has_passed(now));
+    !ObjectRef::skim(copy).is_ok_and(is_live)
 }
 
 /// Writes nothing if the stored object is damaged.

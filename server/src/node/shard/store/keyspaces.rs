@@ -64,7 +64,7 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         QuorumDefaults { n: self.n, quorums: self.quorums, is_redis }
     }
 
-    /// Whether a proposer decides every request for a key.
+    /// Whether all requests for a key have one order.
     #[inline]
     pub fn is_linearizable(&self, context: &Context<E>) -> bool {
         self.settings.is_linearizable

@@ -7,7 +7,7 @@
 //! Records and answers are the messages of the general path. So there is one way out, and each node
 //! takes it alone: any other response, a lost link, a timer or a full [`slab`] *promotes* the slot.
 //! A general coordinator then starts, adopts the RPCs that are under way and gets the answers so
-//! far.
+//! far. A read of a linearizable keyspace starts again instead, as a round.
 //!
 //! Invariants: a write holds its slot until every replica has answered or it is promoted, which
 //! leads to the hints. A promoted request retains its replicas, topology version and cycle. The

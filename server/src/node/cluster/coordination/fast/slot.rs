@@ -106,6 +106,11 @@ impl Slot {
         let agrees = match (&self.ticket.request().operation, answer) {
             (FastOperation::Put(_), Some(Answer::Stored)) => true,
             (FastOperation::Get(get), Some(Answer::Digest(digest))) => digest == get.head,
+            // Only a replica that has the same topology responds with the head. Beside a move that
+            // this node does not know, a value on two old replicas may be on no new one.
+            (FastOperation::Get(get), Some(Answer::Copy(Some(_)))) if get.tested_at.is_some() => {
+                false
+            }
             (FastOperation::Get(_), Some(Answer::Copy(copy))) => copy == self.ticket.find_copy(),
             _ => false,
         };
@@ -147,7 +152,7 @@ impl Slot {
         now < self.due && !(has_budget && has_unasked)
     }
 
-    pub(super) fn list_pending(&self) -> impl Iterator<Item = NodeId> {
+    pub fn list_pending(&self) -> impl Iterator<Item = NodeId> {
         self.select(self.asked & !self.agreed).map(|(_, peer)| peer.node)
     }
 
