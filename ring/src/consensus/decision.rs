@@ -7,15 +7,16 @@ use super::action::{Stamp, Subject};
 use super::operation::{LoneRound, Verdict, Write, Written};
 use super::register::{Refusal, Register};
 use super::request::{Action, ConditionalWrite};
-use crate::causality::repetition::{Repetition, knows_token, remember_token};
+use crate::causality::repetition::{Repetition, knows_token, remember_token, toggle_binding};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
-    AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, find_earlier_attempt,
+    AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
+    find_earlier_attempt,
 };
 use crate::coordinate::message::ReplicaError;
-use crate::{Dot, Hlc, ObjectRef};
+use crate::{Dot, Hlc, ObjectRef, Token};
 
 /// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
 const MAX_REFUSALS: usize = 1024;
@@ -49,6 +50,24 @@ impl LoneRound {
         let last_dot = Dot::new(self.actor, self.ballot - 1);
         let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false };
         decide_write(&self.write, current, stamp, &mut register.refusals)
+    }
+}
+
+impl Write {
+    /// The token after [`toggle_binding`] with this write.
+    #[doc(hidden)]
+    pub fn toggle_binding(&self) -> Token {
+        let request = ConditionalWrite::decode(&self.body).filter(|_| self.plain_rules.is_some());
+        // A plain write has the same token as with an issuing replica.
+        let (kind, value) = match request.map(|it| it.action) {
+            Some(Action::Put(value)) => (WriteKind::Plain, Some(value)),
+            Some(Action::Delete) => (WriteKind::Plain, None),
+            Some(Action::Mutate(value)) => (WriteKind::Mutation, Some(value)),
+            Some(Action::Touch) => (WriteKind::Mutation, Some(&[][..])),
+            Some(Action::Batch(_)) | None => (WriteKind::Mutation, Some(&self.body[..])),
+        };
+        let change = Change { kind, value, context: Some(&self.context), ..Change::default() };
+        toggle_binding(&self.token, &change)
     }
 }
 

@@ -6,10 +6,8 @@ use super::codec::{
     read_object, read_optional, read_string, write_object, write_optional, write_string, write_u64,
 };
 use super::register::Ballot;
-use super::request::{Action, ConditionalWrite};
 use crate::bytes::Reader;
-use crate::causality::repetition::{Repetition, toggle_binding};
-use crate::causality::update::{Change, WriteKind};
+use crate::causality::repetition::Repetition;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::AckSummary;
 use crate::data_types::Surroundings;
@@ -48,24 +46,6 @@ pub struct Write {
     /// `None` below cluster version 3.
     #[doc(hidden)]
     pub terms: Option<Terms>,
-}
-
-impl Write {
-    /// The token after [`toggle_binding`] with this write.
-    #[doc(hidden)]
-    pub fn toggle_binding(&self) -> Token {
-        let request = ConditionalWrite::decode(&self.body).filter(|_| self.plain_rules.is_some());
-        // A plain write has the same token as with an issuing replica.
-        let (kind, value) = match request.map(|it| it.action) {
-            Some(Action::Put(value)) => (WriteKind::Plain, Some(value)),
-            Some(Action::Delete) => (WriteKind::Plain, None),
-            Some(Action::Mutate(value)) => (WriteKind::Mutation, Some(value)),
-            Some(Action::Touch) => (WriteKind::Mutation, Some(&[][..])),
-            Some(Action::Batch(_)) | None => (WriteKind::Mutation, Some(&self.body[..])),
-        };
-        let change = Change { kind, value, context: Some(&self.context), ..Change::default() };
-        toggle_binding(&self.token, &change)
-    }
 }
 
 /// What a write asks of its rounds from cluster version 3 on.

@@ -68,6 +68,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, SiblingRef, Subpartition};
 
 use crate::node::NodeEnv;
+use crate::node::message::ClusterTime;
 use crate::node::monitor::CoreCondition;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::to_partition;
@@ -196,6 +197,12 @@ impl<E: NodeEnv> Store<E> {
         self.durable_commits.close();
         self.buffered_commits.close();
         result
+    }
+
+    pub fn adopt_time(&self, time: ClusterTime) {
+        let before = self.engine.wall_micros();
+        self.dots.adopt_time(time);
+        self.upkeep.record_step(before, self.engine.wall_micros());
     }
 
     /// `on_timeout` receives each waiter whose deadline has passed, and returns what still waits.

@@ -12,7 +12,6 @@ use coronet_ring::upgrade::ClusterVersion;
 
 use super::legacy::{begin_partition, search_partitions};
 use crate::node::NodeEnv;
-use crate::node::message::ClusterTime;
 use crate::node::shard::store::Store;
 
 /// A crash loses the entries of at most a minute.
@@ -32,17 +31,14 @@ pub(in crate::node::shard::store) struct Upkeep {
     has_stepped_back: Cell<bool>,
 }
 
-impl<E: NodeEnv> Store<E> {
-    pub fn adopt_time(&self, time: ClusterTime) {
-        let before = self.engine.wall_micros();
-        self.dots().adopt_time(time);
-        if before.saturating_sub(self.engine.wall_micros()) > MAX_HARMLESS_STEP_MICROS {
-            self.upkeep.has_stepped_back.set(true);
+impl Upkeep {
+    /// The cluster time has changed from `before` to `after`, in microseconds.
+    pub fn record_step(&self, before: u64, after: u64) {
+        if before.saturating_sub(after) > MAX_HARMLESS_STEP_MICROS {
+            self.has_stepped_back.set(true);
         }
     }
-}
 
-impl Upkeep {
     pub fn tick<E: NodeEnv>(&self, store: &Rc<Store<E>>, now: Nanos) {
         let context = store.context();
         if self.has_stepped_back.take() {
