@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::copy_sample;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, wait_until};
 use crate::support::{Server, find_free_addresses};
 use crate::{run_line, start_node};
 
@@ -97,8 +97,9 @@ fn dump_manifests(dir: &Path) -> Vec<Value> {
 #[test]
 fn offline_tools_print_old_members() {
     let (scratch, node) = start_node();
-    node.stop();
     let dir = scratch.path().join("data");
+    wait_until("the node stores its view", || dir.join("cluster").exists());
+    node.stop();
     let verified = read_lines("", &format!("folder verify {}", dir.display()));
     assert_renamed(&verified, "/", "folder=directory");
     let view = read_lines("", &format!("folder dump {}/cluster", dir.display()));
