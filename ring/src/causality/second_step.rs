@@ -134,7 +134,7 @@ impl<'a> SecondStep<'a> {
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let stored = ObjectRef::decode(merged)?;
-        let targets = self.list_targets();
+        let targets = self.list_targets(&stored);
         let derived_token = self.first.dot.to_token();
         let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
             stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
@@ -208,22 +208,29 @@ impl<'a> SecondStep<'a> {
     }
 
     /// The siblings to supersede.
-    fn list_targets(&self) -> Vec<Dot> {
-        let earlier = self.find_earlier_attempt();
+    fn list_targets(&self, stored: &ObjectRef<'_>) -> Vec<Dot> {
         let mut targets = Vec::new();
-        for copy in &self.copies {
-            let bound = self.find_bound(copy, earlier);
-            let others = copy.siblings().filter(|sibling| !self.is_own(sibling));
-            let older = others.filter(|it| it.hlc < bound && !self.is_later(it, earlier));
-            let ancestry = copy.superseded().ancestry;
-            let is_descendant = |dot| {
-                self.own
-                    .zip(ancestry.find_ancestors(dot))
-                    .is_some_and(|(own, it)| it.contains(own.dot))
-            };
-            targets.extend(older.map(|sibling| sibling.dot).filter(|dot| !is_descendant(*dot)));
+        self.copies.iter().for_each(|copy| self.add_targets(copy, &mut targets));
+        // The successor of the write would hide the twin, and so win over a newer target.
+        let others = stored.current().filter(|sibling| !self.is_own(sibling));
+        let newest = others.max_by_key(|sibling| sibling.hlc);
+        if self.find_current(stored).is_none() && newest.is_some_and(|it| targets.contains(&it.dot))
+        {
+            self.add_targets(stored, &mut targets);
         }
         targets
+    }
+
+    fn add_targets(&self, copy: &ObjectRef<'_>, targets: &mut Vec<Dot>) {
+        let earlier = self.find_earlier_attempt();
+        let bound = self.find_bound(copy, earlier);
+        let others = copy.siblings().filter(|sibling| !self.is_own(sibling));
+        let older = others.filter(|it| it.hlc < bound && !self.is_later(it, earlier));
+        let ancestry = copy.superseded().ancestry;
+        let is_descendant = |dot| {
+            self.own.zip(ancestry.find_ancestors(dot)).is_some_and(|(own, it)| it.contains(own.dot))
+        };
+        targets.extend(older.map(|sibling| sibling.dot).filter(|dot| !is_descendant(*dot)));
     }
 
     /// Siblings of the copy from this time on stay, because they may have superseded the write.

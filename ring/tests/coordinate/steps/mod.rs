@@ -182,6 +182,25 @@ fn second_step_does_not_undo_the_deletion_of_its_write() {
 }
 
 #[test]
+fn second_step_lets_no_successor_of_its_write_win_over_a_newer_write() {
+    for successor_is_local in [true, false] {
+        let [mut a, mut b, mut c] = start_replicas();
+        let change = build_blind(&[1; 16]);
+        let first = FirstStep::describe(&change, &a.write(&change, None).unwrap()).unwrap();
+        let applied = a.clone();
+        c.merge(&applied);
+        if successor_is_local { &mut a } else { &mut c }.put(2);
+        b.clock += 100;
+        b.write(&Change::default(), None).unwrap();
+        b.merge(&applied);
+        // Stands for the report of the third replica.
+        a.merge(&c);
+        a.take_second_step(first, [&applied, &b]);
+        assert_eq!(a.read(Conflicts::LastWriteWins), [1]);
+    }
+}
+
+#[test]
 fn touch_loses_against_a_concurrent_write_or_deletion() {
     for change in [Change::default(), build_blind(&[2; 16])] {
         let [mut a, mut b, _] = start_replicas();
