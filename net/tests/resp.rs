@@ -6,10 +6,10 @@ use coronet_net::codec::{
     Cursor, ErrorReply, GetReplyWriter, KeyspaceAction, KeyspaceReply, ListEntry, ListPageWriter,
     PutReply, ReplySibling, Request,
 };
-use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
+use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, KeyOrder, ReadContext};
 use coronet_net::{
-    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader, RequestFlags,
-    RequestFrame, Status, TypedValue, fuzz,
+    ErrorCode, FrameSource, FrameWriter, Limits, Op, ParseOutcome, Quorum, ReplyHeader,
+    RequestFlags, RequestFrame, Status, TypedValue, fuzz,
 };
 use coronet_ring::{Expiry, Hlc, KeyspaceId, PartitionMap, Token};
 use proptest::prelude::*;
@@ -36,6 +36,8 @@ struct Node {
     /// Token and flags of each PUT.
     puts: Vec<(Token, RequestFlags)>,
     writes_are_ordered: bool,
+    /// The tokens of the conditional writes. If it is set, they fail with `Changed`.
+    refused_tokens: Option<Vec<Token>>,
 }
 
 impl Node {
@@ -55,6 +57,7 @@ impl Node {
             hlc: Hlc(1),
             puts,
             writes_are_ordered: false,
+            refused_tokens: None,
         }
     }
 
@@ -62,7 +65,11 @@ impl Node {
     fn translate_input(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.input.extend_from_slice(bytes);
         let context = ReadContext { now: NOW * 1000, writes_are_ordered: self.writes_are_ordered };
-        while let used @ 1.. = self.front_end.read_requests(&self.input, context) {
+        let order =
+            self.refused_tokens.as_ref().map(|_| KeyOrder { w: Quorum::DEFAULT, is_total: false });
+        while let used @ 1.. =
+            self.front_end.read_ordered_requests(&self.input, context, &|_| order)
+        {
             self.input.drain(..used);
         }
         self.front_end.take_frames()
@@ -103,6 +110,10 @@ impl Node {
             self.puts.push((*frame.token.unwrap(), header.flags));
         }
         let status = match &request {
+            _ if is_linearizable && let Some(tokens) = &mut self.refused_tokens => {
+                tokens.push(*frame.token.unwrap());
+                ErrorCode::Changed.into()
+            }
             _ if is_linearizable => ErrorCode::Unsupported.into(),
             Request::Put(_) if !self.failures.is_empty() => {
                 (self.meanwhile)(self);
@@ -360,6 +371,17 @@ fn resp3_has_maps_and_null() {
     assert!(node.run_command("COMMAND").starts_with('*'));
     assert!(node.run_command("COMMAND INFO get").starts_with("*1\r\n*7\r\n"));
     assert!(node.run_command("INFO").contains("loading:0\r\n"));
+}
+
+#[test]
+fn ordered_command_whose_token_is_refused_is_sent_once_more_with_another() {
+    for command in ["GETEX k EX 9", "SET k v NX", "DEL k", "MULTI,INCR k,EXPIRE k 9,EXEC"] {
+        let mut node = Node { refused_tokens: Some(Vec::new()), ..Node::new() };
+        let replies = String::from_iter(command.split(',').map(|it| node.run_command(it)));
+        assert!(replies.contains("-ERR changed"), "{command}: {replies}");
+        let tokens = node.refused_tokens.unwrap();
+        assert!(tokens.len() == 2 && tokens[0] != tokens[1], "{command}: {tokens:?}");
+    }
 }
 
 #[test]

@@ -169,6 +169,8 @@ pub(super) struct BatchTask {
     now: u64,
     /// The reply is an array.
     pub(super) is_transaction: bool,
+    /// Until the batch has been sent again.
+    pub(super) key: Option<Vec<u8>>,
 }
 
 impl BatchTask {
@@ -177,7 +179,7 @@ impl BatchTask {
         watched: Option<Box<WatchedKey>>,
         now: u64,
     ) -> Self {
-        BatchTask { steps, watched, now, is_transaction: true }
+        BatchTask { steps, watched, now, is_transaction: true, key: None }
     }
 
     pub(super) fn from_write(write: AtomicWrite, now: u64) -> Self {
@@ -186,6 +188,7 @@ impl BatchTask {
             watched: None,
             now,
             is_transaction: false,
+            key: None,
         }
     }
 

@@ -419,8 +419,7 @@ impl RespConnection {
             Command::Update { key, update } => match find_order() {
                 Some(order) => {
                     let write = AtomicWrite::from_update(&update);
-                    write.send_request(first_id, key, order.w, &mut requests);
-                    Task::Conditional(Box::new((key.to_vec(), write)))
+                    Task::start_conditional(first_id, key, write, order.w, &mut requests)
                 }
                 None => {
                     requests.send_get(first_id, key, Quorum::DEFAULT);
@@ -443,13 +442,9 @@ impl RespConnection {
                 }
             },
             Command::Conditional { key, write } => {
-                write.send_request(first_id, key, Quorum::DEFAULT, &mut requests);
-                Task::Conditional(Box::new((key.to_vec(), write)))
+                Task::start_conditional(first_id, key, write, Quorum::DEFAULT, &mut requests)
             }
-            Command::Batch { key, batch } => {
-                batch.send_request(first_id, key, &mut requests);
-                Task::Batch(batch)
-            }
+            Command::Batch { key, batch } => Task::start_batch(first_id, key, batch, &mut requests),
             Command::Watch { key } => {
                 requests.send_linearizable_get(first_id, key);
                 Task::Watch(key.into())
@@ -470,7 +465,7 @@ impl RespConnection {
                 for (id, key) in (first_id..).zip(&keys) {
                     requests.send_delete_if(id, key, Condition::Present, order.w);
                 }
-                Task::Many(Box::new(ManyTask::delete_in_order(keys.len())))
+                Task::Many(Box::new(ManyTask::delete_in_order(&keys, order.w)))
             }
             Command::Many { keys, kind } => {
                 for (id, key) in (first_id..).zip(&keys) {

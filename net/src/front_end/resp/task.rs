@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
+use coronet_ring::consensus::Condition;
 use coronet_ring::data_types::{DataType, MutationError};
 
 use super::atomic::{AtomicWrite, BatchTask};
@@ -42,8 +43,7 @@ pub(super) enum Task {
     Many(Box<ManyTask>),
     Query(Box<Query>),
     Mutate(Box<MutateTask>),
-    /// The key and its write.
-    Conditional(Box<(Vec<u8>, AtomicWrite)>),
+    Conditional(Box<ConditionalTask>),
     Batch(Box<BatchTask>),
     /// WATCH with its key.
     Watch(Box<[u8]>),
@@ -61,6 +61,14 @@ pub(super) enum Progress {
     Done,
     /// Nothing was written, and only a batch can execute the command.
     NeedsBatch,
+}
+
+#[derive(Debug)]
+pub(super) struct ConditionalTask {
+    key: Vec<u8>,
+    write: AtomicWrite,
+    /// `None` once the write was sent again.
+    w: Option<Quorum>,
 }
 
 /// A multi-key command, executed as one request per key.
@@ -81,8 +89,13 @@ enum ManyKind {
     Delete(Vec<(Vec<u8>, Option<Vec<u8>>)>),
     /// Each key that existed; `None` once its deletion was sent again.
     Deleting(Vec<Option<Vec<u8>>>),
-    /// The number of keys whose conditional deletion has found a value.
-    DeletedInOrder(usize),
+    DeletedInOrder {
+        /// The keys whose conditional deletion has found a value.
+        count: usize,
+        /// `None` once its deletion was sent again.
+        keys: Vec<Option<Vec<u8>>>,
+        w: Quorum,
+    },
     Write,
 }
 
@@ -102,8 +115,10 @@ impl ManyTask {
         ManyTask { kind: ManyKind::Write, missing: count, collected_bytes: 0, error: None }
     }
 
-    pub(super) fn delete_in_order(count: usize) -> Self {
-        ManyTask { kind: ManyKind::DeletedInOrder(0), ..ManyTask::write(count) }
+    pub(super) fn delete_in_order(keys: &[&[u8]], w: Quorum) -> Self {
+        let task = ManyTask::write(keys.len());
+        let keys = keys.iter().map(|key| Some(key.to_vec())).collect();
+        ManyTask { kind: ManyKind::DeletedInOrder { count: 0, keys, w }, ..task }
     }
 
     /// Handles the reply for the key at position `part`; true once all replies have arrived.
@@ -121,11 +136,18 @@ impl ManyTask {
             requests.send_delete(reply.header.request_id, DeleteBody { key: &key, context: &[] });
             return false;
         }
+        if let ManyKind::DeletedInOrder { keys, w, .. } = &mut self.kind
+            && needs_new_token(reply)
+            && let Some(key) = keys.get_mut(part).and_then(Option::take)
+        {
+            requests.send_delete_if(reply.header.request_id, &key, Condition::Present, *w);
+            return false;
+        }
         self.missing -= 1;
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
-        if let ManyKind::DeletedInOrder(count) = &mut self.kind {
+        if let ManyKind::DeletedInOrder { count, .. } = &mut self.kind {
             let reply = ConditionalReply::decode(reply.body);
             *count += usize::from(reply.is_ok_and(|reply| reply.written.is_some()));
             return self.missing == 0;
@@ -184,7 +206,7 @@ impl ManyTask {
                 encoder.write_array(values.len());
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
             }
-            (None, ManyKind::Count(count) | ManyKind::DeletedInOrder(count)) => {
+            (None, ManyKind::Count(count) | ManyKind::DeletedInOrder { count, .. }) => {
                 encoder.write_integer(*count as i64); // at most 16,384 keys
             }
             (None, ManyKind::Deleting(keys)) => encoder.write_integer(keys.len() as i64),
@@ -195,6 +217,28 @@ impl ManyTask {
 }
 
 impl Task {
+    pub(super) fn start_conditional(
+        id: u64,
+        key: &[u8],
+        write: AtomicWrite,
+        w: Quorum,
+        requests: &mut Requests<'_>,
+    ) -> Task {
+        write.send_request(id, key, w, requests);
+        Task::Conditional(Box::new(ConditionalTask { key: key.to_vec(), write, w: Some(w) }))
+    }
+
+    pub(super) fn start_batch(
+        id: u64,
+        key: &[u8],
+        mut batch: Box<BatchTask>,
+        requests: &mut Requests<'_>,
+    ) -> Task {
+        batch.send_request(id, key, requests);
+        batch.key = Some(key.to_vec());
+        Task::Batch(batch)
+    }
+
     /// Handles a reply of the node; true if the command is complete.
     pub(super) fn on_reply(
         &mut self,
@@ -211,16 +255,26 @@ impl Task {
             (Task::Read(_) | Task::Write | Task::Put | Task::Login, _) => true,
             (Task::Update(update), _) => update.on_reply(reply, requests),
             (Task::Many(many), _) => many.on_reply(part, reply, requests),
-            (Task::Query(_) | Task::Batch(_) | Task::Watch(_), _) => true,
+            (Task::Query(_) | Task::Watch(_), _) => true,
+            (Task::Batch(batch), _) => {
+                let Some(key) = batch.key.take_if(|_| needs_new_token(reply)) else { return true };
+                batch.send_request(id, &key, requests);
+                false
+            }
             (Task::Mutate(mutate), _) => {
                 let progress = mutate.on_reply(reply, requests);
                 if progress == Progress::NeedsBatch {
-                    *self = start_batch(id, &mutate.key, mutate.to_atomic_write(), requests);
+                    *self = send_as_batch(id, &mutate.key, mutate.to_atomic_write(), requests);
                 }
                 progress == Progress::Done
             }
             (Task::Conditional(sent), _) => {
-                let Some(next) = continue_conditional(&sent.0, &sent.1, reply, requests) else {
+                if let Some(w) = sent.w.take_if(|_| needs_new_token(reply)) {
+                    sent.write.send_request(id, &sent.key, w, requests);
+                    return false;
+                }
+                let Some(next) = continue_conditional(&sent.key, &sent.write, reply, requests)
+                else {
                     return true;
                 };
                 *self = next;
@@ -266,7 +320,7 @@ impl Task {
                 Err(error) => encoder.write_invalid_reply(error),
             },
             (Task::Conditional(sent), _) => match ConditionalReply::decode(last.body) {
-                Ok(reply) => sent.1.write_reply(&reply, encoder),
+                Ok(reply) => sent.write.write_reply(&reply, encoder),
                 Err(error) => encoder.write_invalid_reply(error),
             },
             (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
@@ -284,10 +338,15 @@ impl Task {
     }
 }
 
-fn start_batch(id: u64, key: &[u8], write: AtomicWrite, requests: &mut Requests<'_>) -> Task {
+/// Whether the condition of an ordered write holds, but has failed in an attempt whose reply was
+/// lost. No attempt with that token is ever applied.
+fn needs_new_token(reply: &ReplyFrame<'_>) -> bool {
+    reply.header.status == Status::Error(ErrorCode::Changed)
+}
+
+fn send_as_batch(id: u64, key: &[u8], write: AtomicWrite, requests: &mut Requests<'_>) -> Task {
     let batch = BatchTask::from_write(write, requests.now / 1000);
-    batch.send_request(id, key, requests);
-    Task::Batch(Box::new(batch))
+    Task::start_batch(id, key, Box::new(batch), requests)
 }
 
 /// The task that takes over from a conditional write; `None` if the reply is final.
@@ -305,7 +364,7 @@ fn continue_conditional(
             Some(Task::Update(Box::new(update)))
         }
         Status::Ok if write.needs_batch(&ConditionalReply::decode(reply.body).ok()?) => {
-            Some(start_batch(id, key, write.clone(), requests))
+            Some(send_as_batch(id, key, write.clone(), requests))
         }
         _ => None,
     }
