@@ -9,6 +9,7 @@ use crate::env::{Env, TaskClass};
 use crate::pacing::{Pacer, WriteThrottle};
 use crate::signal::Commit;
 use crate::{Error, Result, Seq, SyncMode, WriteBatch};
+use coronet_probe::{Mark, mark};
 use std::cell::{Ref, RefMut};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -76,7 +77,10 @@ impl<E: Env> Wal<E> {
             Phase::Failed(error) => Err(error.clone()),
             Phase::Closing | Phase::Closed => Err(Error::Closed),
             Phase::Open if state.is_disk_full && !(frees_space && has_room) => Err(Error::DiskFull),
-            Phase::Open if !has_room => Err(Error::Busy { retry_after_ms: 5 }),
+            Phase::Open if !has_room => {
+                mark(Mark::WalOutrun);
+                Err(Error::Busy { retry_after_ms: 5 })
+            }
             Phase::Open => Ok(()),
         }
     }

@@ -17,6 +17,8 @@ mod watch;
 pub use bugs::Bug;
 pub use marks::Mark;
 pub use promotion::Promotion;
+#[doc(hidden)]
+pub use watch::count_marks;
 pub use watch::{AVAILABLE, Watch, mark, seeded};
 
 /// An enum whose variants have a name for the command line and a description, their doc comment.

@@ -93,5 +93,7 @@ crate::named_enum! {
         ColdCopyMatches = "cold-copy-matches",
         /// A write replaces a blob of which it has read only the head.
         HeadReplacesRead = "head-replaces-read",
+        /// The WAL refuses a write, because its prepared segments are full.
+        WalOutrun = "wal-outrun",
     }
 }

@@ -16,7 +16,7 @@ use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade}
 use crate::parallel::map_seeds;
 
 /// Coverage marks that the seeds of this file do not reach.
-const RARE_MARKS: [Mark; 10] = [
+const RARE_MARKS: [Mark; 11] = [
     // Need more data than the cache holds; `repair.rs` has such runs.
     Mark::ColdBaseMatches,
     Mark::ColdCopyMatches,
@@ -36,6 +36,8 @@ const RARE_MARKS: [Mark; 10] = [
     Mark::SumsRecounted,
     // Needs a power failure in the middle of a WAL write.
     Mark::TornTail,
+    // Needs a burst of writes while the disk is slow to prepare a segment.
+    Mark::WalOutrun,
 ];
 
 /// The seeded bug that `CORONET_SIM_BUG` names; used by the test of failure messages.

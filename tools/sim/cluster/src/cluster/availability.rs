@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_probe::{Mark, count_marks};
 
 /// Bound on the virtual time of a request. A stuck replica costs a read 100 ms and a write 500 ms.
 pub const MAX_LATENCY: Duration = Duration::from_millis(1_900);
@@ -49,9 +50,25 @@ pub struct Disturbances {
     /// Set when partitions move: their data can fill the tiny buffers of the simulated engines, and
     /// clients retry the writes that are refused as busy.
     pub may_be_busy: bool,
+    /// How many writes a WAL has refused, and when the last of these was noticed.
+    wal_refusals: (u64, Option<Nanos>),
 }
 
 impl Disturbances {
+    pub(super) fn notice_wal_refusals(&mut self, now: Nanos) {
+        let count = count_marks(Mark::WalOutrun);
+        if count > self.wal_refusals.0 {
+            self.wal_refusals = (count, Some(now));
+        }
+    }
+
+    /// Whether a request that ends now may have been refused as busy. A simulated WAL has prepared
+    /// room for some 30 syncs, which a burst can use up before a healthy disk has prepared more.
+    pub(super) fn can_be_busy(&self, since: Nanos) -> bool {
+        let (noticed, at) = self.wal_refusals;
+        self.may_be_busy || at >= Some(since) || count_marks(Mark::WalOutrun) > noticed
+    }
+
     /// Records a fault; `end` is `None` while its end is not known.
     pub fn begin(&mut self, scope: FaultScope, from: Nanos, end: Option<Nanos>) {
         let until = end.map_or(Nanos(u64::MAX), |end| end.after(RECOVERY_TIME));
@@ -146,7 +163,8 @@ impl Disturbances {
     ) -> Option<String> {
         let took = now.since(request.since);
         let is_late = took > MAX_LATENCY;
-        let is_excused = self.may_be_busy && ending == Ending::Refused(ErrorCode::Busy);
+        let is_excused =
+            self.can_be_busy(request.since) && ending == Ending::Refused(ErrorCode::Busy);
         let has_failed = ending != Ending::Success && !ending.is_client_error() && !is_excused;
         // A client may stop waiting at any time.
         if !is_late && (!has_failed || ending == Ending::NoResponse) {
@@ -197,6 +215,17 @@ mod tests {
         disturbances.end(FaultScope::Host(2), Nanos(6 * SECOND));
         assert!(!is_reported(&disturbances, refused, 7, 100), "it recovers");
         assert!(is_reported(&disturbances, refused, 20, 100));
+    }
+
+    #[cfg(debug_assertions)]
+    #[test]
+    fn full_wal_excuses_only_the_refusals_of_its_time() {
+        let _watch = coronet_probe::Watch::start(None);
+        let (mut disturbances, busy) = (Disturbances::default(), Ending::Refused(ErrorCode::Busy));
+        assert!(is_reported(&disturbances, busy, 1, 1));
+        coronet_probe::mark(Mark::WalOutrun);
+        disturbances.notice_wal_refusals(Nanos(SECOND));
+        assert_eq!([1, 2].map(|at| is_reported(&disturbances, busy, at, 1)), [false, true]);
     }
 
     #[test]

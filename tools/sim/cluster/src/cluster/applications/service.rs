@@ -59,7 +59,7 @@ fn check_failure(
         {
             return Some("always writable: refused by a node that could store the write");
         }
-        Some(ErrorCode::Busy) if disturbances.may_be_busy => return None,
+        Some(ErrorCode::Busy) if disturbances.can_be_busy(*start) => return None,
         Some(ErrorCode::TooOld) if can_be_repetition => return None,
         // The replica that was to decide the write has fallen silent. A mutation has no other that
         // knows its receipt, and a busy key forgets the token of a conditional write.

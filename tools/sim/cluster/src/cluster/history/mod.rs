@@ -369,6 +369,7 @@ impl History {
     }
 
     pub fn check_availability(&mut self, request: &MajorityRequest, ending: Ending, now: Nanos) {
+        self.disturbances.notice_wal_refusals(now);
         let found = self.disturbances.find_violation(request, ending, now, self.min_replicas());
         found.iter().for_each(|what| self.report_violation(b"", what));
     }

@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
+use coronet_net::ErrorCode;
 use coronet_sim::{Rng, SimEnv};
 
 use super::applications::Machine;
@@ -170,13 +171,17 @@ impl OrderedClients {
                 let is_read = command == Command::Get;
                 *if is_read { &mut history.reads } else { &mut history.acknowledged } += 1;
             }
-            Err(Failure { is_in_doubt, text, .. }) => {
+            Err(Failure { is_in_doubt, text, code, .. }) => {
                 let history = self.history.borrow();
                 let culprits = history.disturbances.find_culprits(start, end);
                 let is_healthy =
                     culprits.is_some_and(|it| it.is_empty()) && history.topology_changes == 0;
+                // The library learns of a step of the cluster time from this error, at any later time.
+                let has_old_time = protocol == Protocol::Library
+                    && *code == Some(ErrorCode::TooOld)
+                    && !history.has_exact_time();
                 drop(history);
-                if is_healthy {
+                if is_healthy && !has_old_time {
                     let what = format!("{command:?} by {protocol:?} at {start:?}: {text}");
                     self.report(key, &format!("availability: a healthy cluster fails {what}"));
                 }
