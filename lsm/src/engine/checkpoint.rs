@@ -42,6 +42,11 @@ impl<E: Env> Engine<E> {
         self.inner.wal.wait_synced(written).await
     }
 
+    /// Whether all writes up to `seq` are committed and synced.
+    pub fn is_durable(&self, seq: Seq) -> bool {
+        seq <= self.inner.wal.synced_seq().min(self.visible_seq())
+    }
+
     /// Copies all keyspaces to the new directory `dir`, from where [`Engine::open`] opens them.
     ///
     /// The copy is a prefix of the history: it includes everything committed before this call, and

@@ -153,6 +153,10 @@ impl<E: Env> Wal<E> {
         self.inner.request_sync(seq);
     }
 
+    pub fn synced_seq(&self) -> Seq {
+        self.inner.synced.get()
+    }
+
     /// Waits until everything up to `seq` is synced; fails if the WAL ends first.
     pub async fn wait_synced(&self, seq: Seq) -> Result<()> {
         self.request_sync(seq);

@@ -125,10 +125,15 @@ impl Votes {
 
     /// The counted and the required votes of a set without a majority.
     fn find_shortage(&self, counts: impl Fn(&Vote) -> bool) -> Option<(u8, u8)> {
-        (0..2).find_map(|set| {
-            let voters = self.0.iter().filter(|voter| voter.sets[set]);
-            let size = voters.clone().count();
-            let counted = voters.filter(|voter| counts(&voter.vote)).count();
+        let mut tallies = [(0, 0); 2];
+        for voter in &self.0 {
+            let is_counted = counts(&voter.vote);
+            for ((counted, size), is_member) in tallies.iter_mut().zip(voter.sets) {
+                *counted += usize::from(is_member && is_counted);
+                *size += usize::from(is_member);
+            }
+        }
+        tallies.into_iter().enumerate().find_map(|(set, (counted, size))| {
             let is_short = (set == 0 || size > 0) && counted <= size / 2;
             is_short.then(|| (saturate_to_u8(counted), saturate_to_u8(size / 2 + 1)))
         })

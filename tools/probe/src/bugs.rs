@@ -333,6 +333,8 @@ crate::named_enum! {
         TokenNotBound = "token-not-bound",
         /// A repetition after the raise to cluster version 3 misses the attempt from before it.
         OtherFormIgnored = "other-form-ignored",
+        /// A replica promises a ballot before the earlier writes of the key are synced.
+        PromiseAwaitsNoSync = "promise-awaits-no-sync",
         /// A late attempt is applied once the register has forgotten the failure of its retry.
         EvictedRefusalIgnored = "evicted-refusal-ignored",
     }

@@ -126,7 +126,7 @@ fn logout_is_not_undone_by_the_simultaneous_save_of_its_session() {
 
 #[test]
 fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
-    check_trap("N=3", Bug::IssuerNotAwaited, |script| {
+    let plain_set_wins = |script: &mut Script| {
         let mut even = script.world.normal_conditions;
         (even.delay, even.late) = (200, 0);
         script.world.peer_network.heal(even);
@@ -143,7 +143,9 @@ fn plain_set_wins_against_the_conditional_one_that_has_missed_it() {
             );
             script.redis(2, &format!("GET {key}")) == "reset"
         })
-    });
+    };
+    check_trap("N=3", Bug::IssuerNotAwaited, plain_set_wins);
+    check_trap("N=3", Bug::PromiseAwaitsNoSync, plain_set_wins);
 }
 
 #[test]

@@ -443,6 +443,7 @@ impl Requests {
         let mut effects = self.take_effect_buffer();
         let Some(request) = self.running.get_mut(&id) else { return effects };
         let Coordinator::Consensus(proposer) = &mut request.coordinator else { return effects };
+        let is_tick = matches!(input, Some(Input::Tick));
         match input {
             None => proposer.take_turn(world, &mut effects),
             Some(Input::Tick) => proposer.tick(world, &mut effects),
@@ -457,13 +458,18 @@ impl Requests {
                 proposer.on_response(from, has_room.then_some(response), world, &mut effects);
             }
         }
+        // Most rounds end before their first timer, and an early tick does no harm.
+        let timers = request.next_tick.zip(proposer.next_tick());
+        let keeps_timer = !is_tick && timers.is_some_and(|(set, needed)| set <= needed);
         if effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
             request.pending_rpcs.drain(..).for_each(|rpc_id| drop(self.rpcs.remove(&rpc_id)));
             let (topology, cycle) = proposer.basis();
             request.info.topology = Some(topology);
             request.info.cycle = cycle;
         }
-        self.update_timer(id);
+        if !keeps_timer {
+            self.update_timer(id);
+        }
         effects
     }
 

@@ -2,8 +2,10 @@
 
 use std::rc::Rc;
 
+use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::token_clock::TokenClock;
 use coronet_ring::consensus::{
     Ballot, Content, HandoverRequest, LoneRound, Promise, Register, Step,
 };
@@ -60,6 +62,9 @@ impl<E: NodeEnv> Acceptor<E> {
         match (step, self.promise(ballot)) {
             (_, Err(error)) => self.respond(Err(error)),
             (Step::Prepare { key, .. }, Ok(before)) if before < ballot => {
+                if let Some(promise) = self.find_promise(id, &key) {
+                    return self.respond(Ok(promise));
+                }
                 store.context().env().spawn(TaskClass::Foreground, async move {
                     self.respond(self.read_promise(id, &key).await);
                 });
@@ -112,28 +117,48 @@ impl<E: NodeEnv> Acceptor<E> {
         self.store.context().config().control_layout().address_of(ControlId::of_rpc(self.rpc_id))
     }
 
+    /// [`Self::read_promise`], if that would wait for no read, no sync and no room.
+    fn find_promise(&self, id: RegisterId, key: &[u8]) -> Option<Reply> {
+        let store = &self.store;
+        let has_room = |object: Option<&[u8]>| {
+            transit::has_room(store.context().env(), object, || self.find_proposer())
+        };
+        let register = store.registers().find_durable(id)?;
+        has_room(register.find_proposal().map(|(object, _)| object)).then_some(())?;
+        let read = self.keyspace.tree.get_cached(&self.to_engine_key(key), |stored| {
+            has_room(stored).then(|| stored.map(<[u8]>::to_vec))
+        });
+        let Ok(CachedRead::Done(Some(copy))) = read else { return None };
+        Some(self.build_promise(register, copy, store.dots().read_token_clock()))
+    }
+
     /// Reads the register first, so that the copy has what the register calls committed. Reads the
     /// clock before the copy, so that a plain write that it issues and the copy lacks is later.
     async fn read_promise(&self, id: RegisterId, key: &[u8]) -> Result<Reply, ReplicaError> {
         let store = &self.store;
-        let mut promise = Promise::default();
-        promise.register = store.registers().read(id).await?;
+        let register = store.registers().read(id).await?;
         let clock = store.dots().read_token_clock();
         store.engine().sync_wal().await.map_err(|error| to_replica_error(&error))?;
         let control = self.find_proposer();
-        let proposal = promise.register.find_proposal().map(|(object, _)| object);
+        let proposal = register.find_proposal().map(|(object, _)| object);
         if !transit::has_room(store.context().env(), proposal, || control) {
             return Err(ReplicaError::Busy);
         }
         let copy =
             store.read_for_core(&self.keyspace.tree, &self.to_engine_key(key), control).await;
-        promise.copy = copy.map_err(|error| to_replica_error(&error))?;
+        let copy = copy.map_err(|error| to_replica_error(&error))?;
         self.check_vote()?;
-        promise.highest = store.registers().highest_ballot();
+        Ok(self.build_promise(register, copy, clock))
+    }
+
+    fn build_promise(&self, register: Register, copy: Option<Vec<u8>>, clock: TokenClock) -> Reply {
+        let mut promise = Promise::default();
+        (promise.register, promise.copy) = (register, copy);
+        promise.highest = self.store.registers().highest_ballot();
         promise.wall_micros = clock.wall_micros;
         promise.is_time_unsteady = clock.is_unsteady;
-        promise.stable_point = store.garbage().stable_point();
-        Ok(Reply::Promise(promise))
+        promise.stable_point = self.store.garbage().stable_point();
+        Reply::Promise(promise)
     }
 
     fn store_register(self, id: RegisterId, register: Register, object: Option<Vec<u8>>) {
@@ -145,7 +170,8 @@ impl<E: NodeEnv> Acceptor<E> {
         };
         let engine_key = self.to_engine_key(&register.key);
         let ballot = register.ballot;
-        let options = self.build_options(RegisterWrite { id, register, is_answered: true });
+        let options =
+            self.build_options(RegisterWrite { entry: (id, register), is_answered: true });
         update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
             self.confirm_ballot(ballot)?;
             writer.merge_object(key, stored, object)
@@ -185,7 +211,7 @@ impl<E: NodeEnv> Acceptor<E> {
             };
             let engine_key = self.to_engine_key(&key);
             (register.ballot, register.key) = (round.ballot, key);
-            let commit = RegisterWrite { id, register: register.clone(), is_answered: false };
+            let commit = RegisterWrite { entry: (id, register.clone()), is_answered: false };
             let options = self.build_options(commit);
             update_replica(
                 &Rc::clone(&self.store),

@@ -168,7 +168,7 @@ impl<E: NodeEnv> Replica<E> {
         };
         self.store.dots().observe_timestamp(written);
         let logging = self.store.choose_logging(keyspace, key, written);
-        let options = BatchOptions { logging, hint_for: None, durability };
+        let options = BatchOptions { logging, hint_for: None, durability, register: None };
         let write = ObjectWrite { decoded: Some(&object), ..write };
         self.store.queue_response(self.store.write_object(keyspace, write, options).ok()?, rpc_id);
         keyspace.client_data.record_write(key, sibling.value.len());

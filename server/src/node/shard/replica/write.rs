@@ -24,7 +24,7 @@ use crate::node::shard::store::{
     BatchOptions, KeyIssuer, Logging, NotApplied, ObjectWrite, OpenKeyspace, RegisterId, Store,
     WornKey, is_worn,
 };
-use crate::node::{ControlId, ControlMessage, NodeEnv, transit};
+use crate::node::{ControlId, NodeEnv, transit};
 
 /// How the object of a replica request is stored.
 pub(super) struct WriteOptions<E: NodeEnv> {
@@ -36,13 +36,12 @@ pub(super) struct WriteOptions<E: NodeEnv> {
     pub hint_for: Option<NodeId>,
     /// The coordinator wants to know if this replica has more than the merged object.
     pub is_reported: bool,
-    /// The commit of a conditional write, which follows the object in the WAL.
+    /// The commit of a round, which shares the batch of the object.
     pub register: Option<Box<RegisterWrite>>,
 }
 
 pub(super) struct RegisterWrite {
-    pub id: RegisterId,
-    pub register: Register,
+    pub entry: (RegisterId, Register),
     /// Otherwise the caller responds, once it has synced the WAL.
     pub is_answered: bool,
 }
@@ -179,22 +178,13 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         logging: Logging,
     ) -> Result<(), ReplicaError> {
         let WriteOptions { rpc_id, ref keyspace, hint_for, durability, .. } = *self.options;
-        let written = self.store.write_object(
-            keyspace,
-            write,
-            BatchOptions { logging, hint_for, durability },
-        );
-        let written = written.map_err(|error| to_replica_error(&error))?;
         let commit = self.options.register.as_deref();
-        let last = match commit {
-            None => Ok(written),
-            Some(RegisterWrite { id, register, .. }) => self.store.registers().write(*id, register),
-        };
-        match last {
-            Ok(_) if commit.is_some_and(|it| !it.is_answered) => {}
-            Ok(last) => self.store.queue_response(last, rpc_id),
-            // A refusal would deny the object.
-            Err(_) => self.context.send_to_control(ControlMessage::ResponseLost { rpc_id }),
+        let options =
+            BatchOptions { logging, hint_for, durability, register: commit.map(|it| &it.entry) };
+        let written = self.store.write_object(keyspace, write, options);
+        let written = written.map_err(|error| to_replica_error(&error))?;
+        if commit.is_none_or(|it| it.is_answered) {
+            self.store.queue_response(written, rpc_id);
         }
         Ok(())
     }

@@ -159,7 +159,8 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
             stored_sum: scratch.stored_sum,
         };
         let durability = self.write.options.durability;
-        let options = BatchOptions { logging: Logging::Logged, hint_for: None, durability };
+        let options =
+            BatchOptions { logging: Logging::Logged, hint_for: None, durability, register: None };
         let written = self.store.write_object(self.keyspace, write, options)?;
         self.keyspace.client_data.record_write(&scratch.key, self.value.map_or(0, <[u8]>::len));
         Ok(written)

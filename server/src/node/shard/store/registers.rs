@@ -12,7 +12,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_lsm::{Engine, Keyspace, KeyspaceOptions, ScanRange, SyncMode, WriteBatch};
+use coronet_lsm::{
+    CachedRead, Commit, Engine, Keyspace, KeyspaceOptions, ScanRange, Seq, SyncMode, WriteBatch,
+};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::leaves::{LEAVES, leaf_of};
 use coronet_ring::consensus::{Ballot, Promises, Register, RegisterPage};
 use coronet_ring::coordinate::message::ReplicaError;
@@ -60,6 +63,11 @@ impl RegisterId {
             || keyspaces.get(self.keyspace).is_some_and(|it| it.generation > self.generation)
     }
 
+    pub(super) fn stage_register(self, batch: &mut WriteBatch, register: &Register) {
+        batch.in_keyspace(REGISTERS);
+        batch.put(&self.encode(), &register.encode());
+    }
+
     fn encode(self) -> [u8; 15] {
         let mut key = [self.leaf; 15];
         key[..2].copy_from_slice(&self.partition.0.to_be_bytes());
@@ -85,8 +93,12 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     tree: OnceCell<Keyspace<E>>,
     creation: Mutex<()>,
     promises: RefCell<Promises>,
+    /// By partition: at most its ceiling. Spares each step a search of the tree.
+    known_ceilings: RefCell<Vec<Ballot>>,
     /// Counts the writes by leaf, over all partitions and keyspaces.
     writes: Vec<Cell<u64>>,
+    /// In the same way, the last write that a promise must await: of a register, a copy or a ceiling.
+    last_changes: Box<[Cell<Seq>; LEAVES]>,
     /// The registers that may have a proposal, and when each was last written or swept.
     open: RefCell<BTreeMap<RegisterId, Nanos>>,
 }
@@ -106,7 +118,9 @@ impl<E: NodeEnv> Registers<E> {
             tree,
             creation: Mutex::new(()),
             promises: RefCell::new(promises),
+            known_ceilings: RefCell::default(),
             writes: vec![Cell::new(0); LEAVES],
+            last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
             open: RefCell::default(),
         }
     }
@@ -144,14 +158,40 @@ impl<E: NodeEnv> Registers<E> {
     }
 
     fn raise_ceiling(&self, partition: PartitionId, ballot: Ballot) -> Result<()> {
+        let (mut known, at) = (self.known_ceilings.borrow_mut(), usize::from(partition.0));
+        if known.get(at).is_some_and(|ceiling| ballot <= *ceiling) {
+            return Ok(());
+        }
         let ceiling = self.tree()?.sum(partition.0, 0);
         if ballot <= ceiling {
+            let len = known.len().max(at + 1);
+            known.resize(len, 0);
+            known[at] = ceiling;
             return Ok(());
         }
         let mut batch = new_batch();
         batch.add(partition.0, 0, ballot.saturating_add(CEILING_STEP) - ceiling);
         batch.accept_when_full();
-        convert(self.tree()?.write(&batch, SyncMode::Durable)).map(drop)
+        let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
+        self.last_changes.iter().for_each(|last| last.set(commit.seq()));
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn record_change(&self, leaf: u8, commit: &Commit) {
+        self.last_changes[usize::from(leaf)].set(commit.seq());
+    }
+
+    /// The register, if it is in memory, and it is durable with its ceiling and the copies of its leaf.
+    pub fn find_durable(&self, id: RegisterId) -> Option<Register> {
+        let last_change = self.last_changes[usize::from(id.leaf)].get();
+        if !self.engine.is_durable(last_change) && !seeded(Bug::PromiseAwaitsNoSync) {
+            return None;
+        }
+        match self.tree.get()?.get_latest_cached(&id.encode(), decode).ok()? {
+            CachedRead::Done(register) => register.ok(),
+            CachedRead::NeedsIo(_) => None,
+        }
     }
 
     /// Includes a write that is not durable yet.
@@ -173,18 +213,24 @@ impl<E: NodeEnv> Registers<E> {
 
     pub fn write(&self, id: RegisterId, register: &Register) -> Result<UncommittedWrite> {
         let proposal = register.find_proposal().map(|(object, _)| object);
-        let mut batch = new_batch();
-        batch.put(&id.encode(), &register.encode());
+        let mut batch = WriteBatch::new();
+        id.stage_register(&mut batch, register);
         if proposal.is_none_or(|it| ObjectRef::skim(it).is_ok_and(|it| it.is_deleted())) {
             batch.accept_when_full();
         }
         let commit = convert(self.tree()?.write(&batch, SyncMode::Durable))?;
+        self.record_change(id.leaf, &commit);
+        self.record_write(id, register);
+        Ok(UncommittedWrite::durable(commit))
+    }
+
+    /// Follows the write of a [staged](RegisterId::stage_register) register.
+    pub(super) fn record_write(&self, id: RegisterId, register: &Register) {
         self.writes[usize::from(id.leaf)].update(|count| count + 1);
-        match proposal {
+        match register.find_proposal() {
             Some(_) => self.open.borrow_mut().insert(id, self.context.env().now()),
             None => self.open.borrow_mut().remove(&id),
         };
-        Ok(UncommittedWrite::durable(commit))
     }
 
     pub fn delete(&self, id: RegisterId) -> Result<()> {

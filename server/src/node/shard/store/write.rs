@@ -8,6 +8,7 @@ use coronet_net::Durability;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::anti_entropy::tally::SumChange;
 use coronet_ring::collection::garbage::has_garbage;
+use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::message;
 use coronet_ring::feed::is_copy_logged;
 use coronet_ring::upgrade::ClusterVersion;
@@ -22,6 +23,7 @@ use super::garbage::{
 };
 use super::hints::{HintLocation, HintValue, encode_hint_key};
 use super::keyspaces::OpenKeyspace;
+use super::registers::RegisterId;
 use super::sums::ObjectWrite;
 use crate::node::counters::count;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
@@ -29,11 +31,13 @@ use crate::node::{NodeEnv, PartitionHint};
 
 /// What accompanies an object in its batch, and how the batch commits.
 #[derive(Clone, Copy)]
-pub(in crate::node::shard) struct BatchOptions {
+pub(in crate::node::shard) struct BatchOptions<'a> {
     pub logging: Logging,
     /// The replica that missed the write.
     pub hint_for: Option<NodeId>,
     pub durability: Durability,
+    /// The commit of a round.
+    pub register: Option<&'a (RegisterId, Register)>,
 }
 
 /// A write that the engine has applied. Queue its waiter before the next write.
@@ -58,13 +62,16 @@ impl<E: NodeEnv> Store<E> {
         &self,
         keyspace: &OpenKeyspace<E>,
         write: ObjectWrite<'_>,
-        options: BatchOptions,
+        options: BatchOptions<'_>,
     ) -> Result<UncommittedWrite> {
         let ObjectWrite { key, bytes: object, .. } = write;
         let batch = &mut *self.batch.borrow_mut();
         batch.clear();
         if options.logging == Logging::Logged {
             stage_change(batch, keyspace, key, object)?;
+        }
+        if let Some((id, register)) = options.register {
+            id.stage_register(batch, register);
         }
         let decoded = write.decode();
         let change = write.to_change(&self.reader, &decoded);
@@ -74,6 +81,7 @@ impl<E: NodeEnv> Store<E> {
             self.record_object(keyspace, write);
             let commit = keyspace.write_entry(write, &decoded, &change, sync_mode)?;
             self.ledger.record_write(keyspace, to_partition(key), &change);
+            self.registers.record_change(change.leaf, &commit);
             return Ok(UncommittedWrite { commit, sync_mode, hint: None });
         }
         let expiry = self.stage_object(batch, keyspace, write, &decoded, &change);
@@ -86,6 +94,10 @@ impl<E: NodeEnv> Store<E> {
         }
         let commit = keyspace.tree.writable().write(batch, sync_mode)?;
         self.ledger.record_write(keyspace, to_partition(key), &change);
+        self.registers.record_change(change.leaf, &commit);
+        if let Some((id, register)) = options.register {
+            self.registers.record_write(*id, register);
+        }
         Ok(UncommittedWrite { commit, sync_mode, hint })
     }
 
