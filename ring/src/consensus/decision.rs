@@ -54,6 +54,14 @@ impl LoneRound {
 }
 
 impl Write {
+    /// Whether a refusal holds for all attempts. A plain write may instead succeed later, if its
+    /// application has chosen the token, or its other attempts need not be rounds.
+    pub(super) fn is_refusal_final(&self) -> bool {
+        self.plain_rules.is_none()
+            || (self.terms.is_some_and(|terms| terms.is_linearizable)
+                && self.repetition != Some(Repetition::GivenToken))
+    }
+
     /// The token after [`toggle_binding`] with this write.
     #[doc(hidden)]
     pub fn toggle_binding(&self) -> Token {
@@ -100,7 +108,7 @@ pub(super) fn decide_write(
     let is_full = refusals.len() >= MAX_REFUSALS;
     let can_be_evicted = is_full
         && write.first_attempt <= refusals[0].at
-        && write.plain_rules.is_none()
+        && write.is_refusal_final()
         && !seeded(Bug::EvictedRefusalIgnored);
     let attempts = match (is_refused, can_be_evicted) {
         (true, _) => Attempts::Refused,
@@ -111,8 +119,7 @@ pub(super) fn decide_write(
     let decision = decision.unwrap_or_else(|error| Decision::without_change(Err(error.into())));
     let is_negative = match &decision.result {
         Ok(verdict) => verdict.written.is_none(),
-        // A plain write that was refused may succeed later.
-        Err(error) => *error != ReplicaError::TooOld && write.plain_rules.is_none(),
+        Err(error) => *error != ReplicaError::TooOld && write.is_refusal_final(),
     };
     if is_negative && write.repetition.is_some() && !is_refused && !seeded(Bug::RefusalForgotten) {
         if is_full && write.terms.is_none() {

@@ -80,7 +80,7 @@ pub struct LoneRound {
     pub write: Write,
 }
 
-/// The client has sent a plain write, whose refusal no register remembers.
+/// The client has sent a plain write.
 #[derive(Debug, Clone, Copy)]
 pub struct PlainRules {
     pub if_unchanged: bool,

@@ -135,6 +135,8 @@ impl MutateTask {
             ) => {
                 return Progress::NeedsBatch;
             }
+            // A lost attempt was refused for the type, so the write needs another token.
+            (_, Status::Error(ErrorCode::Changed), _) => return Progress::NeedsBatch,
             _ => return Progress::Done,
         }
         Progress::Pending

@@ -218,6 +218,19 @@ fn write_that_has_asked_a_silent_replica_turns_to_the_other() {
 }
 
 #[test]
+fn first_increment_of_a_number_succeeds_although_its_leader_is_silent() {
+    let script = &mut start("N=3", None);
+    script.alter_default_keyspace(&LINEARIZABLE);
+    let send_all = |command: &str| {
+        let commands = Vec::from_iter((0..12).map(|key| command.replace('#', &key.to_string())));
+        script.world.sim.block_on(join_all(commands.iter().map(|it| script.send_redis(0, it))))
+    };
+    send_all("SET # 5");
+    script.cut_off(1);
+    assert_eq!(send_all("INCR #"), ["6"; 12]);
+}
+
+#[test]
 fn switch_is_refused_or_in_doubt_while_a_node_is_cut_off() {
     let mut script = start("N=3", None);
     let switch = |script: &Script| {
