@@ -2,7 +2,7 @@
 
 use crate::blob::{Blob, BlobFile, BlobRef, BlobWriter, TableBlobs};
 use crate::cache::SummaryBuilder;
-use crate::engine::KeyspaceTree;
+use crate::engine::{EngineInner, KeyspaceTree};
 use crate::env::Env;
 use crate::table::{Table, TableWriter, VirtualTable};
 use crate::version::{ExpiryBuilder, LiveTable, WriteTimes, build_table_path};
@@ -16,6 +16,7 @@ const MAX_BLOB_FILES: usize = 128;
 
 /// The files being written. After an error the caller removes the SSTable's file.
 pub(crate) struct Output<E: Env> {
+    engine: Rc<EngineInner<E>>,
     id: TableId,
     table: TableWriter<E>,
     expiry: ExpiryBuilder,
@@ -45,8 +46,9 @@ impl<E: Env> Output<E> {
             .with_codec(options.compression[level])
             .with_filter_bits(choose_filter_bits(tree, level))
             .with_warm_cache(tree.cache.clone())
-            .with_write_size(tree.wal.pacer().max_io_bytes(tree.env.now()));
+            .with_write_size(tree.engine.max_io_bytes());
         Ok(Output {
+            engine: tree.engine.clone(),
             id,
             table,
             expiry: ExpiryBuilder::default(),
@@ -109,7 +111,7 @@ impl<E: Env> Output<E> {
         };
         loop {
             let handle = push_piece(writer);
-            writer.drain().await?;
+            writer.drain(self.engine.max_io_bytes()).await?;
             tree.env.coop().await;
             if let Some(handle) = handle {
                 return Ok(handle);
@@ -119,6 +121,7 @@ impl<E: Env> Output<E> {
 
     /// Writes the buffer of the SSTable if it is full, and yields.
     pub async fn drain(&mut self) -> Result<()> {
+        self.table.set_write_size(self.engine.max_io_bytes());
         self.table.drain().await
     }
 

@@ -38,6 +38,7 @@ mod multi_get;
 mod policy_support;
 mod prefix_filter;
 mod quarantine;
+mod read_latency;
 mod restored_ranges;
 mod revisions;
 mod saturation;

@@ -85,7 +85,7 @@ fn indexes_and_filters_count_toward_the_cache_budget() {
 }
 
 #[test]
-fn table_of_default_size_needs_three_kilobytes() {
+fn table_of_default_size_needs_four_kilobytes() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");
     sim.block_on(async {
@@ -100,13 +100,13 @@ fn table_of_default_size_needs_three_kilobytes() {
         let engine = open_engine(&env, options).await;
         for first in (0..65_536).step_by(512) {
             let mut batch = WriteBatch::new();
-            (first..first + 512).for_each(|n| batch.put(&make_key(n), &make_value(n, 44)));
+            (first..first + 512).for_each(|n| batch.put(&make_key(n), &make_value(n, 130)));
             write_batch(&env, &engine, &batch).await;
         }
         engine.flush().await.unwrap();
         let bytes = engine.stats().table_memory_bytes;
-        assert!((2000..3500).contains(&bytes), "{bytes}");
-        assert_eq!(engine.get(&make_key(777)).await.unwrap(), Some(make_value(777, 44)));
+        assert!((2000..4096).contains(&bytes), "{bytes}");
+        assert_eq!(engine.get(&make_key(777)).await.unwrap(), Some(make_value(777, 130)));
         let stats = engine.stats();
         assert_eq!(stats.metadata_misses, 2);
         assert_eq!(stats.table_memory_bytes, bytes);

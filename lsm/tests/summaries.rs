@@ -55,7 +55,7 @@ fn summaries_are_bounded_and_end_with_their_request() {
         }
         engine.flush().await.unwrap();
         let count = || keys().filter_map(|key| tree.confirm_value(&key, 1)).count();
-        assert!((500..=Options::tiny().cache_bytes / 3 / 18).contains(&count()), "{}", count());
+        assert!((500..=Options::tiny().cache_bytes / 2 / 18).contains(&count()), "{}", count());
         env.sleep(Duration::from_secs(600)).await;
         for key in keys() {
             assert!(tree.get(&key).await.unwrap().is_some());

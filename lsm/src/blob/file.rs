@@ -1,7 +1,7 @@
 //! Reads blob files, and deletes them when they are obsolete.
 
-use super::{BlobHandle, BlobRef, BlobValue, HEADER_BYTES, build_blob_path};
-use crate::block::{Block, BlockKey};
+use super::{BlobHandle, BlobReadahead, BlobRef, BlobValue, HEADER_BYTES, build_blob_path};
+use crate::block::{Block, BlockKey, BlockMemory};
 use crate::env::{Env, PAGE_BYTES};
 use crate::table::{OpenFiles, TableFile, read_range};
 use crate::trash::Trash;
@@ -89,6 +89,14 @@ impl<E: Env> BlobFile<E> {
                 cache.record_read_ahead(bytes as usize);
                 self.read_piece(key, bytes).await
             }
+            Caching::Ahead(readahead) => {
+                if let Ok(file) = self.file.get().await
+                    && let Some(piece) = readahead.read_piece(&file, key, bytes as usize).await
+                {
+                    return Ok(piece);
+                }
+                self.read_piece(key, bytes).await
+            }
             Caching::Bypass => self.read_piece(key, bytes).await,
         }
     }
@@ -100,7 +108,7 @@ impl<E: Env> BlobFile<E> {
             other => other,
         })?;
         let (buf, at) = read_range(&file, &self.path, key.offset..key.offset + bytes).await?;
-        Block::open(Rc::new(buf), at, bytes as usize, key).map_err(corruption)
+        Block::open(BlockMemory::share(buf), at, bytes as usize, key).map_err(corruption)
     }
 }
 
@@ -119,6 +127,8 @@ pub(crate) enum Caching<'a> {
     Fill(&'a BlockCache),
     /// Uses cached pieces and inserts none.
     Peek(&'a BlockCache),
+    /// Bypasses the cache, and reads small pieces together with those that follow.
+    Ahead(&'a BlobReadahead),
     Bypass,
 }
 

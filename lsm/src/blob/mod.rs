@@ -26,6 +26,7 @@
 mod file;
 mod handle;
 mod pins;
+mod readahead;
 mod set;
 mod shares;
 mod value;
@@ -35,6 +36,7 @@ pub(crate) use file::{Blob, BlobFile, Caching, TableBlobs};
 pub use handle::BlobHandle;
 pub(crate) use handle::HeadCutter;
 pub(crate) use pins::BlobPins;
+pub(crate) use readahead::BlobReadahead;
 pub(crate) use set::BlobSet;
 pub(crate) use shares::BlobShares;
 pub(crate) use value::BlobValue;

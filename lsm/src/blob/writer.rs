@@ -20,8 +20,6 @@ pub(crate) struct BlobWriter<E: Env> {
     /// Frames that are not written yet. Their file offset is `written_bytes`.
     buffer: AlignedBuf,
     written_bytes: u64,
-    /// Size of one write.
-    write_bytes: usize,
     /// File offset of the current value.
     value_offset: u64,
     /// Frame lengths of the current value's pieces so far.
@@ -50,7 +48,6 @@ impl<E: Env> BlobWriter<E> {
             compressor: Compressor::new(tree.options().compression[LEVELS - 1]),
             buffer,
             written_bytes: 0,
-            write_bytes: tree.wal.pacer().max_io_bytes(tree.env.now()),
             value_offset: HEADER_BYTES as u64,
             frames: Vec::new(),
             head_cutter: tree.head_cutter.get(),
@@ -109,9 +106,9 @@ impl<E: Env> BlobWriter<E> {
         self.offset() - HEADER_BYTES as u64
     }
 
-    /// Writes the buffer if it is full.
-    pub async fn drain(&mut self) -> Result<()> {
-        if self.buffer.len() >= self.write_bytes { self.write_pages().await } else { Ok(()) }
+    /// Writes the buffer if it has `write_bytes`.
+    pub async fn drain(&mut self, write_bytes: usize) -> Result<()> {
+        if self.buffer.len() >= write_bytes { self.write_pages().await } else { Ok(()) }
     }
 
     /// Writes the whole pages of the buffer; the rest stays in it.

@@ -27,7 +27,7 @@ pub(super) struct RawEntry<'a> {
     pub next: usize,
 }
 
-fn put_varint(out: &mut Vec<u8>, mut n: u32) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut n: u32) {
     while n >= 0x80 {
         out.push(n as u8 | 0x80);
         n >>= 7;
@@ -35,7 +35,8 @@ fn put_varint(out: &mut Vec<u8>, mut n: u32) {
     out.push(n as u8);
 }
 
-fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u32> {
+#[inline]
+pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u32> {
     let first = *bytes.get(*at)?;
     *at += 1;
     if first < 0x80 {

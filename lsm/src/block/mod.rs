@@ -21,6 +21,7 @@ mod cursor;
 mod entry;
 mod frame;
 mod hash_index;
+mod memory;
 mod reverse_cursor;
 mod search;
 #[cfg(test)]
@@ -30,17 +31,18 @@ pub(crate) use builder::BlockBuilder;
 pub use codec::Codec;
 pub(crate) use codec::Compressor;
 pub(crate) use cursor::BlockCursor;
-pub(crate) use entry::ValueRange;
+pub(crate) use entry::{ValueRange, put_varint, read_varint};
 pub(crate) use frame::{
     BlockKey, Damage, FRAME_HEADER_BYTES, FrameCounts, FrameHeader, FrameKind, compute_checksum,
     read_u32, read_u64, seal_frame, verify_frame,
 };
 pub(crate) use hash_index::BlockHashIndex;
+pub(crate) use memory::BlockMemory;
 pub(crate) use reverse_cursor::ReverseBlockCursor;
 pub(crate) use search::SearchResult;
 
 use crate::Seq;
-use crate::env::{AlignedBuf, PAGE_BYTES};
+use crate::env::AlignedBuf;
 use crate::prefetch::prefetch;
 use codec::decompress_payload;
 use frame::decode_header;
@@ -52,7 +54,7 @@ const MIN_FREED_DIVISOR: usize = 8;
 /// A verified, decompressed data block. A clone shares the memory.
 #[derive(Debug, Clone)]
 pub(crate) struct Block {
-    buf: Rc<AlignedBuf>,
+    buf: Rc<BlockMemory>,
     /// Position of the first entry in `buf`.
     start: u32,
     /// Bytes of all entries; the restart offsets follow them.
@@ -64,7 +66,7 @@ pub(crate) struct Block {
 impl Block {
     /// Verifies the frame of `len` bytes at `at` in `buf`, which was read from `key`.
     pub fn open(
-        buf: Rc<AlignedBuf>,
+        buf: Rc<BlockMemory>,
         at: usize,
         len: usize,
         key: BlockKey,
@@ -82,7 +84,7 @@ impl Block {
     pub fn open_sealed(frame: &[u8]) -> Result<Block, Damage> {
         let header = decode_header(frame, FrameKind::Data)?;
         if header.codec == Codec::None {
-            let buf = Rc::new(AlignedBuf::copy_of(frame));
+            let buf = BlockMemory::copy_of(frame);
             return Self::parse_payload(buf, FRAME_HEADER_BYTES, header.payload_len, &header);
         }
         Self::parse_compressed(frame, &header)
@@ -91,12 +93,12 @@ impl Block {
     fn parse_compressed(frame: &[u8], header: &FrameHeader) -> Result<Block, Damage> {
         let payload = decompress_payload(header.codec, &frame[FRAME_HEADER_BYTES..])?;
         let len = payload.len();
-        Self::parse_payload(Rc::new(payload), 0, len, header)
+        Self::parse_payload(BlockMemory::share(payload), 0, len, header)
     }
 
     /// The block whose decompressed payload is the `len` bytes at `start`.
     fn parse_payload(
-        buf: Rc<AlignedBuf>,
+        buf: Rc<BlockMemory>,
         start: usize,
         len: usize,
         header: &FrameHeader,
@@ -129,13 +131,11 @@ impl Block {
     pub fn shrink_to_fit(self) -> Block {
         let start = self.start as usize;
         let len = self.payload_len();
-        let freed = self.buf.capacity().saturating_sub(len.next_multiple_of(PAGE_BYTES));
+        let freed = self.buf.capacity().saturating_sub(len);
         if freed <= self.buf.capacity() / MIN_FREED_DIVISOR {
             return self;
         }
-        let mut copy = AlignedBuf::with_capacity(len);
-        copy.extend_from_slice(&self.buf[start..start + len]);
-        Block { buf: Rc::new(copy), start: 0, ..self }
+        Block { buf: BlockMemory::copy_of(&self.buf[start..start + len]), start: 0, ..self }
     }
 
     /// Holds the concatenated parts in place of entries, so that the cache can hold a whole blob.
@@ -143,7 +143,13 @@ impl Block {
         let mut buf = AlignedBuf::with_capacity(parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| buf.extend_from_slice(part));
         let entries_len = buf.len() as u32; // a value is below 4 GiB
-        Block { buf: Rc::new(buf), start: 0, entries_len, restart_count: 0, entry_count: 0 }
+        Block {
+            buf: BlockMemory::share(buf),
+            start: 0,
+            entries_len,
+            restart_count: 0,
+            entry_count: 0,
+        }
     }
 
     pub fn entries(&self) -> &[u8] {
@@ -179,6 +185,6 @@ impl Block {
 
     /// Heap bytes of the block, as if no clone shared them.
     pub fn memory_bytes(&self) -> usize {
-        self.buf.capacity() + size_of::<AlignedBuf>() + 2 * size_of::<usize>()
+        self.buf.capacity() + size_of::<BlockMemory>() + 2 * size_of::<usize>()
     }
 }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::TableUid;
+use crate::env::PAGE_BYTES;
 use crate::{EntryKind, EntryRef, Seq, key_hash};
 use proptest::prelude::*;
 use std::cmp::Reverse;
@@ -32,7 +33,7 @@ fn build_frame(entries: &Entries, codec: Codec) -> AlignedBuf {
 
 fn open_block(buf: AlignedBuf) -> Result<Block, Damage> {
     let len = buf.len();
-    Block::open(Rc::new(buf), 0, len, KEY)
+    Block::open(BlockMemory::share(buf), 0, len, KEY)
 }
 
 fn generate_entries() -> impl Strategy<Value = Entries> {
@@ -166,8 +167,9 @@ fn shrink_to_fit_frees_pages_around_the_block() {
         let mut buf = AlignedBuf::zeroed(before);
         buf.extend_from_slice(&frame);
         buf.extend_from_slice(&vec![9; after]);
-        let block = Block::open(Rc::new(buf), before, frame.len(), KEY).unwrap().shrink_to_fit();
-        assert_eq!(block.buf.capacity(), 2 * PAGE_BYTES, "{before} before, {after} after");
+        let block =
+            Block::open(BlockMemory::share(buf), before, frame.len(), KEY).unwrap().shrink_to_fit();
+        assert_eq!(block.buf.capacity(), block.payload_len(), "{before} before, {after} after");
         let Ok(SearchResult::Found { value: found, .. }) = block.search(b"key", Seq(5)) else {
             panic!()
         };
@@ -180,6 +182,6 @@ fn shrink_to_fit_frees_pages_around_the_block() {
     buf.extend_from_slice(&frame);
     buf.extend_from_slice(&[9; PAGE_BYTES]);
     let before = buf.as_ptr();
-    let block = Block::open(Rc::new(buf), 0, frame.len(), KEY).unwrap().shrink_to_fit();
+    let block = Block::open(BlockMemory::share(buf), 0, frame.len(), KEY).unwrap().shrink_to_fit();
     assert_eq!(block.buf.as_ptr(), before);
 }

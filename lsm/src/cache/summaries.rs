@@ -10,9 +10,10 @@ use crate::{EntryKind, EntryRef, TableUid};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Summaries take at most 1/3 of the cache, and with indexes and filters at most 2/3. Those may take
+/// Summaries take at most half of the cache, and with indexes and filters at most 70 %. Those may take
 /// 3/4, so they displace summaries before each other.
-const MAX_SHARE_DIVISOR: usize = 3;
+const MAX_SHARE_DIVISOR: usize = 2;
+const MAX_PERCENT_WITH_METADATA: usize = 70;
 /// Further keys of an SSTable get no summary.
 const MAX_KEYS: usize = 4 << 20;
 const YIELD_ENTRIES: usize = 2 << 10;
@@ -116,8 +117,8 @@ impl SummaryBuilder {
 impl BlockCache {
     fn max_summary_bytes(&self) -> usize {
         let metadata = self.reserved.get() - self.summaries.borrow().bytes;
-        let share = self.total / MAX_SHARE_DIVISOR;
-        (2 * share).saturating_sub(metadata).min(share)
+        let together = self.total / 100 * MAX_PERCENT_WITH_METADATA;
+        together.saturating_sub(metadata).min(self.total / MAX_SHARE_DIVISOR)
     }
 
     /// Bytes that further summaries can take without displacing others.

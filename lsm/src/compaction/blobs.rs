@@ -91,6 +91,11 @@ impl<E: Env> KeyspaceTree<E> {
         self.find_victim_table().is_some() || self.is_round_due()
     }
 
+    /// Rounds relocate about as many bytes as they free.
+    pub fn estimate_blob_debt(&self) -> u64 {
+        if self.has_blob_work() { self.versions.blobs().garbage_bytes() } else { 0 }
+    }
+
     /// Starts a round if one is due. Runs between steps, so no output in progress refers to a
     /// victim.
     pub(super) async fn plan_blob_round(&self) {

@@ -5,7 +5,7 @@
 //! were read off the inputs.
 
 use super::job::{CompactionJob, JobInput, JobPurpose};
-use crate::blob::{Blob, Caching};
+use crate::blob::{Blob, BlobReadahead};
 use crate::cache::BlockCache;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
@@ -15,6 +15,7 @@ use crate::version::set::Change;
 use crate::version::{LiveTable, OlderRuns, RunId, WriteTimes};
 use crate::{EntryKind, EntryRef, Error, Millis, Result, TableId};
 use coronet_probe::{Mark, mark};
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// Key and value bytes compacted between two yields.
@@ -48,6 +49,7 @@ struct StepState<'a, E: Env> {
     purpose: JobPurpose,
     now: Millis,
     cursor: MergeCursor<E>,
+    blob_readahead: BlobReadahead,
     older_runs: OlderRuns<E>,
     table_bytes: u64,
     /// The last key; its older versions are dropped.
@@ -131,11 +133,10 @@ impl<E: Env> KeyspaceTree<E> {
         output: &mut Option<Output<E>>,
     ) -> Result<Progress> {
         let table_bytes = job.policy.tree().map_or(DEFAULT_TABLE_BYTES, |tree| tree.table_bytes);
-        // Reads ahead half of the pacer's I/O limit, because several inputs read at about the same
-        // time.
-        let max_readahead = self.wal.pacer().max_io_bytes(self.env.now()) / 2;
-        let mut cursor =
-            MergeCursor::new(open_sources(job, &self.cache, table_bytes, max_readahead));
+        // Half of the pacer's limit, because several inputs read at about the same time.
+        let find_read_limit = || self.engine.max_io_bytes() / 2;
+        let read_limit = Rc::new(Cell::new(find_read_limit()));
+        let mut cursor = MergeCursor::new(open_sources(job, &self.cache, table_bytes, &read_limit));
         cursor.seek(&[]).await?;
         let input_runs = job.inputs.iter().map(|input| input.id);
         let input_runs: Vec<u64> =
@@ -145,6 +146,7 @@ impl<E: Env> KeyspaceTree<E> {
             purpose: job.purpose,
             now: self.engine.purge_time(),
             cursor,
+            blob_readahead: BlobReadahead::new(read_limit.clone()),
             older_runs: OlderRuns::new(&self.versions.current(), output_run, &input_runs),
             table_bytes,
             last_key: Vec::new(),
@@ -155,6 +157,7 @@ impl<E: Env> KeyspaceTree<E> {
         };
         let mut bytes = 0;
         let through = loop {
+            read_limit.set(find_read_limit());
             match step.compact_entries(output.as_mut())? {
                 Pause::Yield => {}
                 Pause::Load => step.cursor.load().await?,
@@ -270,7 +273,7 @@ impl<E: Env> StepState<'_, E> {
     async fn read_blob(&self, blob: &Blob<'_, E>) -> Result<Vec<u8>> {
         let tree = self.tree;
         tree.stats.update(|stats| stats.compaction_read_bytes += blob.handle.disk_bytes());
-        let value = blob.read(Caching::Bypass).await;
+        let value = blob.read(self.blob_readahead.choose_caching(blob.sizes)).await;
         if let (Err(error), Some(table)) = (&value, self.cursor.table()) {
             tree.scrubber.report_damage_in(table.path(), error);
             if matches!(error, Error::Io { op: "read", .. }) {
@@ -348,15 +351,16 @@ fn open_sources<E: Env>(
     job: &CompactionJob<E>,
     cache: &Rc<BlockCache>,
     table_bytes: u64,
-    max_readahead: usize,
+    read_limit: &Rc<Cell<usize>>,
 ) -> Vec<Source<E>> {
     let options = CursorOptions::compaction().with_warm_cache(cache.clone());
+    let options = options.with_read_limit(read_limit.clone());
     let total = job.count_input_bytes();
     let sources = job.inputs.iter().map(|input| {
         let share = input.bytes() as f64 / total.max(1) as f64;
         // The next step has to read the unused rest of a readahead again.
         let half_share = (table_bytes as f64 * share / 2.0) as usize;
-        let options = options.clone().with_max_readahead(max_readahead.min(half_share));
+        let options = options.clone().with_max_readahead(half_share);
         open_run_source(&input.run, input.positions.clone(), options)
     });
     sources.collect()

@@ -157,6 +157,11 @@ impl<E: Env> EngineInner<E> {
         self.active_bytes.set(self.active_bytes.get() + now - before);
     }
 
+    /// The size of the next read or write of a flush or compaction.
+    pub fn max_io_bytes(&self) -> usize {
+        self.wal.pacer().max_io_bytes(self.wal.throttle().pressure(), self.env.now())
+    }
+
     pub fn is_memory_full(&self) -> bool {
         self.active_bytes.get() >= self.options.memtable_bytes
     }

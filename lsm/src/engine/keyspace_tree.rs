@@ -341,7 +341,7 @@ impl<E: Env> KeyspaceTree<E> {
         let mut stats = self.counters();
         let memtables = self.memtables.borrow();
         stats.memtable_bytes = memtables.bytes() as u64;
-        stats.compaction_debt_bytes = self.debt.get().current().bytes;
+        stats.compaction_debt_bytes = self.debt.get().current().bytes + self.estimate_blob_debt();
         stats.immutable_memtables = memtables.immutable_count() as u64;
         stats.unreadable_tables = self.unreadable_tables().len() as u64;
         self.versions.with(|version| {

@@ -16,7 +16,7 @@ const NEVER: Nanos = Nanos(u64::MAX);
 
 impl<E: Env> Keyspace<E> {
     /// For the next 10 minutes, new SSTables get summaries for [`Self::confirm_value`]. These take
-    /// up to a third of the cache. Always pass the same function; it must not call the engine.
+    /// up to half of the cache. Always pass the same function; it must not call the engine.
     pub fn request_summaries(&self, summarize: Summarizer) {
         if !self.tree.keeps_summaries() {
             self.tree.set_summarizer(summarize, self.tree.env.now().after(REQUEST_LIFETIME));

@@ -2,10 +2,11 @@
 
 use super::{Finding, check_file_version};
 use crate::blob::{HEADER_BYTES, MAGIC, VERSION};
-use crate::block::{Block, BlockCursor, BlockKey, Damage, FRAME_HEADER_BYTES, read_u32, read_u64};
-use crate::env::{AlignedBuf, PAGE_BYTES};
+use crate::block::{
+    Block, BlockCursor, BlockKey, BlockMemory, Damage, FRAME_HEADER_BYTES, read_u32, read_u64,
+};
+use crate::env::PAGE_BYTES;
 use crate::{EntryRef, TableUid};
-use std::rc::Rc;
 
 #[derive(Debug, Clone, Default)]
 pub struct BlobReport {
@@ -61,7 +62,7 @@ fn is_padding(rest: &[u8]) -> bool {
 }
 
 fn open_piece(frame: &[u8], key: BlockKey) -> Result<BlockCursor, Damage> {
-    let block = Block::open(Rc::new(AlignedBuf::copy_of(frame)), 0, frame.len(), key)?;
+    let block = Block::open(BlockMemory::copy_of(frame), 0, frame.len(), key)?;
     let mut cursor = BlockCursor::default();
     cursor.seek_to_first(block)?;
     Ok(cursor)

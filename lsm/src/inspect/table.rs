@@ -1,13 +1,12 @@
 //! Checks an SSTable, block by block.
 
 use super::Finding;
-use crate::block::{BlockCursor, Codec};
+use crate::block::{BlockCursor, BlockMemory, Codec};
 use crate::env::AlignedBuf;
 use crate::table::raw::{TableMetadata, decode_metadata};
 use crate::table::{BlockPosition, Index, TableInfo};
 use crate::types::hash_prefix;
 use crate::{EntryKind, EntryRef, Seq, key_hash};
-use std::rc::Rc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockReport {
@@ -110,14 +109,15 @@ fn check_block(
     })?;
     let mut buf = AlignedBuf::default();
     buf.extend_from_slice(frame);
-    let (block, codec) = meta.open_block(Rc::new(buf), handle)?;
+    let (block, codec) = meta.open_block(BlockMemory::share(buf), handle)?;
     let raw_bytes = block.payload_len();
     let mut cursor = BlockCursor::default();
     let mut entries = 0;
+    let bounds = position.index.lower_bound(position.i)..=position.index.separator(position.i);
     let mut has_entry = cursor.seek_to_first(block)?;
     while has_entry {
         if let Some(entry) = cursor.entry() {
-            check_entry(meta, position, &entry, totals)?;
+            check_entry(meta, position, &bounds, &entry, totals)?;
             visit(entry);
             entries += 1;
         }
@@ -129,6 +129,7 @@ fn check_block(
 fn check_entry(
     meta: &TableMetadata,
     position: BlockPosition<'_>,
+    bounds: &std::ops::RangeInclusive<Vec<u8>>,
     entry: &EntryRef<'_>,
     totals: &mut Totals,
 ) -> Result<(), String> {
@@ -138,8 +139,7 @@ fn check_entry(
     {
         return Err(format!("key {key} is out of order after {}", last.escape_ascii()));
     }
-    let lower = position.index.lower_bound(position.i);
-    let upper = position.index.separator(position.i);
+    let (lower, upper) = (bounds.start().as_slice(), bounds.end().as_slice());
     if entry.key < lower || entry.key > upper {
         return Err(format!(
             "key {key} is outside the range of its block, {} to {}",

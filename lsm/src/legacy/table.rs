@@ -2,10 +2,10 @@
 
 use super::check_version;
 use crate::block::{
-    Block, BlockCursor, BlockKey, FRAME_HEADER_BYTES, FrameKind, compute_checksum, read_u32,
-    read_u64, verify_frame,
+    Block, BlockCursor, BlockKey, BlockMemory, FRAME_HEADER_BYTES, FrameKind, compute_checksum,
+    read_u32, read_u64, verify_frame,
 };
-use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
+use crate::env::{Env, File, OpenMode, PAGE_BYTES};
 use crate::table::read_range;
 use crate::version::quarantine::key_after;
 use crate::{Error, Result, TableUid};
@@ -23,7 +23,7 @@ pub(super) struct OldTable<E: Env> {
     uid: TableUid,
     file_bytes: u64,
     footer: OldFooter,
-    chunk: Rc<AlignedBuf>,
+    chunk: Rc<BlockMemory>,
     /// File offset of `chunk`.
     chunk_start: u64,
 }
@@ -61,7 +61,15 @@ impl<E: Env> OldTable<E> {
         check_version(&path, read_u32(page, 8).unwrap_or(0), VERSION)?;
         let footer = decode_footer(page).filter(|footer| footer.index.end <= offset);
         let footer = footer.ok_or_else(|| damage("footer places the index outside the file"))?;
-        Ok(OldTable { file, path, uid, file_bytes, footer, chunk: Rc::default(), chunk_start: 0 })
+        Ok(OldTable {
+            file,
+            path,
+            uid,
+            file_bytes,
+            footer,
+            chunk: BlockMemory::copy_of(&[]),
+            chunk_start: 0,
+        })
     }
 
     pub fn path(&self) -> &Path {
@@ -103,7 +111,7 @@ impl<E: Env> OldTable<E> {
         if block.offset < self.chunk_start || end > self.chunk_start + self.chunk.len() as u64 {
             let chunk_end = end.max(block.offset + READ_CHUNK_BYTES).min(self.footer.index.start);
             let (buf, at) = read_range(&self.file, &self.path, block.offset..chunk_end).await?;
-            self.chunk = Rc::new(buf);
+            self.chunk = BlockMemory::share(buf);
             self.chunk_start = block.offset - at as u64;
         }
         let at = (block.offset - self.chunk_start) as usize;

@@ -12,8 +12,9 @@
 //! * [`Pacer`] slows compactions while commits and disk reads take longer than
 //!   [`Options::latency_target`](crate::Options::latency_target): from 256 MiB/s down to 4 MiB/s,
 //!   less so the more debt there is. Without foreground load compactions run unpaced. Debt also
-//!   raises their share of the core and the size of their I/O, because each run of level 0 costs
-//!   every write a filter probe.
+//!   raises their share of the core, because each run of level 0 costs every write a filter probe.
+//!   While point reads go to the disk, flushes and compactions use small operations, which grow only
+//!   once writers are slowed.
 //!
 //! Debt that exists when the engine opens, or that a policy change causes, does not slow writers;
 //! only growth beyond it does ([`DebtTracker`]). All debt speeds up compactions, because it also

@@ -23,13 +23,17 @@ const MAX_PAUSE: Duration = Duration::from_millis(50);
 const UNPACED_RATIO: f64 = 3.0;
 
 /// Largest flush or compaction I/O while point reads go to the disk, bytes: a point read queued
-/// behind it waits for all of it.
-const MAX_IO_BYTES_WITH_READS: usize = 128 << 10;
+/// behind it waits for all of it, and for that of the other cores.
+const MAX_IO_BYTES_WITH_READS: usize = 32 << 10;
+/// That size doubles with each such step of the pressure on writers.
+const PRESSURE_PER_DOUBLING: f64 = 1.0 / 40.0;
+/// At the highest urgency, which inherited debt reaches without any pressure.
+const MIN_URGENT_DOUBLINGS: u32 = 3;
 /// Largest flush or compaction I/O while no point read goes to the disk, bytes: needs fewer
 /// operations per byte.
 const MAX_IO_BYTES: usize = 512 << 10;
-/// Largest flush or compaction I/O from [`MIN_URGENCY_FOR_LARGE_IO`] on, bytes. On a saturated core
-/// each operation waits for a turn of the event loop, so small ones limit compactions to 20 MB/s.
+/// Largest flush or compaction I/O under debt, bytes. On a saturated core each operation waits for a
+/// turn of the event loop, so small ones limit compactions to 20 MB/s.
 const MAX_URGENT_IO_BYTES: usize = 2 << 20;
 /// Halfway from the debt that starts a compaction to the debt that slows writers.
 const MIN_URGENCY_FOR_LARGE_IO: f64 = 0.5;
@@ -63,13 +67,20 @@ impl Pacer {
     }
 
     /// Maximum number of bytes that a flush or compaction may read or write in one operation.
-    pub fn max_io_bytes(&self, now: Nanos) -> usize {
-        if self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
-            return MAX_URGENT_IO_BYTES;
-        }
+    /// `pressure` is that of the [throttle](super::WriteThrottle::pressure).
+    pub fn max_io_bytes(&self, pressure: f64, now: Nanos) -> usize {
         let has_reads =
             self.last_disk_read.get().is_some_and(|last| now.since(last) < LATENCY_MAX_AGE);
-        if has_reads { MAX_IO_BYTES_WITH_READS } else { MAX_IO_BYTES }
+        if has_reads {
+            let most = (MAX_URGENT_IO_BYTES / MAX_IO_BYTES_WITH_READS).ilog2();
+            let least = if self.urgency() < 1.0 { 0 } else { MIN_URGENT_DOUBLINGS };
+            MAX_IO_BYTES_WITH_READS
+                << ((pressure / PRESSURE_PER_DOUBLING) as u32).clamp(least, most)
+        } else if self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
+            MAX_URGENT_IO_BYTES
+        } else {
+            MAX_IO_BYTES
+        }
     }
 
     /// The highest urgency of all keyspaces, 0 to 1.
@@ -153,20 +164,22 @@ mod tests {
     #[test]
     fn io_is_small_while_point_reads_go_to_disk() {
         let pacer = build_pacer(50_000, 0);
-        assert_eq!(pacer.max_io_bytes(NOW), MAX_IO_BYTES, "slow commits do not count");
+        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_IO_BYTES, "slow commits do not count");
         pacer.record_disk_read(100, NOW);
-        assert_eq!(pacer.max_io_bytes(NOW), MAX_IO_BYTES_WITH_READS);
-        assert_eq!(pacer.max_io_bytes(NOW.after(LATENCY_MAX_AGE)), MAX_IO_BYTES);
+        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_IO_BYTES_WITH_READS);
+        assert_eq!(pacer.max_io_bytes(0.0, NOW.after(LATENCY_MAX_AGE)), MAX_IO_BYTES);
     }
 
     #[test]
-    fn io_is_large_despite_point_reads_once_debt_is_urgent() {
-        let sizes = [5, 6].map(|level0_runs| {
-            let pacer = build_pacer(100, level0_runs);
-            pacer.record_disk_read(100, NOW);
-            pacer.max_io_bytes(NOW)
-        });
-        assert_eq!(sizes, [MAX_IO_BYTES_WITH_READS, MAX_URGENT_IO_BYTES]);
+    fn io_beside_point_reads_grows_only_with_debt_that_would_slow_writers() {
+        let pacer = build_pacer(100, 7);
+        assert_eq!(pacer.max_io_bytes(0.0, NOW), MAX_URGENT_IO_BYTES);
+        pacer.record_disk_read(100, NOW);
+        let kib = [0.0, 0.06, 0.16, 1.0].map(|pressure| pacer.max_io_bytes(pressure, NOW) >> 10);
+        assert_eq!(kib, [32, 128, 2048, 2048]);
+        let indebted = build_pacer(100, 8);
+        indebted.record_disk_read(100, NOW);
+        assert_eq!(indebted.max_io_bytes(0.0, NOW), 256 << 10);
     }
 
     #[test]

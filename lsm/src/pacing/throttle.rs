@@ -110,10 +110,15 @@ impl WriteThrottle {
         self.last_commit.set((bytes, now));
     }
 
+    /// From 0, at which no commit is delayed, to 1.
+    pub fn pressure(&self) -> f64 {
+        let Pressures { debt, memory, .. } = self.pressures.get();
+        debt.max(memory)
+    }
+
     /// Whether writes are stalled: commits run at the minimum rate.
     pub fn is_stalled(&self) -> bool {
-        let Pressures { debt, memory, .. } = self.pressures.get();
-        debt.max(memory) >= 1.0
+        self.pressure() >= 1.0
     }
 
     /// How long the commit group that starts at `first` still has to wait, at the present pressure.

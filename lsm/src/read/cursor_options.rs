@@ -1,6 +1,7 @@
 //! How a cursor uses cache and readahead.
 
 use crate::{BlockCache, LeafMask};
+use std::cell::Cell;
 use std::rc::Rc;
 
 const DEFAULT_READAHEAD_BYTES: usize = 256 << 10;
@@ -15,6 +16,8 @@ pub struct CursorOptions {
     /// Only checked for [`super::TableCursor::is_warm`].
     pub(super) warm_cache: Option<Rc<BlockCache>>,
     pub(crate) max_readahead: usize,
+    /// A further bound, which may change between two reads.
+    pub(super) read_limit: Option<Rc<Cell<usize>>>,
     /// The cursor skips damaged blocks, whose keys are in quarantine.
     pub(super) skips_damaged: bool,
     /// Skips blocks without a key of these leaves. Other keys may then lack their newest versions.
@@ -36,6 +39,7 @@ impl CursorOptions {
             cache: None,
             warm_cache: None,
             max_readahead: DEFAULT_READAHEAD_BYTES,
+            read_limit: None,
             skips_damaged: true,
             leaves: None,
         }
@@ -49,6 +53,10 @@ impl CursorOptions {
     /// Makes [`super::TableCursor::is_warm`] report whether `cache` holds the current block.
     pub fn with_warm_cache(self, cache: Rc<BlockCache>) -> Self {
         CursorOptions { warm_cache: Some(cache), ..self }
+    }
+
+    pub(crate) fn with_read_limit(self, bytes: Rc<Cell<usize>>) -> Self {
+        CursorOptions { read_limit: Some(bytes), ..self }
     }
 
     /// Sets the readahead to `bytes`, or to 32 KiB if that is more.

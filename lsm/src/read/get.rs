@@ -10,7 +10,7 @@ use crate::histogram::Histogram;
 use crate::stats::{EngineStats, ProbeCounters};
 use crate::table::{Hit, Lookup, Table};
 use crate::version::{LiveTable, Version};
-use crate::{EntryKind, Millis, Result, Seq, key_hash};
+use crate::{EntryKind, Error, Millis, Result, Seq, key_hash};
 use futures_util::lock::Mutex;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::rc::Rc;
@@ -60,20 +60,13 @@ enum TableLookup<E: Env> {
     NeedsIo(DiskRead<E>),
 }
 
-impl<E: Env> TableLookup<E> {
-    fn defer_search(candidate: usize, has_passed_filter: bool) -> Self {
-        TableLookup::NeedsIo(DiskRead::Search { candidate, has_passed_filter })
-    }
-}
-
 /// The position in a version at which a read needs the disk.
 enum DiskRead<E: Env> {
-    /// The search continues in a table.
     Search {
-        /// Index of the table among the results of [`find_candidates`].
-        candidate: usize,
-        /// False if the read waits for the filter block, true if for an index or data block.
-        has_passed_filter: bool,
+        /// The table whose filter the key has passed, if it waits for an index or data block.
+        passed: Option<Rc<Table<E>>>,
+        /// The search then continues at this result of [`find_candidates`].
+        next: usize,
     },
     /// The entry was found, and its blob has to be read.
     Blob(Rc<Table<E>>, Hit),
@@ -364,7 +357,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// The newest entry of `key` in the SSTables.
     pub(crate) async fn find_flushed(&self, key: &[u8]) -> Result<Option<(Rc<Table<E>>, Hit)>> {
-        let read = DiskRead::Search { candidate: 0, has_passed_filter: false };
+        let read = DiskRead::Search { passed: None, next: 0 };
         self.search_on_disk(&self.versions.current(), key, LATEST_SEQ, read).await
     }
 
@@ -376,26 +369,27 @@ impl<E: Env> KeyspaceTree<E> {
         at: Seq,
         read: DiskRead<E>,
     ) -> Result<Option<(Rc<Table<E>>, Hit)>> {
-        let (first, has_passed_filter) = match read {
+        let (passed, next) = match read {
             DiskRead::Blob(table, hit) => return Ok(Some((table, hit))),
-            DiskRead::Search { candidate, has_passed_filter } => (candidate, has_passed_filter),
+            DiskRead::Search { passed, next } => (passed, next),
         };
-        let hash = key_hash(key);
+        let report = |error: &Error| self.scrubber.report_damage(error);
         let mut found = None;
-        for (n, (level, live)) in find_candidates(version, key).enumerate().skip(first) {
-            let table = live.file();
-            let hit = if n == first && has_passed_filter {
-                table.search_on_disk(&self.cache, key, at).await
-            } else if table.may_contain(hash).await {
+        if let Some(table) = passed {
+            let hit = table.search_on_disk(&self.cache, key, at).await.inspect_err(report)?;
+            found = hit.map(|hit| (table, hit));
+        }
+        let mut candidates = find_candidates(version, key).skip(next);
+        while found.is_none()
+            && let Some((level, live)) = candidates.next()
+        {
+            let (table, hash) = (live.file(), key_hash(key));
+            if table.may_contain(hash).await {
                 self.probes.record_probe(level);
-                table.search(&self.cache, key, hash, at).await
+                let hit = table.search(&self.cache, key, hash, at).await.inspect_err(report)?;
+                found = hit.map(|hit| (table.clone(), hit));
             } else {
                 self.probes.record_filter_skip(level);
-                continue;
-            };
-            if let Some(hit) = hit.inspect_err(|error| self.scrubber.report_damage(error))? {
-                found = Some((table.clone(), hit));
-                break;
             }
         }
         let newest = found.as_ref().map(|(_, hit)| hit.seq());
@@ -413,7 +407,7 @@ impl<E: Env> KeyspaceTree<E> {
         let mut found = TableLookup::Absent;
         for (n, (level, live)) in find_candidates(version, key).enumerate() {
             let Some(may_contain) = live.file().may_contain_cached(hash) else {
-                return Ok(TableLookup::defer_search(n, false));
+                return Ok(TableLookup::NeedsIo(DiskRead::Search { passed: None, next: n }));
             };
             if !may_contain {
                 self.probes.record_filter_skip(level);
@@ -426,7 +420,10 @@ impl<E: Env> KeyspaceTree<E> {
                     TableLookup::Blob(live.file().clone(), hit)
                 }
                 Lookup::Found(hit) => TableLookup::Found(hit),
-                Lookup::NeedsIo => TableLookup::defer_search(n, true),
+                Lookup::NeedsIo => {
+                    let passed = Some(live.file().clone());
+                    TableLookup::NeedsIo(DiskRead::Search { passed, next: n + 1 })
+                }
             };
             break;
         }

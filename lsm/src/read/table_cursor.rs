@@ -380,10 +380,12 @@ impl<E: Env> TableCursor<E> {
     fn plan_span(&self) -> Range<usize> {
         let index = &self.index;
         let next = self.next_block();
+        let limit = self.options.read_limit.as_ref().map_or(usize::MAX, |bytes| bytes.get());
+        let readahead = self.readahead.min(limit) as u64;
         match self.direction {
             Direction::Forward => {
                 let start = index.offset(next);
-                let limit = start - start % PAGE_BYTES as u64 + self.readahead as u64;
+                let limit = start - start % PAGE_BYTES as u64 + readahead;
                 let last = (next + 1..self.blocks_left.end)
                     .take_while(|i| index.handle(*i).end() <= limit && self.is_selected(*i))
                     .last();
@@ -391,7 +393,7 @@ impl<E: Env> TableCursor<E> {
             }
             Direction::Backward => {
                 let end = index.handle(next).end().next_multiple_of(PAGE_BYTES as u64);
-                let limit = end.saturating_sub(self.readahead as u64);
+                let limit = end.saturating_sub(readahead);
                 let first = (self.blocks_left.start..next)
                     .rev()
                     .take_while(|i| index.offset(*i) >= limit && self.is_selected(*i))

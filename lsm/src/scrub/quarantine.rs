@@ -89,7 +89,7 @@ impl<E: Env> KeyspaceTree<E> {
         let is_first = index.offset(i) == 0 || index.offset(i) == table.top_index().offset(0);
         // The newest version of a key equal to the previous separator is in a previous block.
         let start =
-            if is_first { index.smallest().into() } else { key_after(index.lower_bound(i)) };
+            if is_first { index.smallest().into() } else { key_after(&index.lower_bound(i)) };
         DamagedRange {
             keyspace: self.keyspace,
             table: live.id,
@@ -97,7 +97,7 @@ impl<E: Env> KeyspaceTree<E> {
             through: table.info().max_seq,
             file: file_name(table.path()),
             start: start.max(bounds.first.clone()),
-            end: key_after(index.separator(i).min(&*bounds.last)),
+            end: key_after(index.separator(i).as_slice().min(&*bounds.last)),
         }
     }
 }

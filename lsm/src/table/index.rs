@@ -1,15 +1,14 @@
 //! An index: length and separator key of consecutive blocks. An index block lists data blocks, the
 //! top-level index lists index blocks.
 //!
-//! In memory the index consists of a few flat arrays, in which a search mostly compares abbreviated
-//! separators ([`crate::prefix`]). Blocks lie back to back, so their lengths yield their offsets.
+//! Blocks lie back to back, so their lengths yield their offsets. In memory an index takes 8 bytes
+//! per block and its [`Separators`].
 
+use super::separators::Separators;
 use crate::block::{Damage, FRAME_HEADER_BYTES, read_u32};
-use crate::prefetch::{prefetch, prefetch_bytes};
-use crate::prefix::{InfixLearner, KeyAbbreviator, measure_common_prefix};
+use crate::prefix::measure_common_prefix;
 use std::cell::Cell;
 use std::ops::Range;
-use zerocopy::IntoBytes;
 
 /// Position of a data block's frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,32 +86,25 @@ impl IndexBlocks {
     }
 }
 
-/// Blocks per group. A search finds the group first, then the block in it: each step reads few
-/// cache lines.
-const GROUP_BLOCKS: usize = 16;
-
 /// What a point read needs of a block, in one place.
 #[derive(Debug)]
 struct BlockEntry {
-    /// File offset of the frame, which ends where the next one begins.
-    offset: u64,
-    /// End of the separator in [`Index::keys`].
-    key_end: u32,
+    /// The low bits of the distance from [`Index::start`]. A frame ends where the next one begins.
+    offset: u32,
     cache_slot: Cell<u32>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Index {
     smallest: Box<[u8]>,
-    /// Separators, back to back.
-    keys: Box<[u8]>,
+    largest: Box<[u8]>,
+    separators: Separators,
+    /// File offset of the first block.
+    start: u64,
     /// One per block, and a last one for the end of the data.
-    blocks: Vec<BlockEntry>,
-    abbreviator: KeyAbbreviator,
-    /// Abbreviated separators.
-    separators: Vec<u128>,
-    /// The first separator of each group.
-    group_starts: Vec<u128>,
+    blocks: Box<[BlockEntry]>,
+    /// The blocks at which the distance from `start` passes a multiple of 4 GiB.
+    wraps: Box<[usize]>,
 }
 
 impl Index {
@@ -123,55 +115,42 @@ impl Index {
         let count = count as usize;
         let smallest_at = count.checked_mul(8).and_then(|n| n.checked_add(4)).ok_or(truncated)?;
         let keys_at = smallest_at.checked_add(smallest_len).ok_or(truncated)?;
-        let smallest: Box<[u8]> = payload.get(smallest_at..keys_at).ok_or(truncated)?.into();
-        let keys: Box<[u8]> = payload.get(keys_at..).ok_or(truncated)?.into();
+        let smallest = payload.get(smallest_at..keys_at).ok_or(truncated)?;
+        let keys = payload.get(keys_at..).ok_or(truncated)?;
 
-        let mut blocks: Vec<BlockEntry> = Vec::with_capacity(count + 1);
-        let entry =
-            |offset, key_end| BlockEntry { offset, key_end, cache_slot: Cell::new(u32::MAX) };
-        let mut offset = range.start;
+        let entry = |offset| BlockEntry { offset, cache_slot: Cell::new(u32::MAX) };
+        let mut blocks = Vec::with_capacity(count + 1);
+        let mut separators = Vec::with_capacity(count);
+        let mut wraps = Vec::new();
+        let (mut distance, mut key_start) = (0_u64, 0);
+        blocks.push(entry(0));
         for encoded in payload[4..smallest_at].as_chunks::<8>().0 {
             let len = read_u32(encoded, 0).ok_or(truncated)?;
-            let key_end = read_u32(encoded, 4).ok_or(truncated)?;
-            if (len as usize) < FRAME_HEADER_BYTES
-                || key_end < blocks.last().map_or(0, |last| last.key_end)
-            {
-                return Err("index has an invalid block");
+            let key_end = read_u32(encoded, 4).ok_or(truncated)? as usize;
+            let separator = keys.get(key_start..key_end);
+            let separator = separator.filter(|_| len as usize >= FRAME_HEADER_BYTES);
+            separators.push(separator.ok_or("index has an invalid block")?);
+            key_start = key_end;
+            distance += u64::from(len);
+            if distance >> u32::BITS > wraps.len() as u64 {
+                wraps.push(blocks.len());
             }
-            blocks.push(entry(offset, key_end));
-            offset += u64::from(len);
+            blocks.push(entry(distance as u32));
         }
-        let keys_end = keys.len() as u32;
-        if blocks.last().map(|last| last.key_end) != Some(keys_end) {
-            return Err("index keys are inconsistent");
-        }
-        if offset != range.end {
+        let largest = separators.last().filter(|_| key_start == keys.len());
+        let largest = *largest.ok_or("index keys are inconsistent")?;
+        if range.start.checked_add(distance) != Some(range.end) {
             return Err("index does not cover the data blocks");
         }
-        blocks.push(entry(offset, keys_end));
-        let mut index = Index {
-            smallest,
-            keys,
-            blocks,
-            abbreviator: KeyAbbreviator::default(),
-            separators: Vec::new(),
-            group_starts: Vec::new(),
-        };
-        index.abbreviate_separators();
-        if index.smallest() > index.largest() || !index.separators.is_sorted() {
-            return Err("index keys are out of order");
-        }
-        Ok(index)
-    }
-
-    fn abbreviate_separators(&mut self) {
-        let mut learner = InfixLearner::default();
-        learner.add(&self.smallest);
-        (0..self.len()).for_each(|i| learner.add(self.separator(i)));
-        self.abbreviator = learner.abbreviator();
-        self.separators =
-            (0..self.len()).map(|i| self.abbreviator.abbreviate(self.separator(i))).collect();
-        self.group_starts = self.separators.iter().copied().step_by(GROUP_BLOCKS).collect();
+        let separators = Separators::encode(&separators).filter(|_| smallest <= largest);
+        Ok(Index {
+            smallest: smallest.into(),
+            largest: largest.into(),
+            separators: separators.ok_or("index keys are out of order")?,
+            start: range.start,
+            blocks: blocks.into(),
+            wraps: wraps.into(),
+        })
     }
 
     /// The smallest key of the table, or the last separator of the previous index block.
@@ -180,13 +159,13 @@ impl Index {
     }
 
     /// Inclusive lower bound of the keys in block `i`.
-    pub fn lower_bound(&self, i: usize) -> &[u8] {
-        i.checked_sub(1).map_or(self.smallest(), |previous| self.separator(previous))
+    pub fn lower_bound(&self, i: usize) -> Vec<u8> {
+        i.checked_sub(1).map_or_else(|| self.smallest.to_vec(), |previous| self.separator(previous))
     }
 
     /// The last separator; in the top-level index, the table's largest key.
     pub fn largest(&self) -> &[u8] {
-        self.len().checked_sub(1).map_or(&[], |last| self.separator(last))
+        &self.largest
     }
 
     /// Number of blocks.
@@ -195,19 +174,25 @@ impl Index {
     }
 
     /// A key at or after the last key of block `i`; see [`IndexBuilder::add`].
-    pub fn separator(&self, i: usize) -> &[u8] {
-        let start = i.checked_sub(1).map_or(0, |previous| self.blocks[previous].key_end);
-        &self.keys[start as usize..self.blocks[i].key_end as usize]
+    pub fn separator(&self, i: usize) -> Vec<u8> {
+        self.separators.get(i)
+    }
+
+    /// Whether versions of `key` may follow block `i`, which is the first that may hold it or later.
+    pub fn continues_after(&self, i: usize, key: &[u8]) -> bool {
+        self.separators.count_before(key, true) > i
     }
 
     pub fn handle(&self, i: usize) -> BlockHandle {
-        let offset = self.blocks[i].offset;
-        BlockHandle { offset, len: (self.blocks[i + 1].offset - offset) as usize }
+        let len = self.blocks[i + 1].offset.wrapping_sub(self.blocks[i].offset);
+        BlockHandle { offset: self.offset(i), len: len as usize }
     }
 
     /// File offset of block `i`.
+    #[inline]
     pub fn offset(&self, i: usize) -> u64 {
-        self.blocks[i].offset
+        let high = self.wraps.partition_point(|first| *first <= i) as u64;
+        self.start + (high << u32::BITS) + u64::from(self.blocks[i].offset)
     }
 
     /// The cache's hint where it last held block `i`.
@@ -215,60 +200,28 @@ impl Index {
         &self.blocks[i].cache_slot
     }
 
-    /// The blocks among which the search for an abbreviated key ends.
-    fn find_group(&self, key: u128) -> Range<usize> {
-        let end = self.group_starts.partition_point(|start| *start < key);
-        let start = end.saturating_sub(1) * GROUP_BLOCKS;
-        start..(end * GROUP_BLOCKS).min(self.len())
-    }
-
     /// End of the range of blocks that may hold keys up to `key`; `is_inclusive` says whether `key`
     /// belongs to them.
     pub fn find_block_after(&self, key: &[u8], is_inclusive: bool) -> usize {
-        let mut block = self.find_block(key);
-        // Versions of the key may extend over further blocks.
-        while is_inclusive && block < self.len() && self.separator(block) == key {
-            block += 1;
-        }
-        (block + 1).min(self.len())
+        (self.separators.count_before(key, is_inclusive) + 1).min(self.len())
     }
 
     /// The first block that may hold `key` or a larger key; [`Index::len`] if there is none.
     pub fn find_block(&self, key: &[u8]) -> usize {
-        let short = self.abbreviator.abbreviate(key);
-        let group = self.find_group(short);
-        let mut low = group.start + self.separators[group].partition_point(|s| *s < short);
-        if self.separators.get(low) != Some(&short) {
-            return low;
-        }
-        // Equal abbreviations decide nothing: compare whole separators.
-        let mut high = low + self.separators[low..].partition_point(|s| *s == short);
-        while low < high {
-            let middle = (low + high) / 2;
-            if self.separator(middle) < key {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
+        self.separators.count_before(key, false)
     }
 
-    /// Prefetches what [`Index::find_block`] reads last.
-    pub fn prefetch(&self, key: &[u8]) {
-        let group = self.find_group(self.abbreviator.abbreviate(key));
-        prefetch_bytes(self.separators[group.clone()].as_bytes());
-        if let Some(block) = self.blocks.get(group.start) {
-            prefetch(block);
-        }
+    /// Prefetches what [`Index::find_block`] reads first.
+    pub fn prefetch(&self) {
+        self.separators.prefetch();
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.keys.len()
-            + self.smallest.len()
-            + self.abbreviator.memory_bytes()
-            + (self.separators.capacity() + self.group_starts.capacity()) * size_of::<u128>()
-            + self.blocks.capacity() * size_of::<BlockEntry>()
+        self.smallest.len()
+            + self.largest.len()
+            + self.separators.memory_bytes()
+            + size_of_val(&*self.blocks)
+            + size_of_val(&*self.wraps)
     }
 }
 
@@ -356,6 +309,27 @@ mod tests {
             bytes[at..at + 4].copy_from_slice(&wrong.to_le_bytes());
             prop_assert!(Index::decode(&bytes, lens.len() as u32, 0..end).is_err());
         }
+    }
+
+    #[test]
+    fn blocks_may_span_more_than_4_gib() {
+        let keys: Vec<Vec<u8>> = (0..20).map(|n| vec![n]).collect();
+        for len in [1 << 30, (1 << 30) + 77, u32::MAX as usize] {
+            let (bytes, end) = encode_index(&keys, &[len; 20]);
+            let index = Index::decode(&bytes, 20, 9..9 + end).unwrap();
+            for i in 0..20 {
+                assert_eq!(index.handle(i), BlockHandle { offset: 9 + (i * len) as u64, len });
+            }
+        }
+    }
+
+    #[test]
+    fn block_takes_at_most_16_bytes_of_memory() {
+        let to_key = |n: u64| format!("pp/bench:{:018}", n * 3071).into_bytes();
+        let cut = |n| choose_separator(&to_key(n), &to_key(n + 1)).to_vec();
+        let (bytes, end) = encode_index(&Vec::from_iter((0..256).map(cut)), &[3400; 256]);
+        let index = Index::decode(&bytes, 256, 0..end).unwrap();
+        assert!(index.memory_bytes() + size_of::<Index>() <= 16 * 256, "{}", index.memory_bytes());
     }
 
     #[test]

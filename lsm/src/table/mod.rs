@@ -29,6 +29,7 @@ mod open_files;
 pub(crate) mod raw;
 mod reader;
 mod search;
+mod separators;
 mod writer;
 
 pub(crate) use index::Index;

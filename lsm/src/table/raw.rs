@@ -6,8 +6,8 @@ use super::footer::{BadFooter, Footer, VERSION};
 use super::index::{BlockHandle, Index};
 use super::layout::{FileBytes, Layout};
 use crate::block::{
-    Block, BlockCursor, BlockKey, Codec, Damage, FRAME_HEADER_BYTES, FrameCounts, FrameKind,
-    ReverseBlockCursor, SearchResult, compute_checksum, read_u32, read_u64, seal_frame,
+    Block, BlockCursor, BlockKey, BlockMemory, Codec, Damage, FRAME_HEADER_BYTES, FrameCounts,
+    FrameKind, ReverseBlockCursor, SearchResult, compute_checksum, read_u32, read_u64, seal_frame,
     verify_frame,
 };
 use crate::env::{AlignedBuf, PAGE_BYTES};
@@ -56,7 +56,7 @@ impl TableMetadata {
     /// Verifies the block whose frame is all of `buf`.
     pub fn open_block(
         &self,
-        buf: Rc<AlignedBuf>,
+        buf: Rc<BlockMemory>,
         handle: BlockHandle,
     ) -> Result<(Block, Codec), Damage> {
         let codec = verify_frame(&buf, FrameKind::Data, self.block_key(handle.offset))?.codec;
@@ -168,7 +168,7 @@ pub(crate) fn fuzz_block(bytes: &[u8]) {
     let mut buf = AlignedBuf::default();
     buf.extend_from_slice(&frame);
     let len = buf.len();
-    let Ok(block) = Block::open(Rc::new(buf), 0, len, key) else { return };
+    let Ok(block) = Block::open(BlockMemory::share(buf), 0, len, key) else { return };
     let key = &payload[..payload.len().min(4)];
     if let Ok(SearchResult::Found { value, .. }) = block.search(key, Seq(u64::MAX / 2)) {
         assert!(block.value(value).len() <= block.payload_len());

@@ -9,7 +9,7 @@ use super::layout::{FileBytes, Layout};
 use super::metadata::MetadataSlots;
 use super::open_files::{OpenFiles, TableFile};
 use crate::blob::{Blob, BlobHandle, TableBlobs};
-use crate::block::{Block, BlockKey, Damage};
+use crate::block::{Block, BlockKey, BlockMemory, Damage};
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{BlockCache, EntryRef, Error, Result, TableUid};
 use std::cell::RefCell;
@@ -22,7 +22,7 @@ use std::rc::Rc;
 /// Consecutive data blocks from one read, not verified yet.
 #[derive(Debug)]
 pub(crate) struct BlockSpan {
-    buf: Rc<AlignedBuf>,
+    buf: Rc<BlockMemory>,
     /// File offset of `buf`, at or before the first block.
     offset: u64,
     blocks: Range<usize>,
@@ -210,7 +210,7 @@ impl<E: Env> Table<E> {
         let units = align_to_read_units(&file, &(handle.offset..handle.end()));
         cache.record_load(units.end - units.start);
         let (buf, at) = read_range(&file, self.path(), handle.offset..handle.end()).await?;
-        Block::open(Rc::new(buf), at, handle.len, self.block_key(index, i))
+        Block::open(BlockMemory::share(buf), at, handle.len, self.block_key(index, i))
             .map(Block::shrink_to_fit)
             .map_err(|what| self.describe_damage(index, i, what))
     }
@@ -254,7 +254,7 @@ impl<E: Env> Table<E> {
         let start = index.offset(blocks.start);
         let end = index.handle(blocks.end - 1).end();
         let (buf, at) = read_range(&self.file.get().await?, self.path(), start..end).await?;
-        Ok(BlockSpan { buf: Rc::new(buf), offset: start - at as u64, blocks })
+        Ok(BlockSpan { buf: BlockMemory::share(buf), offset: start - at as u64, blocks })
     }
 
     /// Reads the last page and ignores its content: fails if the disk returns nothing of the file.

@@ -173,14 +173,20 @@ impl<E: Env> Table<E> {
         at: Seq,
     ) -> Result<Option<Hit>> {
         let top = self.top_index();
-        for n in self.find_first_index_block(key, at)..top.find_block_after(key, true) {
+        for n in self.find_first_index_block(key, at)..top.len() {
             if self.is_skipped(top, n) {
-                continue;
+                match top.continues_after(n, key) {
+                    true => continue,
+                    false => break,
+                }
             }
             let index = self.load_index(n).await?;
-            for i in index.find_block(key)..index.find_block_after(key, true) {
+            for i in index.find_block(key)..index.len() {
                 if self.is_skipped(&index, i) {
-                    continue;
+                    match index.continues_after(i, key) {
+                        true => continue,
+                        false => return Ok(None),
+                    }
                 }
                 let block = self.load_block(cache, &index, i).await?;
                 let position = BlockPosition { index: &index, i };
@@ -203,7 +209,7 @@ impl<E: Env> Table<E> {
 
     /// Prefetches the index block of a key that passed the filter, and returns it if it is cached.
     pub(crate) fn prefetch_index(&self, key: &[u8]) -> Option<Rc<Index>> {
-        self.peek_index(self.top_index().find_block(key)).inspect(|index| index.prefetch(key))
+        self.peek_index(self.top_index().find_block(key)).inspect(|index| index.prefetch())
     }
 
     /// Prefetches what the cache reads of a block in this step.
@@ -231,8 +237,7 @@ impl<E: Env> Table<E> {
             SearchResult::Found { seq, kind, value } => {
                 Ok(SearchStep::Found(Hit { block: block.clone(), value, seq, kind }))
             }
-            // The next block may have further versions of the key.
-            SearchResult::PastEnd if index.separator(i) == key => Ok(SearchStep::NextBlock),
+            SearchResult::PastEnd if index.continues_after(i, key) => Ok(SearchStep::NextBlock),
             SearchResult::PastEnd | SearchResult::Absent => Ok(SearchStep::Absent),
         }
     }

@@ -137,6 +137,10 @@ impl<E: Env> TableWriter<E> {
         self
     }
 
+    pub(crate) fn set_write_size(&mut self, bytes: usize) {
+        self.write_bytes = bytes;
+    }
+
     /// Records that `bytes` of the entry just pushed came from a memtable or the block cache.
     pub fn count_cached_input(&mut self, bytes: usize) {
         self.warm_bytes += bytes;

@@ -23,6 +23,10 @@ fn overwrites_leave_bounded_garbage() {
             put_entry(env, &engine, &make_key(n), &make_value(n, VALUE_BYTES)).await;
             let stats = engine.stats();
             assert!(stats.blob_garbage_bytes <= stats.table_bytes * 5 / 8);
+            assert!(
+                stats.blob_garbage_bytes <= stats.table_bytes / 2
+                    || stats.compaction_debt_bytes > 0
+            );
         }
         flush_and_compact(env, &engine).await;
         let stats = engine.stats();
@@ -146,5 +150,50 @@ fn relocation_that_lacks_space_lets_a_compaction_free_some() {
         }
         assert!(engine.stats().blob_bytes < 2 * VALUE_BYTES as u64);
         check_keys(&engine, 0..1).await;
+    });
+}
+
+#[test]
+fn relocation_reads_small_blobs_in_batches() {
+    const KEYS: u64 = 6000;
+    run_simulation(async |env| {
+        let options = Options { memtable_bytes: 1 << 20, ..build_one_level_options() };
+        let engine = open_engine(env, Options { max_wal_bytes: 8 << 20, ..options }).await;
+        let mut rng = Rng::new(1);
+        let mut versions = std::collections::BTreeMap::new();
+        for version in 0..3 * KEYS {
+            let n = rng.below(KEYS);
+            put_entry(env, &engine, &make_key(n), &make_value(version, 1000)).await;
+            versions.insert(make_key(n), make_value(version, 1000));
+        }
+        flush_and_compact(env, &engine).await;
+        let relocated = engine.stats().blob_relocated_bytes / 1100;
+        let reads = env.disk().stats().reads;
+        assert!(
+            relocated > KEYS / 2 && reads < relocated / 2,
+            "{reads} reads for {relocated} blobs"
+        );
+        assert!(collect_entries(&engine, ScanRange::default()).await.into_iter().eq(versions));
+    });
+}
+
+#[test]
+fn bad_sector_among_dead_blobs_does_not_stop_a_relocation() {
+    run_simulation(async |env| {
+        let options = Options { memtable_bytes: 1 << 20, ..build_one_level_options() };
+        let engine = open_engine(env, options).await;
+        for n in 0..100 {
+            put_entry(env, &engine, &make_key(n), &make_value(n, 1000)).await;
+        }
+        flush_and_compact(env, &engine).await;
+        let [file] = &list_files(env, "blob")[..] else { panic!("not one blob file") };
+        env.disk().break_sector(file, 14_000).unwrap();
+        for n in 5..60 {
+            delete_key(env, &engine, &make_key(n)).await;
+        }
+        flush_and_compact(env, &engine).await;
+        assert!(!list_files(env, "blob").contains(file));
+        let kept = (0..5).chain(60..100).map(|n| (make_key(n), make_value(n, 1000)));
+        assert!(collect_entries(&engine, ScanRange::default()).await.into_iter().eq(kept));
     });
 }
