@@ -54,7 +54,7 @@ pub fn build_trade_off_chart(
 
 fn format_label(Row { configuration, .. }: &Row, base: &Tuning) -> String {
     if configuration.strategy == Strategy::Default {
-        return "default".to_owned();
+        return configuration.name.clone();
     }
     let mut parts = vec![format!("T={}", configuration.fanout)];
     parts.extend(configuration.tuning.list_differences(base));

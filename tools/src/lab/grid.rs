@@ -119,7 +119,6 @@ impl Tuning {
             Tuning { memtable_bytes: self.memtable_bytes * 4, ..self.clone() },
             Tuning { table_bytes: self.table_bytes * 4, ..self.clone() },
             Tuning { compression: "lz4".to_owned(), ..self.clone() },
-            Tuning { blob_threshold: 512, ..self.clone() },
         ];
         if !is_quick {
             variants.extend([
@@ -170,9 +169,21 @@ impl Configuration {
             blob_threshold: options.blob_threshold as u64,
             ..base.clone()
         };
-        let name = "default".to_owned();
+        let name = Strategy::Default.name();
         let fanout = default_tree().levels[0].fanout;
         Configuration { name, strategy: Strategy::Default, fanout, tuning }
+    }
+
+    /// The default, with all but tiny values in blob files.
+    fn with_values_apart(base: &Tuning) -> Configuration {
+        let mut configuration = Configuration::of_new_keyspace(base);
+        configuration.name = "values apart".to_owned();
+        configuration.tuning.blob_threshold = 512;
+        configuration
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        self.name == Strategy::Default.name()
     }
 
     /// Levels have the same capacities under all other strategies, as theory assumes.
@@ -250,6 +261,7 @@ fn build_preset(base: &Tuning, is_quick: bool) -> Vec<Configuration> {
     for tuning in base.build_variants(is_quick) {
         grid.extend(tuned.iter().map(|&strategy| Configuration::new(strategy, 4, &tuning, base)));
     }
+    grid.push(Configuration::with_values_apart(base));
     grid
 }
 
@@ -331,6 +343,17 @@ mod tests {
         let [default] = &build_grid(&args, 20 << 20, true).unwrap()[..] else { panic!() };
         assert_eq!(default.to_full_size().to_policy(), default_policy());
         assert!(build_grid(&GridArgs::default(), 20 << 20, true).unwrap().contains(default));
+    }
+
+    #[test]
+    fn presets_offer_values_apart_with_the_default_policy() {
+        for is_quick in [false, true] {
+            let grid = build_grid(&GridArgs::default(), 20 << 20, is_quick).unwrap();
+            let apart = grid.iter().find(|it| it.name == "values apart").unwrap().to_full_size();
+            assert_eq!(apart.to_policy(), default_policy());
+            assert!(apart.format_command("a").ends_with("--blob-threshold 512"));
+            assert_eq!(grid.iter().filter(|it| it.is_default()).count(), 1);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use indicatif::HumanBytes;
 
 use super::charts::build_trade_off_chart;
 use super::experiment::Experiment;
-use super::grid::{FULL_SIZE_BYTES, Strategy, Tuning, default_policy, format_size};
+use super::grid::{FULL_SIZE_BYTES, Tuning, default_policy, format_size};
 use super::machine::Machine;
 use super::metric::Metric;
 use super::objective::{Choice, Objective, is_on_frontier};
@@ -77,9 +77,8 @@ impl Report<'_> {
     }
 
     fn describe_default(&self) -> String {
-        let is_default = |row: &&Row| row.configuration.strategy == Strategy::Default;
         let name = format!("A new keyspace has the policy {}", default_policy());
-        match self.rows.iter().find(is_default) {
+        match self.rows.iter().find(|row| row.configuration.is_default()) {
             Some(row) => format!("{name}: {}.", row.figures.describe(&Metric::AMPLIFICATIONS)),
             None => format!("{name}; add `default` to --strategy to measure it, too."),
         }
@@ -218,8 +217,7 @@ impl Report<'_> {
         let valid = self.list_valid_rows();
         let mut shapes = valid.clone();
         shapes.retain(|Row { configuration, .. }| {
-            configuration.tuning == Tuning::base(data_bytes)
-                || configuration.strategy == Strategy::Default
+            configuration.tuning == Tuning::base(data_bytes) || configuration.is_default()
         });
         if (2..valid.len()).contains(&shapes.len()) {
             for (name, metric) in [("reads", Metric::Reads), ("space", Metric::Space)] {
