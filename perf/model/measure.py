@@ -11,13 +11,15 @@ import time
 from local_nodes import PORT
 
 KEYS = 10_000
+# Of a cluster whose data is on disk.
+COLD_KEYS = 100_000
 WARMUP_SECONDS = 1.5
 READ_SECONDS = 2
 # Long enough to include flushes and compactions.
 WRITE_SECONDS = 4
 
 # `control` is the setting `cores.control`.
-Cluster = collections.namedtuple("Cluster", "nodes data_cores control")
+Cluster = collections.namedtuple("Cluster", "nodes data_cores control keys", defaults=(KEYS,))
 # With a `rate` the loop is open.
 Load = collections.namedtuple("Load", "read_percent size connections depth r rate", defaults=(2, None))
 
@@ -61,6 +63,8 @@ def take_snapshot(nodes):
         totals["get"] += stats["node.gets"]
         totals["put"] += stats["node.puts"]
         totals["sync"] += stats["engine.wal_syncs"]
+        totals["disk_read"] += stats["engine.cache_misses"] + stats["engine.metadata_misses"]
+        totals["table_kib"] += (stats["engine.flush_bytes"] + stats["engine.compaction_write_bytes"]) / 1024
         # A node fills its WAL segments with zeros once, and then reuses them.
         totals["device_kib"] += (stats["engine.device_bytes"] - stats["engine.wal_preallocated_bytes"]) / 1024
     totals.update(count_sockets(nodes.pids))
@@ -68,22 +72,22 @@ def take_snapshot(nodes):
     return totals
 
 
-def format_bench(size):
-    return f"bench --json --quiet --strict --keys {KEYS} --prefix {size}: --value-size {size}"
+def format_bench(keys, size):
+    return f"bench --json --quiet --strict --keys {keys} --prefix {size}: --value-size {size}"
 
 
-def store_keys(nodes, size):
-    nodes.run_command(f"{format_bench(size)} --load-only --w all --depth 2")
+def store_keys(nodes, keys, size):
+    nodes.run_command(f"{format_bench(keys, size)} --load-only --w all --depth 2")
 
 
-def measure_load(nodes, load):
+def measure_load(nodes, keys, load):
     """Returns the counts per request, and `rate` in requests per second."""
     n = min(len(nodes.pids), 3)
     r = min(load.r, n)
     seconds = READ_SECONDS if load.read_percent == 100 else WRITE_SECONDS
     arguments = (
-        f"{format_bench(load.size)} --read-percent {load.read_percent} --connections {load.connections}"
-        f" --depth {load.depth} --r {r} --w quorum --seconds {WARMUP_SECONDS + seconds + 1.5}"
+        f"{format_bench(keys, load.size)} --read-percent {load.read_percent} --connections {load.connections}"
+        f" --depth {load.depth} --r {r} --w quorum --seconds {WARMUP_SECONDS + seconds + 2.5}"
     )
     arguments += f" --rate {load.rate}" if load.rate else ""
     with subprocess.Popen(nodes.build_command(arguments), stdout=subprocess.PIPE) as bench:

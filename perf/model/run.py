@@ -4,7 +4,7 @@
     perf/model/run.py COSTS.json [DIR]
 
 Writes the prices to COSTS.json, for `coronet sim load --costs`. DIR (target/release) has coronetd and coronet.
-Needs `ss` from iproute2, and two CPUs. Environment variable: PORT (16020). Takes about five minutes.
+Needs `ss` from iproute2, and two CPUs. Environment variable: PORT (16020). Takes about eight minutes.
 """
 
 import collections
@@ -18,28 +18,36 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 import machine
 from fit import fit, predict
 from local_nodes import start_empty_nodes
-from measure import KEYS, Cluster, Load, measure_load, store_keys
+from measure import COLD_KEYS, KEYS, Cluster, Load, measure_load, store_keys
 from record import record_output
 
 # The terms of each target; those of the CPU are the fields of `tools/sim/cluster/src/service_times.rs`.
 TERMS = {
-    "cpu": ["read", "write", "written_kib", "rpc", "client_segment", "peer_segment", "wire_kib", "wakeup", "sync"],
+    "cpu": ["read", "write", "written_kib", "rpc", "client_segment", "peer_segment", "wire_kib", "wakeup", "sync"]
+    + ["disk_read", "table_kib"],
     "wire_kib": ["request", "rpc", "write", "value_kib"],
-    "device_kib": ["write", "written_kib", "sync"],
+    "device_kib": ["write", "written_kib", "sync", "table_kib"],
 }
 UNITS = {"cpu": "µs of CPU", "wire_kib": "KiB sent or received", "device_kib": "KiB written to the device"}
 # Small memtables and caches reach their steady state within seconds.
 SETTINGS = {"CORONET_MEMORY_MEMTABLE": "8MiB", "CORONET_MEMORY_BLOCK_CACHE": "256MiB"}
+COLD_SETTINGS = {"CORONET_MEMORY_MEMTABLE": "3MiB", "CORONET_MEMORY_BLOCK_CACHE": "4MiB"}
+COLD_POLICY = "bounded(level1=8MiB,table=3MiB)"
 
 ONE = Cluster(1, 1, "shared")
 THREE = Cluster(3, 1, "shared")
 THREE_WITH_CONTROL_CPU = Cluster(3, 1, "1")
+ONE_COLD = Cluster(1, 1, "shared", COLD_KEYS)
+THREE_COLD = Cluster(3, 1, "shared", COLD_KEYS)
+# The long pipelines tell the price of a request from that of its segments.
+SHAPES = [(100, 24, 8), (100, 6, 128), (4096, 24, 8)]
 FITTED = {
-    ONE: [Load(percent, *shape) for percent in (100, 0) for shape in [(100, 24, 8), (4096, 24, 8), (1024, 2, 1)]]
+    ONE: [Load(percent, *shape) for percent in (100, 0) for shape in [*SHAPES, (1024, 2, 1)]]
     + [Load(100, 1024, 24, 1), Load(100, 1024, 2, 1, rate=5000)],
-    THREE: [Load(percent, *shape) for percent in (100, 0) for shape in [(100, 24, 8), (4096, 24, 8), (1024, 3, 1)]]
+    THREE: [Load(percent, *shape) for percent in (100, 0) for shape in [*SHAPES, (1024, 3, 1)]]
     + [Load(100, 1024, 24, 8, r=3), Load(100, 1024, 24, 1)],
     THREE_WITH_CONTROL_CPU: [Load(100, 100, 3, 1), Load(0, 100, 3, 1)],
+    ONE_COLD: [Load(percent, 1024, *shape) for percent in (100, 0) for shape in [(24, 8), (4, 4)]],
 }
 SATURATING = [Load(100, 1024, 24, 8), Load(0, 1024, 24, 8)]
 CHECKED = {
@@ -50,6 +58,8 @@ CHECKED = {
     Cluster(3, 2, "shared:2"): SATURATING,
     THREE_WITH_CONTROL_CPU: [*SATURATING, Load(90, 1024, 12, 16, rate=3000)],
     Cluster(6, 1, "shared"): SATURATING,
+    ONE_COLD: [Load(50, 1024, 24, 8)],
+    THREE_COLD: [*SATURATING, Load(90, 1024, 24, 8)],
 }
 
 Run = collections.namedtuple("Run", "cluster load counts")
@@ -60,15 +70,18 @@ def measure_runs(build):
     fitted, checked = [], []
     for cluster in FITTED | CHECKED:
         plan = [(fitted, load) for load in FITTED.get(cluster, [])] + [(checked, load) for load in CHECKED[cluster]]
-        settings = SETTINGS | {"CORONET_CORES_CONTROL": cluster.control}
+        is_cold = cluster.keys == COLD_KEYS
+        settings = (COLD_SETTINGS if is_cold else SETTINGS) | {"CORONET_CORES_CONTROL": cluster.control}
         # A control core cannot have the CPU of a data core of its node.
         cores = cluster.data_cores if cluster.control.startswith("shared") else "0-0"
         with start_empty_nodes(build, cluster.nodes, cores, settings) as nodes:
+            if is_cold:
+                nodes.run_command(f"keyspace set default --compaction {COLD_POLICY}")
             for size in sorted({load.size for _, load in plan}):
-                store_keys(nodes, size)
+                store_keys(nodes, cluster.keys, size)
             # Writes go first, so that the nodes have cleared their memory when the cheap reads are measured.
             for runs, load in sorted(plan, key=lambda step: step[1].read_percent):
-                runs.append(Run(cluster, load, measure_load(nodes, load)))
+                runs.append(Run(cluster, load, measure_load(nodes, cluster.keys, load)))
                 print(cluster, load, f"{runs[-1].counts['cpu']:.1f} µs", file=sys.stderr)
     return fitted, checked
 
@@ -103,7 +116,7 @@ def print_table(heads, rows):
     print()
 
 
-RUN_HEADS = ["nodes", "data cores", "control", "reads, %", "R", "bytes", "load", "requests/s"]
+RUN_HEADS = ["nodes", "data cores", "control", "keys", "reads, %", "R", "bytes", "load", "requests/s"]
 
 
 def print_runs(title, runs, prices):
@@ -116,10 +129,10 @@ def print_runs(title, runs, prices):
     rows = [
         describe_run(run)
         + [format_cell(target, run.counts) for target in TERMS]
-        + [f"{run.counts[term]:.2f}" for term in ("client_segment", "peer_segment", "wakeup", "sync")]
+        + [f"{run.counts[term]:.2f}" for term in ("client_segment", "peer_segment", "wakeup", "sync", "disk_read")]
         for run in runs
     ]
-    print_table(RUN_HEADS + list(UNITS.values()) + ["client segments", "peer segments", "wakeups", "syncs"], rows)
+    print_table(RUN_HEADS + list(UNITS.values()) + ["client segments", "peer segments", "wakeups", "syncs", "disk reads"], rows)
     errors = [abs(compute_error(prices, "cpu", run.counts)) for run in runs]
     print(f"Error of the CPU time: median {statistics.median(errors):.0%}, at most {max(errors):.0%}.\n")
 
@@ -131,7 +144,7 @@ def main(costs, build):
     prices = {target: fit(runs_by_target[target], target, terms) for target, terms in TERMS.items()}
     costs.write_text(json.dumps({term: round(price, 3) for term, price in prices["cpu"].items()}, indent=2) + "\n")
     print(f"# The cost model\n\n- {machine.processor()}; {machine.build()}")
-    print(f"- `perf/model/run.py`: one run of each load, {KEYS:,} keys per size, durable writes, W = quorum")
+    print(f"- `perf/model/run.py`: one run of each load, durable writes, W = quorum")
     print("- All nodes and the generator share the CPUs of the machine.\n\n## Prices\n")
     formulas = [" + ".join(f"{price:.2f} {term}" for term, price in prices[target].items()) for target in TERMS]
     print_table(["per request", "model"], zip(UNITS.values(), formulas))
@@ -142,7 +155,7 @@ def main(costs, build):
     rows = [
         describe_run(run) + [f"{run.counts['cpu']:.1f}", f"{simulate_cpu(build, costs, run):.1f}"]
         for run in checked
-        if run.cluster.data_cores == 1
+        if run.cluster.data_cores == 1 and run.cluster.keys == KEYS
     ]
     print_table(RUN_HEADS + ["µs of CPU, measured", "simulated"], rows)
 
