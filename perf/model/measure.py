@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import signal
 import subprocess
 import time
 
@@ -87,7 +88,7 @@ def measure_load(nodes, keys, load):
     seconds = READ_SECONDS if load.read_percent == 100 else WRITE_SECONDS
     arguments = (
         f"{format_bench(keys, load.size)} --read-percent {load.read_percent} --connections {load.connections}"
-        f" --depth {load.depth} --r {r} --w quorum --seconds {WARMUP_SECONDS + seconds + 2.5}"
+        f" --depth {load.depth} --r {r} --w quorum --seconds 60"
     )
     arguments += f" --rate {load.rate}" if load.rate else ""
     with subprocess.Popen(nodes.build_command(arguments), stdout=subprocess.PIPE) as bench:
@@ -96,6 +97,7 @@ def measure_load(nodes, keys, load):
         time.sleep(seconds)
         after = take_snapshot(nodes)
         has_ended_early = bench.poll() is not None
+        bench.send_signal(signal.SIGINT)
         errors = json.loads(bench.stdout.read())["errors"]
     if errors or has_ended_early:
         raise RuntimeError(f"`coronet {arguments}` has ended before the measurement, or with errors: {errors}")

@@ -2,6 +2,7 @@
 """Measures Coronet and its peers in turn with the same generator, and writes a report in Markdown.
 
     perf/peers/run.py sustained [DIR]  data of 20 times the cache: Kvrocks on one node, Cassandra on three; 30 minutes
+    perf/peers/run.py kvrocks [DIR]    only the first half of that; 6 minutes
     perf/peers/run.py one [DIR]      one node: Valkey, Kvrocks, the floor; about 6 minutes
     perf/peers/run.py three [DIR]    three nodes: Cassandra, the floor; up to 13 minutes
     perf/peers/run.py redis [DIR]    one node: bare io_uring responder, Redis; memcached and Garnet if on PATH
@@ -207,6 +208,7 @@ def main(mode, build):
 MODES = {"redis": plan_one_node, "etcd": plan_three_nodes, "resp": plan_resp}
 COMPARISONS = {
     "sustained": sustained.compare,
+    "kvrocks": sustained.compare,
     "ycsb": ycsb.compare,
     **dict.fromkeys(MODES, compare_with_aims),
     **dict.fromkeys(stores.MODES, stores.compare),

@@ -193,19 +193,13 @@ def format_amplification(results: list[Result]) -> str:
 def compare(mode: str, build: Path) -> str:
     """Returns the report."""
     kvrocks = install.install_conda("kvrocks") / "bin/kvrocks"
-    # Cassandra flushes a memtable at a third of this space.
-    peer = cassandra.Cassandra({"memtable_offheap_space": f"{3 * MEMTABLE_MIB}MiB"})
     start_kvrocks = partial(stores.start_resp, program=kvrocks, options=KVROCKS_OPTIONS)
-
-    def start_cassandra(server: servers.Server) -> None:
-        peer.start(server, "periodic")
 
     def plan_coronet(nodes: int) -> Store:
         return Store(CORONET, nodes, partial(start_coronet, build=build, nodes=nodes), (".sst", ".blob"))
 
     pairs = {
         "One node": [plan_coronet(1), Store("Kvrocks", 1, start_kvrocks, (".sst",), stores.KVROCKS_PAGE_CACHE_BYTES)],
-        "Three nodes": [plan_coronet(3), Store("Cassandra", 3, start_cassandra, ("-Data.db", ".db"), CACHE_MIB << 20)],
     }
     facts = [
         f"{machine.processor()}; load average before the run: {os.getloadavg()[0]:.1f}",
@@ -220,10 +214,15 @@ def compare(mode: str, build: Path) -> str:
         f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. Only Coronet syncs a write before the reply.",
         f"Kvrocks {install.CONDA_VERSIONS['kvrocks']}: its defaults and `{KVROCKS_OPTIONS}`.",
         "The peers cannot read past the page cache, so their data files are evicted from it: Kvrocks keeps 1 MiB"
-        f" beside its block cache on average, and each node of Cassandra {CACHE_MIB} MiB and its indexes.",
-        "Cassandra: N = 3, QUORUM, a `periodic` commit log.",
-        *peer.describe(),
+        " beside its block cache on average.",
     ]
+    if mode == "sustained":
+        # Cassandra flushes a memtable at a third of this space.
+        peer = cassandra.Cassandra({"memtable_offheap_space": f"{3 * MEMTABLE_MIB}MiB"})
+        store = Store("Cassandra", 3, lambda it: peer.start(it, "periodic"), ("-Data.db", ".db"), CACHE_MIB << 20)
+        pairs["Three nodes"] = [plan_coronet(3), store]
+        facts.append(f"Cassandra: N = 3, QUORUM, a `periodic` commit log; each node keeps {CACHE_MIB} MiB and its indexes.")
+        facts += peer.describe()
     parts = ["# Sustained loads on data of 20 times the cache"]
     for title, pair in pairs.items():
         results = [measure_store(build, store) for store in pair]
