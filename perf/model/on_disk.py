@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 25 CPU minutes and 16 GiB of memory.
+report does not depend on this machine. Takes about 15 CPU minutes and 17 GiB of memory.
 """
 
 import json
@@ -17,32 +17,33 @@ from typing import Any
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from record import record_output
 
-RATE = 1_000_000
 RECORD_BYTES = 24 + 1024
 CACHE_KIB = 256
-DATA_PER_CACHE = 50
-DISK_MB = 2000
-ONE_NODE = f"--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth {DISK_MB}"
+# Of keys and values. With metadata and replaced values, the SSTables have about 50 times the cache.
+DATA_PER_CACHE = 40
+ONE_NODE = f"--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
 COLD_READ_RATE = 20_000
 
 
 @dataclass
 class Cluster:
+    rate: int
     read_percent: int
     nodes: int
     data_cores: int
     control_cores: int
+    disk_mb: int
 
     def format_options(self) -> str:
         keys = self.nodes * self.data_cores * CACHE_KIB * 1024 * DATA_PER_CACHE // RECORD_BYTES // 3
         return (
             f"--nodes {self.nodes} --data-cores {self.data_cores} --control-cores {self.control_cores} --keys {keys}"
-            f" --cache {CACHE_KIB}KiB --memtable 128KiB --disk-bandwidth {DISK_MB} --connections 1"
-            f" --read-percent {self.read_percent} --rate {RATE} --aging-millis 300 --millis 100"
+            f" --cache {CACHE_KIB}KiB --memtable 128KiB --disk-bandwidth {self.disk_mb} --connections 1"
+            f" --read-percent {self.read_percent} --rate {self.rate} --aging-millis 300 --millis 100"
         )
 
 
-CLUSTERS = [Cluster(0, 12, 24, 8)]
+CLUSTERS = [Cluster(1_000_000, 90, 3, 64, 16, 8000), Cluster(100_000, 0, 3, 20, 8, 2000)]
 
 
 def simulate(options: str) -> Any:
@@ -69,7 +70,7 @@ def print_reads_beside_writes() -> None:
 
 
 def print_clusters() -> None:
-    print(f"\n## Clusters under {RATE:,} requests/s\n\nThe first row is `coronet sim load {CLUSTERS[0].format_options()}`.\n")
+    print(f"\n## Clusters\n\nThe first row is `coronet sim load {CLUSTERS[0].format_options()}`.\n")
     print("| reads, % | nodes x (data + control cores) | requests/s | failed | in flight | GET p99, ms | PUT p99, ms", end=" ")
     print("| busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |\n" + "|---" * 11 + "|")
     for cluster in CLUSTERS:
