@@ -10,8 +10,8 @@ use std::time::Duration;
 const KEYS: u64 = 20_000;
 const BATCH_ENTRIES: u64 = 16;
 
-/// The writes of about 30 MB/s are a burst, so level 0 collects runs. One operation of 2 MiB would
-/// delay a read by 4 ms.
+/// The writes of about 20 MB/s are a burst, so level 0 collects runs. One operation of 2 MiB would
+/// delay a read by up to 4 ms. A get takes several reads if filters fail to exclude its key.
 #[test]
 fn read_waits_only_for_small_operations_while_writers_are_not_slowed() {
     let sim = Sim::new(1);
@@ -34,7 +34,7 @@ fn read_waits_only_for_small_operations_while_writers_are_not_slowed() {
             let mut batch = WriteBatch::new();
             (0..BATCH_ENTRIES).for_each(|_| batch.put(&make_key(rng.below(KEYS)), &[1; 1000]));
             write_batch(&env, &engine, &batch).await;
-            for _ in 0..2 {
+            for _ in 0..5 {
                 let started_at = env.now();
                 engine.get(&make_key(rng.below(KEYS))).await.unwrap();
                 // Until then a flush may have begun without reads from the disk.
@@ -47,6 +47,6 @@ fn read_waits_only_for_small_operations_while_writers_are_not_slowed() {
         let stats = engine.stats();
         assert!(most_runs >= 8 && stats.compactions >= 2, "{most_runs}, {}", stats.compactions);
         assert_eq!(stats.write_delay_micros, 0);
-        assert!(longest < Duration::from_micros(700), "{longest:?}");
+        assert!(longest < Duration::from_micros(1500), "{longest:?}");
     });
 }

@@ -21,7 +21,9 @@ RECORD_BYTES = 24 + 1024
 CACHE_KIB = 256
 # Of keys and values. With metadata and replaced values, the SSTables have about 50 times the cache.
 DATA_PER_CACHE = 40
-ONE_NODE = f"--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
+ONE_NODE = (
+    "--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
+)
 COLD_READ_RATE = 20_000
 
 
@@ -56,7 +58,8 @@ def format_p99(window: Any, kind: str) -> str:
 
 
 def format_disk(window: Any) -> str:
-    return f"{window['disk_reads']:,.0f} | {window['disk_read_bytes'] / 1e6:.0f}, {window['disk_written_bytes'] / 1e6:.0f}"
+    read, written = (window[f"disk_{kind}_bytes"] / 1e6 for kind in ("read", "written"))
+    return f"{window['disk_reads']:,.0f} | {read:.0f}, {written:.0f}"
 
 
 def print_reads_beside_writes() -> None:
@@ -71,8 +74,11 @@ def print_reads_beside_writes() -> None:
 
 def print_clusters() -> None:
     print(f"\n## Clusters\n\nThe first row is `coronet sim load {CLUSTERS[0].format_options()}`.\n")
-    print("| reads, % | nodes x (data + control cores) | requests/s | failed | in flight | GET p99, ms | PUT p99, ms", end=" ")
-    print("| busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |\n" + "|---" * 11 + "|")
+    print(
+        "| reads, % | nodes x (data + control cores) | requests/s | failed | in flight | GET p99, ms | PUT p99, ms"
+        " | busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |"
+    )
+    print("|---" * 11 + "|")
     for cluster in CLUSTERS:
         window = simulate(cluster.format_options())
         print(

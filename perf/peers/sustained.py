@@ -221,7 +221,7 @@ def compare(mode: str, build: Path) -> str:
         peer = cassandra.Cassandra({"memtable_offheap_space": f"{3 * MEMTABLE_MIB}MiB"})
         store = Store("Cassandra", 3, lambda it: peer.start(it, "periodic"), ("-Data.db", ".db"), CACHE_MIB << 20)
         pairs["Three nodes"] = [plan_coronet(3), store]
-        facts.append(f"Cassandra: N = 3, QUORUM, a `periodic` commit log; each node keeps {CACHE_MIB} MiB and its indexes.")
+        facts.append(f"Cassandra: N = 3, QUORUM, a `periodic` commit log; {CACHE_MIB} MiB and indexes stay cached.")
         facts += peer.describe()
     parts = ["# Sustained loads on data of 20 times the cache"]
     for title, pair in pairs.items():

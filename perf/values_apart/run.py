@@ -3,7 +3,7 @@
 
     perf/values_apart/run.py [DIR]
 
-DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes about eight minutes.
+DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes about 15 minutes.
 """
 
 import json
@@ -53,8 +53,9 @@ def run_load(node: Nodes, options: str) -> float:
 def overwrite(node: Nodes, first_seed: int) -> list[int]:
     """Writes as many values as there are keys. Returns the sizes of the tree on the way."""
     sizes = []
+    options = f"--read-percent 0 --durability buffered --rate {RATE} --requests {KEYS // SLICES}"
     for seed in range(first_seed, first_seed + SLICES):
-        run_load(node, f"--read-percent 0 --durability buffered --rate {RATE} --requests {KEYS // SLICES} --seed {seed}")
+        run_load(node, f"{options} --seed {seed}")
         sizes.append(read_settled_size(node))
     return sizes
 
@@ -74,8 +75,9 @@ def measure_tree(build: pathlib.Path, threshold: str) -> list[str]:
 
 
 def main(build: pathlib.Path) -> None:
-    print(f"{KEYS:,} uniform keys with 1 KiB, 46 times the cache: a model of 40 GiB at a scale of 1/64. Amplifications are those")
-    print(f"of the second pass of {RATE:,} overwrites per second, per byte of keys and values; writes by the kernel's count.")
+    print(f"{KEYS:,} uniform keys with 1 KiB, 46 times the cache: a model of 40 GiB at a scale of 1/64.")
+    print(f"Amplifications are those of the second pass of {RATE:,} overwrites per second, with pauses for")
+    print("compactions, per byte of keys and values; writes by the kernel's count.")
     print("The CPU time is that of one closed loop of 8 s each.\n")
     loads = " | ".join(f"µs per request, {percent} % reads" for percent in READ_PERCENTS)
     print(f"| | write amplification | space: mean, peak | {loads} |\n{'|---' * 6}|")
