@@ -3,7 +3,7 @@
 
     perf/values_apart/run.py [DIR]
 
-DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes about 15 minutes.
+DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes about eight minutes.
 """
 
 import json
@@ -17,16 +17,16 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import Nodes, start_empty_nodes
 from record import record_output
 
-KEYS = 600_000
+KEYS = 150_000
 RECORD_BYTES = 24 + 1024
-SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "13MiB", "CORONET_WRITE_WAL_SEGMENT": "8MiB"}
+SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "4MiB", "CORONET_WRITE_WAL_SEGMENT": "8MiB"}
 # A small memtable is flushed at half of its limit. In a smaller model, an SSTable would have too few values
 # to reach its limit of blob files.
-TREE = "--memtable 2MiB --compaction bounded(level1=12MiB,table=1MiB)"
+TREE = "--memtable 1MiB --compaction bounded(level1=6MiB,table=512KiB)"
 THRESHOLDS = {"default": "16KiB", "values apart": "512"}
 # Below the rate from which compactions are postponed.
 RATE = 6000
-SLICES = 40
+SLICES = 20
 READ_PERCENTS = (90, 50, 0)
 
 
@@ -36,7 +36,7 @@ def count_written_bytes(node: Nodes) -> int:
 
 
 def read_settled_size(node: Nodes) -> int:
-    """Waits for compactions, which a model slows: it syncs 64 times as many files."""
+    """Waits for compactions, which a model slows: it syncs 128 times as many files."""
     while (stats := json.loads(node.run_command("stats --json").stdout))["engine.compaction_debt_bytes"]:
         time.sleep(0.05)
     return int(stats["keyspace.0.table_bytes"])
@@ -75,7 +75,7 @@ def measure_tree(build: pathlib.Path, threshold: str) -> list[str]:
 
 
 def main(build: pathlib.Path) -> None:
-    print(f"{KEYS:,} uniform keys with 1 KiB, 46 times the cache: a model of 40 GiB at a scale of 1/64.")
+    print(f"{KEYS:,} uniform keys with 1 KiB, 37 times the cache: a model of 20 GiB at a scale of 1/128.")
     print(f"Amplifications are those of the second pass of {RATE:,} overwrites per second, with pauses for")
     print("compactions, per byte of keys and values; writes by the kernel's count.")
     print("The CPU time is that of one closed loop of 8 s each.\n")
