@@ -162,7 +162,7 @@ fn keyspace_without_a_setting_shows_the_policy_of_its_tree() {
     assert!(run_line(&server.addr, "keyspace ls").contains("compaction=tiered("));
 }
 
-/// Point reads, lookups of blocks, and misses of the cache per 8 KiB that point reads took from the disk.
+/// Point reads, lookups of blocks, and misses of the cache per 4 KiB that point reads took from the disk.
 fn count_cold_lookups(addr: &str, options: &str) -> (u64, u64, f64) {
     let read = || {
         ["gets", "cache_hits", "cache_misses", "block_read_bytes"]
@@ -173,7 +173,7 @@ fn count_cold_lookups(addr: &str, options: &str) -> (u64, u64, f64) {
     let after = read();
     let [gets, hits, misses, bytes] = std::array::from_fn(|n| after[n] - before[n]);
     assert!(misses > 40, "the reads are not cold: {misses}");
-    (gets, hits + misses, misses as f64 * 8192.0 / bytes as f64)
+    (gets, hits + misses, misses as f64 * 4096.0 / bytes as f64)
 }
 
 #[test]
