@@ -80,6 +80,9 @@ pub fn merge_all<'a>(
 ) -> Result<Option<Vec<u8>>, ObjectError> {
     let mut merged: Option<Vec<u8>> = None;
     for copy in copies {
+        if merged.as_deref() == Some(copy) {
+            continue;
+        }
         let mut next = Vec::new();
         if merge(merged.as_deref(), copy, &mut next)? != MergeOutcome::Unchanged {
             merged = Some(next);

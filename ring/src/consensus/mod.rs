@@ -14,6 +14,9 @@
 //! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
+//! Among three replicas, only the proposer's own accepts a write without a condition. The commit of
+//! another one is then its accept, too, and the own replica commits after it.
+//!
 //! Invariants: only a chosen object reaches a copy, where plain requests, repair and the feed find
 //! it. A register passes to another key only once a majority has merged its object. Registers are
 //! overwritten and never pruned; [`Promises`] only rise; a replica that gains or rebuilds a

@@ -53,8 +53,8 @@ enum Phase {
 }
 
 /// A response names no step. So when the effects of an input include a request, the caller must
-/// drop the responses to all earlier ones. It must also report each lost link while the proposer
-/// has its turn.
+/// drop the responses to all earlier ones; it may spare those of other nodes that the proposer still
+/// awaits. It must also report each lost link while the proposer has its turn.
 pub struct Proposer {
     task: Task,
     phase: Phase,
@@ -112,6 +112,15 @@ impl Proposer {
     /// Whether the operation looks for a leader, and has given up its turn if it had one.
     pub fn is_routing(&self) -> bool {
         matches!(self.phase, Phase::Routing)
+    }
+
+    /// Whether the current step lacks the response of this node.
+    #[doc(hidden)]
+    pub fn is_awaiting(&self, node: NodeId) -> bool {
+        match &self.phase {
+            Phase::Running(round) | Phase::Finishing(round) => round.votes().is_pending(node),
+            _ => false,
+        }
     }
 
     pub fn next_tick(&self) -> Option<Micros> {

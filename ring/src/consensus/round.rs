@@ -100,6 +100,11 @@ enum Stage {
     NarrowAccept {
         until: Micros,
     },
+    /// Only the proposer's own replica accepts, until it fails or is late. The commit of either
+    /// other replica then makes the majority that chooses the object.
+    OwnAccept {
+        until: Micros,
+    },
     Accept {
         was_stored: bool,
     },
@@ -161,7 +166,9 @@ impl Round {
         match self.stage {
             _ if self.outbid_until.is_some() => self.outbid_until,
             Stage::Prepare { stragglers_until } => stragglers_until,
-            Stage::NarrowPrepare { until } | Stage::NarrowAccept { until } => Some(until),
+            Stage::NarrowPrepare { until }
+            | Stage::NarrowAccept { until }
+            | Stage::OwnAccept { until } => Some(until),
             Stage::Accept { .. } | Stage::Commit { .. } => None,
         }
     }
@@ -217,7 +224,18 @@ impl Round {
                 return Progress::Next(None);
             }
         }
-        if let Stage::NarrowAccept { until } = self.stage
+        if matches!(self.stage, Stage::OwnAccept { .. }) && self.votes.iter().any(Vote::is_granted)
+        {
+            let Some(object) = self.take_proposal() else { return Progress::Failed };
+            self.votes.ask_others(&Call::encode_store(&self.register, Some(&object)), effects);
+            self.stage = Stage::Commit { object: Some(object) };
+            return Progress::Waiting;
+        }
+        if let Stage::Commit { object } = &self.stage {
+            let build_commit = || Call::encode_store(&self.register, object.as_deref());
+            self.votes.ask_accepted(build_commit, effects);
+        }
+        if let Stage::NarrowAccept { until } | Stage::OwnAccept { until } = self.stage
             && !self.votes.has_majority(Vote::is_granted)
         {
             if world.now >= until || !self.votes.has_pending() {
@@ -251,13 +269,21 @@ impl Round {
             Stage::NarrowPrepare { .. } | Stage::Prepare { .. } => {
                 self.propose(task, world, effects).unwrap_or(Progress::Failed)
             }
-            Stage::NarrowAccept { .. } | Stage::Accept { .. } => {
-                match std::mem::take(&mut self.register.content) {
-                    Content::Proposed { object, .. } => self.commit(Some(object), effects),
-                    Content::Committed | Content::Inherited => Progress::Failed,
+            Stage::NarrowAccept { .. } | Stage::OwnAccept { .. } | Stage::Accept { .. } => {
+                match self.take_proposal() {
+                    Some(object) => self.commit(Some(object), effects),
+                    None => Progress::Failed,
                 }
             }
             Stage::Commit { .. } => std::mem::replace(&mut self.result, Progress::Waiting),
+        }
+    }
+
+    /// Leaves the register as the commit stores it.
+    fn take_proposal(&mut self) -> Option<Vec<u8>> {
+        match std::mem::take(&mut self.register.content) {
+            Content::Proposed { object, .. } => Some(object),
+            Content::Committed | Content::Inherited => None,
         }
     }
 
@@ -332,7 +358,9 @@ impl Round {
         match changed.or(current) {
             Some(object) if !skips_accept => {
                 self.register.content = Content::Proposed { object, cycle };
-                self.start_accept(world.now, effects);
+                // A plain write could spread a commit that is not synced, and so not chosen yet.
+                let can_commit_early = is_own && is_settled && task.is_unconditional();
+                self.start_accept(can_commit_early, world, effects);
                 Ok(Progress::Waiting)
             }
             object => Ok(self.commit(object, effects)),
@@ -344,10 +372,20 @@ impl Round {
         now + STRAGGLER_DELAY + PREPARES_PER_ACCEPT * (now - self.started_at)
     }
 
-    fn start_accept(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+    fn start_accept(
+        &mut self,
+        can_commit_early: bool,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
         let request = Call::encode_store(&self.register, None);
-        if self.votes.has_spare() && self.register.estimate_bytes() <= MAX_NARROW_BYTES {
-            self.stage = Stage::NarrowAccept { until: self.compute_late_time(now) };
+        let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
+        let until = self.compute_late_time(world.now);
+        if is_small && can_commit_early && self.votes.can_accept_alone(world.me) {
+            self.stage = Stage::OwnAccept { until };
+            self.votes.ask_only(world.me, request, effects);
+        } else if is_small && self.votes.has_spare() {
+            self.stage = Stage::NarrowAccept { until };
             self.votes.ask_granted(&request, effects);
         } else {
             self.stage = Stage::Accept { was_stored: false };

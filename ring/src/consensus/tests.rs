@@ -119,6 +119,52 @@ fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Pro
     proposer
 }
 
+/// Returns what a SET in a linearizable keyspace does at each response after its promises.
+fn list_effects_of_set(inputs: &[(u128, ReplicaResponse)]) -> Vec<String> {
+    with_proposer(|_, world| {
+        let write = Some(Write {
+            body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
+            max_value_bytes: 1000,
+            plain_rules: Some(PlainRules { if_unchanged: false }),
+            terms: Some(Terms { is_linearizable: true, ..Terms::default() }),
+            ..Write::default()
+        });
+        let mut proposer =
+            Proposer::new(vec![1], Operation { write, ..Operation::default() }, true, 1 << 40);
+        proposer.take_turn(world, &mut Vec::new());
+        proposer.on_response(NodeId(0), promise(None), world, &mut Vec::new());
+        let second_promise = [(1, promise(None).unwrap())];
+        let describe = |effect: &Effect| match effect {
+            Effect::Send { to, request } => {
+                format!("{} {}", Step::from_request(request).unwrap().name(), to.0)
+            }
+            Effect::Reply(RequestOutcome::Written { .. }) => "written".to_owned(),
+            Effect::Done => "done".to_owned(),
+            other => panic!("{other:?}"),
+        };
+        let respond = |(from, response): &(u128, ReplicaResponse)| {
+            let mut effects = Vec::new();
+            proposer.on_response(NodeId(*from), Some(response.clone()), world, &mut effects);
+            Vec::from_iter(effects.iter().map(describe)).join(", ")
+        };
+        second_promise.iter().chain(inputs).map(respond).collect()
+    })
+}
+
+#[test]
+fn own_replica_accepts_a_set_first_and_commits_it_last() {
+    let effects = list_effects_of_set(&[0, 2, 1, 0].map(|from| (from, ReplicaResponse::Stored)));
+    assert_eq!(effects, ["accept 0", "commit 1, commit 2", "commit 0", "written", "done"]);
+}
+
+#[test]
+fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
+    let outbid = |from| (from, ReplicaResponse::Digest(99));
+    assert_eq!(list_effects_of_set(&[outbid(0)]), ["accept 0", "accept 0, accept 1, accept 2"]);
+    let effects = list_effects_of_set(&[(0, ReplicaResponse::Stored), outbid(1), outbid(2)]);
+    assert_eq!(effects, ["accept 0", "commit 1, commit 2", "", ""]);
+}
+
 /// The leader that the last effect asks, and whether for a write.
 fn find_forward(effects: &[Effect]) -> Option<(NodeId, bool)> {
     let Effect::Send { to, request } = effects.last()? else { return None };

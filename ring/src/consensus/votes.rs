@@ -12,6 +12,8 @@ pub(super) enum Vote {
     Pending,
     Promised(Promise),
     Stored,
+    /// The proposer's own replica has accepted, and commits once another one has.
+    Accepted,
     /// The replica has promised a higher ballot.
     Outbid,
     Refused(ReplicaError),
@@ -25,7 +27,7 @@ impl Vote {
     }
 
     pub(super) fn is_hopeful(&self) -> bool {
-        self.is_granted() || matches!(self, Vote::Pending)
+        self.is_granted() || matches!(self, Vote::Pending | Vote::Accepted)
     }
 
     pub(super) fn promise(&self) -> Option<&Promise> {
@@ -80,6 +82,52 @@ impl Votes {
         }
     }
 
+    /// Whether the node has promised, and is a majority with either of two reachable others.
+    pub(super) fn can_accept_alone(&self, me: NodeId) -> bool {
+        self.0.len() == 3
+            && self.0.iter().all(|voter| voter.peer.alive && voter.sets == [true, false])
+            && self.0.iter().any(|voter| voter.peer.node == me && voter.vote.is_granted())
+    }
+
+    /// Begins a step with one replica.
+    pub(super) fn ask_only(
+        &mut self,
+        node: NodeId,
+        request: ReplicaRequest,
+        effects: &mut Vec<Effect>,
+    ) {
+        for voter in &mut self.0 {
+            voter.vote = if voter.peer.node == node { Vote::Pending } else { Vote::Unasked };
+        }
+        effects.push(Effect::Send { to: node, request });
+    }
+
+    /// Begins a step with the replicas other than the one that has accepted.
+    pub(super) fn ask_others(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+        for voter in &mut self.0 {
+            if voter.vote.is_granted() {
+                voter.vote = Vote::Accepted;
+            } else {
+                voter.vote = Vote::Pending;
+                effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
+            }
+        }
+    }
+
+    /// Adds the replica that has accepted to the step, once another one has taken that.
+    pub(super) fn ask_accepted(
+        &mut self,
+        build_request: impl FnOnce() -> ReplicaRequest,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.iter().any(Vote::is_granted)
+            && let Some(voter) = self.0.iter_mut().find(|voter| voter.vote == Vote::Accepted)
+        {
+            voter.vote = Vote::Pending;
+            effects.push(Effect::Send { to: voter.peer.node, request: build_request() });
+        }
+    }
+
     /// A replica whose link is lost may return without its disk, so its vote ends, too.
     pub(super) fn record(&mut self, from: NodeId, vote: Vote) {
         let had_majority = self.has_majority(Vote::is_granted);
@@ -97,6 +145,10 @@ impl Votes {
 
     pub(super) fn has_pending(&self) -> bool {
         self.iter().any(|vote| *vote == Vote::Pending)
+    }
+
+    pub(super) fn is_pending(&self, node: NodeId) -> bool {
+        self.0.iter().any(|voter| voter.peer.node == node && voter.vote == Vote::Pending)
     }
 
     /// Whether the first majority leaves out a replica that has responded, or could.

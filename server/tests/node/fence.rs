@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::consensus::{HandoverRequest, Register, Step};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::message::{
@@ -14,10 +15,13 @@ use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet}
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
+use coronet_ring::rpc::Call;
 use coronet_ring::topology::{Command, StaleStep};
+use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
 
+use crate::ingestion::build_object;
 use crate::support::{TestNode, build_config};
 
 pub const SUCCESSOR: NodeId = NodeId(101);
@@ -116,6 +120,25 @@ fn listing_includes_a_write_that_waits_for_its_object() {
     node.cores[0].on_core_message(CoreMessage::ShardRequest(write));
     let during_write = list_partition(&node, &topology);
     assert_eq!(during_write, list_partition(&node, &topology));
+}
+
+#[test]
+fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
+    let node = TestNode::new(1);
+    let mut topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
+    topology.adopt_cluster_version(ClusterVersion::THIRD);
+    publish_topology(&node, &topology);
+    let mut register = Register::default();
+    (register.ballot, register.key) = (1, b"k".to_vec());
+    let commit = Step::Store { register, object: Some(build_object(2, Some(b"v"))) };
+    let commit = || build_request(&node, &topology, Call::Step(commit.clone()).encode());
+    let list = build_request(&node, &topology, Call::Handover(HandoverRequest::List(0)).encode());
+    // The first step waits for the creation of its tree.
+    node.cores[0].on_core_message(CoreMessage::ShardRequest(commit()));
+    let list = CoreMessage::ShardRequest(ShardRequest { rpc_id: 2, ..list });
+    let refusal = ReplicaResponse::Refused(ReplicaError::Outdated);
+    assert_eq!(node.collect_responses(0, 1, list), [refusal]);
+    assert_eq!(node.send_shard_request(0, commit()), [ReplicaResponse::Stored]);
 }
 
 #[test]

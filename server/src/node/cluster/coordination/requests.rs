@@ -462,7 +462,17 @@ impl Requests {
         let timers = request.next_tick.zip(proposer.next_tick());
         let keeps_timer = !is_tick && timers.is_some_and(|(set, needed)| set <= needed);
         if effects.iter().any(|effect| matches!(effect, Effect::Send { .. })) {
-            request.pending_rpcs.drain(..).for_each(|rpc_id| drop(self.rpcs.remove(&rpc_id)));
+            let is_asked = |node: NodeId| {
+                effects.iter().any(|it| matches!(it, Effect::Send { to, .. } if *to == node))
+            };
+            request.pending_rpcs.retain(|rpc_id| {
+                let node = self.rpcs.get(rpc_id).map(|rpc| rpc.node);
+                let is_awaited = node.is_some_and(|it| proposer.is_awaiting(it) && !is_asked(it));
+                if !is_awaited {
+                    self.rpcs.remove(rpc_id);
+                }
+                is_awaited
+            });
             let (topology, cycle) = proposer.basis();
             request.info.topology = Some(topology);
             request.info.cycle = cycle;

@@ -31,6 +31,8 @@ pub(super) struct Acceptor<E: NodeEnv> {
     rpc_id: u64,
     topology: u64,
     cycle: Cycle,
+    /// The listings of registers before this request.
+    listings: u64,
 }
 
 impl<E: NodeEnv> Acceptor<E> {
@@ -41,7 +43,8 @@ impl<E: NodeEnv> Acceptor<E> {
     ) -> Self {
         let CallHeader { rpc_id, topology, cycle, .. } = *request;
         let leaf = request.subpartition();
-        Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle }
+        let listings = store.registers().count_listings();
+        Acceptor { store: Rc::clone(store), keyspace, leaf, rpc_id, topology, cycle, listings }
     }
 
     pub(super) fn take_step(self, step: Step) {
@@ -174,6 +177,11 @@ impl<E: NodeEnv> Acceptor<E> {
             self.build_options(RegisterWrite { entry: (id, register), is_answered: true });
         update_replica(&Rc::clone(&self.store), engine_key, options, move |writer, key, stored| {
             self.confirm_ballot(ballot)?;
+            // The commit may rest on the accept of a replica that has lost its disk since, and
+            // whose rebuild has found no trace of the round here.
+            if self.store.registers().count_listings() != self.listings {
+                return Err(ReplicaError::Outdated);
+            }
             writer.merge_object(key, stored, object)
         });
     }

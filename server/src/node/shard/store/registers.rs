@@ -99,6 +99,8 @@ pub(in crate::node::shard) struct Registers<E: NodeEnv> {
     writes: Vec<Cell<u64>>,
     /// In the same way, the last write that a promise must await: of a register, a copy or a ceiling.
     last_changes: Box<[Cell<Seq>; LEAVES]>,
+    /// Counts the pages that new replicas have asked for.
+    listings: Cell<u64>,
     /// The registers that may have a proposal, and when each was last written or swept.
     open: RefCell<BTreeMap<RegisterId, Nanos>>,
 }
@@ -121,6 +123,7 @@ impl<E: NodeEnv> Registers<E> {
             known_ceilings: RefCell::default(),
             writes: vec![Cell::new(0); LEAVES],
             last_changes: Box::new(std::array::from_fn(|_| Cell::new(Seq(0)))),
+            listings: Cell::new(0),
             open: RefCell::default(),
         }
     }
@@ -273,6 +276,10 @@ impl<E: NodeEnv> Registers<E> {
         Ok(())
     }
 
+    pub fn count_listings(&self) -> u64 {
+        self.listings.get()
+    }
+
     /// Has all promises and registers from before the call.
     pub async fn list(
         &self,
@@ -280,6 +287,7 @@ impl<E: NodeEnv> Registers<E> {
         partition: PartitionId,
         leaf: u8,
     ) -> Result<RegisterPage> {
+        self.listings.update(|count| count + 1);
         let mut page = RegisterPage::default();
         if let Some(tree) = self.tree.get() {
             convert(self.engine.sync_wal().await)?;
