@@ -119,6 +119,33 @@ fn kept_summaries_of_any_size_outlast_a_restart() {
 }
 
 #[test]
+fn displaced_summaries_return_once_a_compaction_has_made_room() {
+    let sim = Sim::new(3);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let options = Options { cache_bytes: 128 << 10, ..build_large_options() };
+        let engine = open_with_summaries(&env, options).await;
+        let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
+        for _ in 0..4 {
+            flush_version(&engine, 2000, 1).await;
+        }
+        let mut counts = Vec::new();
+        for _ in 0..4 {
+            env.sleep(Duration::from_secs(1)).await;
+            counts.push(count_confirmed(&engine, 2000, 1));
+            for n in 2000..4000 {
+                drop(tree.put(&make_key(n), &[2; 20]).unwrap());
+            }
+            engine.flush().await.unwrap();
+        }
+        env.sleep(Duration::from_secs(1)).await;
+        assert!(counts[0] == 2000 && counts[3] < 2000, "{counts:?}");
+        assert_eq!(count_confirmed(&engine, 2000, 1), 2000);
+        engine.close().await.unwrap();
+    });
+}
+
+#[test]
 fn file_of_another_table_confirms_nothing() {
     for bug in [None, Some(Bug::SummariesOfOtherTable).filter(|_| coronet_probe::AVAILABLE)] {
         let _watch = Watch::start(bug);

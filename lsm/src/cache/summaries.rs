@@ -6,6 +6,7 @@
 
 use super::BlockCache;
 use crate::env::{Env, Nanos};
+use crate::table::TableInfo;
 use crate::{EntryKind, EntryRef, TableUid};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -51,6 +52,7 @@ pub(super) struct Summaries {
     insertions: u64,
     pub(super) bytes: usize,
     needed_until: Nanos,
+    has_been_full: bool,
 }
 
 fn compute_fingerprint(key: &[u8], value_hash: u64) -> u64 {
@@ -126,6 +128,18 @@ impl BlockCache {
         self.max_summary_bytes().saturating_sub(self.summaries.borrow().bytes)
     }
 
+    /// Whether the summaries of a table are not cached, and would fit without displacing others.
+    pub(crate) fn can_add_summaries(&self, table: &TableInfo) -> bool {
+        let keys = table.entries.saturating_sub(table.deletes).min(MAX_KEYS as u64) as usize;
+        self.estimate_summaries(table.uid).is_none()
+            && count_slots(keys) * size_of::<u64>() <= self.free_summary_bytes()
+    }
+
+    /// Whether summaries have ever been dropped for lack of room.
+    pub(crate) fn has_displaced_summaries(&self) -> bool {
+        self.summaries.borrow().has_been_full
+    }
+
     /// The table must be open; closing it frees the summaries.
     pub(crate) fn insert_summaries(&self, table: TableUid, new: TableSummaries) {
         self.remove_summaries(table);
@@ -145,6 +159,7 @@ impl BlockCache {
             Some(self.summaries.borrow()).filter(|all| all.bytes > max_bytes).and_then(|all| {
                 all.tables.iter().min_by_key(|(_, (insertion, _))| *insertion).map(|(uid, _)| *uid)
             });
+        self.summaries.borrow_mut().has_been_full |= oldest.is_some();
         oldest.inspect(|table| self.remove_summaries(*table)).is_some()
     }
 

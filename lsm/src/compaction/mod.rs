@@ -362,6 +362,7 @@ impl<E: Env> KeyspaceTree<E> {
     fn finish_job(&self, job: &CompactionJob<E>) {
         self.compactor.set_job_without_space(None);
         self.compactor.positions_mut()[job.level] = job.position.clone();
+        self.request_displaced_summaries();
         if job.action == Action::Compact {
             self.stats.update(|stats| stats.compactions += 1);
         }

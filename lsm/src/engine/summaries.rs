@@ -100,19 +100,35 @@ impl<E: Env> KeyspaceTree<E> {
             true => write_summaries(&self.env, table.path(), uid, &summaries).await,
             false => 0,
         };
+        table.lacks_summary_file.set(bytes == 0);
         self.cache.insert_summaries(uid, summaries);
         bytes
     }
 
+    /// Call after a compaction, whose inputs may leave room for summaries that they have displaced.
+    pub fn request_displaced_summaries(&self) {
+        if self.keeps_summaries() && self.cache.has_displaced_summaries() {
+            self.scrubber.request_summary_load();
+        }
+    }
+
     /// Loads the files of all SSTables, as far as the cache has room.
     pub async fn load_all_summaries(&self) {
-        let ids: Vec<_> = self.versions.current().tables().map(|(_, live)| live.id).collect();
+        let is_wanted = |table: &Table<E>| {
+            !table.lacks_summary_file.get() && self.cache.can_add_summaries(table.info())
+        };
+        let ids: Vec<_> = self.versions.with(|version| {
+            let wanted = version.tables().filter(|(_, live)| is_wanted(live.file()));
+            wanted.map(|(_, live)| live.id).collect()
+        });
         for id in ids {
             if self.closing.get() {
                 return;
             }
-            if let Some((_, live)) = self.versions.find(id) {
-                self.load_summaries(live.file()).await;
+            if let Some((_, live)) = self.versions.find(id)
+                && is_wanted(live.file())
+            {
+                live.file().lacks_summary_file.set(!self.load_summaries(live.file()).await);
             }
             self.env.coop().await;
         }

@@ -12,7 +12,7 @@ use crate::blob::{Blob, BlobHandle, TableBlobs};
 use crate::block::{Block, BlockKey, BlockMemory, Damage};
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{BlockCache, EntryRef, Error, Result, TableUid};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -49,6 +49,8 @@ pub struct Table<E: Env> {
     damaged: RefCell<BTreeSet<u64>>,
     /// Damaged blocks whose loss the operator accepted: reads and compactions skip them.
     skipped: RefCell<BTreeSet<u64>>,
+    /// Spares further attempts to load it.
+    pub(crate) lacks_summary_file: Cell<bool>,
 }
 
 impl<E: Env> std::fmt::Debug for Table<E> {
@@ -114,6 +116,7 @@ impl<E: Env> Table<E> {
             blobs: TableBlobs::default(),
             damaged: RefCell::default(),
             skipped: RefCell::default(),
+            lacks_summary_file: Cell::new(false),
         })
     }
 
