@@ -32,7 +32,7 @@ pub struct LoadArgs {
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
     racks: u8,
     /// Give each node this many data cores.
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=64))]
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=256))]
     data_cores: u16,
     /// Give each node this many control cores with a CPU of their own; with 0, one shares the CPU
     /// of a data core.
@@ -45,6 +45,9 @@ pub struct LoadArgs {
     /// Run the control cores on the CPUs of the first data cores.
     #[arg(long)]
     shared: bool,
+    /// Divide the keys into this many partitions. Defaults to 1024.
+    #[arg(long, value_parser = parse_partitions)]
+    partitions: Option<u32>,
     /// Give each data core a cache of this size. Defaults to 256MiB.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     cache: Option<usize>,
@@ -147,7 +150,10 @@ impl LoadArgs {
         };
         let joining = self.join.map_or(0, usize::from);
         let aging = Duration::from_millis(self.aging_millis.into());
-        Ok((options, Layout { is_control_shared, joining, storage, aging }))
+        Ok((
+            options,
+            Layout { is_control_shared, joining, partitions: self.partitions, storage, aging },
+        ))
     }
 
     fn print_window(&self, report: &Report) -> Result<(), CliError> {
@@ -171,6 +177,12 @@ fn choose_default_cores(nodes: u8, cpus: u8) -> Result<(u16, u8, bool), CliError
 fn parse_memory(text: &str) -> Result<usize, String> {
     let bytes = Some(parse_size(text)?).filter(|bytes| (128 << 10..=1 << 30).contains(bytes));
     bytes.ok_or_else(|| "use a size from 128KiB to 1GiB".to_owned())
+}
+
+fn parse_partitions(text: &str) -> Result<u32, String> {
+    let is_valid = |count: &u32| count.is_power_of_two() && (256..=32_768).contains(count);
+    let count = text.parse().ok().filter(is_valid);
+    count.ok_or_else(|| "use a power of two from 256 to 32768".to_owned())
 }
 
 /// The prices of the disk are optional.
@@ -228,6 +240,12 @@ mod tests {
         assert_eq!(choose_default_cores(3, 2).unwrap(), (2, 1, true));
         assert_eq!(choose_default_cores(3, 16).unwrap(), (12, 4, false));
         assert_eq!(choose_default_cores(1, 16).unwrap(), (16, 1, true));
+    }
+
+    #[test]
+    fn partitions_are_a_power_of_two_within_the_limits() {
+        let parsed = ["4096", "1000", "128", "65536", ""].map(|it| parse_partitions(it).ok());
+        assert_eq!(parsed, [Some(4096), None, None, None, None]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{Options, Pace};
 use crate::bench::histogram::Latencies;
 use coronet_sim_cluster::{Client, Reply};
 
-/// Writes in flight per node while the keys are filled.
+/// Writes in flight per data core while the keys are filled.
 const FILL_DEPTH: u64 = 64;
 /// Bounds the memory of an overloaded run: requests beyond 256 MiB in flight fail at once.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
@@ -122,7 +122,8 @@ impl Clients {
 
     /// Writes each key once.
     pub fn fill(&self, sim: &Sim) -> Result<(), String> {
-        let depth = (FILL_DEPTH * self.options.nodes as u64).min(self.max_in_flight());
+        let cores = self.options.nodes as u64 * u64::from(self.options.data_cores);
+        let depth = (FILL_DEPTH * cores).min(self.max_in_flight());
         for key in 0..self.options.keys {
             self.start_call(key, Op::Put);
             while self.in_flight.get() >= depth {

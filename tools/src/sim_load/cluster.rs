@@ -24,7 +24,7 @@ use coronet_sim_cluster::record::Recorder;
 use coronet_sim_cluster::{Membership, NodeTransport, SimNode};
 
 /// The default of the setting `partitions`.
-const PARTITIONS: u32 = 1024;
+const DEFAULT_PARTITIONS: u32 = 1024;
 /// Time for the nodes to find each other, and for the gossip about that to end.
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,7 +79,7 @@ impl Cluster {
         let hosts = hosts.collect();
         let data_dir_options = DataDirOptions {
             cores: options.data_cores,
-            partitions: PARTITIONS,
+            partitions: layout.partitions.unwrap_or(DEFAULT_PARTITIONS),
             engine: layout.storage.to_engine_options(),
         };
         let mut cluster =

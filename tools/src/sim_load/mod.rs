@@ -32,6 +32,8 @@ use coronet_sim_cluster::service_times::ServiceTimes;
 
 /// Queues and the latency estimates of the coordinators settle within this time.
 const WARM_UP_TIME: Duration = Duration::from_millis(20);
+/// The trees of a scale model work off the debt of the fill within this time.
+const COMPACTION_TIME: Duration = Duration::from_secs(2);
 /// The failure detectors suspect a silent node within this time.
 const DETECTION_TIME: Duration = Duration::from_secs(20);
 /// Covers one round of anti-entropy at the default `cluster.repair_interval`.
@@ -85,6 +87,7 @@ pub(crate) struct Layout {
     pub is_control_shared: bool,
     /// Further nodes, which join after the first window.
     pub joining: usize,
+    pub partitions: Option<u32>,
     pub storage: Storage,
     /// The load runs this much longer before the first window, so that the trees age.
     pub aging: Duration,
@@ -99,6 +102,9 @@ pub(crate) fn run_with_layout(
     let clients = Clients::connect(&cluster, options)?;
     if options.has_fill {
         clients.fill(&cluster.sim)?;
+        if layout.storage.memtable_bytes.is_some() {
+            cluster.sim.run_for(COMPACTION_TIME);
+        }
     }
     clients.set_pace(options.pace);
     cluster.sim.run_for(WARM_UP_TIME + layout.aging);

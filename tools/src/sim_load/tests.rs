@@ -167,6 +167,14 @@ fn cold_reads_saturate_the_disk_or_the_core() {
 }
 
 #[test]
+fn core_pays_for_the_reads_of_requests_and_not_for_those_of_compactions() {
+    let times = DiskTimes { disk_read: 100.0, table_kib: 0.0 };
+    let report = run_on_disk(0, Pace::Rate(4000.0), Storage { times, ..Storage::default() });
+    assert!(report.disk_reads > 1.1 * report.window.rate, "{report:?}");
+    assert!((80.0..105.0).contains(&report.window.micros_per_request), "{report:?}");
+}
+
+#[test]
 fn compactions_delay_requests_and_limit_the_rate_of_writes() {
     let costly =
         Storage { times: DiskTimes { disk_read: 0.0, table_kib: 40.0 }, ..Storage::default() };

@@ -385,7 +385,7 @@ impl File for SimFile {
 
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<AlignedBuf> {
         self.check_alignment(self.read_unit(), offset, len);
-        self.env().pay(|| DiskWork::of_read(len)).await;
+        self.env().pay(|| DiskWork::of_read(self.env().executor.running_class())).await;
         if !self.env().is_alive() {
             return Err(build_crash_error());
         }

@@ -58,6 +58,8 @@ struct State {
     paused: BTreeMap<u32, DeferredWork>,
     is_closed: bool,
     are_polls_instant: bool,
+    /// Of the task that runs.
+    class: TaskClass,
 }
 
 impl State {
@@ -105,6 +107,7 @@ impl Executor {
                 paused: BTreeMap::new(),
                 is_closed: false,
                 are_polls_instant: false,
+                class: TaskClass::Foreground,
             }),
         }
     }
@@ -115,6 +118,10 @@ impl Executor {
 
     pub(crate) fn now(&self) -> u64 {
         self.state.borrow().now
+    }
+
+    pub(crate) fn running_class(&self) -> TaskClass {
+        self.state.borrow().class
     }
 
     pub(crate) fn make_polls_instant(&self) {
@@ -315,7 +322,9 @@ impl Executor {
             state.now += cost;
             let now = state.now;
             state.trace.record_event(Tag::Poll, id, now);
-            state.tasks.get_mut(&id).and_then(|task| {
+            let State { tasks, class, .. } = &mut *state;
+            tasks.get_mut(&id).and_then(|task| {
+                *class = task.class;
                 task.waker.start_poll();
                 let future = task.future.take()?;
                 Some((future, Arc::clone(&task.waker)))
@@ -326,6 +335,7 @@ impl Executor {
         let done = poll_task(&mut future, &waker).is_ready();
         let gone = {
             let mut state = self.state.borrow_mut();
+            state.class = TaskClass::Foreground;
             match state.tasks.get_mut(&id) {
                 Some(task) if !done => {
                     task.future = Some(future);

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-/// Larger reads are those of scans and compactions.
-const MAX_POINT_READ_BYTES: usize = 16 << 10;
+use coronet_lsm::env::TaskClass;
 
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
@@ -21,8 +20,9 @@ pub enum DiskWork {
 pub type Meter = Rc<dyn Fn(DiskWork, Box<dyn FnOnce()>)>;
 
 impl DiskWork {
-    pub(crate) fn of_read(bytes: usize) -> Option<DiskWork> {
-        (bytes <= MAX_POINT_READ_BYTES).then_some(DiskWork::PointRead)
+    /// The reads of a compaction are part of the price of its writes.
+    pub(crate) fn of_read(class: TaskClass) -> Option<DiskWork> {
+        (class == TaskClass::Foreground).then_some(DiskWork::PointRead)
     }
 
     pub(crate) fn of_write(path: &Path, bytes: usize) -> Option<DiskWork> {

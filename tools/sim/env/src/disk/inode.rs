@@ -1,8 +1,10 @@
 //! The content of one file: what reads return, what is durable, and the changes between them.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
+use super::packed::PackedFile;
 use crate::rng::Rng;
 
 /// Unit of torn writes, bytes.
@@ -18,6 +20,8 @@ enum Change {
 pub(crate) struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
+    /// Takes the place of both until the next change.
+    packed: Option<PackedFile>,
     /// Numbered changes since the last sync.
     pending: Vec<(u64, Change)>,
     changes: u64,
@@ -71,11 +75,32 @@ fn write_bytes(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {
 
 impl Inode {
     pub(crate) fn len(&self) -> usize {
-        self.content.len()
+        self.packed.as_ref().map_or(self.content.len(), PackedFile::len)
     }
 
-    pub(crate) fn content(&self) -> &[u8] {
-        &self.content
+    pub(crate) fn content(&self) -> Cow<'_, [u8]> {
+        self.read(0..self.len())
+    }
+
+    pub(crate) fn read(&self, range: Range<usize>) -> Cow<'_, [u8]> {
+        match &self.packed {
+            Some(packed) => packed.read(range).into(),
+            None => self.content[range].into(),
+        }
+    }
+
+    /// Has an effect only if all of the file is durable.
+    pub(crate) fn pack(&mut self) {
+        if self.packed.is_none() && self.pending.is_empty() && self.durable == self.content {
+            self.packed = Some(PackedFile::new(&self.content));
+            (self.content, self.durable) = Default::default();
+        }
+    }
+
+    fn unpack(&mut self) {
+        if let Some(packed) = self.packed.take() {
+            self.overwrite(packed.read(0..packed.len()));
+        }
     }
 
     /// Number of the newest change: a sync that starts now covers it.
@@ -92,6 +117,7 @@ impl Inode {
         if data.is_empty() {
             return; // a torn write without data must not grow the file
         }
+        self.unpack();
         write_bytes(&mut self.content, offset, data);
         // The device remaps a bad sector when it is written.
         self.bad_sectors.retain(|at| !(offset..offset + data.len()).contains(&(at * SECTOR_BYTES)));
@@ -99,6 +125,7 @@ impl Inode {
     }
 
     pub(crate) fn set_len(&mut self, len: usize) {
+        self.unpack();
         self.content.resize(len, 0);
         self.record_change(Change::SetLen(len));
     }
@@ -112,6 +139,7 @@ impl Inode {
     /// Replaces the durable content.
     pub(crate) fn overwrite(&mut self, bytes: Vec<u8>) {
         self.pending.clear();
+        self.packed = None;
         self.durable.clone_from(&bytes);
         self.content = bytes;
     }
@@ -134,6 +162,7 @@ impl Inode {
 
     /// Inverts bits of one stored byte, durable or not.
     pub(crate) fn flip(&mut self, offset: usize, mask: u8) {
+        self.unpack();
         for bytes in [&mut self.content, &mut self.durable] {
             if let Some(byte) = bytes.get_mut(offset) {
                 *byte ^= mask;
@@ -218,6 +247,19 @@ mod tests {
     }
 
     #[test]
+    fn packed_file_retains_what_was_durable() {
+        let mut inode = Inode::default();
+        inode.write(0, &[1; 512]);
+        inode.sync(&(0..=1));
+        inode.pack();
+        inode.lose_power(&mut Rng::new(1));
+        assert!(inode.content.is_empty() && *inode.content() == [1; 512]);
+        inode.write(0, &[2; 512]);
+        inode.pack();
+        assert_eq!((inode.durable, inode.content), (vec![1; 512], vec![2; 512]));
+    }
+
+    #[test]
     fn bad_sector_remains_until_written_or_repaired() {
         let mut inode = Inode::default();
         inode.write(0, &[1; 2048]);
@@ -266,7 +308,7 @@ mod tests {
             inode.write(0, &[1; 512]);
             inode.fail_sync(&(0..=inode.last_change_number()), &mut rng);
             inode.sync(&(0..=inode.last_change_number()));
-            assert_eq!(inode.content(), [1; 512]);
+            assert_eq!(*inode.content(), [1; 512]);
             forgotten |= inode.durable.is_empty();
         }
         assert!(forgotten);

@@ -7,6 +7,7 @@ mod crash;
 mod directories;
 mod faults;
 mod inode;
+mod packed;
 
 pub use control::DiskImage;
 pub(crate) use faults::Op;
@@ -66,6 +67,7 @@ struct State {
     /// Length of `inodes` after unreachable files were last freed.
     reachable_inodes: usize,
     is_copy_on_write: bool,
+    packs_tables: bool,
     inflight: BTreeMap<u64, InflightWrite>,
     /// Writes that outlive the process that started them.
     late: BTreeMap<u64, InflightWrite>,
@@ -163,6 +165,7 @@ impl Disk {
                 inodes: BTreeMap::new(),
                 reachable_inodes: 0,
                 is_copy_on_write: false,
+                packs_tables: false,
                 inflight: BTreeMap::new(),
                 late: BTreeMap::new(),
                 next: directories::ROOT,
@@ -235,6 +238,12 @@ impl Disk {
         self.state.borrow_mut().is_copy_on_write = true;
     }
 
+    /// Saves memory if the values of the SSTables repeat, and changes nothing else.
+    #[doc(hidden)]
+    pub fn pack_tables(&self) {
+        self.state.borrow_mut().packs_tables = true;
+    }
+
     pub(crate) fn len(&self, ino: u64) -> u64 {
         self.state.borrow_mut().inode(ino).len() as u64
     }
@@ -279,11 +288,11 @@ impl Disk {
             let pages = (state.inode(ino).len() / PAGE_BYTES).max(1);
             offset = state.rng.index(pages) * PAGE_BYTES;
         }
-        let content = state.inode(ino).content();
-        let start = offset.min(content.len());
-        let end = start.saturating_add(len).min(content.len());
+        let file = state.inode(ino);
+        let start = offset.min(file.len());
+        let end = start.saturating_add(len).min(file.len());
         let mut buf = AlignedBuf::with_capacity(len);
-        buf.extend_from_slice(&content[start..end]);
+        buf.extend_from_slice(&file.read(start..end));
         if !buf.is_empty() && state.draw_fault(path, |faults| faults.read_flip, 8) {
             let at = state.rng.index(buf.len());
             buf[at] ^= 1 << state.rng.index(8);
@@ -342,6 +351,9 @@ impl Disk {
             return Err(build_injected_error("sync", path));
         }
         state.inode(ino).sync(&changes);
+        if state.packs_tables && path.extension().is_some_and(|it| it == "sst") {
+            state.inode(ino).pack();
+        }
         state.stats.syncs += 1;
         state.stats.synced_writes += u64::from(*changes.start() > 0);
         state.trace_events.push((Tag::Sync, ino, *changes.end()));
