@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 15 CPU minutes and 17 GiB of memory.
+report does not depend on this machine. Takes about 12 CPU minutes and 6 GiB of memory.
 """
 
 import json
@@ -18,9 +18,13 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from record import record_output
 
 RECORD_BYTES = 24 + 1024
-CACHE_KIB = 256
-# Of keys and values. With metadata and replaced values, the SSTables have about 50 times the cache.
-DATA_PER_CACHE = 40
+CACHE_KIB, MEMTABLE_KIB = 256, 128
+# Of keys and values, over cache and memtable. Metadata and replaced values come on top.
+DATA_PER_MEMORY = 50
+RATE = 1_000_000
+PARTITIONS = 8192
+# A slice has one of these per node, and the same share of everything else but the disk.
+CONTROL_CORES = 16
 ONE_NODE = (
     "--nodes 1 --control-cores 0 --data-cores 8 --keys 400000 --cache 2MiB --memtable 4MiB --disk-bandwidth 2000"
 )
@@ -29,23 +33,24 @@ COLD_READ_RATE = 20_000
 
 @dataclass
 class Cluster:
-    rate: int
     read_percent: int
     nodes: int
     data_cores: int
-    control_cores: int
     disk_mb: int
 
-    def format_options(self) -> str:
-        keys = self.nodes * self.data_cores * CACHE_KIB * 1024 * DATA_PER_CACHE // RECORD_BYTES // 3
+    def format_options(self, divisor: int) -> str:
+        cores = self.data_cores // divisor
+        keys = self.nodes * cores * (CACHE_KIB + MEMTABLE_KIB) * 1024 * DATA_PER_MEMORY // RECORD_BYTES // 3
         return (
-            f"--nodes {self.nodes} --data-cores {self.data_cores} --control-cores {self.control_cores} --keys {keys}"
-            f" --cache {CACHE_KIB}KiB --memtable 128KiB --disk-bandwidth {self.disk_mb} --connections 1"
-            f" --read-percent {self.read_percent} --rate {self.rate} --aging-millis 300 --millis 100"
+            f"--nodes {self.nodes} --data-cores {cores} --control-cores {CONTROL_CORES // divisor} --keys {keys}"
+            f" --partitions {PARTITIONS // divisor} --cache {CACHE_KIB}KiB --memtable {MEMTABLE_KIB}KiB"
+            f" --disk-bandwidth {self.disk_mb} --connections 1 --read-percent {self.read_percent}"
+            f" --rate {RATE // divisor} --aging-millis 300 --millis {100 if divisor == 1 else 200}"
         )
 
 
-CLUSTERS = [Cluster(1_000_000, 90, 3, 64, 16, 8000), Cluster(100_000, 0, 3, 20, 8, 2000)]
+CLUSTERS = [Cluster(90, 3, 48, 8000)]
+SLICED_CLUSTERS = [Cluster(0, 6, 96, 16_000), Cluster(0, 6, 80, 16_000), Cluster(90, 3, 32, 8000)]
 
 
 def simulate(options: str) -> Any:
@@ -72,17 +77,17 @@ def print_reads_beside_writes() -> None:
         print(f"| {window['rate']:,.0f} | {percent} | {format_p99(window, 'get')} | {format_disk(window)} |")
 
 
-def print_clusters() -> None:
-    print(f"\n## Clusters\n\nThe first row is `coronet sim load {CLUSTERS[0].format_options()}`.\n")
+def print_clusters(title: str, clusters: list[Cluster], divisor: int) -> None:
+    print(f"\n## {title}\n\nThe first row is `coronet sim load {clusters[0].format_options(divisor)}`.\n")
     print(
         "| reads, % | nodes x (data + control cores) | requests/s | failed | in flight | GET p99, ms | PUT p99, ms"
         " | busiest data, control core | per node: disk reads/s | MB/s read, written | MB/s from peers |"
     )
     print("|---" * 11 + "|")
-    for cluster in CLUSTERS:
-        window = simulate(cluster.format_options())
+    for cluster in clusters:
+        window = simulate(cluster.format_options(divisor))
         print(
-            f"| {cluster.read_percent} | {cluster.nodes} x ({cluster.data_cores} + {cluster.control_cores})"
+            f"| {cluster.read_percent} | {cluster.nodes} x ({cluster.data_cores} + {CONTROL_CORES})"
             f" | {window['rate']:,.0f} | {window['failed']} | {window['in_flight']}"
             f" | {format_p99(window, 'get')} | {format_p99(window, 'put')}"
             f" | {window['data_core']:.0%}, {window['control_core']:.0%}"
@@ -99,4 +104,5 @@ if __name__ == "__main__":
         print(f"# Data on disk, simulated\n\n- `perf/model/on_disk.py {COSTS}`")
         print("- Uniform keys with 1 KiB, N = 3 in three racks, R = W = 2, sloppy quorums, durable writes, seed 1\n")
         print_reads_beside_writes()
-        print_clusters()
+        print_clusters("Clusters", CLUSTERS, 1)
+        print_clusters(f"Clusters of which 1/{CONTROL_CORES} is simulated", SLICED_CLUSTERS, CONTROL_CORES)
