@@ -2,7 +2,7 @@
 """Measures Coronet and its peers in turn with the same generator, and writes a report in Markdown.
 
     perf/peers/run.py sustained [DIR]  data of 20 times the cache: Kvrocks on one node, Cassandra on three; 30 minutes
-    perf/peers/run.py kvrocks [DIR]    only the first half of that; 6 minutes
+    perf/peers/run.py kvrocks [DIR]    only the first half of that; 9 minutes
     perf/peers/run.py one [DIR]      one node: Valkey, Kvrocks, the floor; about 6 minutes
     perf/peers/run.py three [DIR]    three nodes: Cassandra, the floor; up to 13 minutes
     perf/peers/run.py redis [DIR]    one node: bare io_uring responder, Redis; memcached and Garnet if on PATH

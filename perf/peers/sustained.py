@@ -29,6 +29,7 @@ KEY_BYTES = 24
 # All stores shrink their trees alike. With a cache of 128 MiB, Coronet has its default sizes.
 MEMTABLE_MIB = min(max(CACHE_MIB // 2, 1), 64)
 POLICY = f"bounded(level1={12 * MEMTABLE_MIB}MiB,table={MEMTABLE_MIB}MiB)"
+VALUES_APART = "--blob-threshold 512"
 KVROCKS_OPTIONS = (
     f"--rocksdb.block_cache_size {CACHE_MIB} --rocksdb.block_size 4096 --rocksdb.compression no"
     f" --rocksdb.write_buffer_size {MEMTABLE_MIB} --rocksdb.target_file_size_base {2 * MEMTABLE_MIB}"
@@ -75,10 +76,10 @@ class Result:
     space: float
 
 
-def start_coronet(server: servers.Server, build: Path, nodes: int) -> None:
+def start_coronet(server: servers.Server, build: Path, nodes: int, options: str) -> None:
     settings = {"CORONET_MEMORY_BLOCK_CACHE": f"{CACHE_MIB}MiB", "CORONET_MEMORY_MEMTABLE": f"{MEMTABLE_MIB}MiB"}
     servers.start_coronet(server, build, nodes, settings)
-    command = ["--addr", servers.ADDRESS, "keyspace", "set", "default", "--compaction", POLICY]
+    command = ["--addr", servers.ADDRESS, "keyspace", "set", "default", "--compaction", POLICY, *options.split()]
     subprocess.run([build / "coronet", *command], check=True, stdout=subprocess.DEVNULL)
 
 
@@ -195,11 +196,16 @@ def compare(mode: str, build: Path) -> str:
     kvrocks = install.install_conda("kvrocks") / "bin/kvrocks"
     start_kvrocks = partial(stores.start_resp, program=kvrocks, options=KVROCKS_OPTIONS)
 
-    def plan_coronet(nodes: int) -> Store:
-        return Store(CORONET, nodes, partial(start_coronet, build=build, nodes=nodes), (".sst", ".blob"))
+    def plan_coronet(nodes: int, name: str = CORONET, options: str = "") -> Store:
+        start = partial(start_coronet, build=build, nodes=nodes, options=options)
+        return Store(name, nodes, start, (".sst", ".blob"))
 
-    pairs = {
-        "One node": [plan_coronet(1), Store("Kvrocks", 1, start_kvrocks, (".sst",), stores.KVROCKS_PAGE_CACHE_BYTES)],
+    groups = {
+        "One node": [
+            plan_coronet(1),
+            Store("Kvrocks", 1, start_kvrocks, (".sst",), stores.KVROCKS_PAGE_CACHE_BYTES),
+            plan_coronet(1, f"{CORONET}, values apart", VALUES_APART),
+        ],
     }
     facts = [
         f"{machine.processor()}; load average before the run: {os.getloadavg()[0]:.1f}",
@@ -211,7 +217,8 @@ def compare(mode: str, build: Path) -> str:
         " flight. The p99 is that of an open loop.",
         f"All nodes of a store share CPU {servers.SERVER_CPU}. CPU time is that of the processes, without the JIT"
         f" compilers and the kernel's writeback;{UNSETTLED} marks a figure for which the JIT had not settled.",
-        f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes. Only Coronet syncs a write before the reply.",
+        f"Coronet: `{POLICY}`, strict R = W = 2 on three nodes; values apart: `{VALUES_APART}`. Only Coronet syncs a"
+        " write before the reply.",
         f"Kvrocks {install.CONDA_VERSIONS['kvrocks']}: its defaults and `{KVROCKS_OPTIONS}`.",
         "The peers cannot read past the page cache, so their data files are evicted from it: Kvrocks keeps 1 MiB"
         " beside its block cache on average.",
@@ -220,12 +227,12 @@ def compare(mode: str, build: Path) -> str:
         # Cassandra flushes a memtable at a third of this space.
         peer = cassandra.Cassandra({"memtable_offheap_space": f"{3 * MEMTABLE_MIB}MiB"})
         store = Store("Cassandra", 3, lambda it: peer.start(it, "periodic"), ("-Data.db", ".db"), CACHE_MIB << 20)
-        pairs["Three nodes"] = [plan_coronet(3), store]
+        groups["Three nodes"] = [plan_coronet(3), store]
         facts.append(f"Cassandra: N = 3, QUORUM, a `periodic` commit log; {CACHE_MIB} MiB and indexes stay cached.")
         facts += peer.describe()
     parts = ["# Sustained loads on data of 20 times the cache"]
-    for title, pair in pairs.items():
-        results = [measure_store(build, store) for store in pair]
+    for title, group in groups.items():
+        results = [measure_store(build, store) for store in group]
         parts += [f"## {title}", format_loads(results), format_amplification(results)]
         for result in results:
             for load, figures in result.loads.items():

@@ -64,16 +64,20 @@ def profile_load(nodes, load):
         return {step: share * micros for step, share in read_shares(profile).items()} | {"all": micros}
 
 
+def print_columns(columns: dict[str, dict[str, float]]) -> None:
+    print("| step |", " | ".join(columns), "|")
+    print("|---" * (len(columns) + 1) + "|")
+    for step in [*STEPS, "all"]:
+        print("|", step, "|", " | ".join(f"{column[step]:.2f}" for column in columns.values()), "|")
+
+
 def main(build):
     columns = {}
     for count, loads in LOADS.items():
         with start_nodes(build, count) as nodes:
             columns |= {f"{count}: {name}": profile_load(nodes, load) for name, load in loads.items()}
     print("CPU of all nodes per request in microseconds. A heading starts with the number of nodes.\n")
-    print("| step |", " | ".join(columns), "|")
-    print("|---" * (len(columns) + 1) + "|")
-    for step in [*STEPS, "all"]:
-        print("|", step, "|", " | ".join(f"{column[step]:.2f}" for column in columns.values()), "|")
+    print_columns(columns)
 
 
 if __name__ == "__main__":

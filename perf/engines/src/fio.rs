@@ -11,7 +11,7 @@ use crate::spec::Job;
 use crate::usage::{Usage, read_load_average};
 
 /// Size of a data block of Coronet.
-const BLOCK_BYTES: u64 = 8 << 10;
+const BLOCK_BYTES: u64 = 4 << 10;
 
 pub fn is_installed() -> bool {
     Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success())
