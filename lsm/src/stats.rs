@@ -306,6 +306,12 @@ impl ProbeCounters {
         self.skips[level].set(self.skips[level].get() + 1);
     }
 
+    pub fn record_filter_skips(&self, by_level: [u32; LEVELS]) {
+        for (total, count) in self.skips.iter().zip(by_level) {
+            total.set(total.get() + u64::from(count));
+        }
+    }
+
     pub fn reset_to(&self, earlier: &ProbeCounters) {
         for level in 0..LEVELS {
             self.probes[level].set(earlier.probes[level].get());

@@ -33,6 +33,7 @@ mod late_writes;
 mod later_keys;
 mod leaf_scans;
 mod live_bytes;
+mod locations;
 mod memory;
 mod multi_get;
 mod policy_support;

@@ -5,6 +5,7 @@ use super::{Alerts, KeyspaceTree};
 use crate::cache::BlockCache;
 use crate::env::Env;
 use crate::memtable::ChunkPool;
+use crate::read::RecentLocations;
 use crate::scrub::ScrubSchedule;
 use crate::stats::{Counters, EngineStats};
 use crate::table::OpenFiles;
@@ -54,6 +55,7 @@ pub(crate) struct EngineInner<E: Env> {
     pub huge_reads: [Mutex<()>; 4],
     /// Point reads of other blobs hold one of these: at most 64 MiB, and enough to saturate a device.
     pub blob_reads: [Mutex<()>; 64],
+    pub locations: RecentLocations<E>,
     /// Memory of all active memtables, bytes.
     pub active_bytes: Cell<usize>,
     pub closing: Cell<bool>,

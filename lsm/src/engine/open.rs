@@ -12,6 +12,7 @@ use crate::env::{Env, File, OpenMode, TaskClass};
 use crate::flush::run_flushes;
 use crate::legacy::{find_old_segments, load_or_convert};
 use crate::memtable::ChunkPool;
+use crate::read::RecentLocations;
 use crate::scrub::{ScrubSchedule, run_scrubs};
 use crate::stats::Counters;
 use crate::summary_file::to_summarized_path;
@@ -193,6 +194,7 @@ async fn recover_engine<E: Env>(
         keyspace_changes: Mutex::default(),
         blob_reads: std::array::from_fn(|_| Mutex::new(())),
         huge_reads: Default::default(),
+        locations: RecentLocations::new(),
         active_bytes: Cell::new(0),
         alerts: Rc::default(),
         closing: Cell::new(false),

@@ -3,12 +3,13 @@
 //! The memtables and the current version are searched in one step without waiting, so a read sees
 //! one point in time. If it needs the disk, it continues in that version.
 
+use super::locations::Location;
 use crate::blob::Caching;
 use crate::engine::{KeyspaceTree, read_head};
 use crate::env::{Env, Nanos};
 use crate::histogram::Histogram;
-use crate::stats::{EngineStats, ProbeCounters};
-use crate::table::{Hit, Lookup, Table};
+use crate::stats::{EngineStats, LEVELS, ProbeCounters};
+use crate::table::{Hit, Lookup, SearchStart, Table};
 use crate::version::{LiveTable, Version};
 use crate::{EntryKind, Error, Millis, Result, Seq, key_hash};
 use futures_util::lock::Mutex;
@@ -64,8 +65,8 @@ enum TableLookup<E: Env> {
 enum DiskRead<E: Env> {
     Search {
         /// The table whose filter the key has passed, if it waits for an index or data block.
-        passed: Option<Rc<Table<E>>>,
-        /// The search then continues at this result of [`find_candidates`].
+        passed: Option<(Rc<Table<E>>, SearchStart)>,
+        /// The search then continues at this run.
         next: usize,
     },
     /// The entry was found, and its blob has to be read.
@@ -158,7 +159,7 @@ impl<E: Env> KeyspaceTree<E> {
             return Ok(Attempt::Done(f(entry.visible_at(now))));
         }
         let counts = self.save_lookup_counts();
-        let found = self.versions.with(|version| self.search_tables(version, key, hash, at))?;
+        let found = self.search_tables(key, hash, at)?;
         let attempt = match found {
             TableLookup::Found(hit) => {
                 if can_cache_row {
@@ -350,7 +351,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// The newest entry of `key` in the SSTables, if it is known without I/O to be a blob.
     pub(crate) fn find_flushed_blob_cached(&self, key: &[u8]) -> Option<(Rc<Table<E>>, Hit)> {
-        let found = self.versions.with(|it| self.search_tables(it, key, key_hash(key), LATEST_SEQ));
+        let found = self.search_tables(key, key_hash(key), LATEST_SEQ);
         let Ok(TableLookup::Blob(table, hit)) = found else { return None };
         Some((table, hit))
     }
@@ -375,13 +376,14 @@ impl<E: Env> KeyspaceTree<E> {
         };
         let report = |error: &Error| self.scrubber.report_damage(error);
         let mut found = None;
-        if let Some(table) = passed {
-            let hit = table.search_on_disk(&self.cache, key, at).await.inspect_err(report)?;
+        if let Some((table, start)) = passed {
+            let hit =
+                table.search_on_disk(&self.cache, key, at, start).await.inspect_err(report)?;
             found = hit.map(|hit| (table, hit));
         }
-        let mut candidates = find_candidates(version, key).skip(next);
+        let mut candidates = find_candidates_from(next, version, key);
         while found.is_none()
-            && let Some((level, live)) = candidates.next()
+            && let Some(Candidate { level, live, .. }) = candidates.next()
         {
             let (table, hash) = (live.file(), key_hash(key));
             if table.may_contain(hash).await {
@@ -397,32 +399,44 @@ impl<E: Env> KeyspaceTree<E> {
         Ok(found)
     }
 
-    fn search_tables(
-        &self,
-        version: &Version<E>,
-        key: &[u8],
-        hash: u64,
-        at: Seq,
-    ) -> Result<TableLookup<E>> {
+    fn search_tables(&self, key: &[u8], hash: u64, at: Seq) -> Result<TableLookup<E>> {
+        let version = &self.versions.current();
+        let known = self.engine.locations.find(version, key, hash);
+        known.inspect(|it| self.probes.record_filter_skips(it.filter_skips));
+        let mut needs_location = known.is_none();
+        let mut filter_skips = [0; LEVELS];
         let mut found = TableLookup::Absent;
-        for (n, (level, live)) in find_candidates(version, key).enumerate() {
-            let Some(may_contain) = live.file().may_contain_cached(hash) else {
-                return Ok(TableLookup::NeedsIo(DiskRead::Search { passed: None, next: n }));
+        let first_run = known.map_or(0, |it| it.run);
+        for Candidate { run, level, live } in find_candidates_from(first_run, version, key) {
+            let table = live.file();
+            let Some(may_contain) = table.may_contain_cached(hash) else {
+                return Ok(TableLookup::NeedsIo(DiskRead::Search { passed: None, next: run }));
             };
             if !may_contain {
                 self.probes.record_filter_skip(level);
+                filter_skips[level] += 1;
                 continue;
             }
             self.probes.record_probe(level);
-            found = match live.file().search_cached(&self.cache, key, hash, at)? {
-                Lookup::Absent => continue,
+            let start = known.filter(|it| it.run == run).map(|it| it.start);
+            let mut start = start.unwrap_or_else(|| table.start_search(key));
+            found = match table.search_cached(&self.cache, key, hash, at, &mut start)? {
+                Lookup::Absent => {
+                    // A later reader may see a version in this table.
+                    needs_location = false;
+                    continue;
+                }
                 Lookup::Found(hit) if hit.kind() == EntryKind::Blob => {
-                    TableLookup::Blob(live.file().clone(), hit)
+                    TableLookup::Blob(table.clone(), hit)
                 }
                 Lookup::Found(hit) => TableLookup::Found(hit),
                 Lookup::NeedsIo => {
-                    let passed = Some(live.file().clone());
-                    TableLookup::NeedsIo(DiskRead::Search { passed, next: n + 1 })
+                    if needs_location {
+                        let location = Location { run, filter_skips, start };
+                        self.engine.locations.insert(version, key, hash, location);
+                    }
+                    let passed = Some((table.clone(), start));
+                    TableLookup::NeedsIo(DiskRead::Search { passed, next: run + 1 })
                 }
             };
             break;
@@ -477,7 +491,24 @@ pub(crate) fn find_candidates<'a, E: Env>(
     version: &'a Version<E>,
     key: &'a [u8],
 ) -> impl Iterator<Item = (usize, &'a LiveTable<E>)> {
-    version.levels.iter().enumerate().flat_map(move |(level, runs)| {
-        runs.iter().filter_map(move |run| run.find(key).map(|live| (level, live)))
-    })
+    find_candidates_from(0, version, key).map(|candidate| (candidate.level, candidate.live))
+}
+
+/// An SSTable whose range holds a key.
+pub(super) struct Candidate<'a, E: Env> {
+    /// Counted over all levels, from the newest.
+    pub run: usize,
+    pub level: usize,
+    pub live: &'a LiveTable<E>,
+}
+
+pub(super) fn find_candidates_from<'a, E: Env>(
+    first_run: usize,
+    version: &'a Version<E>,
+    key: &'a [u8],
+) -> impl Iterator<Item = Candidate<'a, E>> {
+    let levels = version.levels.iter().enumerate();
+    let runs = levels.flat_map(|(level, runs)| runs.iter().map(move |run| (level, run)));
+    let runs = runs.enumerate().skip(first_run);
+    runs.filter_map(|(n, (level, run))| Some(Candidate { run: n, level, live: run.find(key)? }))
 }

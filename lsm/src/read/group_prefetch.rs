@@ -5,24 +5,29 @@
 //! one link of the chain, so that their misses overlap. Rows are prefetched while earlier reads of
 //! the group run, because a CPU stalls when its miss buffers are full.
 //!
-//! Prefetching changes no state and yields no result. A read that was not prefetched, or whose data
-//! moved since, is only slower.
+//! Prefetching yields no result, and leaves only the [`locations`](super::locations) that it has
+//! found. A read that was not prefetched, or whose data moved since, is only slower.
 
-use super::get::find_candidates;
+use super::get::{Candidate, find_candidates_from};
+use super::locations::Location;
 use crate::Memtable;
 use crate::cache::PrefetchStep;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::key_hash;
 use crate::prefetch::prefetch;
+use crate::stats::LEVELS;
 use crate::table::{BlockPosition, Index, Table};
 use crate::version::Version;
+use smallvec::SmallVec;
 use std::rc::Rc;
 
 /// Reads prefetched at once: what they touch must fit the L1 cache.
 const MAX_GROUP_READS: usize = 16;
 /// Rows prefetched ahead of the read that runs.
 const ROWS_AHEAD: usize = 3;
+/// The SSTables of a full group in a tree of 16 runs.
+const MAX_INLINE_CANDIDATES: usize = 16 * MAX_GROUP_READS;
 
 /// Rows left to prefetch while the reads of a group run, see
 /// [`Engine::prefetch_next`](crate::Engine::prefetch_next).
@@ -33,33 +38,37 @@ pub struct PrefetchedGroup {
 }
 
 /// How far the chain of one read was followed.
-struct ReadChain<'a, E: Env> {
+struct ReadChain<'a> {
     key: &'a [u8],
     hash: u64,
     /// Memtable, counted from the newest, and record in it.
     record: Option<(usize, u32)>,
-    /// The SSTable that may hold the key, the index block, and the data block's position in it.
-    table: Option<(&'a Table<E>, Rc<Index>, usize)>,
+}
+
+/// The part of a chain that lies in an SSTable.
+struct TableChain<'a, E: Env> {
+    key: &'a [u8],
+    hash: u64,
+    table: &'a Table<E>,
+    index: Rc<Index>,
+    location: Location,
 }
 
 /// One chain per read; `None` if the read is served from a row.
-type Chains<'a, E> = [Option<ReadChain<'a, E>>];
+type Chains<'a> = [Option<ReadChain<'a>>];
 
 impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
     pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
-        let group = self.versions.with(|version| {
-            let mut chains = [const { None }; MAX_GROUP_READS];
-            let chains = &mut chains[..keys.len().min(MAX_GROUP_READS)];
-            for (chain, key) in chains.iter_mut().zip(keys).filter(|(_, key)| !key.is_empty()) {
-                *chain = Some(ReadChain { key, hash: key_hash(key), record: None, table: None });
-            }
-            let mut group = PrefetchedGroup::default();
-            if self.split_off_rows(chains, &mut group) {
-                self.follow_chains(version, chains);
-            }
-            group
-        });
+        let mut chains = [const { None }; MAX_GROUP_READS];
+        let chains = &mut chains[..keys.len().min(MAX_GROUP_READS)];
+        for (chain, key) in chains.iter_mut().zip(keys).filter(|(_, key)| !key.is_empty()) {
+            *chain = Some(ReadChain { key, hash: key_hash(key), record: None });
+        }
+        let mut group = PrefetchedGroup::default();
+        if self.split_off_rows(chains, &mut group) {
+            self.follow_chains(&self.versions.current(), chains);
+        }
         for n in 0..ROWS_AHEAD {
             self.prefetch_row(&group, n);
         }
@@ -78,7 +87,7 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Removes the chains of keys that probably have a row. Returns whether any chain is left.
-    fn split_off_rows(&self, chains: &mut Chains<'_, E>, group: &mut PrefetchedGroup) -> bool {
+    fn split_off_rows(&self, chains: &mut Chains<'_>, group: &mut PrefetchedGroup) -> bool {
         let rows = self.cache.rows();
         let namespace = self.row_namespace.get();
         chains.iter().flatten().for_each(|chain| rows.prefetch_index(namespace, chain.hash));
@@ -92,44 +101,44 @@ impl<E: Env> KeyspaceTree<E> {
         has_chains
     }
 
-    fn follow_chains<'a>(&self, version: &'a Version<E>, chains: &mut Chains<'a, E>) {
+    fn follow_chains(&self, version: &Rc<Version<E>>, chains: &mut Chains<'_>) {
         self.for_each_memtable(|_, memtable| {
             chains.iter().flatten().for_each(|chain| memtable.prefetch_slot(chain.hash));
         });
-        for chain in chains.iter().flatten() {
-            find_candidates(version, chain.key)
-                .for_each(|(_, live)| live.file().prefetch_filter(chain.hash));
+        let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
+        let mut ranges = [const { 0..0 }; MAX_GROUP_READS];
+        for (chain, range) in chains.iter().flatten().zip(&mut ranges) {
+            let start = candidates.len();
+            for candidate in find_candidates_from(0, version, chain.key) {
+                candidate.live.file().prefetch_filter(chain.hash);
+                candidates.push(candidate);
+            }
+            *range = start..candidates.len();
         }
         self.for_each_memtable(|n, memtable| {
             for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
                 chain.record = memtable.prefetch_key(chain.hash).map(|record| (n, record));
             }
         });
-        for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
-            let mut tables = find_candidates(version, chain.key);
-            let table =
-                tables.find(|(_, live)| live.file().may_contain_cached(chain.hash) != Some(false));
-            chain.table = table.and_then(|(_, live)| {
-                Some((&**live.file(), live.file().prefetch_index(chain.key)?, 0))
-            });
+        let mut in_tables = SmallVec::<[TableChain<'_, E>; MAX_GROUP_READS]>::new();
+        for (chain, range) in chains.iter().flatten().zip(ranges) {
+            if chain.record.is_none()
+                && let Some(found) = TableChain::start(chain, &candidates[range])
+            {
+                in_tables.push(found);
+            }
         }
         self.for_each_record(chains, |memtable, record| memtable.prefetch_version(record));
-        for chain in chains.iter_mut().flatten() {
-            chain.table = chain.table.take().and_then(|(table, index, _)| {
-                let block = Some(index.find_block(chain.key)).filter(|i| *i < index.len())?;
-                prefetch(index.cache_slot(block));
-                Some((table, index, block))
-            });
+        for TableChain { key, hash, index, location, .. } in &mut in_tables {
+            location.start.block = Some(index.find_block(key)).filter(|i| *i < index.len());
+            location.start.block.inspect(|block| prefetch(index.cache_slot(*block)));
+            self.engine.locations.insert(version, key, *hash, *location);
         }
         self.for_each_record(chains, |memtable, record| memtable.prefetch_value(record));
-        if chains.iter().flatten().all(|chain| chain.table.is_none()) {
-            return;
-        }
         for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
-            for chain in chains.iter().flatten() {
-                if let Some((table, index, block)) = &chain.table {
-                    let position = BlockPosition { index, i: *block };
-                    table.prefetch_block(&self.cache, step, position, chain.hash);
+            for TableChain { hash, table, index, location, .. } in &in_tables {
+                if let Some(i) = location.start.block {
+                    table.prefetch_block(&self.cache, step, BlockPosition { index, i }, *hash);
                 }
             }
         }
@@ -142,10 +151,29 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Runs `f` on the record of each chain that has one.
-    fn for_each_record(&self, chains: &Chains<'_, E>, mut f: impl FnMut(&Memtable, u32)) {
+    fn for_each_record(&self, chains: &Chains<'_>, mut f: impl FnMut(&Memtable, u32)) {
         self.for_each_memtable(|n, memtable| {
             let records = chains.iter().flatten().filter_map(|chain| chain.record);
             records.filter(|(m, _)| *m == n).for_each(|(_, record)| f(memtable, record));
         });
+    }
+}
+
+impl<'a, E: Env> TableChain<'a, E> {
+    /// Prefetches the index block of the first table that may hold the key, if that is cached.
+    fn start(chain: &ReadChain<'a>, candidates: &[Candidate<'a, E>]) -> Option<Self> {
+        let ReadChain { key, hash, .. } = *chain;
+        let mut filter_skips = [0; LEVELS];
+        for &Candidate { run, level, live } in candidates {
+            let table = &**live.file();
+            if table.may_contain_cached(hash) == Some(false) {
+                filter_skips[level] += 1;
+                continue;
+            }
+            let location = Location { run, filter_skips, start: table.start_search(key) };
+            let index = table.prefetch_index(location.start)?;
+            return Some(TableChain { key, hash, table, index, location });
+        }
+        None
     }
 }

@@ -36,7 +36,7 @@ pub(crate) use index::Index;
 pub(crate) use open_files::{OpenFiles, TableFile};
 pub use reader::Table;
 pub(crate) use reader::{BlockSpan, read_range};
-pub(crate) use search::BlockPosition;
+pub(crate) use search::{BlockPosition, SearchStart};
 pub use search::{Hit, Lookup};
 pub use writer::TableWriter;
 

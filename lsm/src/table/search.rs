@@ -6,6 +6,7 @@ use crate::block::{Block, BlockHashIndex, Damage, SearchResult, ValueRange};
 use crate::cache::PrefetchStep;
 use crate::env::Env;
 use crate::{BlockCache, EntryKind, EntryRef, Millis, Result, Seq};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Result of a point read that does no I/O.
@@ -73,6 +74,24 @@ impl BlockPosition<'_> {
     }
 }
 
+/// The first block of a table that may hold a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SearchStart {
+    pub index_block: usize,
+    /// `None` if that index block has not been searched.
+    pub block: Option<usize>,
+}
+
+impl SearchStart {
+    /// The first block of index block `n` that may hold the key.
+    fn find_block(&mut self, n: usize, index: &Index, key: &[u8]) -> usize {
+        match n == self.index_block {
+            true => *self.block.get_or_insert_with(|| index.find_block(key)),
+            false => index.find_block(key),
+        }
+    }
+}
+
 /// How a search continues after one block.
 enum SearchStep {
     Found(Hit),
@@ -88,27 +107,32 @@ impl<E: Env> Table<E> {
             return Ok(Lookup::Absent);
         }
         match self.may_contain_cached(hash) {
-            Some(true) => self.search_cached(cache, key, hash, at),
+            Some(true) => self.search_cached(cache, key, hash, at, &mut self.start_search(key)),
             Some(false) => Ok(Lookup::Absent),
             None => Ok(Lookup::NeedsIo),
         }
     }
 
-    /// [`Table::get_cached`] for a key that passed range and filter.
+    pub(crate) fn start_search(&self, key: &[u8]) -> SearchStart {
+        SearchStart { index_block: self.top_index().find_block(key), block: None }
+    }
+
+    /// [`Table::get_cached`] for a key that passed range and filter. Completes `start`.
     pub(crate) fn search_cached(
         &self,
         cache: &BlockCache,
         key: &[u8],
         hash: u64,
         at: Seq,
+        start: &mut SearchStart,
     ) -> Result<Lookup> {
         let top = self.top_index();
-        for n in self.find_first_index_block(key, at)..top.len() {
+        for n in self.list_index_blocks(*start, at) {
             // A skipped block may still be cached; its values must not reappear until it is
             // evicted.
             let index = self.cached_index(n).filter(|_| !self.is_skipped(top, n));
             let Some(index) = index else { return Ok(Lookup::NeedsIo) };
-            for i in index.find_block(key)..index.len() {
+            for i in start.find_block(n, &index, key)..index.len() {
                 if self.is_skipped(&index, i) {
                     return Ok(Lookup::NeedsIo);
                 }
@@ -158,10 +182,11 @@ impl<E: Env> Table<E> {
         hash: u64,
         at: Seq,
     ) -> Result<Option<Hit>> {
-        match self.search_cached(cache, key, hash, at)? {
+        let mut start = self.start_search(key);
+        match self.search_cached(cache, key, hash, at, &mut start)? {
             Lookup::Found(hit) => Ok(Some(hit)),
             Lookup::Absent => Ok(None),
-            Lookup::NeedsIo => self.search_on_disk(cache, key, at).await,
+            Lookup::NeedsIo => self.search_on_disk(cache, key, at, start).await,
         }
     }
 
@@ -171,9 +196,10 @@ impl<E: Env> Table<E> {
         cache: &BlockCache,
         key: &[u8],
         at: Seq,
+        mut start: SearchStart,
     ) -> Result<Option<Hit>> {
         let top = self.top_index();
-        for n in self.find_first_index_block(key, at)..top.len() {
+        for n in self.list_index_blocks(start, at) {
             if self.is_skipped(top, n) {
                 match top.continues_after(n, key) {
                     true => continue,
@@ -181,7 +207,7 @@ impl<E: Env> Table<E> {
                 }
             }
             let index = self.load_index(n).await?;
-            for i in index.find_block(key)..index.len() {
+            for i in start.find_block(n, &index, key)..index.len() {
                 if self.is_skipped(&index, i) {
                     match index.continues_after(i, key) {
                         true => continue,
@@ -200,16 +226,14 @@ impl<E: Env> Table<E> {
         Ok(None)
     }
 
-    /// The first index block that may lead to a visible version of `key`; the number of index
-    /// blocks if there is none.
-    fn find_first_index_block(&self, key: &[u8], at: Seq) -> usize {
-        let top = self.top_index();
-        if at >= self.info().min_seq { top.find_block(key) } else { top.len() }
+    /// The index blocks that may lead to a visible version of the key.
+    fn list_index_blocks(&self, start: SearchStart, at: Seq) -> Range<usize> {
+        if at >= self.info().min_seq { start.index_block..self.top_index().len() } else { 0..0 }
     }
 
-    /// Prefetches the index block of a key that passed the filter, and returns it if it is cached.
-    pub(crate) fn prefetch_index(&self, key: &[u8]) -> Option<Rc<Index>> {
-        self.peek_index(self.top_index().find_block(key)).inspect(|index| index.prefetch())
+    /// Prefetches the first index block of a search, and returns it if it is cached.
+    pub(crate) fn prefetch_index(&self, start: SearchStart) -> Option<Rc<Index>> {
+        self.peek_index(start.index_block).inspect(|index| index.prefetch())
     }
 
     /// Prefetches what the cache reads of a block in this step.
