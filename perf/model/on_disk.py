@@ -4,7 +4,7 @@
     perf/model/on_disk.py COSTS.json [DIR]
 
 COSTS.json is the output of `run.py`; DIR (target/release) has coronet. All times are virtual, so the
-report does not depend on this machine. Takes about 12 CPU minutes and 6 GiB of memory.
+report does not depend on this machine. Takes about 40 CPU minutes and 16 GiB of memory.
 """
 
 import json
@@ -49,8 +49,14 @@ class Cluster:
         )
 
 
-CLUSTERS = [Cluster(90, 3, 48, 8000)]
-SLICED_CLUSTERS = [Cluster(0, 6, 96, 16_000), Cluster(0, 6, 80, 16_000), Cluster(90, 3, 32, 8000)]
+CLUSTERS = [Cluster(0, 9, 64, 16_000), Cluster(90, 3, 48, 8000)]
+# The first shows how optimistic a slice is; the others are smaller than those above.
+SLICED_CLUSTERS = [
+    Cluster(0, 9, 64, 16_000),
+    Cluster(0, 9, 48, 16_000),
+    Cluster(0, 6, 96, 16_000),
+    Cluster(90, 3, 32, 8000),
+]
 
 
 def simulate(options: str) -> Any:
