@@ -18,11 +18,12 @@ use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, LoneRound,
-    Operation, PlainRules, Promise, Register, RegisterPage, Step, Terms, Write,
+    Operation, PlainRules, Promise, Register, RegisterPage, Step, Terms, Verdict, Write,
 };
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, LeafKeysPage, ReplicaRequest, ReplicaResponse,
+    ClientWrite, Durability, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
+    ReplicaResponse,
 };
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::preface::Note;
@@ -320,14 +321,17 @@ fn numbered_messages_have_fixed_bytes() {
     pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
     pin_call("describe_keyspace", CallKind::DescribeKeyspace, Call::DescribeKeyspace);
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
-    let mut write = operation.write.take().unwrap();
-    let lone = LoneRound { actor: Actor(7), ballot: 8, write: write.clone() };
-    pin_call("decide", CallKind::Decide, Call::Decide(Box::new(lone.clone())));
+    let mut write = operation.write.clone().unwrap();
+    let mut operations = vec![operation.clone(), operation.clone(), Operation::default()];
     let first =
         Terms { is_linearizable: true, spares_unseen: true, is_restore: true, ..Terms::default() };
-    write.terms = Some(first);
-    let lone = LoneRound { write: write.clone(), ..lone };
-    pin_call("decide.terms", CallKind::Decide, Call::Decide(Box::new(lone)));
+    operations[1].write.as_mut().unwrap().terms = Some(Terms { can_share: true, ..first });
+    let lone = LoneRound { actor: Actor(7), ballot: 8, operations };
+    pin_call("decide", CallKind::Decide, Call::Decide(Box::new(lone)));
+    let too_large = ReplicaError::TooLarge { bytes: 7, limit: 8 };
+    let results = vec![Err(too_large), Ok(Verdict::default()), Err(ReplicaError::Changed)];
+    pin_reply("results", CallKind::Decide, Reply::Results(results));
+    pin_reply("waiting", CallKind::Forward, Reply::Waiting);
     let second =
         Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };
     write.terms = Some(Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second });

@@ -3,7 +3,8 @@
 //!
 //! Three replicas share one register. Each proposer runs one round: it creates a key if absent, or
 //! reads it. Messages arrive in any order or never, and one replica may lose its disk and be rebuilt.
-//! Any proposer may commit early, after its own accept alone.
+//! Any proposer may commit early, after its own accept alone. A round may have a rider: a second
+//! operation, which arrives at any time before the first promise.
 //! Moves, collection and repeated writes are left to the simulator.
 
 use stateright::{Checker, Model, Property};
@@ -21,10 +22,14 @@ enum Flaw {
     LostVoteCounted,
     OwnAcceptNotAwaited,
     EarlyCommitOutlastsRebuild,
+    RiderSeesOldObject,
+    RiderJoinsLate,
 }
 
-/// A set of values: bit n is that of the proposer with ballot n.
+/// A set of values: bit n is that of the proposer with ballot n, and bit 0 that of the rider.
 type Object = u8;
+
+const RIDER_VALUE: Object = 1;
 
 /// In the order in which a survey prefers them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -67,6 +72,8 @@ struct State {
     has_lost_disk: bool,
     /// The proposer that has ended with its disk. What it has sent may still arrive.
     dead: Option<usize>,
+    /// The values that were acknowledged when the rider arrived.
+    before_rider: Option<Object>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -75,12 +82,15 @@ enum Event {
     Advance(usize),
     CommitEarly(usize),
     LoseDisk(usize),
+    Join(usize),
 }
 
 #[derive(Clone, Copy)]
 struct Task {
     key: u8,
     is_write: bool,
+    /// Whether its rider is a write. At most one task has one.
+    rider: Option<bool>,
 }
 
 struct Protocol {
@@ -125,8 +135,8 @@ impl Protocol {
         Some(())
     }
 
-    fn advance(&self, phase: Phase, proposer: usize) -> Option<Phase> {
-        let promises: Vec<_> = match phase {
+    fn advance(&self, state: &State, proposer: usize) -> Option<Phase> {
+        let promises: Vec<_> = match state.proposers[proposer] {
             Phase::Prepare(promises) => promises.into_iter().flatten().collect(),
             Phase::Accept(object, done) if is_majority(done) => {
                 return Some(Phase::Commit(object, 0));
@@ -136,7 +146,8 @@ impl Protocol {
             }
             _ => return None,
         };
-        let Task { key, is_write } = self.tasks[proposer];
+        let Task { key, is_write, rider } = self.tasks[proposer];
+        (rider.is_none() || state.before_rider.is_some()).then_some(())?;
         let latest = promises.iter().map(|(it, _)| *it).max().filter(|_| promises.len() >= 2)?;
         let committed = Register { content: Content::Committed, ..latest };
         let is_settled = promises.iter().filter(|(it, _)| *it == committed).count() >= 2;
@@ -146,7 +157,11 @@ impl Protocol {
         if let (Content::Proposed(object), true) = (latest.content, latest.key == key) {
             current |= object;
         }
-        let next = if is_write && current == 0 { 2 << proposer } else { current };
+        let mut next = if is_write && current == 0 { 2 << proposer } else { current };
+        let found_by_rider = if self.has(Flaw::RiderSeesOldObject) { current } else { next };
+        if rider == Some(true) && found_by_rider == 0 {
+            next |= RIDER_VALUE;
+        }
         let is_complete = promises.len() == REPLICAS || self.has(Flaw::ReadBuriesNothing);
         let is_spread = promises.iter().filter(|(_, copy)| *copy == current).count() >= 2;
         Some(if is_settled && next == current {
@@ -156,6 +171,22 @@ impl Protocol {
         } else {
             Phase::Accept(next, 0)
         })
+    }
+
+    fn join(&self, state: &mut State, proposer: usize) -> Option<()> {
+        let is_in_time = match state.proposers[proposer] {
+            Phase::Prepare(promises) => {
+                promises == [None; REPLICAS] || self.has(Flaw::RiderJoinsLate)
+            }
+            _ => false,
+        };
+        self.tasks[proposer].rider.filter(|_| is_in_time && state.before_rider.is_none())?;
+        let acknowledged = state.proposers.iter().map(|phase| match phase {
+            Phase::Commit(object, done) if is_majority(*done) => *object,
+            _ => 0,
+        });
+        state.before_rider = acknowledged.reduce(|a, b| a | b);
+        Some(())
     }
 
     fn commit_early(&self, phase: Phase, proposer: usize) -> Option<Phase> {
@@ -204,14 +235,17 @@ impl Protocol {
 }
 
 /// No two values of a key are ever committed, and none of a lower ballot after "no value" was read.
+/// A rider sees all that was acknowledged before its arrival.
 fn is_safe(model: &Protocol, state: &State) -> bool {
     let committed =
         |key: u8| state.replicas.iter().fold(0, |all, it| all | it.copies[key as usize]);
     model.tasks.iter().zip(&state.proposers).enumerate().all(|(at, (task, phase))| {
         let has_read_nothing =
             state.dead != Some(at) && matches!(phase, Phase::Commit(0, done) if is_majority(*done));
-        let earlier = committed(task.key) & ((2 << at) - 1);
-        committed(task.key).count_ones() <= 1 && !(has_read_nothing && earlier != 0)
+        let has_earlier_rider = model.tasks[..at].iter().any(|it| it.rider.is_some());
+        let earlier = committed(task.key) & ((2 << at) - 2 + u8::from(has_earlier_rider));
+        let missed = earlier | task.rider.and(state.before_rider).unwrap_or(0);
+        committed(task.key).count_ones() <= 1 && !(has_read_nothing && missed != 0)
     })
 }
 
@@ -221,13 +255,23 @@ impl Model for Protocol {
 
     fn init_states(&self) -> Vec<State> {
         let proposers = vec![Phase::Prepare([None; REPLICAS]); self.tasks.len()];
-        vec![State { replicas: Default::default(), proposers, has_lost_disk: false, dead: None }]
+        vec![State {
+            replicas: Default::default(),
+            proposers,
+            has_lost_disk: false,
+            dead: None,
+            before_rider: None,
+        }]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
         for proposer in 0..self.tasks.len() {
             events.extend((0..REPLICAS).map(|replica| Event::Deliver { proposer, replica }));
-            events.extend([Event::Advance(proposer), Event::CommitEarly(proposer)]);
+            events.extend([
+                Event::Advance(proposer),
+                Event::CommitEarly(proposer),
+                Event::Join(proposer),
+            ]);
         }
         events.extend((0..REPLICAS).filter(|_| !state.has_lost_disk).map(Event::LoseDisk));
     }
@@ -240,7 +284,8 @@ impl Model for Protocol {
             Event::CommitEarly(at) => {
                 state.proposers[at] = self.commit_early(last.proposers[at], at)?;
             }
-            Event::Advance(at) => state.proposers[at] = self.advance(last.proposers[at], at)?,
+            Event::Advance(at) => state.proposers[at] = self.advance(last, at)?,
+            Event::Join(at) => self.join(&mut state, at)?,
             Event::LoseDisk(lost) => self.rebuild(&mut state, lost),
         }
         Some(state)
@@ -252,11 +297,14 @@ impl Model for Protocol {
 }
 
 fn find_counterexample(flaw: Option<Flaw>) -> Option<Vec<Event>> {
-    let write = Task { key: 0, is_write: true };
+    let write = Task { key: 0, is_write: true, rider: None };
     let read = Task { is_write: false, ..write };
     let neighbor = Task { key: 1, ..write };
-    [read, neighbor, write].into_iter().find_map(|second| {
-        let tasks = vec![write, second, write];
+    let shared = [(write, true), (read, true), (read, false)]
+        .map(|(task, is_write)| Task { rider: Some(is_write), ..task });
+    let with_rider = shared.into_iter().flat_map(|task| [vec![task, write], vec![write, task]]);
+    let without = [read, neighbor, write].map(|second| vec![write, second, write]);
+    with_rider.chain(without).find_map(|tasks| {
         let checker = Protocol { tasks, flaw }.checker().spawn_bfs().join();
         println!("{flaw:?}: {} states", checker.unique_state_count());
         checker.discovery("safe").map(stateright::Path::into_actions)
@@ -280,6 +328,8 @@ fn each_rule_is_needed() {
         LostVoteCounted,
         OwnAcceptNotAwaited,
         EarlyCommitOutlastsRebuild,
+        RiderSeesOldObject,
+        RiderJoinsLate,
     ] {
         assert!(find_counterexample(Some(flaw)).is_some(), "{flaw:?}");
     }

@@ -6,7 +6,6 @@ use coronet_ring::bytes::Reader;
 use coronet_ring::coordinate::message::{
     KeyDigest, KeyObject, KeySummary, LeafKeysPage, ReplicaError, ReplicaResponse,
 };
-use coronet_ring::data_types::MutationError;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::rpc::Envelope;
 
@@ -20,35 +19,6 @@ use super::{feed, kinds};
 /// Bits of the flags byte of `Applied`. The delta, if any, follows that byte.
 const APPLIED_STORED: u8 = 1;
 const APPLIED_HAS_DELTA: u8 = 2;
-
-/// Errors of replicas, indexed by their number on the wire.
-const REPLICA_ERRORS: [ReplicaError; 22] = [
-    ReplicaError::Busy,
-    ReplicaError::NotReplica,
-    ReplicaError::DiskFull,
-    ReplicaError::ShuttingDown,
-    ReplicaError::Corrupt,
-    ReplicaError::Fenced,
-    ReplicaError::BadContext,
-    ReplicaError::TooManySiblings,
-    ReplicaError::Invalid,
-    ReplicaError::UnknownKeyspace,
-    ReplicaError::Io,
-    ReplicaError::TooOld,
-    ReplicaError::Changed,
-    ReplicaError::TooLarge { bytes: 0, limit: 0 },
-    ReplicaError::Incomplete,
-    ReplicaError::Outdated,
-    ReplicaError::MissingBase,
-    ReplicaError::Mutation(MutationError::WrongType),
-    ReplicaError::Mutation(MutationError::Overflow),
-    ReplicaError::Mutation(MutationError::TooLarge),
-    ReplicaError::Mutation(MutationError::TooManyActors),
-    ReplicaError::Mutation(MutationError::Malformed),
-];
-
-/// Wire number of [`ReplicaError::TooLarge`], which is followed by `bytes` and `limit`.
-const REFUSED_TOO_LARGE: u8 = 13;
 
 pub(super) fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
     if let Some(envelope) = Envelope::find_in_response(response) {
@@ -95,15 +65,7 @@ pub(super) fn write_response(response: &ReplicaResponse, into: &mut Vec<u8>) {
                 write_bytes(&sent.object, into);
             }
         }
-        ReplicaResponse::Refused(ReplicaError::TooLarge { bytes, limit }) => {
-            into.push(REFUSED_TOO_LARGE);
-            into.extend_from_slice(&bytes.to_le_bytes());
-            into.extend_from_slice(&limit.to_le_bytes());
-        }
-        ReplicaResponse::Refused(error) => {
-            let number = REPLICA_ERRORS.iter().position(|known| known == error);
-            into.push(number.unwrap_or_default() as u8);
-        }
+        ReplicaResponse::Refused(error) => error.write(into),
     }
 }
 
@@ -145,12 +107,7 @@ pub(super) fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<R
         }
         _ => {
             let value = require_field(reader.u8())?;
-            if value == REFUSED_TOO_LARGE {
-                let bytes = require_field(reader.u64())?;
-                let limit = require_field(reader.u64())?;
-                return Ok(ReplicaResponse::Refused(ReplicaError::TooLarge { bytes, limit }));
-            }
-            let error = REPLICA_ERRORS.get(usize::from(value)).copied();
+            let error = require_field(ReplicaError::read(value, reader))?;
             ReplicaResponse::Refused(
                 error.ok_or(MessageError::Unknown { what: "replica error", value })?,
             )

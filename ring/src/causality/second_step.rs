@@ -66,6 +66,20 @@ impl<'a> FirstStep<'a> {
     }
 }
 
+/// Whether the merged copy of a replica has only later writes of the replica that has issued
+/// `written`. The write has then missed nothing, and needs no report.
+#[doc(hidden)]
+pub fn is_overtaken(written: &ObjectRef<'_>, merged: &ObjectRef<'_>) -> bool {
+    let Some(own) = written.find_only_sibling() else { return false };
+    let actor = own.dot.actor;
+    let mut known = written.context();
+    known.observe_through(Dot { actor, counter: merged.highest(actor) });
+    // An earlier timestamp is that of a twin, or of a write that the issuing replica has lost.
+    merged.siblings().all(|it| it.dot.actor == actor && it.hlc >= own.hlc)
+        && merged.highest(actor) > own.dot.counter
+        && known.covers(&merged.context())
+}
+
 #[derive(Debug)]
 pub struct SecondStep<'a> {
     first: FirstStep<'a>,
@@ -272,5 +286,37 @@ impl<'a> SecondStep<'a> {
             siblings: others + usize::from(object.current().any(|sibling| is_own(&sibling))),
             result: (!self.first.removal.is_empty()).then_some(0),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Actor;
+    use crate::causality::update::apply;
+
+    fn overwrite(stored: Option<&[u8]>, actor: u64, time: u64) -> Vec<u8> {
+        let change = Change { value: Some(b"value"), replace: true, ..Change::default() };
+        let mut object = Vec::new();
+        apply(stored, &change, Dot::new(Actor(actor), 10 - time), Hlc(time), &mut object).unwrap();
+        object
+    }
+
+    #[test]
+    fn write_is_overtaken_only_by_later_ones_of_its_replica_that_know_no_more() {
+        let written = overwrite(None, 1, 5);
+        let is_overtaken_by = |copy: &[u8]| {
+            let merged = merge_all([copy, &written]).unwrap().unwrap();
+            is_overtaken(
+                &ObjectRef::decode(&written).unwrap(),
+                &ObjectRef::decode(&merged).unwrap(),
+            )
+        };
+        assert!(is_overtaken_by(&overwrite(Some(&written), 1, 6)));
+        assert!(!is_overtaken_by(&overwrite(Some(&written), 2, 6)));
+        let with_missed = merge_all([&written[..], &overwrite(None, 2, 1)]).unwrap();
+        assert!(!is_overtaken_by(&overwrite(with_missed.as_deref(), 1, 6)));
+        // The replica has lost a write with a higher counter.
+        assert!(!is_overtaken_by(&overwrite(None, 1, 1)));
     }
 }

@@ -11,6 +11,14 @@ pub(super) fn write_string(bytes: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(bytes);
 }
 
+pub(super) fn write_string_with(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = into.len() + size_of::<u32>();
+    into.resize(start, 0);
+    write(into);
+    let len = (into.len() - start) as u32; // as above
+    into[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
+}
+
 pub(super) fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     let len = reader.u32()?;
     reader.take(len as usize)

@@ -4,19 +4,18 @@ use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Stamp, Subject};
-use super::operation::{LoneRound, Verdict, Write, Written};
-use super::register::{Refusal, Register};
+use super::operation::{Verdict, Write, Written};
+use super::register::Refusal;
 use super::request::{Action, ConditionalWrite};
 use crate::causality::repetition::{Repetition, knows_token, remember_token, toggle_binding};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
-use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
     find_earlier_attempt,
 };
 use crate::coordinate::message::ReplicaError;
-use crate::{Dot, Hlc, ObjectRef, Token};
+use crate::{ObjectRef, Token};
 
 /// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
 const MAX_REFUSALS: usize = 1024;
@@ -24,32 +23,17 @@ const MAX_REFUSALS: usize = 1024;
 const MIN_REFUSALS: usize = 4;
 
 #[derive(Debug)]
-pub struct Decision {
+pub(super) struct Decision {
     pub result: Result<Verdict, ReplicaError>,
     /// The new object, if the key changes.
     pub object: Option<Vec<u8>>,
     /// The object is the current one with a reservation, and the write needs another round.
-    pub(super) is_reservation: bool,
+    pub is_reservation: bool,
 }
 
 impl Decision {
     pub(super) fn without_change(result: Result<Verdict, ReplicaError>) -> Self {
         Decision { result, object: None, is_reservation: false }
-    }
-}
-
-impl LoneRound {
-    /// `register` must be committed. The replica stores it if it or the key changes.
-    pub fn decide(
-        &self,
-        current: ObjectRef<'_>,
-        clock: TokenClock,
-        stable_point: Hlc,
-        register: &mut Register,
-    ) -> Decision {
-        let last_dot = Dot::new(self.actor, self.ballot - 1);
-        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false };
-        decide_write(&self.write, current, stamp, &mut register.refusals)
     }
 }
 

@@ -14,6 +14,9 @@
 //! its ballot buries a proposal that it has not seen. The only replica of a key takes all steps of a
 //! write at once, under the lock of the key (`LoneRound`), so no plain write comes in between.
 //!
+//! The operations that wait for a key share one round (`task`). It decides them in turn (`sequence`),
+//! each with its own dot, token and verdict, and stores the last object.
+//!
 //! Among three replicas, only the proposer's own accepts a write without a condition. The commit of
 //! another one is then its accept, too, and the own replica commits after it.
 //!
@@ -22,7 +25,7 @@
 //! overwritten and never pruned; [`Promises`] only rise; a replica that gains or rebuilds a
 //! partition first takes over both (`handover`). Ballots are counters, not times.
 //!
-//! Decision 0076 has the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
+//! Decisions 0076 and 0087 have the reasons; `ring/tests/consensus_model.rs` checks a model of the protocol.
 
 mod action;
 mod batch;
@@ -38,24 +41,30 @@ mod recent_keys;
 pub(crate) mod register;
 mod request;
 mod round;
+mod sequence;
 mod survey;
+mod task;
 #[cfg(test)]
 mod tests;
 mod votes;
 
 pub use batch::{Batch, BatchStep};
-#[doc(hidden)]
-pub use decision::Decision;
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use message::{HandoverRequest, Promise, RegisterPage, Step};
 #[doc(hidden)]
-pub use operation::{LoneRound, Terms};
+pub use operation::{LoneRound, Results, Terms};
 pub use operation::{Operation, PlainRules, Verdict, Write, Written};
 pub use promises::Promises;
 pub use proposer::Proposer;
+#[doc(hidden)]
+pub use proposer::{Succession, find_leader};
 pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::{Ballots, World};
+#[doc(hidden)]
+pub use sequence::Decisions;
+#[doc(hidden)]
+pub use task::Fate;
 
 pub use crate::legacy::carriers::Forward;

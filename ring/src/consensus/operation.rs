@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use super::codec::{
-    read_object, read_optional, read_string, write_object, write_optional, write_string, write_u64,
+    read_object, read_optional, read_string, write_object, write_optional, write_string,
+    write_string_with, write_u64,
 };
 use super::register::Ballot;
+use super::request::{Condition, ConditionalWrite};
 use crate::bytes::Reader;
 use crate::causality::repetition::Repetition;
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::AckSummary;
 use crate::data_types::Surroundings;
@@ -28,7 +31,7 @@ pub struct Operation {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Write {
-    /// An encoded [`ConditionalWrite`](super::ConditionalWrite).
+    /// An encoded [`ConditionalWrite`].
     pub body: Vec<u8>,
     pub context: CausalContext,
     pub token: Token,
@@ -65,20 +68,26 @@ pub struct Terms {
     pub is_dated: bool,
     /// The value is a [part of a backup](crate::causality::restore).
     pub is_restore: bool,
+    /// The write may share a round, whose replicas store only the object of its last write.
+    pub can_share: bool,
     /// The reply waits for so many commits. 0 if a majority is enough.
     pub min_acks: u8,
     /// The same for their racks.
     pub min_racks: u8,
 }
 
-/// A write for the only replica of its key, which takes all steps of the round at once.
+/// Operations for the only replica of their key, which takes all steps of the round at once.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct LoneRound {
     pub actor: Actor,
     pub ballot: Ballot,
-    pub write: Write,
+    pub operations: Vec<Operation>,
 }
+
+/// One for each of the first operations of a round. The others have to wait for the next one.
+#[doc(hidden)]
+pub type Results = Vec<Result<Verdict, ReplicaError>>;
 
 /// The client has sent a plain write.
 #[derive(Debug, Clone, Copy)]
@@ -117,6 +126,24 @@ impl Operation {
     pub(crate) fn find_terms(&self) -> Option<Terms> {
         self.write.as_ref()?.terms
     }
+
+    pub(super) fn terms(&self) -> Terms {
+        self.find_terms().unwrap_or_default()
+    }
+
+    pub(super) fn can_share(&self) -> bool {
+        !self.is_sweep && (self.write.is_none() || self.terms().can_share)
+    }
+
+    /// Whether the write holds only if it is the first after what its client has read.
+    pub(super) fn is_swap(&self) -> bool {
+        self.write.as_ref().is_some_and(|write| match write.plain_rules {
+            Some(rules) => rules.if_unchanged,
+            None => ConditionalWrite::decode(&write.body).is_some_and(|it| {
+                matches!(it.condition, Condition::Unchanged | Condition::Equal(_))
+            }),
+        })
+    }
 }
 
 impl Terms {
@@ -130,7 +157,7 @@ impl Terms {
         into.extend(
             [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore].map(u8::from),
         );
-        into.extend([self.min_acks, self.min_racks]);
+        into.extend([self.can_share.into(), self.min_acks, self.min_racks]);
         write_optional(self.lifetime, into);
     }
 
@@ -143,6 +170,7 @@ impl Terms {
             spares_unseen,
             is_dated,
             is_restore,
+            can_share: reader.u8()? != 0,
             min_acks: reader.u8()?,
             min_racks: reader.u8()?,
             lifetime: read_optional(reader)?,
@@ -151,23 +179,53 @@ impl Terms {
 }
 
 impl LoneRound {
-    pub(crate) fn encode(actor: Actor, ballot: Ballot, write: &Write, into: &mut Vec<u8>) {
+    pub(crate) fn encode<'a>(
+        actor: Actor,
+        ballot: Ballot,
+        operations: impl Iterator<Item = &'a Operation>,
+        into: &mut Vec<u8>,
+    ) {
         write_u64(actor.0, into);
         write_u64(ballot, into);
-        into.push(write.terms.is_some().into());
-        write.terms.iter().for_each(|terms| terms.write(into));
-        write.encode(into);
+        for operation in operations {
+            into.push(operation.find_terms().is_some().into());
+            operation.find_terms().iter().for_each(|terms| terms.write(into));
+            write_string_with(into, |into| operation.encode(into));
+        }
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let (actor, ballot) = (Actor(reader.u64()?), reader.u64()?);
-        let terms = if reader.u8()? == 0 { None } else { Some(Terms::read(reader)?) };
-        (ballot > 0).then_some(LoneRound {
-            actor,
-            ballot,
-            write: Write { terms, ..Write::read(reader)? },
-        })
+        let mut operations = Vec::new();
+        while !reader.is_empty() {
+            let terms = if reader.u8()? == 0 { None } else { Some(Terms::read(reader)?) };
+            let mut operation = Operation::read(&mut Reader::new(read_string(reader)?))?;
+            operation.write.iter_mut().for_each(|write| write.terms = terms);
+            operations.push(operation);
+        }
+        (ballot > 0 && !operations.is_empty()).then_some(LoneRound { actor, ballot, operations })
     }
+}
+
+pub(crate) fn write_results(results: &Results, into: &mut Vec<u8>) {
+    for result in results {
+        into.push(result.is_ok().into());
+        match result {
+            Ok(verdict) => write_string(&verdict.encode(), into),
+            Err(error) => error.write(into),
+        }
+    }
+}
+
+pub(crate) fn read_results(reader: &mut Reader<'_>) -> Option<Results> {
+    let mut results = Vec::new();
+    while let Some(is_ok) = reader.u8() {
+        results.push(match is_ok {
+            0 => Err(ReplicaError::read(reader.u8()?, reader)??),
+            _ => Ok(Verdict::decode(read_string(reader)?)?),
+        });
+    }
+    (!results.is_empty()).then_some(results)
 }
 
 impl Write {

@@ -3,25 +3,33 @@
 //! The leader is the first reachable replica in an order that all nodes share. It only saves
 //! competition: any number of replicas may propose at once. So another replica takes a *shortcut*
 //! for a key that is not busy, and runs one round itself. If that fails, it turns to the leader.
+//!
+//! An operation that gets its turn takes those that wait for the same key as [`riders`].
+
+mod riders;
+
+pub use riders::Succession;
 
 use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::operation::{Operation, Terms, Verdict};
-use super::round::{Progress, Round, Task, World};
+use super::operation::{Operation, Results, Terms, Verdict};
+use super::round::{Progress, Round, World};
+use super::task::{Fate, Task};
 use super::votes::Vote;
 use crate::anti_entropy::leaves::leaf_of;
 use crate::causality::repetition::Repetition;
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::{CoordinationError, saturate_to_u8};
+use crate::coordinate::quorum::{AckSummary, CoordinationError, saturate_to_u8};
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
 use crate::rpc::{Call, CallKind, Reply};
 use crate::{Cycle, NodeId, ObjectRef, key_hash};
 
 /// Longest wait for a leader before the next one gets the operation.
 const FORWARD_TIMEOUT: Micros = 1_000_000;
-/// A leader returns an operation as "busy" after this wait, so that it does not look stuck.
+/// A leader returns an operation as "busy" after this wait, so that it does not look stuck, unless
+/// it has [extended](Proposer::extend_wait) the wait.
 const QUEUE_TIMEOUT: Micros = 400_000;
 /// Of the first round; doubles with each timeout.
 const ROUND_TIMEOUT: Micros = 500_000;
@@ -41,6 +49,8 @@ enum Phase {
     /// Retains the turn while the leader reads the key, which shows what became of a proposal.
     Inquiring(NodeId),
     Queued,
+    /// The rounds of another operation decide this one, too.
+    Riding,
     Running(Box<Round>),
     /// This node's data core runs a [`LoneRound`](super::LoneRound). No other replica could take
     /// over, so only the deadline ends the wait.
@@ -67,7 +77,12 @@ pub struct Proposer {
     has_lost_attempt: bool,
     /// The reply that waits for more commits than those of a majority.
     held_verdict: Option<Verdict>,
+    fates: Vec<(u64, Fate)>,
+    succession: Succession,
     failures: u32,
+    /// The first tick.
+    started_at: Option<Micros>,
+    forwarded_at: Micros,
     forward_timeout: Micros,
     round_timeout: Micros,
     /// The reply if the operation ends now, and is not in doubt.
@@ -89,7 +104,11 @@ impl Proposer {
             bypassed_leader: None,
             has_lost_attempt: false,
             held_verdict: None,
+            fates: Vec::new(),
+            succession: Succession::Oldest,
             failures: 0,
+            started_at: None,
+            forwarded_at: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
             round_timeout: ROUND_TIMEOUT + transfer_time,
             error: None,
@@ -114,6 +133,23 @@ impl Proposer {
         matches!(self.phase, Phase::Routing)
     }
 
+    /// The node that has forwarded the operation has learned that it still waits.
+    #[doc(hidden)]
+    pub fn extend_wait(&mut self, now: Micros) {
+        if matches!(self.phase, Phase::Queued | Phase::Riding) {
+            self.wakes_at = self.compute_latest_start().min(now + QUEUE_TIMEOUT);
+        }
+    }
+
+    /// An operation that starts later would likely end in doubt, and delay the others meanwhile.
+    fn compute_latest_start(&self) -> Micros {
+        self.deadline - self.measure_timeout() / 4
+    }
+
+    fn measure_timeout(&self) -> Micros {
+        self.deadline.saturating_sub(self.started_at.unwrap_or(0))
+    }
+
     /// Whether the current step lacks the response of this node.
     #[doc(hidden)]
     pub fn is_awaiting(&self, node: NodeId) -> bool {
@@ -126,6 +162,7 @@ impl Proposer {
     pub fn next_tick(&self) -> Option<Micros> {
         let of_round = match &self.phase {
             Phase::Done => return None,
+            Phase::Riding => return Some(self.deadline),
             Phase::Running(round) => round.next_tick(),
             _ => None,
         };
@@ -154,6 +191,18 @@ impl Proposer {
                 self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
                 self.give_up(world, effects);
             }
+            Phase::Riding if is_over => self.end_ride(Fate::InDoubt, world, effects),
+            Phase::Riding => {}
+            // A new round would wait for the same replicas, behind this one.
+            Phase::Running(round)
+                if !is_over
+                    && world.ballots.is_advancing(world.now)
+                    && world.topology == self.basis.0
+                    && round.votes().is_hopeful_of_all(world.replicas) =>
+            {
+                self.wakes_at = world.now + ROUND_TIMEOUT;
+                self.advance_round(world, effects);
+            }
             Phase::Running(round) => {
                 self.error = Some(round.votes().to_error());
                 self.round_timeout = self.round_timeout.saturating_mul(2);
@@ -165,6 +214,7 @@ impl Proposer {
             Phase::Yielding(leader) if !is_over => self.start_inquiry(*leader, world, effects),
             Phase::Paused | Phase::Yielding(_) => self.start_round(None, world, effects),
             Phase::Routing => {
+                self.started_at.get_or_insert(world.now);
                 let is_busy = world.ballots.recent_keys.mark_busy(&self.task.key, world.now);
                 let can_bypass = !is_busy
                     && self.failures == 0
@@ -184,6 +234,11 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         match &mut self.phase {
+            Phase::Forwarded(_) | Phase::Inquiring(_)
+                if response.as_ref().is_some_and(Reply::is_waiting) =>
+            {
+                self.wakes_at = self.wakes_at.max(world.now + self.forward_timeout);
+            }
             Phase::Forwarded(leader) if *leader == from => {
                 self.on_leader_reply(from, decode_leader_reply(response), world, effects);
             }
@@ -195,11 +250,11 @@ impl Proposer {
                 self.on_lone_reply(reply, world, effects);
             }
             Phase::Running(round) => {
-                round.record(from, response, world.ballots);
+                round.record(from, response, world);
                 self.advance_round(world, effects);
             }
             Phase::Finishing(round) => {
-                round.record(from, response, world.ballots);
+                round.record(from, response, world);
                 let has_pending = round.votes().has_pending();
                 self.release_verdict(effects);
                 if !has_pending {
@@ -211,22 +266,23 @@ impl Proposer {
     }
 
     fn choose_leader(&mut self, can_bypass: bool, world: &World<'_>, effects: &mut Vec<Effect>) {
-        let seed = leaf_of(key_hash(&self.task.key)).into();
         let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
         let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
-        let leader = leaders.clone().max_by_key(|it| xxh3_64_with_seed(&it.0.to_le_bytes(), seed));
+        let leader = find_leader(&self.task.key, leaders.clone());
         let is_last = leaders.count() == 1;
+        let latest_start = self.compute_latest_start();
         (self.phase, self.wakes_at) = match leader {
             _ if world.now >= self.deadline => return self.give_up(world, effects),
-            _ if self.is_inbound => (Phase::Queued, world.now + QUEUE_TIMEOUT),
+            _ if self.is_inbound => (Phase::Queued, latest_start.min(world.now + QUEUE_TIMEOUT)),
             None => return self.give_up(world, effects),
-            Some(leader) if leader == world.me => (Phase::Queued, self.deadline),
+            Some(leader) if leader == world.me => (Phase::Queued, latest_start),
             Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
                 self.bypassed_leader = leader;
-                (Phase::Queued, self.deadline)
+                (Phase::Queued, latest_start)
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
+                self.forwarded_at = world.now;
                 let request = Call::encode_forward(&self.task.operation);
                 effects.push(Effect::Send { to, request });
                 let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
@@ -253,7 +309,7 @@ impl Proposer {
             Some(Reply::Refused(error)) => {
                 self.error = Some(CoordinationError::Refused(error));
                 if error == ReplicaError::Busy {
-                    return self.pause(Phase::Routing, world, effects);
+                    return self.on_busy_leader(world, effects);
                 }
             }
             _ => {
@@ -267,6 +323,17 @@ impl Proposer {
         self.choose_leader(false, world, effects);
     }
 
+    /// An overloaded leader refuses at once, or after a long wait, and must not get the work again.
+    /// In between, it has been stuck for a moment.
+    fn on_busy_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
+        let was_stuck = world.now >= self.forwarded_at + QUEUE_TIMEOUT / 2
+            && world.now < self.deadline - self.measure_timeout() / 2;
+        match was_stuck {
+            true => self.pause(Phase::Routing, world, effects),
+            false => self.give_up(world, effects),
+        }
+    }
+
     fn on_lone_reply(
         &mut self,
         reply: Option<Reply>,
@@ -274,8 +341,10 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         match reply {
-            Some(Reply::Verdict { verdict, acks }) => {
-                self.reply(verdict.into_outcome(acks), effects)
+            Some(Reply::Results(results)) => {
+                world.ballots.record_progress(world.now);
+                let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
+                self.reply_with(results, acks, world, effects);
             }
             Some(Reply::Refused(error)) if error.is_final() => {
                 self.reply(self.to_failure(error, world), effects);
@@ -294,7 +363,8 @@ impl Proposer {
                 self.pause(Phase::Paused, world, effects);
             }
             _ => {
-                self.has_lost_attempt = true;
+                self.has_lost_attempt |= self.task.operation.write.is_some();
+                self.release_riders(|_, _| Fate::InDoubt);
                 self.give_up(world, effects);
             }
         }
@@ -334,7 +404,7 @@ impl Proposer {
             Some((self.task.find_applied(&current.ok()?, world.ballots.actor), *acks))
         });
         match applied {
-            Some((Some(verdict), acks)) => self.reply(verdict.into_outcome(acks), effects),
+            Some((Some(results), acks)) => self.reply_with(results, acks, world, effects),
             Some((None, _)) => {
                 self.task.proposed.clear();
                 self.return_to_routing(world, effects);
@@ -362,15 +432,17 @@ impl Proposer {
         }
         self.basis = (world.topology, world.cycle);
         let is_alone = replicas.replicas.len() == 1 && replicas.moving.is_empty();
-        if let Some(write) = &self.task.operation.write
-            && is_alone
+        if is_alone
+            && self.task.list_operations().any(|operation| operation.write.is_some())
             && key.is_none()
             && !self.task.is_settling
             && self.task.proposed.is_empty()
             && !seeded(Bug::LoneRoundHasSteps)
         {
-            let ballot = world.ballots.take_next();
-            let request = Call::encode_decide(world.ballots.actor, ballot, write);
+            let ballot = world.ballots.take_next(&self.task);
+            let operations = self.task.list_operations();
+            let request = Call::encode_decide(world.ballots.actor, ballot, operations);
+            self.task.has_prepared = true;
             effects.push(Effect::Send { to: world.me, request });
             (self.phase, self.wakes_at) = (Phase::Alone, self.deadline);
             return;
@@ -405,10 +477,10 @@ impl Proposer {
                     self.give_up(world, effects);
                 }
             }
-            Progress::Decided(result) => {
+            Progress::Decided(results) => {
                 let acks = round.votes().summarize();
                 let has_pending = round.votes().has_pending();
-                match result {
+                match self.share_results(results, acks) {
                     Ok(verdict)
                         if verdict.written.is_some() && self.task.terms().needs_spread() =>
                     {
@@ -443,10 +515,16 @@ impl Proposer {
         let replicas = &world.replicas.replicas;
         let required = saturate_to_u8(replicas.len() / 2 + 1);
         let alive = saturate_to_u8(replicas.iter().filter(|it| it.alive).count()).min(required - 1);
-        let error = if self.has_lost_attempt || !self.task.proposed.is_empty() {
-            CoordinationError::InDoubt { acknowledgments: 0, required }
-        } else {
-            self.error.unwrap_or(CoordinationError::Unavailable { alive, required })
+        let cause = self.error.unwrap_or(CoordinationError::Unavailable { alive, required });
+        let is_over = world.now >= self.deadline;
+        self.release_riders(|task, place| match task.has_proposed(place) {
+            true => Fate::InDoubt,
+            false if is_over => Fate::Undecided,
+            false => Fate::Failed(cause),
+        });
+        let error = match self.has_lost_attempt || self.task.has_proposed(0) {
+            true => CoordinationError::InDoubt { acknowledgments: 0, required },
+            false => cause,
         };
         self.reply(RequestOutcome::Failed(error), effects);
     }
@@ -464,7 +542,22 @@ impl Proposer {
         })
     }
 
+    fn reply_with(
+        &mut self,
+        results: Results,
+        acks: AckSummary,
+        world: &World<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let outcome = match self.share_results(results, acks) {
+            Ok(verdict) => verdict.into_outcome(acks),
+            Err(error) => self.to_failure(error, world),
+        };
+        self.reply(outcome, effects);
+    }
+
     fn reply(&mut self, outcome: RequestOutcome, effects: &mut Vec<Effect>) {
+        self.release_riders(|_, _| Fate::Undecided);
         self.phase = Phase::Done;
         effects.extend([Effect::Reply(outcome), Effect::Done]);
     }
@@ -496,6 +589,12 @@ impl Proposer {
         self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
+}
+
+/// The one of these replicas that orders the requests of a key, for all nodes that reach the same.
+pub fn find_leader(key: &[u8], replicas: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    let seed = leaf_of(key_hash(key)).into();
+    replicas.max_by_key(|node| xxh3_64_with_seed(&node.0.to_le_bytes(), seed))
 }
 
 /// `None` only if the leader is silent.

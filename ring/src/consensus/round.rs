@@ -3,19 +3,19 @@
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
-use super::decision::{Decision, decide_write};
 use super::message::Step;
-use super::operation::{Operation, Terms, Verdict};
+use super::operation::Results;
 use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
 use super::survey::Survey;
+use super::task::Task;
 use super::votes::{Vote, Votes};
 use crate::causality::token_clock::{ClockId, TokenClock};
-use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::message::ReplicaResponse;
 use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros};
 use crate::rpc::{Call, CallKind, Reply};
-use crate::{Actor, Cycle, Dot, NodeId, ObjectError, ObjectRef};
+use crate::{Actor, Cycle, Dot, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;
@@ -25,8 +25,10 @@ const NARROW_PREPARE_TIME: Micros = 50_000;
 const PREPARES_PER_ACCEPT: u64 = 4;
 /// A larger object could be sent twice only because it takes long to arrive.
 const MAX_NARROW_BYTES: usize = 64 << 10;
+/// A core counts as advancing for this long after a replica has granted one of its steps.
+const ADVANCING_TIME: Micros = 1_000_000;
 
-/// Shared by the proposers of a core. A write's dot has this actor, and its ballot as the counter.
+/// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
 #[derive(Debug)]
 pub struct Ballots {
@@ -35,17 +37,30 @@ pub struct Ballots {
     /// Names [`World::now`], from the first promise on.
     clock: Option<ClockId>,
     pub(super) recent_keys: RecentKeys,
+    advances_until: Micros,
 }
 
 impl Ballots {
     /// The actor must be new.
     pub fn new(actor: Actor) -> Self {
-        Ballots { actor, last: 0, clock: None, recent_keys: RecentKeys::new() }
+        Ballots { actor, last: 0, clock: None, recent_keys: RecentKeys::new(), advances_until: 0 }
     }
 
-    pub(super) fn take_next(&mut self) -> Ballot {
-        self.last = self.last.saturating_add(1);
-        self.last
+    /// Whether the rounds of this core make progress, so that a slow one is only behind others.
+    #[doc(hidden)]
+    pub fn is_advancing(&self, now: Micros) -> bool {
+        now < self.advances_until
+    }
+
+    pub(super) fn record_progress(&mut self, now: Micros) {
+        self.advances_until = now.saturating_add(ADVANCING_TIME);
+    }
+
+    /// Also takes a counter for the dot of each rider.
+    pub(super) fn take_next(&mut self, task: &Task) -> Ballot {
+        let ballot = self.last.saturating_add(1);
+        self.last = self.last.saturating_add(task.count_operations() as u64);
+        ballot
     }
 
     pub(super) fn observe(&mut self, ballot: Ballot) {
@@ -66,18 +81,6 @@ pub struct World<'a> {
     pub ballots: &'a mut Ballots,
 }
 
-/// An operation, and what its earlier rounds have proposed.
-pub(super) struct Task {
-    pub key: Vec<u8>,
-    pub operation: Operation,
-    pub proposed: Vec<(Ballot, Verdict)>,
-    /// The rounds only finish what earlier ones have left in the register.
-    pub is_settling: bool,
-    /// A majority has committed the reservation for an extension.
-    pub has_reserved: bool,
-    has_prepared: bool,
-}
-
 pub(super) enum Progress {
     Waiting,
     /// Start a round for this key of the leaf, or else for that of the task.
@@ -85,7 +88,7 @@ pub(super) enum Progress {
     /// Start the round of the extension.
     Reserved,
     Failed,
-    Decided(Result<Verdict, ReplicaError>),
+    Decided(Results),
 }
 
 enum Stage {
@@ -135,7 +138,8 @@ impl Round {
         effects: &mut Vec<Effect>,
     ) -> Self {
         let key = key.unwrap_or_else(|| task.key.clone());
-        let register = Register { ballot: world.ballots.take_next(), key, ..Register::default() };
+        let register =
+            Register { ballot: world.ballots.take_next(task), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
         let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
         let prepare = Call::Step(prepare).encode();
@@ -183,8 +187,9 @@ impl Round {
         &mut self,
         from: NodeId,
         response: Option<ReplicaResponse>,
-        ballots: &mut Ballots,
+        world: &mut World<'_>,
     ) {
+        let ballots = &mut *world.ballots;
         let is_preparing =
             matches!(self.stage, Stage::NarrowPrepare { .. } | Stage::Prepare { .. });
         let kind = if is_preparing { CallKind::Prepare } else { CallKind::Store };
@@ -204,6 +209,9 @@ impl Round {
             _ => (Vote::Lost, 0),
         };
         ballots.observe(highest);
+        if vote.is_granted() && from != world.me {
+            ballots.record_progress(world.now);
+        }
         self.votes.record(from, vote);
     }
 
@@ -255,7 +263,7 @@ impl Round {
             let is_first_store =
                 matches!(self.stage, Stage::Accept { was_stored: false }) || self.is_alone();
             if is_first_store && !self.votes.can_have_stored() {
-                task.proposed.retain(|(ballot, _)| *ballot != self.register.ballot);
+                task.proposed.retain(|proposal| proposal.ballot != self.register.ballot);
             }
             return Progress::Failed;
         }
@@ -308,7 +316,7 @@ impl Round {
         }
         let terms = task.terms();
         let is_own = self.register.key == task.key && !task.is_settling;
-        if is_own && terms.awaits_all && self.votes.has_pending() {
+        if is_own && task.is_awaiting_all() && self.votes.has_pending() {
             let until = self.next_tick().unwrap_or(self.compute_late_time(world.now));
             if world.now < until {
                 self.stage = Stage::Prepare { stragglers_until: Some(until) };
@@ -322,9 +330,7 @@ impl Round {
             last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
             clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
             stable_point: survey.stable_point(),
-            must_reserve: task.operation.find_terms().is_some_and(|terms| !terms.is_linearizable)
-                && !task.has_reserved
-                && !self.is_alone(),
+            must_reserve: !self.is_alone(),
         };
         let mut changed = None;
         self.result = Progress::Next(None);
@@ -333,7 +339,7 @@ impl Round {
             changed = decision.object;
             self.result = match decision.is_reservation {
                 true => Progress::Reserved,
-                false => Progress::Decided(decision.result),
+                false => Progress::Decided(decision.results),
             };
             // A reservation changes no value, so it need not be chosen.
             if decision.is_reservation && is_settled {
@@ -397,63 +403,5 @@ impl Round {
         self.votes.ask_all(&Call::encode_store(&self.register, object.as_deref()), effects);
         self.stage = Stage::Commit { object };
         Progress::Waiting
-    }
-}
-
-impl Task {
-    pub(super) fn new(key: Vec<u8>, operation: Operation) -> Self {
-        Task {
-            key,
-            operation,
-            proposed: Vec::new(),
-            is_settling: false,
-            has_reserved: false,
-            has_prepared: false,
-        }
-    }
-
-    /// Such a write stores its ballot anyway, so the promises of all would not save it a step.
-    fn is_unconditional(&self) -> bool {
-        self.terms().is_linearizable
-            && self.operation.write.as_ref().is_some_and(|write| write.plain_rules.is_some())
-    }
-
-    pub(super) fn terms(&self) -> Terms {
-        self.operation.find_terms().unwrap_or_default()
-    }
-
-    /// The verdict of the proposal that `current` descends from. Exact, unlike a token: the actor
-    /// proposes nothing else for the key meanwhile.
-    pub(super) fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Verdict> {
-        let applied = current.highest(actor);
-        let (_, verdict) = self.proposed.iter().find(|(ballot, _)| *ballot == applied)?;
-        (!seeded(Bug::RetryFailsOwnCondition)).then(|| verdict.clone())
-    }
-
-    fn decide(
-        &mut self,
-        current: Option<&[u8]>,
-        stamp: Stamp,
-        register: &mut Register,
-    ) -> Result<Decision, ObjectError> {
-        let Some(write) = &self.operation.write else {
-            let found = current.filter(|_| !self.operation.is_sweep).map(<[u8]>::to_vec);
-            return Ok(Decision::without_change(Ok(Verdict {
-                written: None,
-                found,
-                tested_at: stamp.clock.wall_micros / 1000,
-            })));
-        };
-        let current = current.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
-        if let Some(verdict) = self.find_applied(&current, stamp.last_dot.actor) {
-            return Ok(Decision::without_change(Ok(verdict)));
-        }
-        let decision = decide_write(write, current, stamp, &mut register.refusals);
-        if let (Some(_), Ok(verdict)) = (&decision.object, &decision.result)
-            && !decision.is_reservation
-        {
-            self.proposed.push((register.ballot, verdict.clone()));
-        }
-        Ok(decision)
     }
 }

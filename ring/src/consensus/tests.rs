@@ -235,3 +235,105 @@ fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt() {
         assert_eq!(effects[0], Effect::Reply(RequestOutcome::Failed(error)));
     });
 }
+
+/// Runs a round of three swaps, of which two ride, up to its accept. Returns the proposal.
+fn propose_with_riders(world: &mut World<'_>) -> (Proposer, Register) {
+    let [mut holder, mut riders @ ..] = [1, 2, 3].map(|number| {
+        let value = [number];
+        let mut swap = ConditionalWrite::new(Condition::Always, Action::Put(&value));
+        swap.returns_previous = true;
+        let write = Some(Write {
+            body: swap.encode(),
+            token: [number; 16],
+            max_value_bytes: 1000,
+            terms: Some(Terms { can_share: true, ..Terms::default() }),
+            ..Write::default()
+        });
+        let operation = Operation { write, ..Operation::default() };
+        let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1 << 40);
+        proposer.tick(world, &mut Vec::new());
+        proposer
+    });
+    assert!(riders.iter_mut().zip(1..).all(|(rider, id)| holder.take_rider(id, rider, 0)));
+    let effects = &mut Vec::new();
+    holder.take_turn(world, effects);
+    (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
+    let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
+    let Some(Step::Store { register, .. }) = Step::from_request(request) else { panic!() };
+    (holder, register)
+}
+
+/// The check must hold, but not with the bug.
+fn check_trap(bug: coronet_probe::Bug, holds: impl Fn(&mut World<'_>) -> bool) {
+    assert!(with_proposer(|_, world| holds(world)));
+    if cfg!(debug_assertions) {
+        let _watch = coronet_probe::Watch::start(Some(bug));
+        assert!(!with_proposer(|_, world| holds(world)), "{bug}");
+    }
+}
+
+#[test]
+fn next_round_gives_all_riders_the_results_of_the_proposal_that_it_finds() {
+    check_trap(coronet_probe::Bug::SharedProposalMissed, |world| {
+        let (mut holder, register) = propose_with_riders(world);
+        let effects = &mut Vec::new();
+        holder.take_turn(world, effects);
+        let found = Promise { register, ..Promise::default() }.to_response();
+        (0..2).for_each(|it| holder.on_response(NodeId(it), Some(found.clone()), world, effects));
+        for from in [0, 1, 0, 1] {
+            holder.on_response(NodeId(from), Some(ReplicaResponse::Stored), world, effects);
+        }
+        let previous = holder.take_fates().0.into_iter().map(|(_, fate)| match fate {
+            Fate::Decided(Ok(Verdict { written: Some(_), found: Some(object), .. }), _) => {
+                Some(crate::ObjectRef::decode(&object).unwrap().values().next()?.value[0])
+            }
+            _ => None,
+        });
+        previous.eq([Some(1), Some(2)])
+    });
+}
+
+#[test]
+fn riders_are_in_doubt_once_their_writes_are_proposed() {
+    check_trap(coronet_probe::Bug::RiderNotInDoubt, |world| {
+        let (mut holder, _) = propose_with_riders(world);
+        world.now = 1 << 40;
+        holder.tick(world, &mut Vec::new());
+        matches!(holder.take_fates().0[..], [(1, Fate::InDoubt), (2, Fate::InDoubt)])
+    });
+}
+
+#[test]
+fn slow_round_starts_again_only_if_its_core_makes_no_progress() {
+    with_proposer(|proposer, world| {
+        let effects = &mut Vec::new();
+        world.ballots.record_progress(0);
+        world.now = 600_000;
+        proposer.tick(world, effects);
+        assert!(effects.is_empty());
+    });
+    with_proposer(|proposer, world| {
+        let effects = &mut Vec::new();
+        world.now = 600_000;
+        proposer.tick(world, effects);
+        assert_eq!(effects.len(), 3);
+    });
+}
+
+#[test]
+fn operation_that_a_leader_refuses_at_once_is_not_sent_again() {
+    with_proposer(|_, world| {
+        world.me = NodeId(3);
+        let effects = &mut Vec::new();
+        let mut proposer = start_write(world, 1, effects);
+        let (leader, _) = find_forward(&std::mem::take(effects)).unwrap();
+        proposer.on_response(
+            leader,
+            Some(ReplicaResponse::Refused(ReplicaError::Busy)),
+            world,
+            effects,
+        );
+        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
+    });
+}

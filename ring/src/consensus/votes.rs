@@ -151,6 +151,14 @@ impl Votes {
         self.0.iter().any(|voter| voter.peer.node == node && voter.vote == Vote::Pending)
     }
 
+    /// Whether all reachable replicas have granted the step, or still may.
+    pub(super) fn is_hopeful_of_all(&self, set: &ReplicaSet) -> bool {
+        let is_hopeful =
+            |node| self.0.iter().any(|it| it.peer.node == node && it.vote.is_hopeful());
+        let peers = set.replicas.iter().chain(set.moving.iter().map(|moving| &moving.peer));
+        peers.filter(|peer| peer.alive).all(|peer| is_hopeful(peer.node))
+    }
+
     /// Whether the first majority leaves out a replica that has responded, or could.
     pub(super) fn has_spare(&self) -> bool {
         let is_left_out = |voter: &Voter| voter.peer.alive && voter.vote == Vote::Unasked;

@@ -52,6 +52,8 @@ pub(crate) use removal::has_earlier_targets;
 pub use selection::Selection;
 pub use value::{DataType, TypedValue};
 pub(crate) use write::apply_parts;
+#[doc(hidden)]
+pub use write::{AppliedGroup, apply_together, can_apply_together};
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
 
 use std::collections::BTreeSet;

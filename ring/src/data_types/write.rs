@@ -1,5 +1,9 @@
 //! Applies a mutation or a deletion to a typed value, on the issuing replica.
 
+mod together;
+
+pub use together::{AppliedGroup, apply_together, can_apply_together};
+
 use coronet_probe::{Bug, seeded};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;

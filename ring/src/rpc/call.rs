@@ -78,9 +78,9 @@ pub enum Call {
     Inventory(InventoryRequest),
     /// Reply: `Promise` to a prepare, `Stored` to a store; or `Outbid`.
     Step(Step),
-    /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`.
+    /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`, after any `Waiting`.
     Forward(Box<Operation>),
-    /// Decide a write as the only replica. Only within a node. Reply: `Verdict`, once that is
+    /// Decide operations as the only replica. Only within a node. Reply: `Results`, once those are
     /// durable; or `Outbid`, also if the register is not committed.
     Decide(Box<LoneRound>),
     /// Say whether this data core serves the keyspace as linearizable. Reply: `Counters`.

@@ -2,7 +2,7 @@
 //! bytes. A new message gets no carrier of its own, but a number (`envelope.rs`).
 
 use super::call::{Call, MAX_MONOTONIC_INLINE_BYTES};
-use super::envelope::{CALL_DECIDE, CALL_FORWARD, Envelope};
+use super::envelope::{CALL_DECIDE, CALL_FORWARD, Envelope, REPLY_WAITING};
 use super::kind::CallKind;
 use super::reply::Reply;
 use super::write::{AppliedWrite, Copies, OwnedNote, OwnedPreface, WriteResult};
@@ -11,7 +11,7 @@ use crate::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
 use crate::bytes::Reader;
 use crate::collection::collected::CollectedDots;
 use crate::consensus::message::{HandoverRequest, Promise, RegisterPage, Step};
-use crate::consensus::operation::{LoneRound, Operation, Verdict, Write};
+use crate::consensus::operation::{LoneRound, Operation, Verdict};
 use crate::consensus::register::{Ballot, Register};
 use crate::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys, Section};
 use crate::coordinate::message::{
@@ -200,7 +200,9 @@ impl Call {
                 Call::encode_store(&register, object.as_deref())
             }
             Call::Forward(operation) => Call::encode_forward(&operation),
-            Call::Decide(round) => Call::encode_decide(round.actor, round.ballot, &round.write),
+            Call::Decide(round) => {
+                Call::encode_decide(round.actor, round.ballot, round.operations.iter())
+            }
             Call::DescribeKeyspace => Envelope::of_describe_keyspace().into_request(),
             Call::Compact { starts } => Envelope::of_compact(starts).into_request(),
             Call::Unknown(envelope) => envelope.into_request(),
@@ -234,11 +236,16 @@ impl Call {
         })
     }
 
-    /// Encodes a [`Call::Decide`] whose sender retains the write.
-    pub(crate) fn encode_decide(actor: Actor, ballot: Ballot, write: &Write) -> ReplicaRequest {
-        to_delta(TAG_ENVELOPE, write.body.len() + 192, |into| {
+    /// Encodes a [`Call::Decide`] whose sender retains the operations.
+    pub(crate) fn encode_decide<'a>(
+        actor: Actor,
+        ballot: Ballot,
+        operations: impl Iterator<Item = &'a Operation> + Clone,
+    ) -> ReplicaRequest {
+        let capacity = operations.clone().map(Operation::estimate_bytes).sum();
+        to_delta(TAG_ENVELOPE, capacity, |into| {
             into.extend(CALL_DECIDE.to_le_bytes());
-            LoneRound::encode(actor, ballot, write, into);
+            LoneRound::encode(actor, ballot, operations, into);
         })
     }
 
@@ -366,6 +373,8 @@ impl Reply {
             Reply::GarbagePlaces(places) => to_page(GARBAGE, 0, |into| places.write(into)),
             Reply::Promise(promise) => ReplicaResponse::Copy(Some(promise.encode())),
             Reply::Verdict { verdict, acks } => encode_verdict(verdict.encode(), acks),
+            Reply::Results(results) => Envelope::of_results(&results).into_response(),
+            Reply::Waiting => Envelope { number: REPLY_WAITING, body: Vec::new() }.into_response(),
             Reply::InDoubt => ReplicaResponse::Copy(None),
             Reply::Refused(error) => ReplicaResponse::Refused(error),
             Reply::Counters(counters) => Envelope::of_counters(&counters).into_response(),
@@ -408,9 +417,7 @@ impl Reply {
                 Reply::Promise(Promise::decode(&bytes?)?)
             }
             (CallKind::Forward, ReplicaResponse::Copy(None)) => Reply::InDoubt,
-            (CallKind::Forward | CallKind::Decide, ReplicaResponse::Copy(Some(bytes))) => {
-                decode_verdict(&bytes)?
-            }
+            (CallKind::Forward, ReplicaResponse::Copy(Some(bytes))) => decode_verdict(&bytes)?,
             (_, ReplicaResponse::Copy(copy)) => Reply::Copy(copy),
             (
                 CallKind::Prepare | CallKind::Store | CallKind::Decide,
@@ -435,6 +442,12 @@ impl Reply {
     #[inline]
     pub fn is_report(response: &ReplicaResponse) -> bool {
         matches!(response, ReplicaResponse::Applied { siblings: 0, context, .. } if context.is_empty())
+    }
+
+    /// Whether the response is a [`Reply::Waiting`].
+    #[inline]
+    pub fn is_waiting(response: &ReplicaResponse) -> bool {
+        Envelope::find_in_response(response).is_some_and(|(number, _)| number == REPLY_WAITING)
     }
 
     /// Whether the response is a [`Reply::Keys`] with further partitions.

@@ -2,7 +2,9 @@
 
 use super::{Call, CallKind, Reply};
 use crate::bytes::Reader;
-use crate::consensus::operation::{LoneRound, Operation, Terms};
+use crate::consensus::operation::{
+    LoneRound, Operation, Results, Terms, read_results, write_results,
+};
 use crate::gossip::codec::{read_text, write_text};
 
 const CALL_COMPACT: u16 = 1;
@@ -12,6 +14,8 @@ pub(super) const CALL_DECIDE: u16 = 3;
 const CALL_DESCRIBE_KEYSPACE: u16 = 4;
 
 const REPLY_COUNTERS: u16 = 1;
+const REPLY_RESULTS: u16 = 2;
+pub(super) const REPLY_WAITING: u16 = 3;
 
 const MAX_COUNTER_NAME_BYTES: usize = 255;
 
@@ -52,6 +56,12 @@ impl Envelope {
         Envelope { number: REPLY_COUNTERS, body }
     }
 
+    pub(super) fn of_results(results: &Results) -> Self {
+        let mut body = Vec::new();
+        write_results(results, &mut body);
+        Envelope { number: REPLY_RESULTS, body }
+    }
+
     pub(super) fn into_call(self) -> Option<Call> {
         let reader = &mut Reader::new(&self.body);
         Some(match self.number {
@@ -72,6 +82,8 @@ impl Envelope {
         let reader = &mut Reader::new(&self.body);
         Some(match self.number {
             REPLY_COUNTERS => Reply::Counters(read_counters(reader)?),
+            REPLY_RESULTS => Reply::Results(read_results(reader)?),
+            REPLY_WAITING => Reply::Waiting,
             _ => Reply::Unknown(self),
         })
     }

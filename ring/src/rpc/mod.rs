@@ -15,6 +15,7 @@ mod call;
 mod carriers;
 mod envelope;
 mod kind;
+mod refusal;
 mod reply;
 mod write;
 

@@ -7,7 +7,7 @@ use crate::anti_entropy::leaves::LeafSums;
 use crate::anti_entropy::message::{LogPage, SumsSnapshot};
 use crate::collection::collected::CollectedDots;
 use crate::consensus::message::{Promise, RegisterPage};
-use crate::consensus::operation::Verdict;
+use crate::consensus::operation::{Results, Verdict};
 use crate::consensus::register::Ballot;
 use crate::coordinate::lookahead::Chunk;
 use crate::coordinate::message::{LeafKeysPage, ReplicaError};
@@ -51,6 +51,10 @@ pub enum Reply {
         verdict: Box<Verdict>,
         acks: AckSummary,
     },
+    /// The results of the first operations of a round on the only replica.
+    Results(Results),
+    /// The leader is at work, and the forwarded operation retains its place. Another reply follows.
+    Waiting,
     /// The forwarded operation may or may not take effect.
     InDoubt,
     /// The part of one data core in an operator's command: numbers by their names.

@@ -63,10 +63,18 @@ pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> S
         }
         Some(Reply::Outbid(ballot)) => format!("outbid by ballot {ballot}"),
         Some(Reply::Verdict { verdict, .. }) => match verdict.written {
-            Some(_) if kind == CallKind::Decide => "has written".to_owned(),
             Some(_) => "the leader has written".to_owned(),
             None => format!("the leader has found: {}", describe_object(verdict.found.as_deref())),
         },
+        Some(Reply::Results(results)) => match results.first() {
+            Some(Ok(verdict)) if verdict.written.is_some() => "has written".to_owned(),
+            Some(Ok(verdict)) => {
+                format!("has found: {}", describe_object(verdict.found.as_deref()))
+            }
+            Some(Err(error)) => format!("refused: {error}"),
+            None => "unexpected response".to_owned(),
+        },
+        Some(Reply::Waiting) => "the leader is at work on earlier requests".to_owned(),
         Some(Reply::InDoubt) => "the leader is in doubt".to_owned(),
         Some(Reply::Refused(error)) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),

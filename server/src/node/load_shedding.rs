@@ -34,6 +34,11 @@ pub(crate) struct QueuePosition {
     requests_ahead: u64,
 }
 
+impl QueuePosition {
+    /// That of a request in no queue.
+    pub const NONE: Self = QueuePosition { number: 0, requests_ahead: 0 };
+}
+
 /// Reads and writes have separate queues, because reads overtake writes that wait for the disk.
 #[derive(Debug)]
 pub(crate) struct LoadShedder {

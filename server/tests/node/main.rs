@@ -15,6 +15,7 @@ mod hints;
 mod http;
 mod ingestion;
 mod keyspaces;
+mod large_sets;
 mod listing;
 mod operations;
 mod records;

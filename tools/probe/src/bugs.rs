@@ -337,5 +337,19 @@ crate::named_enum! {
         PromiseAwaitsNoSync = "promise-awaits-no-sync",
         /// A late attempt is applied once the register has forgotten the failure of its retry.
         EvictedRefusalIgnored = "evicted-refusal-ignored",
+        /// The operations of a round are all decided on the object that it has read.
+        RiderSeesOldObject = "rider-sees-old-object",
+        /// An operation joins a round whose replicas have read their copies already.
+        RiderJoinsLate = "rider-joins-late",
+        /// A round does not recognize an earlier proposal that has several dots.
+        SharedProposalMissed = "shared-proposal-missed",
+        /// A write counts as not applied although the round of another operation has proposed it.
+        RiderNotInDoubt = "rider-not-in-doubt",
+        /// Writes to a keyspace with a change feed are stored together.
+        FeedOmitsCombinedWrites = "feed-omits-combined-writes",
+        /// A blind write that was never stored gets the context of its successor.
+        AbsorbedWriteSeesSuccessor = "absorbed-write-sees-successor",
+        /// Mutations that are stored together use up one sequence number for all their dots.
+        GroupDotsReissued = "group-dots-reissued",
     }
 }

@@ -43,6 +43,10 @@ pub use crate::legacy::paths::coordinate_put::*;
 
 /// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
 const MIN_BUSY_BACKOFF: Micros = 10_000;
+/// The issuing replica of a large write gets the time that it takes at 4 MB/s, too. A failover
+/// would add to the load that has made it slow.
+const TRANSFER_UNIT_BYTES: usize = 64 << 10;
+const TRANSFER_UNIT_TIME: Micros = 16_000;
 
 #[derive(Debug, Clone)]
 pub struct PutCoordinator {
@@ -293,7 +297,11 @@ impl PutCoordinator {
         }
         let write = Call::add_preface(write, &preface);
         self.issuer = at;
-        self.apply_deadline = now.saturating_add(self.options.apply_timeout.max(1));
+        let bytes = write.value.as_ref().map_or(0, Vec::len) + write.context.len();
+        let transfer_time = (bytes / TRANSFER_UNIT_BYTES) as u64 * TRANSFER_UNIT_TIME;
+        let transfer_time = transfer_time.min(self.options.deadline.saturating_sub(now) / 4);
+        let timeout = self.options.apply_timeout.max(1).saturating_add(transfer_time);
+        self.apply_deadline = now.saturating_add(timeout);
         let slot = &mut self.slots[at];
         slot.record_request();
         let request = ReplicaRequest::Apply {

@@ -6,6 +6,7 @@ mod exactness;
 mod excerpts;
 mod histories;
 mod lifetimes;
+mod together;
 mod wear;
 
 use std::cell::Cell;

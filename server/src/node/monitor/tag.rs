@@ -24,6 +24,8 @@ pub struct RequestTag {
     pub(crate) is_plain: bool,
     /// A majority has the mutation already.
     pub(crate) is_agreed: bool,
+    /// The leader of the key is to issue the write, because blind writes have collided.
+    pub(crate) is_for_leader: bool,
     /// A front end reads the reply.
     pub(crate) is_translated: bool,
     /// That front end serves a Redis client.

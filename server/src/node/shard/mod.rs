@@ -43,6 +43,7 @@
 mod clients;
 mod config;
 mod connections;
+mod contention;
 mod context;
 mod engine_key;
 mod error;

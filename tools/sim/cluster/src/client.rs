@@ -128,13 +128,38 @@ impl Client {
         encode: impl FnOnce(&RequestHeader, &mut Vec<u8>) -> usize,
         handler: impl FnMut(Option<Reply>) + 'static,
     ) {
-        let request_id = self.next_request_id.replace(self.next_request_id.get() + 1);
         if let Some(conn) = self.conn.get() {
             let mut bytes = Vec::new();
-            encode(&RequestHeader { request_id, ..*header }, &mut bytes);
-            self.pending.borrow_mut().insert(request_id, Box::new(handler));
+            encode(&self.expect_reply(header, handler), &mut bytes);
             self.network.send_to_node(conn, bytes);
         }
+    }
+
+    /// Returns the header with a new request id.
+    fn expect_reply(
+        &self,
+        header: &RequestHeader,
+        handler: impl FnMut(Option<Reply>) + 'static,
+    ) -> RequestHeader {
+        let request_id = self.next_request_id.replace(self.next_request_id.get() + 1);
+        self.pending.borrow_mut().insert(request_id, Box::new(handler));
+        RequestHeader { request_id, ..*header }
+    }
+
+    /// Sends the requests in one write, so that they mostly arrive together.
+    #[doc(hidden)]
+    pub fn send_pipeline(&self, requests: &[Request<'_>], header: &RequestHeader) -> Vec<Replies> {
+        let Some(conn) = self.conn.get() else { return Vec::new() };
+        let mut bytes = Vec::new();
+        let replies = requests.iter().map(|request| {
+            let (sender, replies) = mpsc::unbounded_channel();
+            let pass_on = move |reply: Option<Reply>| drop(reply.map(|it| sender.send(it)));
+            request.encode(&self.expect_reply(header, pass_on), None, &mut bytes);
+            replies
+        });
+        let replies = replies.collect();
+        self.network.send_to_node(conn, bytes);
+        replies
     }
 
     /// Sends a request and waits for the first frame of its response. `None`: the connection broke.

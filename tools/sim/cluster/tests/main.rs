@@ -12,6 +12,7 @@ mod extensions;
 mod fast_path;
 mod given_tokens;
 mod gossip_only;
+mod hot_keys;
 mod identity;
 mod idle;
 mod keyspaces;

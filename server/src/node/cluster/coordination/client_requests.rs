@@ -1,10 +1,11 @@
 //! Starts the coordinators of client requests, at their arrival or when they leave the fast path.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
 use coronet_ring::Replication;
-use coronet_ring::consensus::{self, Proposer};
+use coronet_ring::consensus::{self, Proposer, find_leader};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -184,7 +185,14 @@ impl<E: NodeEnv> Coordination<E> {
         let id = self.requests.next_request_id();
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
-        let (replicas, topology) = promoted.map_or_else(current, Slot::placement);
+        let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
+        if matches!(operation, Operation::Put(_))
+            && matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_leader)
+        {
+            let peers = &mut Rc::make_mut(&mut replicas).replicas;
+            let leader = find_leader(&key, peers.iter().map(|peer| peer.node));
+            peers.sort_by_key(|peer| Some(peer.node) != leader);
+        }
         let info = RequestInfo {
             reply_to: Some(reply_to),
             keyspace,

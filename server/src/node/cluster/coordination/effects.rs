@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use coronet_net::peer::PeerMessage;
 use coronet_ring::Replication;
-use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
@@ -14,7 +13,7 @@ use coronet_ring::rpc::{CallKind, Reply};
 use super::Coordination;
 use super::explain::ExplainedTurn;
 use super::pending_rpc::RpcPurpose;
-use super::requests::{Input, RequestInfo, Requests};
+use super::requests::{Cue, Input};
 use super::rpc::OutgoingRequest;
 use super::turns::Forwarder;
 use crate::node::cluster::peers::limit_response;
@@ -26,48 +25,14 @@ impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {
         let effects = self.step_coordinator(id, input);
         self.run_effects(id, effects);
-        while let Some(id) = self.turns.pop_granted() {
-            let effects = self.step_proposer(id, None);
-            self.run_effects(id, effects);
-        }
-    }
-
-    /// Passes an input to a proposer, or else the turn.
-    fn step_proposer(&mut self, id: u64, input: Option<Input>) -> Vec<Effect> {
-        let Some(info) = self.requests.get(id) else { return Vec::new() };
-        let RequestInfo { keyspace, n, leaf: Some(leaf), .. } = *info else { return Vec::new() };
-        let explained = ExplainedTurn::new(&self.env, info)
-            .map(|turn| input.iter().fold(turn, ExplainedTurn::with_input));
-        let mut world = World {
-            me: self.me,
-            replicas: &self.replica_sets.get(leaf, Replication::new(keyspace, n)),
-            topology: self.replica_sets.version(),
-            cycle: self.admission.cycle(),
-            now: to_micros(self.env.now()),
-            random: self.env.random(),
-            ballots: self.turns.ballots(&self.env),
-        };
-        let is_queued = |all: &Requests| all.find_proposer(id).is_some_and(Proposer::is_queued);
-        let was_queued = is_queued(&self.requests);
-        let effects = self.requests.step_proposer(id, input, &mut world);
-        if effects.iter().any(|effect| matches!(effect, Effect::Reply(_)))
-            || self.requests.find_proposer(id).is_some_and(Proposer::is_routing)
-        {
-            self.turns.leave((keyspace, leaf), id, self.env.random());
-        } else if !was_queued && is_queued(&self.requests) {
-            self.turns.join((keyspace, leaf), id);
-        }
-        if let Some(explained) = explained {
-            explained.send_steps(&self.env, &effects);
-        }
-        effects
+        self.grant_turns();
     }
 
     fn step_coordinator(&mut self, id: u64, input: Input) -> Vec<Effect> {
         let now = self.env.now();
         let Some(info) = self.requests.get(id) else { return Vec::new() };
         if info.leaf.is_some() {
-            return self.step_proposer(id, Some(input));
+            return self.step_proposer(id, Cue::Input(input));
         }
         let replication = Replication::new(info.keyspace, info.n);
         let placement = KeyspacePlacement { sets: &self.replica_sets, replication };
@@ -183,6 +148,8 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     fn tick_coordinators(&mut self) {
+        self.turns.tick(to_micros(self.env.now()));
+        self.grant_turns();
         for id in self.requests.find_due_requests(self.env.now()) {
             // A read ends 2 s after its reply if a replica is silent. Until then that replica would
             // keep its rank, and delay each read that chooses it.

@@ -10,8 +10,8 @@
 //! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
-//! need no coordinator: they take the [`fast`] path. Conditional operations wait for their
-//! [`turns`].
+//! need no coordinator: they take the [`fast`] path. The [`proposers`] of conditional operations
+//! wait for their [`turns`], or ride with one that has it.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -25,6 +25,7 @@ mod explain;
 mod fast;
 mod latency;
 mod pending_rpc;
+mod proposers;
 mod refused_hints;
 mod requests;
 mod rpc;
@@ -236,6 +237,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
         self.outbox.tick();
         self.confirm_departures();
+        self.notify_forwarders();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
             self.latencies.decay_averages();
@@ -341,7 +343,9 @@ impl<E: NodeEnv> Coordination<E> {
 
     /// When the timer task must call [`Self::tick_requests`]; `None` if it can end.
     pub(super) fn next_tick(&self) -> Option<Micros> {
-        self.requests.next_tick().into_iter().chain(self.fast_requests.next_tick()).min()
+        let ticks =
+            [self.requests.next_tick(), self.fast_requests.next_tick(), self.turns.next_tick()];
+        ticks.into_iter().flatten().min()
     }
 
     pub(super) fn on_timer_task_ended(&mut self) {

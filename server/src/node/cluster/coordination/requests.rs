@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::consensus::{Proposer, World};
+use coronet_ring::consensus::{Fate, Proposer, World};
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
@@ -107,6 +107,19 @@ pub(super) enum Input {
     Response { from: NodeId, partition: PartitionId, kind: CallKind, response: ReplicaResponse },
     NodeFailed(NodeId),
     Tick,
+}
+
+/// What makes a proposer act.
+pub(super) enum Cue {
+    Input(Input),
+    Turn,
+    Fate(Fate),
+}
+
+impl Coordinator {
+    fn as_proposer(&mut self) -> Option<&mut Proposer> {
+        if let Coordinator::Consensus(proposer) = self { Some(proposer) } else { None }
+    }
 }
 
 impl Requests {
@@ -433,22 +446,37 @@ impl Requests {
         Some(it)
     }
 
-    /// Passes an input to a proposer, or else the turn.
+    pub(super) fn find_proposer_mut(&mut self, id: u64) -> Option<&mut Proposer> {
+        self.running.get_mut(&id)?.coordinator.as_proposer()
+    }
+
+    /// See [`Proposer::take_rider`].
+    pub(super) fn offer_ride(&mut self, id: u64, rider: u64, now: Micros) -> bool {
+        let both = self.running.get_disjoint_mut([&id, &rider]);
+        let [Some(holder), Some(other)] = both.map(|it| it?.coordinator.as_proposer()) else {
+            return false;
+        };
+        holder.take_rider(rider, other, now)
+    }
+
     pub(super) fn step_proposer(
         &mut self,
         id: u64,
-        input: Option<Input>,
+        cue: Cue,
         world: &mut World<'_>,
     ) -> Vec<Effect> {
         let mut effects = self.take_effect_buffer();
         let Some(request) = self.running.get_mut(&id) else { return effects };
-        let Coordinator::Consensus(proposer) = &mut request.coordinator else { return effects };
-        let is_tick = matches!(input, Some(Input::Tick));
-        match input {
-            None => proposer.take_turn(world, &mut effects),
-            Some(Input::Tick) => proposer.tick(world, &mut effects),
-            Some(Input::NodeFailed(node)) => proposer.on_response(node, None, world, &mut effects),
-            Some(Input::Response { from, response, .. }) => {
+        let Some(proposer) = request.coordinator.as_proposer() else { return effects };
+        let is_tick = matches!(cue, Cue::Input(Input::Tick));
+        match cue {
+            Cue::Turn => proposer.take_turn(world, &mut effects),
+            Cue::Fate(fate) => proposer.end_ride(fate, world, &mut effects),
+            Cue::Input(Input::Tick) => proposer.tick(world, &mut effects),
+            Cue::Input(Input::NodeFailed(node)) => {
+                proposer.on_response(node, None, world, &mut effects)
+            }
+            Cue::Input(Input::Response { from, response, .. }) => {
                 let bytes = response.count_object_bytes();
                 let has_room = bytes == 0 || self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES;
                 if has_room {

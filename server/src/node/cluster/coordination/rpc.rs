@@ -298,7 +298,8 @@ impl<E: NodeEnv> Coordination<E> {
         if !self.requests.admit_response(rpc_id, from, self.me) {
             return;
         }
-        let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. });
+        let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. })
+            && !Reply::is_waiting(&response);
         if Reply::is_report(&response) && !self.requests.takes_reports(rpc_id) {
             return;
         }

@@ -1,28 +1,46 @@
 //! What the proposers of a control core share: ballots, and one turn per leaf.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use coronet_ring::consensus::Ballots;
+use coronet_ring::consensus::{Ballots, Succession};
+use coronet_ring::coordinate::Micros;
 use coronet_ring::{Actor, KeyspaceId, NodeId, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::cluster::peers::LaneId;
 
-/// The turn goes to a random one of so many oldest requests. In a fixed order, the client that has
-/// won a compare-and-swap would also be first with the new value, and win forever.
+/// A random turn goes to one of so many oldest requests.
 const LOTTERY_SIZE: usize = 32;
+/// Longest wait for the clients that have lost a compare-and-swap.
+const GATHERING_TIME: Micros = 2_000;
+/// So many oldest requests of a leaf are offered a ride.
+const MAX_CANDIDATES: usize = 1024;
+/// A request gets its first notice within two intervals, before it would return to its forwarder.
+const NOTICE_INTERVAL: Micros = 125_000;
 
 pub(super) type Leaf = (KeyspaceId, Subpartition);
 
 /// The node that has forwarded an operation.
+#[derive(Clone, Copy)]
 pub struct Forwarder {
     pub lane: LaneId,
     pub node: NodeId,
     pub rpc_id: u64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    HeldBy(u64),
+    /// Passes on once so many requests wait, or at that time.
+    Gathering {
+        count: usize,
+        until: Micros,
+        lot: u64,
+    },
+}
+
 struct Queue {
-    holder: u64,
+    turn: Turn,
     waiting: VecDeque<u64>,
 }
 
@@ -30,9 +48,12 @@ struct Queue {
 pub(super) struct Turns {
     ballots: Option<Ballots>,
     queues: BTreeMap<Leaf, Queue>,
+    gatherings: BTreeSet<(Micros, Leaf)>,
     /// Requests that have got their turn and have not been told yet.
     granted: VecDeque<u64>,
     forwarders: BTreeMap<u64, Forwarder>,
+    /// When the forwarders get their next notice, and the newest request at the last one.
+    next_notice: (Micros, u64),
 }
 
 impl Turns {
@@ -41,32 +62,91 @@ impl Turns {
     }
 
     pub(super) fn join(&mut self, leaf: Leaf, id: u64) {
-        let queue =
-            self.queues.entry(leaf).or_insert(Queue { holder: id, waiting: VecDeque::new() });
-        if queue.holder == id { &mut self.granted } else { &mut queue.waiting }.push_back(id);
+        let Some(queue) = self.queues.get_mut(&leaf) else {
+            self.queues.insert(leaf, Queue { turn: Turn::HeldBy(id), waiting: VecDeque::new() });
+            return self.granted.push_back(id);
+        };
+        queue.waiting.push_back(id);
+        if matches!(queue.turn, Turn::Gathering { count, .. } if queue.waiting.len() >= count) {
+            self.end_gathering(leaf);
+        }
+    }
+
+    /// Removes the waiting requests that `take` accepts. It gets the oldest first.
+    pub(super) fn take_riders(&mut self, leaf: Leaf, mut take: impl FnMut(u64) -> bool) {
+        let Some(queue) = self.queues.get_mut(&leaf) else { return };
+        let candidates = queue.waiting.drain(..queue.waiting.len().min(MAX_CANDIDATES));
+        let left: Vec<_> = candidates.filter(|id| !take(*id)).collect();
+        self.return_to_front(leaf, &left);
+    }
+
+    pub(super) fn return_to_front(&mut self, leaf: Leaf, ids: &[u64]) {
+        if let Some(queue) = self.queues.get_mut(&leaf) {
+            ids.iter().rev().for_each(|id| queue.waiting.push_front(*id));
+        }
     }
 
     /// Passes the turn on if the request has it.
-    pub(super) fn leave(&mut self, leaf: Leaf, id: u64, random: u64) {
+    pub(super) fn leave(
+        &mut self,
+        leaf: Leaf,
+        id: u64,
+        next: Succession,
+        (now, lot): (Micros, u64),
+    ) {
         let Some(queue) = self.queues.get_mut(&leaf) else { return };
-        if queue.holder != id {
+        if queue.turn != Turn::HeldBy(id) {
             // Requests time out about in the order of their arrival.
             if let Some(at) = queue.waiting.iter().position(|waiting| *waiting == id) {
                 queue.waiting.remove(at);
             }
             return;
         }
-        let lot = random as usize % queue.waiting.len().clamp(1, LOTTERY_SIZE);
-        if let Some(next) = queue.waiting.remove(lot) {
-            queue.holder = next;
+        match next {
+            Succession::Oldest => self.pass_turn(leaf, 0),
+            Succession::Random => self.pass_turn(leaf, lot),
+            Succession::RandomAfter(count) => {
+                let until = now + GATHERING_TIME;
+                queue.turn = Turn::Gathering { count: queue.waiting.len() + count, until, lot };
+                self.gatherings.insert((until, leaf));
+            }
+        }
+    }
+
+    fn pass_turn(&mut self, leaf: Leaf, lot: u64) {
+        let Some(queue) = self.queues.get_mut(&leaf) else { return };
+        let at = lot as usize % queue.waiting.len().clamp(1, LOTTERY_SIZE);
+        if let Some(next) = queue.waiting.remove(at) {
+            queue.turn = Turn::HeldBy(next);
             self.granted.push_back(next);
         } else {
             self.queues.remove(&leaf);
         }
     }
 
+    fn end_gathering(&mut self, leaf: Leaf) {
+        if let Some(Turn::Gathering { until, lot, .. }) = self.queues.get(&leaf).map(|it| it.turn) {
+            self.gatherings.remove(&(until, leaf));
+            self.pass_turn(leaf, lot);
+        }
+    }
+
+    pub(super) fn next_tick(&self) -> Option<Micros> {
+        self.gatherings.first().map(|(until, _)| *until)
+    }
+
+    pub(super) fn tick(&mut self, now: Micros) {
+        while let Some(&(_, leaf)) = self.gatherings.first().filter(|(until, _)| *until <= now) {
+            self.end_gathering(leaf);
+        }
+    }
+
     pub(super) fn list_holders(&self) -> Vec<u64> {
-        self.queues.values().map(|queue| queue.holder).collect()
+        let holders = self.queues.values().filter_map(|queue| match queue.turn {
+            Turn::HeldBy(id) => Some(id),
+            Turn::Gathering { .. } => None,
+        });
+        holders.collect()
     }
 
     pub(super) fn pop_granted(&mut self) -> Option<u64> {
@@ -79,6 +159,18 @@ impl Turns {
 
     pub(super) fn take_forwarder(&mut self, id: u64) -> Option<Forwarder> {
         self.forwarders.remove(&id)
+    }
+
+    /// The forwarded requests whose nodes are due to learn that this leader is at work. Without
+    /// progress they learn nothing, and turn to another one.
+    pub(super) fn list_due_notices(&mut self, now: Micros) -> Vec<(u64, Forwarder)> {
+        let (due_at, newest) = self.next_notice;
+        if now < due_at || !self.ballots.as_ref().is_some_and(|it| it.is_advancing(now)) {
+            return Vec::new();
+        }
+        let last = self.forwarders.last_key_value().map_or(newest, |(id, _)| *id);
+        self.next_notice = (now + NOTICE_INTERVAL, last.max(newest));
+        self.forwarders.range(..=newest).map(|(id, forwarder)| (*id, *forwarder)).collect()
     }
 
     /// After a restart the node would take a response for that to another request.

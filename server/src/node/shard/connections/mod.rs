@@ -2,8 +2,8 @@
 //!
 //! [`Connections`] owns the open connections (`table`, `connection`), their logins (`access`), the
 //! results that their MULTI_GETs have collected (`batches`), the load shedder, the `monitor` and
-//! the explanations (`explain`). It admits requests and sends their replies (`reply`), and executes
-//! none. Of the store it knows only the keyspaces.
+//! the explanations (`explain`). It admits requests and sends their replies (`reply`), also through
+//! `proxies`, and executes none. Of the store it knows only the keyspaces.
 //!
 //! Invariants: a pending request counts as in flight until it has its reply or its connection
 //! closes. The buffers of all connections together are bounded, if necessary by an eviction.
@@ -13,6 +13,7 @@ mod batches;
 mod connection;
 mod explain;
 mod monitor;
+mod proxies;
 mod read_ahead;
 mod reply;
 mod table;
@@ -31,7 +32,7 @@ use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
-use crate::node::load_shedding::LoadShedder;
+use crate::node::load_shedding::{LoadShedder, QueuePosition};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::store::Keyspaces;
@@ -40,6 +41,7 @@ use access::{AccessControl, reject_failed_login};
 use batches::KeyBatches;
 use explain::Explainer;
 use monitor::CoreMonitor;
+use proxies::Proxies;
 use table::ConnectionTable;
 
 pub(super) struct Connections<E: NodeEnv> {
@@ -51,6 +53,7 @@ pub(super) struct Connections<E: NodeEnv> {
     /// Requests in flight for connections of other cores.
     forwarded_in_flight: Cell<usize>,
     batches: KeyBatches,
+    proxies: Proxies,
     shedder: RefCell<LoadShedder>,
     monitor: RefCell<CoreMonitor>,
     explainer: Explainer<E>,
@@ -65,6 +68,7 @@ impl<E: NodeEnv> Connections<E> {
             access: OnceCell::new(),
             forwarded_in_flight: Cell::default(),
             batches: KeyBatches::new(context.limits().max_buffered_bytes / 2),
+            proxies: Proxies::new(),
             shedder: RefCell::new(LoadShedder::new()),
             monitor: RefCell::new(CoreMonitor::new(context.env().now())),
             explainer: Explainer::new(context, keyspaces),
@@ -162,6 +166,7 @@ impl<E: NodeEnv> Connections<E> {
     #[inline]
     pub fn record_pending(&self, reply: &PendingReply, now: Nanos) {
         if !reply.is_forwarded
+            && reply.to.tag.position != QueuePosition::NONE
             && let Some(queue) = self.shedder.borrow_mut().select_queue(reply.to.op)
         {
             queue.record_start(now);

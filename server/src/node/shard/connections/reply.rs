@@ -9,6 +9,7 @@ use coronet_net::{ErrorCode, Op, ReplyHeader};
 use super::Connections;
 use super::explain::add_steps;
 use crate::node::explain::{describe_object, new_step, prefix_key_index};
+use crate::node::load_shedding::QueuePosition;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::request::ReplyState;
 use crate::node::{CoreMessage, NodeEnv, PendingReply, ReplyAddress, ReplyTo};
@@ -30,10 +31,14 @@ impl<E: NodeEnv> Connections<E> {
     /// Writes a reply to a connection of this core. If earlier replies were larger than expected
     /// and the output has no room for a value, the client gets "busy" instead.
     pub fn finish_request(&self, to: &ReplyAddress, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(queue) = self.shedder.borrow_mut().select_queue(to.op) {
+        if to.tag.position != QueuePosition::NONE
+            && let Some(queue) = self.shedder.borrow_mut().select_queue(to.op)
+        {
             queue.record_reply(to.tag.position, to.arrived, self.context.env().now());
         }
-        let Some(mut conn) = self.table.get(to.conn) else { return };
+        let Some(mut conn) = self.table.get(to.conn) else {
+            return self.proxies.receive_reply(to, write);
+        };
         let start = conn.output.len();
         write(&mut conn.output);
         let bytes = conn.output.len() - start;

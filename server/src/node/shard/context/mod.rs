@@ -37,6 +37,7 @@ use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, SecondaryM
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
+use crate::node::shard::contention::Contention;
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
 
 /// A new cluster raises its version within this time.
@@ -55,6 +56,7 @@ pub(super) struct Context<E: NodeEnv> {
     /// When this process first knew a topology.
     placed_at: Cell<Nanos>,
     counters: Counters,
+    contention: Contention,
     outbox: RefCell<Outbox<DataBatch>>,
     /// Requests sent on the fast path, by control core.
     fast_requests: Vec<Cell<u64>>,
@@ -78,6 +80,7 @@ impl<E: NodeEnv> Context<E> {
             is_draining: Cell::new(false),
             placed_at: Cell::default(),
             counters: Counters::default(),
+            contention: Contention::new(),
             outbox: RefCell::new(Outbox::new(usize::from(config.cores) + control_cores)),
             fast_requests: vec![Cell::new(0); control_cores],
             config,
@@ -149,6 +152,10 @@ impl<E: NodeEnv> Context<E> {
 
     pub fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    pub fn contention(&self) -> &Contention {
+        &self.contention
     }
 
     pub fn is_replica(&self, subpartition: Subpartition, replication: Replication) -> bool {

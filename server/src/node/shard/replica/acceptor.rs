@@ -10,14 +10,12 @@ use coronet_ring::consensus::{
     Ballot, Content, HandoverRequest, LoneRound, Promise, Register, Step,
 };
 use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Subpartition};
 
 use super::header::CallHeader;
 use super::write::{CopyWriter, RegisterWrite, WriteOptions, update_replica};
-use crate::node::object_view::decode_object;
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
@@ -250,8 +248,8 @@ impl<E: NodeEnv> Acceptor<E> {
         Ok(Some(register).filter(|it| it.content == Content::Committed))
     }
 
-    /// Runs under the lock of the key, and returns its object. The verdict may depend on writes
-    /// that are not durable yet, so it follows a sync.
+    /// Runs under the lock of the key, and returns its object. The verdicts may depend on writes
+    /// that are not durable yet, so they follow a sync.
     fn commit_alone(
         self,
         round: &LoneRound,
@@ -264,12 +262,12 @@ impl<E: NodeEnv> Acceptor<E> {
         if !transit::has_room(store.context().env(), stored, || self.find_proposer()) {
             return Err(ReplicaError::Busy);
         }
-        let current = decode_object(stored).map_err(|_| ReplicaError::Corrupt)?;
         let (clock, stable_point) =
             (store.dots().read_token_clock(), store.garbage().stable_point());
         let before = register.clone();
-        let decision = round.decide(current, clock, stable_point, &mut register);
-        let object = match decision.object {
+        let decisions = round.decide(stored, clock, stable_point, &mut register);
+        let decisions = decisions.map_err(|_| ReplicaError::Corrupt)?;
+        let object = match decisions.object {
             Some(object) => writer.merge_object(key, stored, object)?,
             None => {
                 if register != before {
@@ -278,8 +276,7 @@ impl<E: NodeEnv> Acceptor<E> {
                 stored.unwrap_or_default().to_vec()
             }
         };
-        let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
-        let reply = decision.result.map(|it| Reply::Verdict { verdict: Box::new(it), acks });
+        let reply = Ok(Reply::Results(decisions.results));
         store.context().env().spawn(TaskClass::Foreground, async move {
             let lost = ControlMessage::ResponseLost { rpc_id: self.rpc_id };
             match self.store.engine().sync_wal().await {

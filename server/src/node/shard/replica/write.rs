@@ -9,16 +9,17 @@ use std::rc::Rc;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::causality::replacement::Replacement;
+use coronet_ring::causality::second_step::is_overtaken;
 use coronet_ring::collection::garbage::drop_ghosts;
 use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::rpc::{OwnedPreface, Reply};
-use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef};
+use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
 
 use crate::node::counters::{Counters, count};
 use crate::node::shard::context::Context;
-use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{
     BatchOptions, KeyIssuer, Logging, NotApplied, ObjectWrite, OpenKeyspace, RegisterId, Store,
@@ -96,8 +97,16 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
             && self.store.is_incomplete(to_partition(key), &self.options.keyspace);
         let is_covered = copy.siblings().all(|sibling| seen.contains(sibling.dot))
             && copy.expiry() <= incoming.expiry();
-        if can_spread_ghosts || is_covered {
+        if can_spread_ghosts || is_covered || is_overtaken(incoming, &copy) {
             return Ok(());
+        }
+        if incoming.find_only_sibling().is_some_and(|sibling| !sibling.typed) {
+            let hash = self.options.keyspace.id.bind_hash(key_hash(to_user_key(key)));
+            self.context.contention().record_collision(
+                hash,
+                merged.len(),
+                self.context.env().now(),
+            );
         }
         let control = self
             .context

@@ -1,5 +1,7 @@
 //! Admits requests and routes them to a handler on this core or on the core that owns the key.
 
+use std::rc::Rc;
+
 use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFlags, RequestFrame, Status,
@@ -13,6 +15,7 @@ use super::write::Pass;
 use crate::node::message::ReplyAddress;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
+use crate::node::shard::store::OpenKeyspace;
 use crate::node::{ControlMessage, NodeEnv, PendingReply};
 
 /// A mutation that is being spread has had its round.
@@ -26,7 +29,7 @@ impl<E: NodeEnv> Requests<E> {
     /// Executes a request or sends it to the core that does. Writes the reply to `out` if the
     /// request finishes at once.
     pub fn execute_request(
-        &self,
+        self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
@@ -43,7 +46,7 @@ impl<E: NodeEnv> Requests<E> {
     }
 
     fn dispatch_request(
-        &self,
+        self: &Rc<Self>,
         request: &DecodedRequest<'_>,
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
@@ -58,9 +61,23 @@ impl<E: NodeEnv> Requests<E> {
         let keyspace =
             self.store.keyspaces().require_keyspace(request.header.effective_keyspace())?;
         self.tracer.observe_request(request, reply);
+        if self.hold_write(request, &keyspace, reply)? {
+            return Ok(ReplyState::Pending);
+        }
+        self.route_request(request, &keyspace, reply, out)
+    }
+
+    #[inline]
+    pub(super) fn route_request(
+        &self,
+        request: &DecodedRequest<'_>,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        reply: &mut PendingReply,
+        out: &mut Vec<u8>,
+    ) -> Result<ReplyState, RequestError> {
         match &request.body {
             _ if reply.to.tag.is_linearizable => {
-                self.conditionals.execute(request, &keyspace, reply, out)
+                self.conditionals.execute(request, keyspace, reply, out)
             }
             Request::Get { .. }
             | Request::Put(_)
@@ -69,11 +86,11 @@ impl<E: NodeEnv> Requests<E> {
             | Request::Delete(_)
                 if keyspace.is_linearizable(&self.context) && can_order(request, reply) =>
             {
-                self.conditionals.execute(request, &keyspace, reply, out)
+                self.conditionals.execute(request, keyspace, reply, out)
             }
-            Request::Get { key } => match self.router.route_key(&keyspace, key, reply) {
+            Request::Get { key } => match self.router.route_key(keyspace, key, reply) {
                 Some(key) => {
-                    let routed = RoutedRequest { request, keyspace: &keyspace, key };
+                    let routed = RoutedRequest { request, keyspace, key };
                     self.reads.execute_get(&routed, reply, out)
                 }
                 None => self.router.forward_request(request, reply),
@@ -82,9 +99,9 @@ impl<E: NodeEnv> Requests<E> {
             | Request::Mutate(PutBody { key, .. })
             | Request::Restore(PutBody { key, .. })
             | Request::Delete(DeleteBody { key, .. }) => {
-                match self.router.route_key(&keyspace, key, reply) {
+                match self.router.route_key(keyspace, key, reply) {
                     Some(key) => {
-                        let routed = RoutedRequest { request, keyspace: &keyspace, key };
+                        let routed = RoutedRequest { request, keyspace, key };
                         if request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
                             && !reply.to.tag.is_agreed
                             && let Some(agreement) = choose_agreement(&self.context, &routed)
@@ -97,10 +114,10 @@ impl<E: NodeEnv> Requests<E> {
                 }
             }
             Request::MultiGet(keys) => {
-                Ok(self.multi_gets.execute_multi_get(request, keyspace, keys, reply))
+                Ok(self.multi_gets.execute_multi_get(request, Rc::clone(keyspace), keys, reply))
             }
-            Request::List(list) => self.lists.execute_list(request, &keyspace, list, reply),
-            Request::Watch(watch) => self.watches.execute_watch(request, &keyspace, watch, reply),
+            Request::List(list) => self.lists.execute_list(request, keyspace, list, reply),
+            Request::Watch(watch) => self.watches.execute_watch(request, keyspace, watch, reply),
             Request::Route { key } => {
                 self.write_route_reply(key, reply, out);
                 Ok(ReplyState::Written)
@@ -152,6 +169,9 @@ impl<E: NodeEnv> Requests<E> {
         reply: &mut PendingReply,
     ) -> Result<(), RequestError> {
         self.router.check_serving(request, reply)?;
+        if self.is_large_write(request, reply) {
+            return Ok(());
+        }
         self.connections.shed_load(reply, request.now)
     }
 
@@ -167,7 +187,7 @@ impl<E: NodeEnv> Requests<E> {
     }
 
     /// Executes a request that another core has forwarded.
-    pub fn execute_forwarded(&self, reply_to: ReplyAddress, bytes: &[u8]) {
+    pub fn execute_forwarded(self: &Rc<Self>, reply_to: ReplyAddress, bytes: &[u8]) {
         let Ok(ParseOutcome::Frame { frame, .. }) = RequestFrame::parse_from(
             FrameSource::ThisProcess,
             bytes,

@@ -9,7 +9,9 @@ use coronet_ring::ObjectRef;
 use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::update::{AppliedChange, ChangeError};
+use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::preface::{Note, write_noted_reply};
+use coronet_ring::coordinate::put::PutOptions;
 
 use super::parsed_write::ParsedWrite;
 use crate::node::counters::count;
@@ -18,14 +20,14 @@ use crate::node::shard::engine_key::StoredEntry;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::{
     BatchOptions, ClientAck, KeyIssuer, KeyUpdate, Logging, ObjectWrite, OpenKeyspace, Store,
-    UncommittedWrite,
+    UncommittedWrite, is_slow_to_update,
 };
-use crate::node::{NodeEnv, PendingReply};
+use crate::node::{NodeEnv, Operation, PendingReply};
 
 /// About 300 KiB; 5 MiB with the longest contexts.
 const MAX_SPARE_ACKS: usize = 1024;
 
-/// A write to the only copy that waits for the lock of its key.
+/// A write that waits for the lock of its key.
 pub(super) struct QueuedWrite<E: NodeEnv> {
     pub connections: Rc<Connections<E>>,
     pub scratch: Rc<RefCell<Scratch>>,
@@ -51,12 +53,31 @@ pub(super) struct Scratch {
     pub object: Vec<u8>,
     pub context: Vec<u8>,
     /// Contribution of the replaced object to the sum of its leaf.
-    stored_sum: Contribution,
+    pub stored_sum: Contribution,
     #[allow(clippy::vec_box)] // the commit queue takes the boxes
     spare_acks: Vec<Box<ClientAck>>,
 }
 
 impl Scratch {
+    /// For the coordinator of the write whose object and context are in the buffers.
+    pub(super) fn to_operation(
+        &self,
+        applied: &AppliedChange,
+        delta: Option<Vec<u8>>,
+        options: &PutOptions,
+        rpc_id: u64,
+    ) -> Operation {
+        let applied = ReplicaResponse::Applied {
+            object: self.object.clone(),
+            delta,
+            context: self.context.clone(),
+            hlc: applied.hlc,
+            siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
+            stored: false,
+        };
+        Operation::PutApplied { options: options.clone(), applied, rpc_id }
+    }
+
     pub(super) fn recycle_ack(&mut self, ack: Box<ClientAck>) {
         if self.spare_acks.len() < MAX_SPARE_ACKS {
             self.spare_acks.push(ack);
@@ -91,7 +112,8 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         Ok(true)
     }
 
-    /// Applies a write to the copy in memory, if there is one and the key is not locked.
+    /// Applies a write to the copy in memory, if there is one that is not slow to update, and
+    /// the key is not locked.
     /// `compare` receives the issuer, the old object and the new one.
     pub(super) fn apply_to_cached_copy(
         &self,
@@ -104,6 +126,9 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
         }
         object.clear();
         let read = keyspace.tree.get_latest_cached(key, |stored| {
+            if stored.is_some_and(is_slow_to_update) {
+                return Ok(None);
+            }
             // `apply` validates the object.
             let old = stored.map_or(Ok(ObjectRef::default()), ObjectRef::skim)?;
             *stored_sum =
@@ -111,14 +136,14 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
             let issuer =
                 KeyIssuer { dots: self.store.dots(), keyspace, entry: StoredEntry { key, stored } };
             let applied = issuer.apply(&write.to_change(value), write.repetition, object);
-            applied.inspect(|_| compare(&issuer, &old, object))
+            applied.inspect(|_| compare(&issuer, &old, object)).map(Some)
         })?;
         Ok(match read {
-            CachedRead::Done(applied) => Some(applied),
+            CachedRead::Done(applied) => applied.transpose(),
             CachedRead::NeedsIo(_) if write.repetition.is_some() => None,
             CachedRead::NeedsIo(apply) => {
                 let head = keyspace.tree.find_head_cached(key, &write.to_change(value));
-                head.map(|head| apply(Some(&head)))
+                head.and_then(|head| apply(Some(&head)).transpose())
             }
         })
     }
@@ -129,7 +154,7 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     }
 
     /// Writes the object in `scratch`, the only copy, and queues the reply for the commit.
-    fn store_only_copy(
+    pub(super) fn store_only_copy(
         &self,
         scratch: &mut Scratch,
         applied: &AppliedChange,
@@ -169,13 +194,20 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
 
 impl<E: NodeEnv> QueuedWrite<E> {
     pub(super) fn into_key_update(self) -> KeyUpdate<E> {
-        Box::new(move |store, key, stored| {
-            let applied = match stored {
-                Ok(stored) => self.apply(store, key, stored),
-                Err(error) => Err(error.into()),
-            };
-            applied.map_err(|error| self.connections.send_error(&self.reply, &error)).ok()
-        })
+        Box::new(move |store, key, stored| self.run(store, key, stored))
+    }
+
+    pub(super) fn run(
+        &self,
+        store: &Store<E>,
+        key: &[u8],
+        stored: Result<Option<&[u8]>, &coronet_lsm::Error>,
+    ) -> Option<Vec<u8>> {
+        let applied = match stored {
+            Ok(stored) => self.apply(store, key, stored),
+            Err(error) => Err(error.into()),
+        };
+        applied.map_err(|error| self.connections.send_error(&self.reply, &error)).ok()
     }
 
     /// Applies a queued write to `stored` and returns the new object.

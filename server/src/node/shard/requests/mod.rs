@@ -2,7 +2,7 @@
 //!
 //! [`Requests`] admits a request and selects its handler (`dispatch`). Each handler is a struct
 //! with its own buffers: `read`, `write`, `conditional`, `multi`, `list`, `watch`,
-//! `checkpoint_files` and `trace`.
+//! `checkpoint_files` and `trace`. Large writes, and those of contended keys, pass the `backlog` first.
 //! The `router` passes on what this core cannot finish, to the core that owns the key or to a
 //! coordinator; a proposer gets a write as a `proposal`. The result of a coordinator or of a commit
 //! becomes a reply in `outcome`, that of a proposer in `verdict`.
@@ -11,6 +11,7 @@
 //! write whose commit fails or takes too long is reported "in doubt", never "failed".
 
 mod agreed;
+mod backlog;
 mod checkpoint_files;
 mod conditional;
 mod dispatch;
@@ -37,6 +38,7 @@ use crate::node::message::KeyReads;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::store::Store;
+use backlog::Backlog;
 use checkpoint_files::CheckpointFiles;
 use conditional::Conditionals;
 use list::Lists;
@@ -52,6 +54,7 @@ pub(super) struct Requests<E: NodeEnv> {
     store: Rc<Store<E>>,
     connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
+    backlog: Backlog,
     reads: Rc<Reads<E>>,
     writes: Rc<Writes<E>>,
     conditionals: Rc<Conditionals<E>>,
@@ -81,6 +84,7 @@ impl<E: NodeEnv> Requests<E> {
             watches: Watches::new(context, store, &router, &reads),
             checkpoint_files: Rc::new(CheckpointFiles::new(context, store, connections)),
             tracer: Tracer::default(),
+            backlog: Backlog::new(context.limits()),
             router,
             reads,
         }

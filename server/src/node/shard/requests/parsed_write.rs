@@ -6,12 +6,14 @@ use coronet_net::{Op, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::update::{Attempt, Change, WriteKind};
-use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::coordinate::message::ClientWrite;
+use coronet_ring::coordinate::preface::Preface;
+use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Expiry, Token};
 
 use crate::node::shard::context::Context;
-use crate::node::{NodeEnv, PendingReply};
+use crate::node::{NodeEnv, Operation, PendingReply};
 
 /// A client's write without its value.
 pub(super) struct ParsedWrite {
@@ -48,6 +50,22 @@ impl ParsedWrite {
             expiry: self.expiry,
             if_unchanged: self.if_unchanged,
         }
+    }
+
+    /// For a coordinator that chooses the issuing replica. `context`: as the client has sent it.
+    pub(super) fn to_operation(&self, context: &[u8], value: Option<&[u8]>) -> Operation {
+        let write = ClientWrite {
+            kind: self.kind,
+            value: value.map(<[u8]>::to_vec),
+            context: Preface::new(self.repetition).encode(context),
+            replace: self.replace,
+            token: self.token,
+            first_attempt: self.first_attempt,
+            expiry: self.expiry,
+            if_unchanged: self.if_unchanged,
+            is_last_resort: false,
+        };
+        Operation::Put(PutRequest { write, options: self.options.clone() })
     }
 }
 

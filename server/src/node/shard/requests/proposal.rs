@@ -176,7 +176,8 @@ impl<E: NodeEnv> Proposal<'_, E> {
         write.max_value_bytes = self.context().limits().max_value_bytes;
         write.can_have_imports = self.context().can_have_imports();
         write.surroundings = self.store.dots().describe_surroundings(keyspace.id, now);
-        write.terms = Some(terms);
+        let can_share = keyspace.can_combine_writes() && !terms.is_restore && !terms.needs_spread();
+        write.terms = Some(Terms { can_share, ..terms });
         Ok(write)
     }
 }

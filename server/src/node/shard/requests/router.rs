@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use coronet_net::ErrorCode;
 use coronet_net::codec::{ChangeFormat, Request};
+use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
 use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
 
 use crate::node::counters::count;
@@ -97,6 +97,39 @@ impl<E: NodeEnv> Router<E> {
             return Err(RequestError::new(ErrorCode::NotEnoughReplicas, reason));
         }
         Ok(())
+    }
+
+    /// Executes a request that has waited. Its age, its keyspace and its replicas may have changed.
+    pub(super) fn decode_again(
+        &self,
+        bytes: &[u8],
+        reply: &mut PendingReply,
+        execute: impl FnOnce(
+            &DecodedRequest<'_>,
+            &Rc<OpenKeyspace<E>>,
+            &mut PendingReply,
+        ) -> Result<ReplyState, RequestError>,
+    ) -> Result<ReplyState, RequestError> {
+        let malformed = || {
+            RequestError::new(
+                ErrorCode::Internal,
+                "a waiting write has changed: report this as a bug",
+            )
+        };
+        let limits = self.context.wire_limits();
+        let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, bytes, limits.max_frame);
+        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return Err(malformed()) };
+        let request = &DecodedRequest {
+            header: &frame.header,
+            token: frame.token,
+            body: Request::decode(&frame, limits).map_err(|_| malformed())?,
+            frame: bytes,
+            now: self.context.env().now(),
+        };
+        self.check_serving(request, reply)?;
+        let keyspace =
+            self.store.keyspaces().require_keyspace(frame.header.effective_keyspace())?;
+        execute(request, &keyspace, reply)
     }
 
     /// Records the key's partition and owner in `reply`. Returns `None` if another core owns it.

@@ -3,6 +3,7 @@
 //! If the partition has other replicas, the control core gets the new object and collects the rest
 //! of the quorum.
 
+mod groups;
 mod second_pass;
 
 use std::cell::{Cell, RefCell};
@@ -16,13 +17,12 @@ use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
 use coronet_ring::collection::retired::MAX_UNWORN_ACTORS;
-use coronet_ring::coordinate::message::{ClientWrite, ReplicaResponse};
-use coronet_ring::coordinate::preface::{Note, Preface};
-use coronet_ring::coordinate::put::PutRequest;
+use coronet_ring::coordinate::preface::Note;
 use coronet_ring::data_types::MutationError;
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{CausalContext, Conflicts};
+use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
+use self::groups::Groups;
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
 use super::parsed_write::{
     ParsedWrite, classify_write, find_repetition, is_touch, must_bind_token,
@@ -36,7 +36,9 @@ use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
-use crate::node::shard::store::{ClientAck, Store, build_delta, weigh_lasting_value};
+use crate::node::shard::store::{
+    ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta, weigh_lasting_value,
+};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,6 +65,7 @@ pub(super) struct Writes<E: NodeEnv> {
     router: Rc<Router<E>>,
     /// Shared with the writes that wait for the lock of their key.
     scratch: Rc<RefCell<Scratch>>,
+    groups: Groups<E>,
     /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
 }
@@ -80,6 +83,7 @@ impl<E: NodeEnv> Writes<E> {
             connections: Rc::clone(connections),
             router: Rc::clone(router),
             scratch: Rc::default(),
+            groups: Groups::new(),
             next_rpc_id: Cell::new(Operation::first_rpc_id(context.me())),
         }
     }
@@ -122,6 +126,15 @@ impl<E: NodeEnv> Writes<E> {
         let mut scratch = self.scratch.borrow_mut();
         scratch.key.clear();
         write_engine_key(key.leaf.partition, key.key, &mut scratch.key);
+        if write.kind == WriteKind::Mutation
+            && path != WritePath::Remote
+            && self.can_join_group(routed, &write.to_change(value), &scratch.key)
+            && write.repetition.is_none()
+            && !reply.to.tag.is_explained
+        {
+            self.join_group(self.queue_write(keyspace, reply, write, value), &scratch.key, path);
+            return Ok(ReplyState::Pending);
+        }
         let local =
             LocalWrite { store: &self.store, keyspace: keyspace.as_ref(), write: &write, value };
         let operation = match path {
@@ -130,14 +143,7 @@ impl<E: NodeEnv> Writes<E> {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
                         let replacement = local.describe_replacement();
-                        let queued = QueuedWrite {
-                            connections: Rc::clone(&self.connections),
-                            scratch: Rc::clone(&self.scratch),
-                            keyspace: Rc::clone(keyspace),
-                            reply: reply.clone(),
-                            write,
-                            value: value.map(<[u8]>::to_vec),
-                        };
+                        let queued = self.queue_write(keyspace, reply, write, value);
                         self.store.update_after_read(
                             keyspace,
                             &scratch.key,
@@ -156,6 +162,7 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::First if self.store.is_incomplete(key.leaf.partition, keyspace) => None,
             // The coordinator looks for an earlier attempt first.
             WritePath::First if write.repetition.is_some() => None,
+            WritePath::First if reply.to.tag.is_for_leader => None,
             WritePath::First => {
                 match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
                     Issued::NeedsRead
@@ -172,25 +179,27 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::Remote => None,
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
-        let operation = operation.unwrap_or_else(|| {
-            Operation::Put(PutRequest {
-                write: ClientWrite {
-                    kind: write.kind,
-                    value: value.map(<[u8]>::to_vec),
-                    context: Preface::new(write.repetition).encode(context),
-                    replace: write.replace,
-                    token: write.token,
-                    first_attempt: write.first_attempt,
-                    expiry: write.expiry,
-                    if_unchanged: write.if_unchanged,
-                    is_last_resort: false,
-                },
-                options: write.options,
-            })
-        });
+        let operation = operation.unwrap_or_else(|| write.to_operation(context, value));
         let client = request.build_client_reply(keyspace, key.hash, reply);
         self.router.start_coordinator(client.into(), keyspace, key, operation);
         Ok(ReplyState::Pending)
+    }
+
+    fn queue_write(
+        &self,
+        keyspace: &Rc<OpenKeyspace<E>>,
+        reply: &PendingReply,
+        write: ParsedWrite,
+        value: Option<&[u8]>,
+    ) -> QueuedWrite<E> {
+        QueuedWrite {
+            connections: Rc::clone(&self.connections),
+            scratch: Rc::clone(&self.scratch),
+            keyspace: Rc::clone(keyspace),
+            reply: reply.clone(),
+            write,
+            value: value.map(<[u8]>::to_vec),
+        }
     }
 
     /// An invalid context is an error: if it were ignored, the write could destroy siblings that
@@ -318,18 +327,15 @@ impl<E: NodeEnv> Writes<E> {
             self.store.queue_response(written, rpc_id);
             return Ok(Issued::OnFastPath);
         }
-        let control = self.context.choose_control_core(target.key.leaf.partition);
-        let rpc_id = control.tag_rpc_id(self.next_rpc_id.get());
+        let rpc_id = self.queue_commit(written, target.key.leaf.partition);
+        Ok(Issued::ForCoordinator(scratch.to_operation(&applied, delta, options, rpc_id)))
+    }
+
+    /// Returns the id under which the control core learns of the commit.
+    fn queue_commit(&self, written: UncommittedWrite, partition: PartitionId) -> u64 {
+        let rpc_id = self.context.choose_control_core(partition).tag_rpc_id(self.next_rpc_id.get());
         self.next_rpc_id.update(|id| id + 1);
         self.store.queue_response(written, rpc_id);
-        let object = scratch.object.clone();
-        let context = scratch.context.clone();
-        let applied =
-            ReplicaResponse::Applied { object, delta, context, hlc, siblings, stored: false };
-        Ok(Issued::ForCoordinator(Operation::PutApplied {
-            options: options.clone(),
-            applied,
-            rpc_id,
-        }))
+        rpc_id
     }
 }

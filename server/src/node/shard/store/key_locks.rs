@@ -3,7 +3,8 @@
 //! An update reads the stored object and writes the new one; no other update of the key may run in
 //! between. If the object is in memory, both happen without a pause and no lock is needed. If it
 //! is on disk, the key is locked during the read and further updates queue. An
-//! [`ingestion`](super::ingestion) locks its keys, too.
+//! [`ingestion`](super::ingestion) locks its keys, too. So does an update of a large typed value,
+//! which takes milliseconds: the core serves other requests between two of those.
 //!
 //! An update that comes with a [`Replacement`] may get the head of a large object in its place.
 
@@ -16,7 +17,7 @@ use coronet_lsm::env::TaskClass;
 use coronet_lsm::{CachedRead, Error};
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::replacement::Replacement;
-use coronet_ring::{KeyspaceId, PartitionId};
+use coronet_ring::{KeyspaceId, ObjectRef, PartitionId};
 
 use super::Store;
 use super::keyspaces::OpenKeyspace;
@@ -25,6 +26,15 @@ use crate::node::NodeEnv;
 use crate::node::map::{Map, new_map};
 
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A typed value of this size takes about 0.1 ms to decode and encode.
+const MIN_SLOW_BYTES: usize = 16 << 10;
+
+/// Whether updates of the object wait in the queue of its key.
+#[inline]
+pub(in crate::node::shard) fn is_slow_to_update(object: &[u8]) -> bool {
+    object.len() >= MIN_SLOW_BYTES
+        && ObjectRef::decode(object).is_ok_and(|it| it.siblings().any(|sibling| sibling.typed))
+}
 
 /// The stored object of a key, or why it cannot be read.
 type ObjectRead<'a> = Result<Option<&'a [u8]>, &'a Error>;
@@ -39,16 +49,26 @@ pub(in crate::node::shard) type KeyUpdate<E> =
 /// Keyspace and engine key.
 type LockKey = (KeyspaceId, Vec<u8>);
 
+/// Numbers the queued updates of a core.
+pub(in crate::node::shard) type UpdateId = u64;
+
+type Queue<E> = VecDeque<(UpdateId, KeyUpdate<E>)>;
+
 /// The locked keys, with the updates that wait for the object.
 pub(super) struct KeyLocks<E: NodeEnv> {
-    queues: RefCell<Map<LockKey, VecDeque<KeyUpdate<E>>>>,
+    queues: RefCell<Map<LockKey, Queue<E>>>,
+    last_id: Cell<UpdateId>,
     /// Reused for the stored object, which an update cannot borrow from the engine that it writes.
     stored_copy: Cell<Vec<u8>>,
 }
 
 impl<E: NodeEnv> KeyLocks<E> {
     pub(super) fn new() -> Self {
-        KeyLocks { queues: RefCell::new(new_map()), stored_copy: Cell::default() }
+        KeyLocks {
+            queues: RefCell::new(new_map()),
+            last_id: Cell::new(0),
+            stored_copy: Cell::default(),
+        }
     }
 
     fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
@@ -66,9 +86,13 @@ impl<E: NodeEnv> KeyLocks<E> {
             .filter(|(_, key)| key.starts_with(&prefix))
             .cloned()
             .collect();
+        let last_id = self.last_id.get();
         while !locked.is_empty() {
             env.sleep(UNLOCK_POLL_INTERVAL).await;
-            locked.retain(|(keyspace, key)| self.is_locked(*keyspace, key));
+            let queues = self.queues.borrow();
+            locked.retain(|key| {
+                queues.get(key).and_then(VecDeque::front).is_some_and(|(id, _)| *id <= last_id)
+            });
         }
     }
 
@@ -86,23 +110,34 @@ impl<E: NodeEnv> KeyLocks<E> {
         match queues.get_mut(&(keyspace, key.to_vec())) {
             Some(queue) => {
                 mark(Mark::KeyLocked);
-                queue.push_back(update);
+                queue.push_back((self.take_id(), update));
                 Ok(())
             }
             None => Err(update),
         }
     }
 
+    fn take_id(&self) -> UpdateId {
+        self.last_id.update(|id| id + 1);
+        self.last_id.get()
+    }
+
     fn lock_key(&self, key: LockKey, first: KeyUpdate<E>) {
-        self.queues.borrow_mut().insert(key, VecDeque::from([first]));
+        self.queues.borrow_mut().insert(key, VecDeque::from([(self.take_id(), first)]));
     }
 
     fn take_first_update(&self, key: &LockKey) -> Option<KeyUpdate<E>> {
-        self.queues.borrow_mut().get_mut(key)?.pop_front()
+        Some(self.queues.borrow_mut().get_mut(key)?.pop_front()?.1)
     }
 
-    fn unlock_key(&self, key: &LockKey) -> VecDeque<KeyUpdate<E>> {
-        self.queues.borrow_mut().remove(key).unwrap_or_default()
+    /// Returns false if updates are left.
+    fn try_unlock(&self, key: &LockKey) -> bool {
+        let mut queues = self.queues.borrow_mut();
+        let is_done = queues.get(key).is_none_or(VecDeque::is_empty);
+        if is_done {
+            queues.remove(key);
+        }
+        is_done
     }
 }
 
@@ -112,8 +147,24 @@ impl<E: NodeEnv> Store<E> {
             || self.ingestions.find_owner(keyspace, key).is_some()
     }
 
-    /// Runs a [`KeyUpdate`] at once if the key is not locked and its object is in memory, else
-    /// later.
+    /// The newest update in the queue of a key.
+    pub fn find_last_update(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<UpdateId> {
+        Some(self.key_locks.queues.borrow().get(&(keyspace, key.to_vec()))?.back()?.0)
+    }
+
+    /// Lets the running update of the queue of a key go on as the next one.
+    pub fn continue_update(
+        &self,
+        keyspace: KeyspaceId,
+        key: &[u8],
+        rest: (UpdateId, KeyUpdate<E>),
+    ) {
+        let mut queues = self.key_locks.queues.borrow_mut();
+        queues.entry((keyspace, key.to_vec())).or_default().push_front(rest);
+    }
+
+    /// Runs a [`KeyUpdate`] at once if the key is not locked and its object is in memory and not
+    /// slow to update, else later.
     pub fn update_key(
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
@@ -143,6 +194,9 @@ impl<E: NodeEnv> Store<E> {
                 CachedRead::NeedsIo(_) => None,
             });
         match read {
+            Ok(Some(true)) if is_slow_to_update(&copy) => {
+                self.update_after_read(keyspace, key, None, Box::new(update));
+            }
             Ok(Some(is_stored)) => drop(update(self, key, Ok(is_stored.then_some(&copy)))),
             Ok(None) => self.update_after_read(keyspace, key, replacement, Box::new(update)),
             Err(error) => drop(update(self, key, Err(&error))),
@@ -165,7 +219,7 @@ impl<E: NodeEnv> Store<E> {
         }
     }
 
-    /// Locks a key, reads its object from disk and runs the updates queued during the read.
+    /// Locks a key, reads its object and runs the updates that are queued until none is left.
     fn lock_and_read(
         self: &Rc<Self>,
         keyspace: &OpenKeyspace<E>,
@@ -178,32 +232,37 @@ impl<E: NodeEnv> Store<E> {
         let store = Rc::clone(self);
         let tree = keyspace.tree.clone();
         self.context.env().spawn(TaskClass::Foreground, async move {
-            let known = match replacement {
+            let mut known = match replacement {
                 Some(replacement) => store.replace_by_head(&tree, &lock_key, &replacement).await,
                 None => None,
             };
-            let read = match known {
-                Some(read) => read,
-                None => tree.get_latest(&lock_key.1).await,
-            };
-            // The rest of the task does not await, so nothing else can write the key while the
-            // queue runs.
-            let queue = store.key_locks.unlock_key(&lock_key);
-            let (_, key) = lock_key;
-            match read {
-                Ok(mut stored) => {
-                    for update in queue {
-                        let written = update(&store, &key, Ok(stored.as_deref()));
-                        stored = written.or(stored).filter(|object| !object.is_empty());
-                    }
+            loop {
+                let read = match known.take() {
+                    Some(read) => read,
+                    None => tree.get_latest(&lock_key.1).await,
+                };
+                store.run_updates(&lock_key, read);
+                if store.key_locks.try_unlock(&lock_key) {
+                    break;
                 }
-                Err(error) => {
-                    for update in queue {
-                        update(&store, &key, Err(&error));
-                    }
-                }
+                store.context.env().coop().await;
             }
         });
+    }
+
+    /// Runs the queue of a key, up to the first update that is slow.
+    fn run_updates(&self, lock_key: &LockKey, mut read: Result<Option<Vec<u8>>, Error>) {
+        while let Some(update) = self.key_locks.take_first_update(lock_key) {
+            let stored = read.as_ref().map(Option::as_deref);
+            let is_slow = stored.is_ok_and(|it| it.is_some_and(is_slow_to_update));
+            let written = update(self, &lock_key.1, stored);
+            if is_slow {
+                return;
+            }
+            if let (Ok(stored), Some(object)) = (&mut read, written) {
+                *stored = Some(object).filter(|object| !object.is_empty());
+            }
+        }
     }
 
     /// Runs the first update of a locked key if the head of its object is enough for it. Returns

@@ -70,6 +70,11 @@ impl<E: NodeEnv> OpenKeyspace<E> {
         self.settings.is_linearizable
             || (context.resp_settings().has_linearizable_databases && is_database(&self.name))
     }
+
+    /// Whether concurrent writes of a key may be stored as one. A feed reports each of them.
+    pub fn can_combine_writes(&self) -> bool {
+        self.settings.feed_bytes.is_none() || seeded(Bug::FeedOmitsCombinedWrites)
+    }
 }
 
 /// Stays equal only while the entries, sums and N of a keyspace do.

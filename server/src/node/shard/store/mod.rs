@@ -41,7 +41,7 @@ pub(super) use feed::{FeedLogs, Logging, decode_entry_key, encode_entry_key};
 pub(super) use garbage::{Candidate, FORGOTTEN_CYCLE, ForgottenRecords, build_cycle_range};
 pub(super) use hints::{HintLocation, decode_hint, encode_hint_key};
 pub(super) use incomplete::{KeySuspects, Marker, SuspectScope};
-pub(super) use key_locks::KeyUpdate;
+pub(super) use key_locks::{KeyUpdate, UpdateId, is_slow_to_update};
 pub(super) use keyspaces::{KeyspaceStamp, Keyspaces, OpenKeyspace};
 pub(super) use leftovers::PartitionSet;
 pub(super) use reader::{

@@ -277,6 +277,18 @@ impl<E: NodeEnv> Store<E> {
         Some(stripped)
     }
 
+    /// Uses up sequence numbers, so that the next write of an object may have so many new dots.
+    pub fn reserve_dots(&self, partition: PartitionId, count: usize) -> Result<()> {
+        if count < 2 || seeded(Bug::GroupDotsReissued) {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        batch.in_keyspace(CANDIDATES);
+        // No candidate has so short a key.
+        (1..count).for_each(|_| batch.delete(&partition.0.to_be_bytes()));
+        self.engine.write(&batch, SyncMode::Buffered).map(drop)
+    }
+
     /// Leaves the object of the candidate as it is.
     pub fn delete_candidate(&self, candidate: &Candidate) -> Result<()> {
         self.engine.write(&build_candidate_deletion(candidate), SyncMode::Buffered).map(drop)

@@ -10,7 +10,6 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{GetReply, PutBody, Request};
 use coronet_net::{ErrorCode, Op, Quorum, RequestHeader, Status};
 use coronet_ring::{KeyspaceId, PlacementTable};
-use coronet_server::node::Limits;
 use coronet_sim::SimEnv;
 use futures_util::future::join_all;
 
@@ -53,17 +52,8 @@ pub(super) fn describe_setting(world: &World) -> String {
 }
 
 pub(super) fn run(world: &mut World) {
-    for host in &mut world.hosts {
-        host.set_replicas(REPLICAS);
-        host.membership.max_value_bytes = Limits::default().max_value_bytes;
-        host.data_dir_options.engine = coronet_lsm::Options {
-            memtable_bytes: 4 << 20,
-            wal_segment_bytes: 4 << 20,
-            reserve_segments: 0,
-            cache_bytes: 16 << 20,
-            ..coronet_lsm::Options::default()
-        };
-    }
+    world.hosts.iter_mut().for_each(|host| host.set_replicas(REPLICAS));
+    world.use_large_engines();
     world.bootstrap();
     if let Err(violation) = run_episodes(world) {
         world.history.borrow_mut().violations.push(format!("bulk: {violation}"));

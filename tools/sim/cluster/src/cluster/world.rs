@@ -97,6 +97,22 @@ impl World {
         self.has_applications && !self.is_soak
     }
 
+    /// Gives the nodes room for values of megabytes, before they start.
+    #[doc(hidden)]
+    pub fn use_large_engines(&mut self) {
+        for host in &mut self.hosts {
+            host.membership.max_value_bytes =
+                coronet_server::node::Limits::default().max_value_bytes;
+            host.data_dir_options.engine = coronet_lsm::Options {
+                memtable_bytes: 4 << 20,
+                wal_segment_bytes: 4 << 20,
+                reserve_segments: 0,
+                cache_bytes: 16 << 20,
+                ..coronet_lsm::Options::default()
+            };
+        }
+    }
+
     /// Overrides the draw of the seed, before the nodes start.
     #[doc(hidden)]
     pub fn use_default_blind_writes(&mut self) {

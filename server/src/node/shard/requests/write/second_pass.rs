@@ -7,14 +7,11 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
-use coronet_net::codec::Request;
-use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
 use futures_util::future::select;
 
 use super::{Pass, Writes};
 use crate::node::shard::context::{READ_FAILOVER_DELAY, compute_deadline};
 use crate::node::shard::error::RequestError;
-use crate::node::shard::request::DecodedRequest;
 use crate::node::shard::requests::router::RoutedRequest;
 use crate::node::{NodeEnv, PendingReply, to_nanos};
 
@@ -50,35 +47,21 @@ impl<E: NodeEnv> Writes<E> {
         }
     }
 
-    /// Starts from the frame: the age of the write, its keyspace and its replicas may have changed.
     fn repeat_write(
         self: &Rc<Self>,
-        bytes: &[u8],
+        frame: &[u8],
         reply: &mut PendingReply,
     ) -> Result<(), RequestError> {
-        let malformed = || {
-            RequestError::new(
-                ErrorCode::Internal,
-                "a waiting write has changed: report this as a bug",
-            )
-        };
-        let limits = self.context.wire_limits();
-        let parsed = RequestFrame::parse_from(FrameSource::ThisProcess, bytes, limits.max_frame);
-        let Ok(ParseOutcome::Frame { frame, .. }) = parsed else { return Err(malformed()) };
-        let request = &DecodedRequest {
-            header: &frame.header,
-            token: frame.token,
-            body: Request::decode(&frame, limits).map_err(|_| malformed())?,
-            frame: bytes,
-            now: self.context.env().now(),
-        };
-        self.router.check_serving(request, reply)?;
-        let keyspace =
-            &self.store.keyspaces().require_keyspace(frame.header.effective_keyspace())?;
-        let key = request.body.key().ok_or_else(malformed)?;
-        let Some(key) = self.router.route_key(keyspace, key, reply) else {
-            return self.router.forward_request(request, reply).map(drop);
-        };
-        self.execute_write(&RoutedRequest { request, keyspace, key }, reply, Pass::Second).map(drop)
+        let state = self.router.decode_again(frame, reply, |request, keyspace, reply| {
+            match self.router.route_key(keyspace, request.body.key().unwrap_or_default(), reply) {
+                Some(key) => self.execute_write(
+                    &RoutedRequest { request, keyspace, key },
+                    reply,
+                    Pass::Second,
+                ),
+                None => self.router.forward_request(request, reply),
+            }
+        });
+        state.map(drop)
     }
 }

@@ -27,7 +27,7 @@ use coronet_ring::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
 };
 use coronet_ring::causality::{restore, touch};
-use coronet_ring::data_types::{self, Issuer};
+use coronet_ring::data_types::{self, AppliedGroup, Issuer};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Dot, Hlc, PartitionId, legacy};
 
@@ -111,6 +111,38 @@ impl<E: NodeEnv> Dots<E> {
         first.map(|first| Attempt { first, now: self.engine.wall_micros(), stable_point })
     }
 
+    #[inline]
+    fn take_timestamp(&self, wall_micros: u64) -> Hlc {
+        let now = self.clock.borrow_mut().tick(wall_micros);
+        // Under a slow clock, a rebuild would otherwise mistake the write for a ghost.
+        now.max(Hlc(self.garbage.stable_point().0.saturating_add(1)))
+    }
+
+    /// See [`data_types::apply_together`]. The caller [reserves](super::Store::reserve_dots) the
+    /// dots, and stores the object.
+    pub fn apply_together(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        StoredEntry { key, stored }: StoredEntry<'_>,
+        changes: &[Change<'_>],
+        into: &mut Vec<u8>,
+    ) -> Option<AppliedGroup> {
+        let wall_micros = self.engine.wall_micros();
+        let issuer = Issuer {
+            last_dot: self.last_dot(to_partition(key)),
+            now: self.take_timestamp(wall_micros),
+            max_value_bytes: self.context.limits().max_value_bytes,
+            can_have_imports: self.context.can_have_imports(),
+        };
+        let surroundings = self.describe_surroundings(keyspace.id, wall_micros);
+        let mut group = data_types::apply_together(stored?, changes, (issuer, surroundings), into)?;
+        if is_worn(into) {
+            let worn_key = WornKey { dots: self, keyspace: keyspace.id, key };
+            worn_key.trim_write(into, &mut group.last).ok()?;
+        }
+        Some(group)
+    }
+
     /// Applies a client write to this node's copy, which gives it its dot. Appends the new object
     /// to `into`; the caller stores it.
     fn apply_change(
@@ -131,9 +163,7 @@ impl<E: NodeEnv> Dots<E> {
             return Ok(applied);
         }
         let wall_micros = self.engine.wall_micros();
-        let now = self.clock.borrow_mut().tick(wall_micros);
-        // Under a slow clock, a rebuild would otherwise mistake the write for a ghost.
-        let now = now.max(Hlc(self.garbage.stable_point().0.saturating_add(1)));
+        let now = self.take_timestamp(wall_micros);
         let last_dot = self.last_dot(to_partition(key));
         let max_value_bytes = self.context.limits().max_value_bytes;
         let mut applied = match data_types::is_typed_write(stored, change) {

@@ -5,10 +5,12 @@
 //! faults every key must be served. A run loses fewer disks than a majority, so nothing is excused.
 
 mod clients;
+mod crowds;
 
 use std::time::Duration;
 
 use coronet_probe::Bug;
+use coronet_server::node::RespSettings;
 use coronet_sim::Rng;
 
 use super::fault::{DISK_LOSSES, Fault, MEMBERSHIP, draw_swarm};
@@ -16,12 +18,46 @@ use super::order::OrderedClients;
 use super::world::World;
 use super::{Options, Report, membership};
 use clients::Contenders;
+use crowds::Crowds;
 
 const CHAOS_TIME: Duration = Duration::from_secs(15);
+const CROWD_TIME: Duration = Duration::from_secs(5);
 /// Enough for the last retries and for a rebuild.
 const QUIESCE_TIME: Duration = Duration::from_secs(20);
 
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
+    let mut world = build_world(seed, CHAOS_TIME, Options { bug, ..Options::default() });
+    world.bootstrap();
+    membership::start_operator(&world);
+    let contenders = Contenders::start(&mut world);
+    let ordered = OrderedClients::start(&world);
+    inject_faults(&mut world, CHAOS_TIME);
+    contenders.stop();
+    ordered.stop();
+    world.run_for(QUIESCE_TIME);
+    membership::wait_until_settled(&mut world);
+    world.sim.block_on(contenders.check_results());
+    ordered.check_results(&world);
+    world.build_report()
+}
+
+/// A shorter run, in which many clients rush for the same keys.
+#[doc(hidden)]
+pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
+    let nodes = Some([3, 3, 3, 1, 4][seed as usize % 5]);
+    let mut world = build_world(seed, CROWD_TIME, Options { bug, nodes, ..Options::default() });
+    world.resp_settings = RespSettings::default();
+    world.bootstrap();
+    membership::start_operator(&world);
+    let crowds = Crowds::start(&mut world);
+    inject_faults(&mut world, CROWD_TIME);
+    world.sim.block_on(crowds.stop());
+    membership::wait_until_settled(&mut world);
+    world.sim.block_on(crowds.check_results());
+    world.build_report()
+}
+
+fn build_world(seed: u64, chaos_time: Duration, options: Options) -> World {
     let mut faults = draw_swarm(&mut Rng::new(!seed), usize::MAX, None);
     faults.extend(match seed % 6 {
         0 | 1 => &MEMBERSHIP[..],
@@ -29,14 +65,13 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         3 => &[Fault::ClockSpike],
         _ => &[],
     });
-    let millis = Some(CHAOS_TIME.as_secs() * 1000);
-    let options = Options { faults: Some(faults), millis, bug, ..Options::default() };
-    let mut world = World::new(seed, &options);
+    let millis = Some(chaos_time.as_secs() * 1000);
+    let mut world = World::new(seed, &Options { faults: Some(faults), millis, ..options });
     world.use_default_blind_writes();
-    world.bootstrap();
-    membership::start_operator(&world);
-    let contenders = Contenders::start(&mut world);
-    let ordered = OrderedClients::start(&world);
+    world
+}
+
+fn inject_faults(world: &mut World, chaos_time: Duration) {
     let start = world.sim.elapsed();
     let mut spare_disks = 0..world.history.borrow().replicas / 2;
     while let Some(planned) = world.nemesis.take_next_fault() {
@@ -45,13 +80,6 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
             world.inject_fault(&planned);
         }
     }
-    world.run_until(start + CHAOS_TIME);
+    world.run_until(start + chaos_time);
     world.heal();
-    contenders.stop();
-    ordered.stop();
-    world.run_for(QUIESCE_TIME);
-    membership::wait_until_settled(&mut world);
-    world.sim.block_on(contenders.check_results());
-    ordered.check_results(&world);
-    world.build_report()
 }

@@ -1,0 +1,149 @@
+//! An operation with its riders, and what their earlier rounds have proposed.
+
+use coronet_probe::{Bug, seeded};
+
+use super::action::Stamp;
+use super::operation::{Operation, Results, Terms, Verdict};
+use super::register::{Ballot, Register};
+use super::sequence::{Decisions, MAX_ROUND_BYTES, decide_in_turn};
+use crate::coordinate::message::ReplicaError;
+use crate::coordinate::quorum::{AckSummary, CoordinationError};
+use crate::{Actor, ObjectError, ObjectRef};
+
+/// What the rounds of another operation have done with a rider.
+#[derive(Debug)]
+pub enum Fate {
+    Decided(Result<Verdict, ReplicaError>, AckSummary),
+    /// A proposal has its write.
+    InDoubt,
+    /// Its own rounds would fail in the same way.
+    Failed(CoordinationError),
+    /// It needs another round.
+    Undecided,
+}
+
+pub(super) struct Proposal {
+    pub ballot: Ballot,
+    /// The counter of the last dot.
+    last_counter: u64,
+    results: Results,
+}
+
+pub(super) struct Task {
+    pub key: Vec<u8>,
+    pub operation: Operation,
+    /// Operations of the same key that follow the own one, with the ids of their proposers.
+    riders: Vec<(u64, Operation)>,
+    rider_bytes: usize,
+    pub proposed: Vec<Proposal>,
+    /// The rounds only finish what earlier ones have left in the register.
+    pub is_settling: bool,
+    /// A majority has committed the reservation for an extension.
+    pub has_reserved: bool,
+    pub has_prepared: bool,
+}
+
+impl Task {
+    pub(super) fn new(key: Vec<u8>, operation: Operation) -> Self {
+        Task {
+            key,
+            operation,
+            riders: Vec::new(),
+            rider_bytes: 0,
+            proposed: Vec::new(),
+            is_settling: false,
+            has_reserved: false,
+            has_prepared: false,
+        }
+    }
+
+    /// Returns false if the two cannot share a round.
+    pub(super) fn add_rider(&mut self, id: u64, other: &Task) -> bool {
+        let bytes = self.rider_bytes + other.operation.weigh();
+        let fits = other.key == self.key
+            && other.operation.n == self.operation.n
+            && [&*self, other].iter().all(|it| it.operation.can_share() && it.proposed.is_empty())
+            && self.operation.weigh() + bytes <= MAX_ROUND_BYTES;
+        if fits {
+            self.riders.push((id, other.operation.clone()));
+            self.rider_bytes = bytes;
+        }
+        fits
+    }
+
+    /// Returns the ids of the riders, whose places begin at 1.
+    pub(super) fn take_riders(&mut self) -> impl Iterator<Item = u64> + use<> {
+        std::mem::take(&mut self.riders).into_iter().map(|(id, _)| id)
+    }
+
+    pub(super) fn list_operations(&self) -> impl Iterator<Item = &Operation> + Clone {
+        [&self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| operation))
+    }
+
+    pub(super) fn count_operations(&self) -> usize {
+        1 + self.riders.len()
+    }
+
+    /// Such writes store their ballot anyway, so the promises of all would not save them a step.
+    pub(super) fn is_unconditional(&self) -> bool {
+        self.list_operations().all(|operation| {
+            operation.terms().is_linearizable
+                && operation.write.as_ref().is_some_and(|write| write.plain_rules.is_some())
+        })
+    }
+
+    pub(super) fn is_awaiting_all(&self) -> bool {
+        self.list_operations().any(|operation| operation.terms().awaits_all)
+    }
+
+    /// Those of the own operation. One that asks for more than a majority has no riders.
+    pub(super) fn terms(&self) -> Terms {
+        self.operation.terms()
+    }
+
+    /// Whether a proposal has a write of the operation in this place; the own one is in place 0.
+    pub(super) fn has_proposed(&self, place: usize) -> bool {
+        let mut results = self.proposed.iter().filter_map(|it| it.results.get(place));
+        results.any(|result| result.as_ref().is_ok_and(|verdict| verdict.written.is_some()))
+            && !(place > 0 && seeded(Bug::RiderNotInDoubt))
+    }
+
+    /// The results of the proposal that `current` descends from. Exact, unlike a token: the actor
+    /// proposes nothing else for the key meanwhile.
+    pub(super) fn find_applied(&self, current: &ObjectRef<'_>, actor: Actor) -> Option<Results> {
+        let applied = current.highest(actor);
+        let proposal = self.proposed.iter().find(|it| it.last_counter == applied)?;
+        (!seeded(Bug::RetryFailsOwnCondition)).then(|| proposal.results.clone())
+    }
+
+    pub(super) fn decide(
+        &mut self,
+        current: Option<&[u8]>,
+        stamp: Stamp,
+        register: &mut Register,
+    ) -> Result<Decisions, ObjectError> {
+        let actor = stamp.last_dot.actor;
+        if let Some(current) = current.filter(|_| !self.proposed.is_empty())
+            && let Some(results) = self.find_applied(&ObjectRef::decode(current)?, actor)
+        {
+            return Ok(Decisions { results, object: None, is_reservation: false });
+        }
+        let operations = self.list_operations().enumerate().map(|(place, operation)| {
+            let needs_reservation = operation.find_terms().is_some_and(|it| !it.is_linearizable);
+            let has_reserved = place == 0 && self.has_reserved;
+            (operation, stamp.must_reserve && needs_reservation && !has_reserved)
+        });
+        let decisions = decide_in_turn(operations, current, stamp, &mut register.refusals)?;
+        if let Some(object) = decisions.object.as_deref().filter(|_| !decisions.is_reservation) {
+            let ballot = register.ballot;
+            // Without a new dot, as after a restore, no object has this counter.
+            let last_counter = match seeded(Bug::SharedProposalMissed) {
+                false => ObjectRef::decode(object)?.highest(actor).max(ballot),
+                true => ballot,
+            };
+            let results = decisions.results.clone();
+            self.proposed.push(Proposal { ballot, last_counter, results });
+        }
+        Ok(decisions)
+    }
+}

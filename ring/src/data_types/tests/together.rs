@@ -1,0 +1,70 @@
+//! A group of mutations leaves the object that they leave one by one.
+
+use super::*;
+
+/// A map of counters, sets and registers. Some mutations have the wrong type, overflow or remove.
+fn draw_mutation(draw: impl Fn(u64) -> u64) -> Mutation {
+    let (field, name) = (draw(3), draw(20).to_string());
+    let (op, kind) = match draw(60) {
+        0 => (MutationOp::Increment(i64::MAX), 0),
+        1 => (MutationOp::Increment(1), 1),
+        2 => (Mutation::remove_members([name]).op, 1),
+        3..30 => (MutationOp::Increment(draw(9).cast_signed() - 4), 0),
+        30..50 => (Mutation::add_members([name]).op, 1),
+        _ => (Mutation::assign(format!("text{name}")).op, 2),
+    };
+    Mutation { path: vec![format!("{kind}/{field}").into_bytes()], op }
+}
+
+#[test]
+fn group_has_the_results_and_the_bytes_of_its_mutations_in_turn() {
+    let [mut own, mut other] = create_peers();
+    let counter = Cell::new(0_u64);
+    let draw = |bound| {
+        counter.update(|it| it + 1);
+        crate::key_hash(&counter.get().to_le_bytes()) % bound
+    };
+    let (mut grouped, mut ended_early) = (0, 0);
+    for _ in 0..200 {
+        let _ = other.mutate(draw_mutation(draw));
+        own.merge_copy(&other);
+        own.clock.update(|now| now + 1000);
+        let now = own.clock.get();
+        let values = Vec::from_iter((0..=draw(50)).map(|_| draw_mutation(draw).encode()));
+        let tokens =
+            Vec::from_iter(values.iter().map(|_| u128::from(now + draw(400)).to_le_bytes()));
+        let changes = Vec::from_iter(values.iter().zip(&tokens).map(|(value, token)| Change {
+            kind: WriteKind::Mutation,
+            value: Some(value),
+            token: Some(token),
+            attempt: Some(Attempt { first: now, now, stable_point: 0 }),
+            ..Change::default()
+        }));
+        let (last_dot, hlc) = (Dot::new(own.actor, now), Hlc::from_micros(now));
+        let issuer =
+            Issuer { last_dot, now: hlc, max_value_bytes: 20_000, can_have_imports: false };
+        let surroundings = Surroundings { wall_micros: now, ..own.surroundings };
+        let mut expected = own.copy.clone().unwrap_or_default();
+        let mut object = Vec::new();
+        let group = apply_together(&expected, &changes, (issuer, surroundings), &mut object);
+        let Some(AppliedGroup { results, .. }) = group else { continue };
+        for (change, result) in changes.iter().zip(&results) {
+            let mut next = Vec::new();
+            let applied =
+                apply_in(Some(&expected), change, issuer, surroundings, &mut next).unwrap();
+            assert_eq!(
+                (applied.is_retry, (applied.hlc, applied.result.unwrap())),
+                (false, *result)
+            );
+            expected = next;
+        }
+        assert_eq!(object, expected);
+        grouped += results.len();
+        ended_early += usize::from(results.len() < changes.len());
+        own.copy = Some(object);
+        if draw(3) == 0 {
+            other.merge_copy(&own);
+        }
+    }
+    assert!(grouped > 1000 && ended_early > 20, "{grouped}, {ended_early}");
+}

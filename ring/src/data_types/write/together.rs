@@ -1,0 +1,108 @@
+//! Applies several mutations to a value that is decoded and encoded once.
+//!
+//! Each has its own dot, timestamp and receipt. [`apply_in`](super::apply_in) is the definition: a
+//! mutation that it would not simply apply ends the group.
+
+use super::{Issuer, Surroundings, TypedWrite, find_receipt};
+use crate::causality::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
+use crate::data_types::mutation::{Mutation, MutationOp};
+use crate::data_types::removal::list_write_targets;
+use crate::data_types::state::TypedState;
+use crate::{Hlc, ObjectRef};
+
+#[derive(Debug)]
+pub struct AppliedGroup {
+    /// The timestamps and results of the first mutations; at least one.
+    pub results: Vec<(Hlc, i64)>,
+    pub last: AppliedChange,
+}
+
+/// Whether this is the first attempt of a mutation that needs no second step and leaves the expiry.
+pub fn can_apply_together(change: &Change<'_>) -> bool {
+    decode_member(change).is_some()
+}
+
+fn decode_member(change: &Change<'_>) -> Option<Mutation> {
+    let is_simple = change.kind == WriteKind::Mutation
+        && change.context.is_none()
+        && change.expiry.is_none()
+        && !change.if_unchanged;
+    let mutation = Mutation::decode(change.value.filter(|_| is_simple)?).ok()?;
+    (!mutation.is_removal() && mutation.op != MutationOp::Touch).then_some(mutation)
+}
+
+/// Applies the first of `changes` in turn, and appends the object to `into`. `None` if the first
+/// one has to be applied alone.
+pub fn apply_together(
+    stored: &[u8],
+    changes: &[Change<'_>],
+    issuer: (Issuer, Surroundings),
+    into: &mut Vec<u8>,
+) -> Option<AppliedGroup> {
+    let stored = ObjectRef::decode(stored).ok()?;
+    let mutations: Vec<_> = changes.iter().map_while(decode_member).collect();
+    let mut count = mutations.len();
+    while count > 0 {
+        match apply_all(stored, (&changes[..count], &mutations[..count]), issuer, into) {
+            Ok(group) => return Some(group),
+            Err(passed) => count = passed,
+        }
+    }
+    None
+}
+
+/// The error says how many of the mutations to try next.
+fn apply_all(
+    stored: ObjectRef<'_>,
+    (changes, mutations): (&[Change<'_>], &[Mutation]),
+    (issuer, surroundings): (Issuer, Surroundings),
+    into: &mut Vec<u8>,
+) -> Result<AppliedGroup, usize> {
+    let targets: Vec<_> = mutations.iter().map(|it| list_write_targets(Some(it))).collect();
+    let state = TypedState::load(&stored, surroundings.wall_micros / 1000).ok();
+    let state = state.filter(|state| state.has_value(&[])).ok_or(0_usize)?;
+    let first = (mutations.first(), &targets[0]);
+    let mut write = TypedWrite::new((stored, state), &changes[0], first, issuer, surroundings)
+        .map_err(|_| 0_usize)?;
+    let old_size = write.state.measure_entries();
+    let mut results = Vec::with_capacity(changes.len());
+    for (at, change) in changes.iter().enumerate() {
+        (write.change, write.mutation, write.targets) = (change, mutations.get(at), &targets[at]);
+        let result = write.apply_member(at == 0).map_err(|_| at)?;
+        results.push((write.hlc, result));
+    }
+    write.consolidate_actors();
+    let expiry = write.update_expiry();
+    write.trim_history(expiry);
+    // Increments have a limit of their own.
+    let increment = mutations.iter().find(|it| matches!(it.op, MutationOp::Increment(_)));
+    write.mutation = increment.or(write.mutation);
+    write.check_limits(old_size).map_err(|_| 0_usize)?;
+    let (written, result) = results[results.len() - 1];
+    let last = write.encode_object(result, written, expiry, into).map_err(|_| 0_usize)?;
+    Ok(AppliedGroup { results, last })
+}
+
+impl TypedWrite<'_> {
+    fn apply_member(&mut self, is_first: bool) -> Result<i64, ChangeError> {
+        // A late write would undo the members before it, which the stored object does not show.
+        let is_late = !is_first && self.change.attempt.is_some_and(|it| it.is_late_after(self.hlc));
+        if is_late || find_receipt(&self.stored, &self.state, self.change).is_some() {
+            return Err(ChangeError::TooOld);
+        }
+        if !is_first {
+            let context = std::mem::take(&mut self.context);
+            (self.context, self.dot) = issue_dot(context, &Change::default(), self.dot)?;
+            self.hlc = Hlc(self.hlc.0.saturating_add(1));
+        }
+        self.check_order()?;
+        self.check_type()?;
+        self.state.replace_seen(self.context.vector().clone());
+        if is_first {
+            self.update_lifetime();
+        }
+        let result = self.change_entries(self.first_attempt())?;
+        self.record_receipt(result);
+        Ok(result)
+    }
+}

@@ -1,0 +1,278 @@
+//! The writes that wait, and the window of bytes that the running ones may have.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use coronet_lsm::env::Nanos;
+use coronet_net::{Consistency, Quorum};
+use coronet_ring::KeyspaceId;
+
+use crate::node::map::{Map, new_map};
+
+/// Smaller writes are admitted by their number.
+pub(in crate::node::shard::requests) const MIN_LARGE_BYTES: usize = 32 << 10;
+const MIN_WINDOW_BYTES: usize = 1 << 20;
+const FIRST_WINDOW_BYTES: usize = 2 << 20;
+/// A peer link has as much credit.
+const MAX_WINDOW_BYTES: usize = 16 << 20;
+/// Weight of one write in the moving average.
+const SAMPLE_WEIGHT: f64 = 1.0 / 8.0;
+
+/// Blind writes of one key that ask for the same acknowledgments, so that one can stand for all.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Series {
+    pub keyspace: KeyspaceId,
+    pub key: Vec<u8>,
+    pub w: Quorum,
+    pub consistency: Consistency,
+    /// Redis clients have other defaults.
+    pub is_redis: bool,
+}
+
+/// `R`: where a reply goes.
+pub(super) struct HeldWrite<R> {
+    pub frame: Vec<u8>,
+    pub reply: R,
+    /// Microseconds since the Unix epoch, if the client has sent them.
+    pub first_attempt: Option<u64>,
+    pub series: Option<Series>,
+    /// The writes of the series that this one replaces before they are stored.
+    pub absorbed: Vec<R>,
+}
+
+impl<R> HeldWrite<R> {
+    fn count_bytes(&self) -> usize {
+        Some(self.frame.len()).filter(|bytes| *bytes >= MIN_LARGE_BYTES).unwrap_or(0)
+    }
+
+    /// The write that was sent last stays: it supersedes all that was acknowledged before either.
+    fn absorb(&mut self, mut other: HeldWrite<R>) {
+        let rank = |write: &Self| write.first_attempt.unwrap_or(u64::MAX);
+        if rank(&other) >= rank(self) {
+            std::mem::swap(self, &mut other);
+            std::mem::swap(&mut self.absorbed, &mut other.absorbed);
+        }
+        self.absorbed.push(other.reply);
+    }
+}
+
+/// What a running write holds.
+pub(super) struct Permit {
+    bytes: usize,
+    /// The bytes that could run beside it.
+    window_bytes: usize,
+    series: Option<Series>,
+    started_at: Nanos,
+}
+
+pub(super) enum Ending {
+    Replied,
+    /// The write has had no reply in time, and may be stuck.
+    Overdue,
+    NotStarted,
+}
+
+enum Place<R> {
+    Single(HeldWrite<R>),
+    /// The waiting write of this series.
+    Next(Series),
+}
+
+pub(super) struct WriteQueue<R> {
+    /// Large writes that wait for the window.
+    line: VecDeque<Place<R>>,
+    /// Writes that need no room in the window.
+    small: VecDeque<Place<R>>,
+    /// Each has a running write or a place, and then its waiting write.
+    series: Map<Series, Option<HeldWrite<R>>>,
+    waiting_bytes: usize,
+    max_waiting_bytes: usize,
+    running_bytes: usize,
+    window_bytes: usize,
+    seconds_per_byte: f64,
+}
+
+impl<R> WriteQueue<R> {
+    pub(super) fn new(max_waiting_bytes: usize) -> Self {
+        WriteQueue {
+            line: VecDeque::new(),
+            small: VecDeque::new(),
+            series: new_map(),
+            waiting_bytes: 0,
+            max_waiting_bytes,
+            running_bytes: 0,
+            window_bytes: FIRST_WINDOW_BYTES,
+            seconds_per_byte: 0.0,
+        }
+    }
+
+    pub(super) fn has_series(&self, series: &Series) -> bool {
+        self.series.contains_key(series)
+    }
+
+    /// Whether a write is expected to start within `max_wait`. One that absorbs another adds no work.
+    pub(super) fn can_admit(
+        &self,
+        bytes: usize,
+        series: Option<&Series>,
+        max_wait: Duration,
+    ) -> bool {
+        let other = series.and_then(|it| self.series.get(it)?.as_ref());
+        let ahead = self.waiting_bytes - other.map_or(0, HeldWrite::count_bytes);
+        let is_in_time = ahead as f64 * self.seconds_per_byte <= max_wait.as_secs_f64();
+        bytes < MIN_LARGE_BYTES
+            || ahead == 0
+            || (ahead + bytes <= self.max_waiting_bytes && (is_in_time || other.is_some()))
+    }
+
+    pub(super) fn push(&mut self, write: HeldWrite<R>) {
+        self.waiting_bytes += write.count_bytes();
+        let Some(series) = write.series.clone() else {
+            let places = if write.count_bytes() > 0 { &mut self.line } else { &mut self.small };
+            return places.push_back(Place::Single(write));
+        };
+        match self.series.get_mut(&series) {
+            Some(Some(waiting)) => {
+                self.waiting_bytes -= waiting.count_bytes() + write.count_bytes();
+                waiting.absorb(write);
+                self.waiting_bytes += waiting.count_bytes();
+            }
+            Some(none) => *none = Some(write),
+            None => {
+                self.series.insert(series.clone(), Some(write));
+                self.advance_series(series);
+            }
+        }
+    }
+
+    /// Gives the series a place if a write waits, and otherwise ends it.
+    fn advance_series(&mut self, series: Series) {
+        match self.series.get(&series).and_then(Option::as_ref).map(HeldWrite::count_bytes) {
+            Some(0) => self.small.push_back(Place::Next(series)),
+            Some(_) => self.line.push_back(Place::Next(series)),
+            None => drop(self.series.remove(&series)),
+        }
+    }
+
+    /// The next write that may start. The caller [returns](Self::release) its permit.
+    pub(super) fn pop(&mut self, now: Nanos) -> Option<(HeldWrite<R>, Permit)> {
+        // The last write may exceed the window, so that one of any size runs.
+        let has_room = self.running_bytes < self.window_bytes;
+        let write = match self.small.pop_front().or_else(|| self.line.pop_front_if(|_| has_room))? {
+            Place::Single(write) => write,
+            Place::Next(series) => self.series.get_mut(&series)?.take()?,
+        };
+        let (bytes, series) = (write.count_bytes(), write.series.clone());
+        self.waiting_bytes -= bytes;
+        self.running_bytes += bytes;
+        let window_bytes = self.window_bytes.max(self.running_bytes);
+        Some((write, Permit { bytes, window_bytes, series, started_at: now }))
+    }
+
+    /// The window grows while writes wait and the running ones are in time, and shrinks otherwise.
+    pub(super) fn release(&mut self, permit: Permit, ending: Ending, now: Nanos) {
+        let Permit { bytes, window_bytes, series, started_at } = permit;
+        self.running_bytes -= bytes;
+        series.into_iter().for_each(|series| self.advance_series(series));
+        self.window_bytes = match ending {
+            Ending::NotStarted => return,
+            Ending::Overdue => self.window_bytes.saturating_sub(bytes).max(MIN_WINDOW_BYTES),
+            Ending::Replied if self.line.is_empty() => self.window_bytes,
+            Ending::Replied => (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES),
+        };
+        if bytes > 0 {
+            let sample = now.since(started_at).as_secs_f64() / window_bytes as f64;
+            self.seconds_per_byte += (sample - self.seconds_per_byte) * SAMPLE_WEIGHT;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn build_write(id: u64, bytes: usize, key: Option<&str>) -> HeldWrite<u64> {
+        let series = key.map(|key| Series {
+            keyspace: KeyspaceId::DEFAULT,
+            key: key.into(),
+            w: Quorum::DEFAULT,
+            consistency: Consistency::default(),
+            is_redis: false,
+        });
+        HeldWrite {
+            frame: vec![0; bytes],
+            reply: id,
+            first_attempt: Some(id),
+            series,
+            absorbed: vec![],
+        }
+    }
+
+    fn pop_all(queue: &mut WriteQueue<u64>, now: Nanos) -> Vec<(HeldWrite<u64>, Permit)> {
+        std::iter::from_fn(|| queue.pop(now)).collect()
+    }
+
+    #[test]
+    fn write_that_was_sent_last_absorbs_those_that_wait_with_it() {
+        let mut queue = WriteQueue::new(2 * MIB);
+        queue.push(build_write(1, MIB, Some("a")));
+        let (_, permit) = queue.pop(Nanos(0)).unwrap();
+        for (id, bytes) in [(2, 10), (5, MIB), (3, MIB), (4, 10)] {
+            let write = build_write(id, bytes, Some("a"));
+            assert!(queue.can_admit(bytes, write.series.as_ref(), SECOND));
+            queue.push(write);
+        }
+        assert!(queue.pop(Nanos(0)).is_none());
+        queue.release(permit, Ending::Replied, Nanos(0));
+        let (write, permit) = queue.pop(Nanos(0)).unwrap();
+        assert_eq!((write.reply, write.absorbed), (5, vec![2, 3, 4]));
+        queue.release(permit, Ending::Replied, Nanos(0));
+        assert_eq!((queue.series.len(), queue.waiting_bytes, queue.running_bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn large_writes_wait_for_the_window_in_bounded_space_and_small_ones_pass() {
+        let mut queue = WriteQueue::new(5 * MIB);
+        let mut running = Vec::new();
+        for id in 0..7 {
+            assert!(queue.can_admit(MIB, None, SECOND));
+            queue.push(build_write(id, MIB, None));
+            running.extend(pop_all(&mut queue, Nanos(0)));
+        }
+        assert_eq!((running.len(), queue.can_admit(MIB, None, SECOND)), (2, false));
+        queue.push(build_write(9, 10, Some("small")));
+        assert_eq!(queue.pop(Nanos(0)).unwrap().0.reply, 9);
+        running.into_iter().for_each(|(_, it)| queue.release(it, Ending::Overdue, Nanos(0)));
+        assert_eq!(pop_all(&mut queue, Nanos(0)).len(), 1);
+    }
+
+    /// The replicas share their time among the running writes, and finish 10 MiB per second.
+    #[test]
+    fn tenfold_load_is_served_at_the_peak_rate_and_the_rest_is_refused_at_once() {
+        let mut queue = WriteQueue::new(128 * MIB);
+        let mut running: VecDeque<(u64, Option<Permit>)> = VecDeque::new();
+        let (mut in_time, mut late) = (0, 0);
+        for step in 0..6000 {
+            let now = Nanos(step * 10_000_000);
+            if queue.can_admit(MIB, None, SECOND) {
+                queue.push(build_write(step, MIB, None));
+            }
+            for (_, permit) in &mut running {
+                let overdue = permit.take_if(|it| now.since(it.started_at) >= SECOND / 2);
+                overdue.into_iter().for_each(|it| queue.release(it, Ending::Overdue, now));
+            }
+            if let Some((arrived, permit)) = running.pop_front_if(|_| step % 10 == 0) {
+                permit.into_iter().for_each(|it| queue.release(it, Ending::Replied, now));
+                *if step - arrived < 200 { &mut in_time } else { &mut late } +=
+                    u64::from(step > 2000);
+            }
+            running.extend(
+                pop_all(&mut queue, now).into_iter().map(|(it, permit)| (it.reply, Some(permit))),
+            );
+        }
+        assert_eq!((in_time, late), (399, 0));
+    }
+}

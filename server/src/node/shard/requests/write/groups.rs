@@ -1,0 +1,263 @@
+//! The mutations that wait for the lock of a key are applied, stored and replicated together.
+//!
+//! A *group* has one place in the queue of the key, and takes further mutations until its turn. Each
+//! has its own dot, receipt and result; a proxy collects the acknowledgments for all.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+
+use coronet_lsm::CachedRead;
+use coronet_lsm::env::TaskClass;
+use coronet_net::codec::ChangeFormat;
+use coronet_ring::causality::update::Change;
+use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::data_types::{AppliedGroup, can_apply_together};
+use coronet_ring::{Conflicts, Hlc, KeyspaceId};
+
+use super::Writes;
+use crate::node::counters::count;
+use crate::node::map::{Map, new_map};
+use crate::node::shard::context::WritePath;
+use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
+use crate::node::shard::error::RequestError;
+use crate::node::shard::requests::local_write::{LocalWrite, QueuedWrite};
+use crate::node::shard::requests::router::{HashedKey, RoutedRequest};
+use crate::node::shard::store::{
+    KeyIssuer, KeyUpdate, ObjectWrite, UpdateId, build_delta, is_slow_to_update,
+};
+use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
+
+/// Bound the time that one step of a group takes beyond that of its value.
+const MAX_STEP_MUTATIONS: usize = 256;
+const MAX_STEP_BYTES: usize = 64 << 10;
+
+struct Group<E: NodeEnv> {
+    members: VecDeque<QueuedWrite<E>>,
+    /// `None` while an ingestion has the key. The group then takes no further member.
+    place: Option<UpdateId>,
+}
+
+/// Keyspace and engine key.
+type GroupKey = (KeyspaceId, Vec<u8>);
+type SharedGroup<E> = Rc<RefCell<Group<E>>>;
+
+/// The newest group of each key, until its turn.
+pub(super) struct Groups<E: NodeEnv>(RefCell<Map<GroupKey, SharedGroup<E>>>);
+
+impl<E: NodeEnv> Groups<E> {
+    pub(super) fn new() -> Self {
+        Groups(RefCell::new(new_map()))
+    }
+
+    fn close(&self, id: &GroupKey, group: &SharedGroup<E>) {
+        let mut open = self.0.borrow_mut();
+        if open.get(id).is_some_and(|newest| Rc::ptr_eq(newest, group)) {
+            open.remove(id);
+        }
+    }
+}
+
+impl<E: NodeEnv> Writes<E> {
+    /// Whether the mutation has to wait for its key, and can share a step with others.
+    pub(super) fn can_join_group(
+        &self,
+        routed: &RoutedRequest<'_, E>,
+        change: &Change<'_>,
+        engine_key: &[u8],
+    ) -> bool {
+        let keyspace = routed.keyspace;
+        let is_slow = || {
+            let read =
+                keyspace.tree.get_latest_cached(engine_key, |it| it.is_some_and(is_slow_to_update));
+            matches!(read, Ok(CachedRead::Done(true)))
+        };
+        (self.store.is_key_locked(keyspace.id, engine_key) || is_slow())
+            && keyspace.can_combine_writes()
+            && can_apply_together(change)
+    }
+
+    /// Writes to the only copy retain their order, so they pass no other update of the key.
+    pub(super) fn join_group(self: &Rc<Self>, member: QueuedWrite<E>, key: &[u8], path: WritePath) {
+        let keyspace = Rc::clone(&member.keyspace);
+        let id = (keyspace.id, key.to_vec());
+        let last_update = self.store.find_last_update(keyspace.id, key);
+        let newest = self.groups.0.borrow().get(&id).cloned();
+        if let Some(group) = newest {
+            let group = &mut *group.borrow_mut();
+            if group.place.is_some() && (group.place == last_update || path == WritePath::First) {
+                return group.members.push_back(member);
+            }
+        }
+        let group = Rc::new(RefCell::new(Group { members: [member].into(), place: None }));
+        let update = Self::build_update(Rc::downgrade(self), Rc::clone(&group));
+        self.store.update_after_read(&keyspace, key, None, update);
+        let place = self.store.find_last_update(keyspace.id, key);
+        group.borrow_mut().place = place.filter(|_| place != last_update);
+        self.groups.0.borrow_mut().insert(id, group);
+    }
+
+    fn build_update(writes: Weak<Self>, group: SharedGroup<E>) -> KeyUpdate<E> {
+        Box::new(move |store, key, stored| {
+            let this = writes.upgrade()?;
+            let keyspace = group.borrow().members.front()?.keyspace.id;
+            this.groups.close(&(keyspace, key.to_vec()), &group);
+            let mut state = group.borrow_mut();
+            let written = this.take_step(&mut state.members, key, stored);
+            let place = state.place.filter(|_| !state.members.is_empty());
+            drop(state);
+            if let Some(place) = place {
+                store.continue_update(keyspace, key, (place, Self::build_update(writes, group)));
+            }
+            written
+        })
+    }
+
+    /// Starts at least the first member. Returns the object if it has written one.
+    fn take_step(
+        self: &Rc<Self>,
+        members: &mut VecDeque<QueuedWrite<E>>,
+        key: &[u8],
+        stored: Result<Option<&[u8]>, &coronet_lsm::Error>,
+    ) -> Option<Vec<u8>> {
+        let now = self.context.env().now();
+        members.retain_mut(|member| {
+            member.write.attempt = self.store.dots().build_attempt(member.write.first_attempt);
+            let is_expired = member.reply.is_expired(now);
+            if is_expired {
+                count(&self.context.counters().deadline_exceeded);
+                self.connections.send_error(&member.reply, &RequestError::deadline_exceeded());
+            }
+            !is_expired
+        });
+        // The replicas may have changed while the group has waited.
+        let QueuedWrite { keyspace, write, .. } = members.front()?;
+        let replicas = self.context.replicas(to_leaf(key), keyspace.replication());
+        let path = match self.context.choose_write_path(&write.options, &replicas) {
+            WritePath::First if self.store.is_incomplete(to_partition(key), keyspace) => {
+                WritePath::Remote
+            }
+            path => path,
+        };
+        if let (Ok(stored), true) = (stored, path != WritePath::Remote)
+            && let Some(object) = self.apply_members(members, StoredEntry { key, stored }, path)
+        {
+            return Some(object);
+        }
+        let first = members.pop_front()?;
+        if path == WritePath::Alone {
+            return first.run(&self.store, key, stored);
+        }
+        let operation = first.write.to_operation(&[], first.value.as_deref());
+        self.coordinate_member(&first, first.reply.clone(), key, operation);
+        None
+    }
+
+    /// `None` if nothing was written, because the first member has to run alone.
+    fn apply_members(
+        self: &Rc<Self>,
+        members: &mut VecDeque<QueuedWrite<E>>,
+        entry: StoredEntry<'_>,
+        path: WritePath,
+    ) -> Option<Vec<u8>> {
+        let scratch = &mut *self.scratch.borrow_mut();
+        let group = self.build_object(members, entry, path, &mut scratch.object)?;
+        let count = group.results.len();
+        self.store.reserve_dots(to_partition(entry.key), count).ok()?;
+        entry.key.clone_into(&mut scratch.key);
+        scratch.stored_sum =
+            ObjectWrite::new(self.store.engine(), entry.key, &[], entry.stored).stored_sum;
+        // The proxy has the latest deadline.
+        let last = members.range(..count).max_by_key(|member| member.write.options.deadline)?;
+        let QueuedWrite { keyspace, write, .. } = last;
+        let local = LocalWrite {
+            store: &self.store,
+            keyspace: keyspace.as_ref(),
+            write,
+            value: last.value.as_deref(),
+        };
+        let proxy = self.connections.open_proxy(&last.reply);
+        let started = match path {
+            WritePath::Alone => local.store_only_copy(scratch, &group.last, &proxy),
+            _ => local.encode_context(None, &group.last, &mut scratch.context).and_then(|()| {
+                let rpc_id =
+                    self.queue_commit(local.store_object(scratch)?, to_partition(entry.key));
+                let delta = build_delta(write.kind, entry.stored, &scratch.object);
+                let operation = scratch.to_operation(&group.last, delta, &write.options, rpc_id);
+                self.coordinate_member(last, proxy.clone(), entry.key, operation);
+                Ok(())
+            }),
+        };
+        if started.is_err() {
+            self.connections.close_proxy(&proxy);
+            return None;
+        }
+        for other in members.range(..count).filter(|it| !std::ptr::eq(*it, last)) {
+            keyspace.client_data.record_write(entry.key, other.value.as_ref().map_or(0, Vec::len));
+        }
+        let replies =
+            members.drain(..count).map(|member| member.reply).zip(group.results).collect();
+        self.context
+            .env()
+            .spawn(TaskClass::Foreground, Rc::clone(self).relay_results(proxy, replies));
+        Some(scratch.object.clone())
+    }
+
+    /// Applies the first members that ask for the same acknowledgments.
+    fn build_object(
+        &self,
+        members: &VecDeque<QueuedWrite<E>>,
+        entry: StoredEntry<'_>,
+        path: WritePath,
+        object: &mut Vec<u8>,
+    ) -> Option<AppliedGroup> {
+        let QueuedWrite { keyspace, write, .. } = members.front()?;
+        let issuer = KeyIssuer { dots: self.store.dots(), keyspace, entry };
+        let deadline = write.options.deadline;
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        for member in members.iter().take(MAX_STEP_MUTATIONS) {
+            let change = member.write.to_change(member.value.as_deref());
+            if bytes > MAX_STEP_BYTES
+                || (PutOptions { deadline, ..member.write.options }) != write.options
+                || (path == WritePath::First && issuer.needs_lookup(&change))
+            {
+                break;
+            }
+            bytes += change.value.map_or(0, <[u8]>::len);
+            changes.push(change);
+        }
+        object.clear();
+        self.store.dots().apply_together(keyspace, entry, &changes, object)
+    }
+
+    fn coordinate_member(
+        &self,
+        member: &QueuedWrite<E>,
+        reply: PendingReply,
+        key: &[u8],
+        operation: Operation,
+    ) {
+        let key = HashedKey { key: to_user_key(key), hash: member.write.hash, leaf: to_leaf(key) };
+        let client = ClientReply {
+            change_format: ChangeFormat::default(),
+            reply,
+            keyspace: member.keyspace.id,
+            hash: key.hash,
+            conflicts: Conflicts::default(),
+            prefix: Vec::new(),
+        };
+        self.router.start_coordinator(client.into(), &member.keyspace, key, operation);
+    }
+
+    async fn relay_results(
+        self: Rc<Self>,
+        proxy: PendingReply,
+        members: Vec<(PendingReply, (Hlc, i64))>,
+    ) {
+        let got = self.connections.wait_for_proxy(&proxy).await;
+        for (reply, (hlc, result)) in members {
+            self.connections.relay_reply(&got, &reply, Some((hlc, &result.to_le_bytes())));
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Many clients on one key: shared rounds, combined writes, and admission by bytes.
+//! `CORONET_SIM_SEED=7` or `0..3000` selects the seeds of the random runs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{GetReply, MutateReply, PutBody, PutReply, Request, WatchBody, WatchPage};
+use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
+use coronet_probe::Bug;
+use coronet_ring::ObjectRef;
+use coronet_server::node::RespSettings;
+use coronet_sim_cluster::Reply;
+use coronet_sim_cluster::cluster::conditions::run_crowds;
+use coronet_sim_cluster::cluster::requests::connect;
+use futures_util::future::{join, join_all};
+
+use crate::parallel::map_seeds;
+use crate::script::{START_TIME, Script};
+
+#[test]
+fn crowds_get_one_order() {
+    let reports = map_seeds(0..20, |seed| {
+        let report = run_crowds(seed, None);
+        if let Some(first) = report.violations.first() {
+            println!("seed {seed} FAILED: {}: {first}", report.setting);
+        }
+        [report.acknowledged, report.reads, report.faults, report.violations.len() as u64]
+    });
+    let [writes, reads, faults, violations] =
+        [0, 1, 2, 3].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
+    println!("{} seeds, {writes} writes, {reads} reads, {faults} faults", reports.len());
+    assert_eq!(violations, 0);
+    assert!(writes > faults);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn crowds_find_seeded_bugs() {
+    for (bug, first) in
+        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 0), (Bug::RiderNotInDoubt, 0)]
+    {
+        let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
+        let seed = (first..300).chain(0..first).find(finds);
+        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
+        println!("{bug}: seed {seed}");
+        assert_eq!(run_crowds(seed, None).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+/// The nodes have their default settings, and engines with room for large values.
+fn start(setting: &str, bug: Option<Bug>) -> Script {
+    let script = Script::start_prepared(setting, 3600, bug, |world| {
+        world.resp_settings = RespSettings::default();
+        world.use_default_blind_writes();
+        world.use_large_engines();
+    });
+    let mut even = script.world.normal_conditions;
+    (even.delay, even.late) = (200, 0);
+    script.world.peer_network.heal(even);
+    script
+}
+
+/// The history must end well, but not with the bug.
+fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+    assert!(ends_well(&mut start(setting, None)));
+    if cfg!(debug_assertions) {
+        assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
+    }
+}
+
+fn sum_counter(script: &Script, name: &str) -> u64 {
+    (0..3).map(|host| script.read_counter(host, name)).sum()
+}
+
+/// Sends the commands at once, in turn through the first `hosts` nodes. Returns the replies, and how
+/// much the counter has grown on all nodes.
+fn rush(script: &Script, hosts: usize, commands: &[String], counter: &str) -> (Vec<String>, u64) {
+    let before = sum_counter(script, counter);
+    let clients = commands.iter().enumerate().map(|(at, it)| script.send_redis(at % hosts, it));
+    let replies = script.world.sim.block_on(join_all(clients));
+    (replies, sum_counter(script, counter) - before)
+}
+
+fn parse_numbers(replies: &[String]) -> BTreeSet<u64> {
+    replies.iter().map(|reply| reply.parse().unwrap()).collect()
+}
+
+#[test]
+fn waiting_transactions_share_their_rounds_and_each_gets_its_own_number() {
+    for setting in ["N=3", "N=1"] {
+        let script = start(setting, None);
+        script.redis(0, "MULTI\nINCRBY hot 0\nEXEC");
+        let commands = vec!["MULTI\nINCR hot\nEXEC".to_owned(); 90];
+        let (replies, writes) = rush(&script, 3, &commands, "engine.writes");
+        assert_eq!(parse_numbers(&replies), (1..=90).collect(), "{setting}");
+        assert!(writes < 90, "{setting}: {writes}");
+    }
+}
+
+/// The first transaction waits for a slow promise, while a plain write passes it.
+#[test]
+fn operation_joins_no_round_that_has_begun() {
+    check_trap("N=3", Bug::RiderJoinsLate, |script| {
+        [0, 1].into_iter().for_each(|to| script.world.peer_network.slow_down(2, to, 40));
+        (0..12).all(|key| {
+            script.redis(0, &format!("SET {key} old"));
+            script.world.run_for(Duration::from_millis(100));
+            let (first, last) = (format!("SET {key} x IFEQ none"), format!("SET {key} x NX GET"));
+            let later = async {
+                script.send_redis(0, &format!("SET {key} new")).await;
+                script.send_redis(0, &last).await
+            };
+            script.world.sim.block_on(join(script.send_redis(0, &first), later)).1 == "new"
+        })
+    });
+}
+
+#[test]
+fn clients_of_all_nodes_win_swaps() {
+    let script = &start("N=3", None);
+    script.redis(0, "SET hot 0");
+    let compete = async |client: usize| {
+        let (mut known, mut wins) = (0, 0);
+        while known < 120 {
+            let swap = format!("SET hot {} IFEQ {known} GET", known + 1);
+            let found: u32 = script.send_redis(client % 3, &swap).await.parse().unwrap();
+            wins += u32::from(found == known);
+            known = found + u32::from(found == known);
+        }
+        wins
+    };
+    let wins = script.world.sim.block_on(join_all((0..6).map(compete)));
+    assert_eq!(wins.iter().sum::<u32>(), 120);
+    assert!(wins.iter().all(|wins| *wins >= 5), "{wins:?}");
+}
+
+/// A round on the large value has no riders, and the slow links make the queue longer than any
+/// timeout of a forwarded operation.
+#[test]
+fn forwarded_operations_retain_their_places_in_a_long_queue() {
+    let script = &start("N=3", None);
+    script.redis(0, &format!("SET hot {}", "x".repeat(300 << 10)));
+    let mut slow = script.world.normal_conditions;
+    (slow.delay, slow.late) = (20_000, 0);
+    script.world.peer_network.heal(slow);
+    let env = &script.world.sim.node_env("clients");
+    let ends = script.world.sim.block_on(join_all((0..60_u32).map(async |client| {
+        env.sleep(Duration::from_millis(10) * client).await;
+        let reply = script.send_redis(client as usize % 3, "SET hot y IFEQ none").await;
+        assert_eq!(reply, "$-1");
+        env.now()
+    })));
+    // The way to the leader and back lets its own clients pass a few of the others.
+    let passed = |client: usize| ends[..client].iter().filter(|end| **end > ends[client]).count();
+    assert!((6..60).all(|client| passed(client) <= 6), "{ends:?}");
+}
+
+#[test]
+fn blind_writes_of_a_contended_key_are_combined_and_leave_no_siblings() {
+    for (bytes, crowd) in [(10, 60), (40 << 10, 18)] {
+        let script = start("N=3", None);
+        let commands = Vec::from_iter((0..crowd).map(|it| format!("SET hot {it:0bytes$}")));
+        rush(&script, 3, &commands, "engine.writes");
+        let siblings = sum_counter(&script, "node.siblings_left");
+        let (replies, writes) = rush(&script, 3, &commands, "engine.writes");
+        assert!(replies.iter().all(|reply| reply == "OK"));
+        assert!(writes <= 3 * crowd / 2, "{bytes}: {writes}");
+        assert_eq!(sum_counter(&script, "node.siblings_left"), siblings);
+        assert_eq!(count_values(&script, b"hot"), 1);
+    }
+}
+
+fn count_values(script: &Script, key: &[u8]) -> usize {
+    let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
+    GetReply::decode(&script.call(0, &Request::Get { key }, &header).body).unwrap().len()
+}
+
+/// Sends large values through host 0 at once.
+fn put_all(script: &Script, keys: &[Vec<u8>], bytes: usize, header: &RequestHeader) -> Vec<Reply> {
+    script.world.sim.block_on(join_all(keys.iter().zip(0..).map(async |(key, number)| {
+        let request = Request::Put(PutBody { key, context: &[], value: &vec![number; bytes] });
+        script.send(0, &request, header, None).await
+    })))
+}
+
+#[test]
+fn client_of_an_absorbed_write_has_not_seen_its_successor() {
+    check_trap("N=3", Bug::AbsorbedWriteSeesSuccessor, |script| {
+        let (key, header) = (&b"hot"[..], RequestHeader::new(Op::Put, 0));
+        let replies = put_all(script, &vec![key.to_vec(); 8], 40 << 10, &header);
+        let found = script.call(0, &Request::Get { key }, &RequestHeader::new(Op::Get, 0));
+        let last = GetReply::decode(&found.body).unwrap().iter().next().unwrap().value[0];
+        // Each of the others adds a sibling.
+        for (_, reply) in replies.iter().enumerate().filter(|(at, _)| *at != usize::from(last)) {
+            let context = PutReply::decode(&reply.body).unwrap().context;
+            script.call(0, &Request::Put(PutBody { key, context, value: b"next" }), &header);
+        }
+        count_values(script, key) == 8
+    });
+}
+
+/// The other replicas are so far away that only some of the writes can finish in time.
+#[test]
+fn large_writes_that_cannot_finish_are_refused_and_not_applied() {
+    let mut script = start("N=3", None);
+    let mut slow = script.world.normal_conditions;
+    (slow.delay, slow.late) = (60_000, 0);
+    script.world.peer_network.heal(slow);
+    let keys = Vec::from_iter((0..120).map(|key| vec![key]));
+    let header = RequestHeader { deadline_us: 1_000_000, ..RequestHeader::new(Op::Put, 0) };
+    let replies = put_all(&script, &keys, 512 << 10, &header);
+    script.heal();
+    let statuses = Vec::from_iter(replies.iter().map(|reply| reply.header.status));
+    let count = |status| statuses.iter().filter(|it| **it == status).count();
+    let [written, busy] = [Status::Ok, Status::Error(ErrorCode::Busy)].map(count);
+    assert!(written >= 10 && busy >= 10 && written + busy == keys.len(), "{statuses:?}");
+    for (key, status) in keys.iter().zip(statuses) {
+        assert_eq!(script.has_value(key), status == Status::Ok);
+    }
+}
+
+/// Adds each of 60 members twice to a large set, in one pipeline. Returns how many were new.
+fn add_members(script: &Script) -> i64 {
+    let members = Vec::from_iter((0..800).map(|member| format!("member{member}")));
+    script.redis(0, &format!("SADD set {}", members.join(" ")));
+    let values = Vec::from_iter((0..120).map(|it| Mutation::add_members([[it / 2]]).encode()));
+    let add = |value| Request::Mutate(PutBody { key: b"set", context: &[], value });
+    let requests = Vec::from_iter(values.iter().map(Vec::as_slice).map(add));
+    let env = script.world.sim.node_env("clients");
+    let node = script.world.directory.borrow()[0].clone().unwrap();
+    script.world.sim.block_on(async {
+        let client = connect(&env, &node).await.unwrap();
+        let mut added = 0;
+        for mut replies in client.send_pipeline(&requests, &RequestHeader::new(Op::Mutate, 0)) {
+            added += MutateReply::decode(&replies.recv().await.unwrap().body).unwrap().result;
+        }
+        added
+    })
+}
+
+#[test]
+fn waiting_mutations_of_a_large_set_are_replicated_together() {
+    let script = start("N=3", None);
+    assert_eq!(add_members(&script), 60);
+    assert_eq!(script.redis(1, "SCARD set"), "860");
+    assert!((1..60).contains(&sum_counter(&script, "node.deltas_merged")));
+}
+
+#[test]
+fn feed_reports_each_of_the_writes_that_wait_together() {
+    check_trap("N=3", Bug::FeedOmitsCombinedWrites, |script| {
+        script.alter_default_keyspace(&[("feed", "16MiB")]);
+        let watch = |position: &[u8]| {
+            script.operate(0, &Request::Watch(WatchBody { position, ..WatchBody::default() }))
+        };
+        let mut position = WatchPage::decode(&watch(&[])).unwrap().position.to_vec();
+        let swaps = Vec::from_iter((0..30).map(|it| format!("GETSET small {it}")));
+        rush(script, 3, &swaps, "engine.writes");
+        put_all(script, &vec![b"large".to_vec(); 8], 40 << 10, &RequestHeader::new(Op::Put, 0));
+        script.world.sim.run_for(START_TIME);
+        let mut values = BTreeSet::new();
+        loop {
+            let body = watch(&position);
+            let page = WatchPage::decode(&body).unwrap();
+            for change in &page.changes {
+                let object = ObjectRef::decode(change.object).unwrap();
+                values.extend(object.values().map(|it| it.value.to_vec()));
+            }
+            position = page.position.to_vec();
+            if page.is_caught_up {
+                return values.len() == 38;
+            }
+        }
+    });
+}
