@@ -221,7 +221,8 @@ impl<'a> TypedState<'a> {
     pub fn list_entries(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {
         let first = EntryKey { path: prefix, dot: Dot::new(Actor(0), 0) };
         let entries = self.entries.range(first..).map(|(key, content)| (*key, *content));
-        entries.take_while(move |(key, _)| key.path.starts_with(prefix))
+        // An empty slice has no valid address, which makes the masked loads of `memcmp` slow.
+        entries.take_while(move |(key, _)| prefix.is_empty() || key.path.starts_with(prefix))
     }
 
     pub fn list_visible(&self, prefix: &'a [u8]) -> impl Iterator<Item = Entry<'a>> {

@@ -238,6 +238,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.outbox.tick();
         self.confirm_departures();
         self.notify_forwarders();
+        self.grant_turns();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
             self.latencies.decay_averages();

@@ -16,7 +16,7 @@ use crate::node::{NodeEnv, to_micros};
 
 impl<E: NodeEnv> Coordination<E> {
     pub(super) fn grant_turns(&mut self) {
-        while let Some(id) = self.turns.pop_granted() {
+        while let Some(id) = self.turns.pop_granted(|| to_micros(self.env.now())) {
             let effects = self.step_proposer(id, Cue::Turn);
             self.run_effects(id, effects);
         }

@@ -9,6 +9,8 @@ use coronet_ring::{Actor, KeyspaceId, NodeId, Subpartition};
 use crate::node::NodeEnv;
 use crate::node::cluster::peers::LaneId;
 
+/// Further rounds would only wait for the replicas, where their timers would start them again.
+const MAX_RUNNING: usize = 256;
 /// A random turn goes to one of so many oldest requests.
 const LOTTERY_SIZE: usize = 32;
 /// Longest wait for the clients that have lost a compare-and-swap.
@@ -30,6 +32,8 @@ pub struct Forwarder {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
+    /// The request waits until fewer others run.
+    GrantedTo(u64),
     HeldBy(u64),
     /// Passes on once so many requests wait, or at that time.
     Gathering {
@@ -49,8 +53,10 @@ pub(super) struct Turns {
     ballots: Option<Ballots>,
     queues: BTreeMap<Leaf, Queue>,
     gatherings: BTreeSet<(Micros, Leaf)>,
-    /// Requests that have got their turn and have not been told yet.
-    granted: VecDeque<u64>,
+    /// Requests that have got their turn and have not been told yet. Some may have left since.
+    granted: VecDeque<(Leaf, u64)>,
+    /// The turns that are held.
+    running: usize,
     forwarders: BTreeMap<u64, Forwarder>,
     /// When the forwarders get their next notice, and the newest request at the last one.
     next_notice: (Micros, u64),
@@ -63,8 +69,8 @@ impl Turns {
 
     pub(super) fn join(&mut self, leaf: Leaf, id: u64) {
         let Some(queue) = self.queues.get_mut(&leaf) else {
-            self.queues.insert(leaf, Queue { turn: Turn::HeldBy(id), waiting: VecDeque::new() });
-            return self.granted.push_back(id);
+            self.queues.insert(leaf, Queue { turn: Turn::GrantedTo(id), waiting: VecDeque::new() });
+            return self.granted.push_back((leaf, id));
         };
         queue.waiting.push_back(id);
         if matches!(queue.turn, Turn::Gathering { count, .. } if queue.waiting.len() >= count) {
@@ -95,7 +101,9 @@ impl Turns {
         (now, lot): (Micros, u64),
     ) {
         let Some(queue) = self.queues.get_mut(&leaf) else { return };
-        if queue.turn != Turn::HeldBy(id) {
+        if queue.turn == Turn::HeldBy(id) {
+            self.running -= 1;
+        } else if queue.turn != Turn::GrantedTo(id) {
             // Requests time out about in the order of their arrival.
             if let Some(at) = queue.waiting.iter().position(|waiting| *waiting == id) {
                 queue.waiting.remove(at);
@@ -117,8 +125,8 @@ impl Turns {
         let Some(queue) = self.queues.get_mut(&leaf) else { return };
         let at = lot as usize % queue.waiting.len().clamp(1, LOTTERY_SIZE);
         if let Some(next) = queue.waiting.remove(at) {
-            queue.turn = Turn::HeldBy(next);
-            self.granted.push_back(next);
+            queue.turn = Turn::GrantedTo(next);
+            self.granted.push_back((leaf, next));
         } else {
             self.queues.remove(&leaf);
         }
@@ -144,13 +152,29 @@ impl Turns {
     pub(super) fn list_holders(&self) -> Vec<u64> {
         let holders = self.queues.values().filter_map(|queue| match queue.turn {
             Turn::HeldBy(id) => Some(id),
-            Turn::Gathering { .. } => None,
+            Turn::GrantedTo(_) | Turn::Gathering { .. } => None,
         });
         holders.collect()
     }
 
-    pub(super) fn pop_granted(&mut self) -> Option<u64> {
-        self.granted.pop_front()
+    /// Rounds that are all stuck, as on replicas that have just failed, hold up no others.
+    pub(super) fn pop_granted(&mut self, now: impl FnOnce() -> Micros) -> Option<u64> {
+        if self.running >= MAX_RUNNING && self.is_advancing(now()) {
+            return None;
+        }
+        loop {
+            let (leaf, id) = self.granted.pop_front()?;
+            let queue = self.queues.get_mut(&leaf).filter(|it| it.turn == Turn::GrantedTo(id));
+            if let Some(queue) = queue {
+                queue.turn = Turn::HeldBy(id);
+                self.running += 1;
+                return Some(id);
+            }
+        }
+    }
+
+    fn is_advancing(&self, now: Micros) -> bool {
+        self.ballots.as_ref().is_some_and(|ballots| ballots.is_advancing(now))
     }
 
     pub(super) fn add_forwarder(&mut self, id: u64, forwarder: Forwarder) {
@@ -165,7 +189,7 @@ impl Turns {
     /// progress they learn nothing, and turn to another one.
     pub(super) fn list_due_notices(&mut self, now: Micros) -> Vec<(u64, Forwarder)> {
         let (due_at, newest) = self.next_notice;
-        if now < due_at || !self.ballots.as_ref().is_some_and(|it| it.is_advancing(now)) {
+        if now < due_at || !self.is_advancing(now) {
             return Vec::new();
         }
         let last = self.forwarders.last_key_value().map_or(newest, |(id, _)| *id);
@@ -176,5 +200,45 @@ impl Turns {
     /// After a restart the node would take a response for that to another request.
     pub(super) fn drop_forwarders(&mut self, node: NodeId) {
         self.forwarders.retain(|_, forwarder| forwarder.node != node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_ring::PartitionId;
+
+    use super::*;
+
+    fn to_leaf(number: u16) -> Leaf {
+        (KeyspaceId::DEFAULT, Subpartition::whole(PartitionId(number)))
+    }
+
+    fn pop_all(turns: &mut Turns) -> Vec<u64> {
+        std::iter::from_fn(|| turns.pop_granted(|| 0)).collect()
+    }
+
+    #[test]
+    fn request_that_leaves_before_it_has_started_passes_its_turn_on() {
+        let mut turns = Turns::default();
+        (1..=3).for_each(|id| turns.join(to_leaf(0), id));
+        turns.leave(to_leaf(0), 1, Succession::Oldest, (0, 7));
+        assert_eq!((pop_all(&mut turns), turns.running), (vec![2], 1));
+        [3, 2].into_iter().for_each(|id| turns.leave(to_leaf(0), id, Succession::Oldest, (0, 7)));
+        assert_eq!((pop_all(&mut turns), turns.running, turns.queues.len()), (vec![], 0, 0));
+    }
+
+    #[test]
+    fn turn_after_a_lost_swap_waits_for_its_clients_or_for_a_moment() {
+        let mut turns = Turns::default();
+        turns.join(to_leaf(0), 1);
+        pop_all(&mut turns);
+        turns.leave(to_leaf(0), 1, Succession::RandomAfter(2), (0, 1));
+        turns.join(to_leaf(0), 2);
+        assert!(pop_all(&mut turns).is_empty());
+        turns.join(to_leaf(0), 3);
+        assert_eq!((pop_all(&mut turns), turns.next_tick()), (vec![3], None));
+        turns.leave(to_leaf(0), 3, Succession::RandomAfter(2), (0, 1));
+        turns.tick(GATHERING_TIME);
+        assert_eq!(pop_all(&mut turns), [2]);
     }
 }

@@ -28,6 +28,9 @@ use crate::node::map::{Map, new_map};
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A typed value of this size takes about 0.1 ms to decode and encode.
 const MIN_SLOW_BYTES: usize = 16 << 10;
+/// One turn of the event loop may get only 20 of the waiting events from the kernel. A yield costs
+/// nothing once there are none.
+const YIELDS_BEFORE_SLOW_UPDATE: usize = 64;
 
 /// Whether updates of the object wait in the queue of its key.
 #[inline]
@@ -241,11 +244,15 @@ impl<E: NodeEnv> Store<E> {
                     Some(read) => read,
                     None => tree.get_latest(&lock_key.1).await,
                 };
+                if read.as_ref().is_ok_and(|it| it.as_deref().is_some_and(is_slow_to_update)) {
+                    for _ in 0..YIELDS_BEFORE_SLOW_UPDATE {
+                        store.context.env().coop().await;
+                    }
+                }
                 store.run_updates(&lock_key, read);
                 if store.key_locks.try_unlock(&lock_key) {
                     break;
                 }
-                store.context.env().coop().await;
             }
         });
     }

@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Offers three nodes ten times their peak rate of writes. Exits with 1 if they serve less than 80 % of it.
+
+    perf/overload/sizes.py [DIR [SIZE...]]
+
+The writes are plain ones, or rounds in a linearizable keyspace, of one key or many. The nodes share one CPU, and the
+generator has another. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes
+about 80 s per size.
+"""
+
+import itertools
+import json
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import time
+from typing import Any
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+from local_nodes import Nodes, start_empty_nodes
+
+SIZES = [100, 65_536, 1_000_000, 4_000_000]
+CONNECTIONS = 24
+# The peak is that of a closed loop with about so many bytes in flight, and at most 16 requests per connection.
+PEAK_BYTES = 8 << 20
+# Under overload the generator may have so many in flight, and at most 1,024 requests per connection.
+OVERLOAD_BYTES = 768 << 20
+DEADLINE = "4s"
+MIN_SHARE = 0.8
+
+
+def run_bench(nodes: Nodes, options: str) -> Any:
+    """No success at all is a result, too."""
+    done = subprocess.run(nodes.build_bench(f"--read-percent 0 {options}"), capture_output=True, check=False)
+    if not done.stdout:
+        sys.exit(done.stderr.decode())
+    return json.loads(done.stdout)
+
+
+def read_peak_mib(pid: str) -> int:
+    return int(re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[0]) // 1024
+
+
+def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, keys: int) -> float:
+    """Prints one row, and returns its share."""
+    os.sched_setaffinity(0, cpus[:1])
+    with start_empty_nodes(build, 3) as nodes:
+        os.sched_setaffinity(0, cpus[1:])
+        while nodes.run_command(f"keyspace create load {'--linearizable' * is_ordered}", check=False).returncode:
+            time.sleep(0.5)
+        load = f"--keyspace load --keys {keys} --value-size {size}"
+        in_flight = min(max(PEAK_BYTES // size, 3), 16 * CONNECTIONS)
+        shape = f"--connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
+        peak = run_bench(nodes, f"{load} {shape} --warmup 2 --seconds 4")["throughput"]
+        shape = f"--connections {CONNECTIONS} --depth {min(OVERLOAD_BYTES // size // CONNECTIONS, 1024)}"
+        run = run_bench(nodes, f"{load} {shape} --deadline {DEADLINE} --rate {10 * peak:.0f} --warmup 4 --seconds 6")
+        memory = max(map(read_peak_mib, nodes.pids))
+    share: float = run["throughput"] / peak
+    errors = "; ".join(f"{kind}: {count:,}" for kind, count in run["errors"].items())
+    kind = "rounds" if is_ordered else "plain"
+    answered = run["requests"] / run["seconds"] / peak
+    row = f"{size:,} | {kind} | {keys:,} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {memory} | {errors}"
+    print(f"| {row} |", flush=True)
+    return share
+
+
+def main(arguments: list[str]) -> bool:
+    build = pathlib.Path(arguments[0] if arguments else "target/release").resolve()
+    cpus = sorted(os.sched_getaffinity(0))
+    print("| bytes | writes | keys | peak per s | answered / peak | served / peak | memory, MiB | errors |")
+    print("|---" * 8 + "|")
+    cases = itertools.product([int(size) for size in arguments[1:]] or SIZES, (False, True), (1, 100_000))
+    return min(measure(build, cpus, *case) for case in cases) >= MIN_SHARE
+
+
+if __name__ == "__main__":
+    sys.exit(not main(sys.argv[1:]))
