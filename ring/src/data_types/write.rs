@@ -23,7 +23,10 @@ use crate::causality::update::{
     find_earlier_attempt, issue_dot,
 };
 use crate::collection::retired::MAX_ACTORS_OF_ONLY_NODE;
-use crate::{CausalContext, Conflicts, Dot, Expiry, Hlc, ObjectRef, SiblingRef, select_visible};
+use crate::{
+    CausalContext, Conflicts, Dot, Expiry, Hlc, ObjectRef, SiblingRef, VersionVector,
+    select_visible,
+};
 
 /// What a write needs to know of the issuing replica.
 #[derive(Debug, Clone, Copy)]
@@ -213,6 +216,8 @@ struct TypedWrite<'a> {
     state: TypedState<'a>,
     /// The context of the new object, which includes `dot`.
     context: CausalContext,
+    /// The vector after the previous mutation of a group, if there is one.
+    previous: Option<VersionVector>,
     dot: Dot,
     hlc: Hlc,
     wall: Hlc,
@@ -241,6 +246,7 @@ impl<'a> TypedWrite<'a> {
             targets,
             state,
             context,
+            previous: None,
             dot,
             hlc,
             wall,
@@ -414,7 +420,7 @@ impl<'a> TypedWrite<'a> {
         let seen = match self.change.context {
             Some(context) => find_read_writes(&self.stored, &self.state, context, self.targets)
                 .ok_or(ChangeError::Changed)?,
-            None => self.stored.vector(),
+            None => self.previous.take().unwrap_or_else(|| self.stored.vector()),
         };
         // What the client has read may have expired only in this copy.
         let can_lack_entries = self.is_waiting()

@@ -8,9 +8,15 @@ use coronet_net::{Mutation, Op, RequestHeader, Status};
 use coronet_probe::{Bug, Watch};
 use coronet_ring::Expiry;
 
-use crate::support::{Conn, TestNode, decode_context, decode_values};
+use crate::support::{Conn, TestNode, build_config, decode_context, decode_values};
 
 const KEY: &[u8] = b"set";
+
+fn start_node() -> TestNode {
+    let mut config = build_config(1);
+    config.limits.max_value_bytes = 64 << 10;
+    TestNode::with(config)
+}
 
 fn encode(conn: &Conn<'_>, mutation: &Mutation, expiry: Option<Expiry>, into: &mut Vec<u8>) {
     let request = Request::Mutate(PutBody { key: KEY, context: &[], value: &mutation.encode() });
@@ -44,7 +50,7 @@ fn collect_results(node: &TestNode, conn: &Conn<'_>) -> Vec<Option<i64>> {
 
 #[test]
 fn mutations_retain_their_order_and_their_own_results() {
-    let node = TestNode::new(1);
+    let node = start_node();
     let conn = create_set(&node, None);
     let (add, remove) = (Mutation::add_members(["a"]), Mutation::remove_members(["a"]));
     let steps = [&add, &add, &Mutation::increment(1), &add, &remove, &remove, &add, &add];
@@ -55,7 +61,7 @@ fn mutations_retain_their_order_and_their_own_results() {
 
 #[test]
 fn other_client_is_served_before_the_mutations_that_have_arrived_earlier() {
-    let node = TestNode::new(1);
+    let node = start_node();
     let (conn, other) = (create_set(&node, None), node.connect_client(0));
     let count_writes = || conn.core().shard().unwrap().stats().engine.writes;
     let before = count_writes();
@@ -63,7 +69,7 @@ fn other_client_is_served_before_the_mutations_that_have_arrived_earlier() {
     other.send(&RequestHeader { op: Op::Ping, ..other.header() }, &Request::Ping(&[]));
     assert_eq!((other.take().0.is_empty(), count_writes()), (false, before));
     assert_eq!(collect_results(&node, &conn), [Some(1); 300]);
-    assert!(count_writes() <= before + 4);
+    assert!(count_writes() <= before + 6);
 }
 
 /// A context from before the expiry would cover a dot that is issued again.
@@ -72,7 +78,7 @@ fn dots_of_a_group_are_not_issued_again_after_the_value_has_expired() {
     let bugs = [None, Some(Bug::GroupDotsReissued)];
     for bug in bugs.into_iter().filter(|bug| bug.is_none() || cfg!(debug_assertions)) {
         let _watch = Watch::start(bug);
-        let node = TestNode::new(1);
+        let node = start_node();
         let conn = create_set(&node, Some(Expiry(node.env().wall_micros() / 1000 + 5000)));
         send_all(
             &conn,

@@ -8,8 +8,8 @@ fn draw_mutation(draw: impl Fn(u64) -> u64) -> Mutation {
     let (op, kind) = match draw(60) {
         0 => (MutationOp::Increment(i64::MAX), 0),
         1 => (MutationOp::Increment(1), 1),
-        2 => (Mutation::remove_members([name]).op, 1),
-        3..30 => (MutationOp::Increment(draw(9).cast_signed() - 4), 0),
+        2..5 => (Mutation::remove_members([name]).op, 1),
+        5..30 => (MutationOp::Increment(draw(9).cast_signed() - 4), 0),
         30..50 => (Mutation::add_members([name]).op, 1),
         _ => (Mutation::assign(format!("text{name}")).op, 2),
     };
@@ -18,7 +18,32 @@ fn draw_mutation(draw: impl Fn(u64) -> u64) -> Mutation {
 
 #[test]
 fn group_has_the_results_and_the_bytes_of_its_mutations_in_turn() {
-    let [mut own, mut other] = create_peers();
+    compare_groups(create_peers());
+    compare_groups(create_replicas());
+}
+
+#[test]
+fn removals_share_a_second_step_only_if_each_has_found_its_members() {
+    let [mut replica] = create_peers();
+    replica.mutate(Mutation::add_members(["a", "b", "c", "d"])).unwrap();
+    let apply = |members: &[&str]| {
+        let values =
+            Vec::from_iter(members.iter().map(|it| Mutation::remove_members([*it]).encode()));
+        let change =
+            |value| Change { kind: WriteKind::Mutation, value: Some(value), ..Change::default() };
+        let changes = Vec::from_iter(values.iter().map(Vec::as_slice).map(change));
+        let (last_dot, now) = (Dot::new(replica.actor, 9), Hlc::from_micros(9));
+        let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+        let stored = replica.copy.as_ref().unwrap();
+        let group =
+            apply_together(stored, &changes, (issuer, replica.surroundings), &mut Vec::new());
+        Mutation::decode(&group.unwrap().removal).unwrap()
+    };
+    assert_eq!(apply(&["a", "b", "x", "c"]), Mutation::remove_members(["a", "b"]));
+    assert_eq!(apply(&["x", "a"]), Mutation::remove_members(["x"]));
+}
+
+fn compare_groups([mut own, mut other]: [Replica; 2]) {
     let counter = Cell::new(0_u64);
     let draw = |bound| {
         counter.update(|it| it + 1);
@@ -66,5 +91,5 @@ fn group_has_the_results_and_the_bytes_of_its_mutations_in_turn() {
             other.merge_copy(&own);
         }
     }
-    assert!(grouped > 1000 && ended_early > 20, "{grouped}, {ended_early}");
+    assert!(grouped > 600 && ended_early > 20, "{grouped}, {ended_early}");
 }

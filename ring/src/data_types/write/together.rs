@@ -2,6 +2,12 @@
 //!
 //! Each has its own dot, timestamp and receipt. [`apply_in`](super::apply_in) is the definition: a
 //! mutation that it would not simply apply ends the group.
+//!
+//! Where other replicas may have entries that this one lacks, a removal needs a second step. So
+//! removals then form groups of their own, whose step is one removal of all their names. Each of them
+//! must have found all its names, so that the step cannot change its result.
+
+use std::mem::discriminant;
 
 use super::{Issuer, Surroundings, TypedWrite, find_receipt};
 use crate::causality::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
@@ -15,9 +21,11 @@ pub struct AppliedGroup {
     /// The timestamps and results of the first mutations; at least one.
     pub results: Vec<(Hlc, i64)>,
     pub last: AppliedChange,
+    /// The encoded mutation for the second step; empty if the group needs none.
+    pub removal: Vec<u8>,
 }
 
-/// Whether this is the first attempt of a mutation that needs no second step and leaves the expiry.
+/// Whether this is the first attempt of a mutation without a context that leaves the expiry.
 pub fn can_apply_together(change: &Change<'_>) -> bool {
     decode_member(change).is_some()
 }
@@ -28,7 +36,7 @@ fn decode_member(change: &Change<'_>) -> Option<Mutation> {
         && change.expiry.is_none()
         && !change.if_unchanged;
     let mutation = Mutation::decode(change.value.filter(|_| is_simple)?).ok()?;
-    (!mutation.is_removal() && mutation.op != MutationOp::Touch).then_some(mutation)
+    (mutation.op != MutationOp::Touch).then_some(mutation)
 }
 
 /// Applies the first of `changes` in turn, and appends the object to `into`. `None` if the first
@@ -40,7 +48,11 @@ pub fn apply_together(
     into: &mut Vec<u8>,
 ) -> Option<AppliedGroup> {
     let stored = ObjectRef::decode(stored).ok()?;
-    let mutations: Vec<_> = changes.iter().map_while(decode_member).collect();
+    let mut mutations: Vec<_> = changes.iter().map_while(decode_member).collect();
+    if issuer.1.has_peers {
+        let shared = mutations.chunk_by(can_share_step).next()?.len();
+        mutations.truncate(shared);
+    }
     let mut count = mutations.len();
     while count > 0 {
         match apply_all(stored, (&changes[..count], &mutations[..count]), issuer, into) {
@@ -51,6 +63,25 @@ pub fn apply_together(
     None
 }
 
+fn can_share_step(a: &Mutation, b: &Mutation) -> bool {
+    let is_alike = a.path == b.path && discriminant(&a.op) == discriminant(&b.op);
+    is_alike || !(a.is_removal() || b.is_removal())
+}
+
+/// Empty unless the first is a removal.
+fn join_removals(mutations: &[Mutation]) -> Vec<u8> {
+    let names = mutations.iter().flat_map(|mutation| match &mutation.op {
+        MutationOp::Remove(names) | MutationOp::RemoveFields(names) => &names[..],
+        _ => &[],
+    });
+    let op = match mutations[0].op {
+        MutationOp::Remove(_) => MutationOp::Remove(names.cloned().collect()),
+        MutationOp::RemoveFields(_) => MutationOp::RemoveFields(names.cloned().collect()),
+        _ => return Vec::new(),
+    };
+    Mutation { path: mutations[0].path.clone(), op }.encode()
+}
+
 /// The error says how many of the mutations to try next.
 fn apply_all(
     stored: ObjectRef<'_>,
@@ -59,8 +90,7 @@ fn apply_all(
     into: &mut Vec<u8>,
 ) -> Result<AppliedGroup, usize> {
     let targets: Vec<_> = mutations.iter().map(|it| list_write_targets(Some(it))).collect();
-    let state = TypedState::load(&stored, surroundings.wall_micros / 1000).ok();
-    let state = state.filter(|state| state.has_value(&[])).ok_or(0_usize)?;
+    let state = TypedState::load(&stored, surroundings.wall_micros / 1000).map_err(|_| 0_usize)?;
     let first = (mutations.first(), &targets[0]);
     let mut write = TypedWrite::new((stored, state), &changes[0], first, issuer, surroundings)
         .map_err(|_| 0_usize)?;
@@ -69,29 +99,39 @@ fn apply_all(
     for (at, change) in changes.iter().enumerate() {
         (write.change, write.mutation, write.targets) = (change, mutations.get(at), &targets[at]);
         let result = write.apply_member(at == 0).map_err(|_| at)?;
+        let has_missed =
+            mutations[at].is_removal() && result.unsigned_abs() < targets[at].len() as u64;
+        if has_missed && surroundings.has_peers && changes.len() > 1 {
+            return Err(at.max(1));
+        }
         results.push((write.hlc, result));
     }
     write.consolidate_actors();
     let expiry = write.update_expiry();
     write.trim_history(expiry);
-    // Increments have a limit of their own.
-    let increment = mutations.iter().find(|it| matches!(it.op, MutationOp::Increment(_)));
-    write.mutation = increment.or(write.mutation);
+    // Increments have the most limits, and removals the fewest.
+    let rank = |it: &&Mutation| (matches!(it.op, MutationOp::Increment(_)), !it.is_removal());
+    write.mutation = mutations.iter().max_by_key(rank);
     write.check_limits(old_size).map_err(|_| 0_usize)?;
+    write.mutation = mutations.last();
     let (written, result) = results[results.len() - 1];
     let last = write.encode_object(result, written, expiry, into).map_err(|_| 0_usize)?;
-    Ok(AppliedGroup { results, last })
+    let removal = if surroundings.has_peers { join_removals(mutations) } else { Vec::new() };
+    Ok(AppliedGroup { results, last, removal })
 }
 
 impl TypedWrite<'_> {
     fn apply_member(&mut self, is_first: bool) -> Result<i64, ChangeError> {
         // A late write would undo the members before it, which the stored object does not show.
         let is_late = !is_first && self.change.attempt.is_some_and(|it| it.is_late_after(self.hlc));
-        if is_late || find_receipt(&self.stored, &self.state, self.change).is_some() {
+        // Only the definition begins the lifetime of a value.
+        let is_new = !self.state.has_value(&[]);
+        if is_late || is_new || find_receipt(&self.stored, &self.state, self.change).is_some() {
             return Err(ChangeError::TooOld);
         }
         if !is_first {
             let context = std::mem::take(&mut self.context);
+            self.previous = Some(context.vector().clone());
             (self.context, self.dot) = issue_dot(context, &Change::default(), self.dot)?;
             self.hlc = Hlc(self.hlc.0.saturating_add(1));
         }

@@ -38,7 +38,7 @@ fn crowds_get_one_order() {
 #[test]
 fn crowds_find_seeded_bugs() {
     for (bug, first) in
-        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 0), (Bug::RiderNotInDoubt, 0)]
+        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 20), (Bug::RiderNotInDoubt, 51)]
     {
         let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
         let seed = (first..300).chain(0..first).find(finds);
@@ -55,10 +55,14 @@ fn start(setting: &str, bug: Option<Bug>) -> Script {
         world.use_default_blind_writes();
         world.use_large_engines();
     });
-    let mut even = script.world.normal_conditions;
-    (even.delay, even.late) = (200, 0);
-    script.world.peer_network.heal(even);
+    set_delay(&script, 200);
     script
+}
+
+fn set_delay(script: &Script, micros: u64) {
+    let mut even = script.world.normal_conditions;
+    (even.delay, even.late) = (micros, 0);
+    script.world.peer_network.heal(even);
 }
 
 /// The history must end well, but not with the bug.
@@ -141,13 +145,11 @@ fn clients_of_all_nodes_win_swaps() {
 fn forwarded_operations_retain_their_places_in_a_long_queue() {
     let script = &start("N=3", None);
     script.redis(0, &format!("SET hot {}", "x".repeat(300 << 10)));
-    let mut slow = script.world.normal_conditions;
-    (slow.delay, slow.late) = (20_000, 0);
-    script.world.peer_network.heal(slow);
+    set_delay(script, 20_000);
     let env = &script.world.sim.node_env("clients");
     let ends = script.world.sim.block_on(join_all((0..60_u32).map(async |client| {
         env.sleep(Duration::from_millis(10) * client).await;
-        let reply = script.send_redis(client as usize % 3, "SET hot y IFEQ none").await;
+        let reply = script.send_redis(client as usize % 3, "SET hot y NX").await;
         assert_eq!(reply, "$-1");
         env.now()
     })));
@@ -187,6 +189,7 @@ fn put_all(script: &Script, keys: &[Vec<u8>], bytes: usize, header: &RequestHead
 #[test]
 fn client_of_an_absorbed_write_has_not_seen_its_successor() {
     check_trap("N=3", Bug::AbsorbedWriteSeesSuccessor, |script| {
+        set_delay(script, 20_000);
         let (key, header) = (&b"hot"[..], RequestHeader::new(Op::Put, 0));
         let replies = put_all(script, &vec![key.to_vec(); 8], 40 << 10, &header);
         let found = script.call(0, &Request::Get { key }, &RequestHeader::new(Op::Get, 0));
@@ -204,9 +207,7 @@ fn client_of_an_absorbed_write_has_not_seen_its_successor() {
 #[test]
 fn large_writes_that_cannot_finish_are_refused_and_not_applied() {
     let mut script = start("N=3", None);
-    let mut slow = script.world.normal_conditions;
-    (slow.delay, slow.late) = (60_000, 0);
-    script.world.peer_network.heal(slow);
+    set_delay(&script, 60_000);
     let keys = Vec::from_iter((0..120).map(|key| vec![key]));
     let header = RequestHeader { deadline_us: 1_000_000, ..RequestHeader::new(Op::Put, 0) };
     let replies = put_all(&script, &keys, 512 << 10, &header);
@@ -220,31 +221,55 @@ fn large_writes_that_cannot_finish_are_refused_and_not_applied() {
     }
 }
 
-/// Adds each of 60 members twice to a large set, in one pipeline. Returns how many were new.
-fn add_members(script: &Script) -> i64 {
+fn fill_set(script: &Script) {
     let members = Vec::from_iter((0..800).map(|member| format!("member{member}")));
     script.redis(0, &format!("SADD set {}", members.join(" ")));
-    let values = Vec::from_iter((0..120).map(|it| Mutation::add_members([[it / 2]]).encode()));
-    let add = |value| Request::Mutate(PutBody { key: b"set", context: &[], value });
-    let requests = Vec::from_iter(values.iter().map(Vec::as_slice).map(add));
+}
+
+/// Sends the mutations through host 0 in one pipeline. Returns the sum of their results.
+fn mutate_all(script: &Script, mutations: impl Iterator<Item = Mutation>) -> i64 {
+    let values = Vec::from_iter(mutations.map(|mutation| mutation.encode()));
+    let mutate = |value| Request::Mutate(PutBody { key: b"set", context: &[], value });
+    let requests = Vec::from_iter(values.iter().map(Vec::as_slice).map(mutate));
     let env = script.world.sim.node_env("clients");
     let node = script.world.directory.borrow()[0].clone().unwrap();
     script.world.sim.block_on(async {
         let client = connect(&env, &node).await.unwrap();
-        let mut added = 0;
+        let mut sum = 0;
         for mut replies in client.send_pipeline(&requests, &RequestHeader::new(Op::Mutate, 0)) {
-            added += MutateReply::decode(&replies.recv().await.unwrap().body).unwrap().result;
+            sum += MutateReply::decode(&replies.recv().await.unwrap().body).unwrap().result;
         }
-        added
+        sum
     })
 }
 
 #[test]
 fn waiting_mutations_of_a_large_set_are_replicated_together() {
     let script = start("N=3", None);
-    assert_eq!(add_members(&script), 60);
+    fill_set(&script);
+    // Each member is added twice.
+    assert_eq!(mutate_all(&script, (0..120).map(|it| Mutation::add_members([[it / 2]]))), 60);
     assert_eq!(script.redis(1, "SCARD set"), "860");
+    assert_eq!(mutate_all(&script, (0..60).map(|it| Mutation::remove_members([[it]]))), 60);
+    assert_eq!(script.redis(1, "SCARD set"), "800");
     assert!((1..60).contains(&sum_counter(&script, "node.deltas_merged")));
+}
+
+/// Host 0 has missed that the members were added again, and a new one.
+#[test]
+fn group_of_removals_also_removes_what_its_replica_has_missed() {
+    let script = start("N=3", None);
+    fill_set(&script);
+    script.world.sim.run_for(START_TIME);
+    script.world.peer_network.slow_down(1, 0, 500);
+    let members = Vec::from_iter((0..20).map(|it| format!("member{it}")).chain(["new".to_owned()]));
+    assert_eq!(script.redis(1, &format!("SADD set {}", members.join(" "))), "1");
+    assert_eq!(
+        mutate_all(&script, members.iter().map(|it| Mutation::remove_members([&it[..]]))),
+        21
+    );
+    script.world.sim.run_for(START_TIME);
+    assert_eq!(script.redis(2, "SCARD set"), "780");
 }
 
 #[test]

@@ -72,6 +72,11 @@ impl<E: NodeEnv> Connections<E> {
         proxy
     }
 
+    /// Like [`Self::send_reply`], but also while a connection is borrowed.
+    pub fn complete_proxy(&self, proxy: &PendingReply, write: impl FnOnce(&mut Vec<u8>)) {
+        self.proxies.receive_reply(&proxy.to, write);
+    }
+
     /// For a proxy whose request was not started.
     pub fn close_proxy(&self, proxy: &PendingReply) {
         self.proxies.state.borrow_mut().1.remove(&proxy.to.request_id);

@@ -18,7 +18,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use coronet_lsm::env::TaskClass;
+use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::RequestFlags;
 use coronet_net::codec::Request;
 use coronet_probe::{Bug, seeded};
@@ -52,6 +52,14 @@ struct Client {
     hash: u64,
 }
 
+struct RunningWrite {
+    proxy: PendingReply,
+    client: Client,
+    absorbed: Vec<Client>,
+    /// Otherwise the proxy has its refusal.
+    is_started: bool,
+}
+
 impl Backlog {
     pub(super) fn new(limits: &Limits) -> Self {
         Backlog(RefCell::new(WriteQueue::new(MAX_WAITING_BYTES.min(limits.max_buffered_bytes / 2))))
@@ -60,6 +68,11 @@ impl Backlog {
 
 fn measure_timeout(reply: &PendingReply) -> Duration {
     reply.deadline.map_or(DEFAULT_REQUEST_TIMEOUT, |deadline| deadline.since(reply.to.arrived))
+}
+
+/// With less than a quarter of its time, a write would likely end in doubt.
+pub(super) fn has_waited_too_long(reply: &PendingReply, now: Nanos) -> bool {
+    now.since(reply.to.arrived) >= measure_timeout(reply) * 3 / 4
 }
 
 impl<E: NodeEnv> Requests<E> {
@@ -177,27 +190,30 @@ impl<E: NodeEnv> Requests<E> {
                 != Some(self.context.config().node_id)
     }
 
+    /// A write that need not wait starts before the next request of its connection.
     fn start_held_writes(self: &Rc<Self>) {
         let env = self.context.env();
-        while let Some((write, permit)) = self.backlog.0.borrow_mut().pop(env.now()) {
-            env.spawn(TaskClass::Foreground, Rc::clone(self).run_held_write(write, permit));
+        loop {
+            let Some((write, permit)) = self.backlog.0.borrow_mut().pop(env.now()) else { return };
+            let HeldWrite { frame, reply: client, absorbed, .. } = write;
+            let mut proxy = self.connections.open_proxy(&client.reply);
+            let is_started =
+                frame.len() < MIN_LARGE_BYTES || !has_waited_too_long(&client.reply, env.now());
+            if is_started {
+                self.execute_held_write(&frame, &mut proxy);
+            } else {
+                count(&self.context.counters().requests_shed);
+                let error = RequestError::overloaded();
+                self.connections.complete_proxy(&proxy, |out| proxy.write_error(&error, out));
+            }
+            let running = RunningWrite { proxy, client, absorbed, is_started };
+            env.spawn(TaskClass::Foreground, Rc::clone(self).finish_held_write(running, permit));
         }
     }
 
-    async fn run_held_write(self: Rc<Self>, write: HeldWrite<Client>, permit: Permit) {
-        let HeldWrite { frame, reply: Client { reply, hash }, absorbed, .. } = write;
+    async fn finish_held_write(self: Rc<Self>, write: RunningWrite, permit: Permit) {
+        let RunningWrite { proxy, client: Client { reply, hash }, absorbed, is_started } = write;
         let (env, timeout) = (self.context.env(), measure_timeout(&reply));
-        let mut proxy = self.connections.open_proxy(&reply);
-        // With less than a quarter of its time, the write would likely end in doubt.
-        let is_started = env.now().since(reply.to.arrived) < timeout - timeout / 4
-            || frame.len() < MIN_LARGE_BYTES;
-        if is_started {
-            self.execute_held_write(&frame, &mut proxy);
-        } else {
-            count(&self.context.counters().requests_shed);
-            self.connections.send_error(&proxy, &RequestError::overloaded());
-        }
-        drop(frame);
         let mut replied = pin!(self.connections.wait_for_proxy(&proxy));
         let in_time = match select(
             replied.as_mut(),
@@ -247,8 +263,12 @@ impl<E: NodeEnv> Requests<E> {
         });
         match state {
             Ok(ReplyState::Pending) => {}
-            Ok(ReplyState::Written) => self.connections.send_reply(proxy, |out| out.extend(output)),
-            Err(error) => self.connections.send_error(proxy, &error),
+            Ok(ReplyState::Written) => {
+                self.connections.complete_proxy(proxy, |out| out.extend(output))
+            }
+            Err(error) => {
+                self.connections.complete_proxy(proxy, |out| proxy.write_error(&error, out))
+            }
         }
     }
 }

@@ -4,15 +4,17 @@
 //! has its own dot, receipt and result; a proxy collects the acknowledgments for all.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::ChangeFormat;
+use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::Change;
+use coronet_ring::coordinate::preface::Note;
 use coronet_ring::coordinate::put::PutOptions;
-use coronet_ring::data_types::{AppliedGroup, can_apply_together};
+use coronet_ring::data_types::{AppliedGroup, Mutation, can_apply_together};
 use coronet_ring::{Conflicts, Hlc, KeyspaceId};
 
 use super::Writes;
@@ -21,6 +23,7 @@ use crate::node::map::{Map, new_map};
 use crate::node::shard::context::WritePath;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
 use crate::node::shard::error::RequestError;
+use crate::node::shard::requests::backlog::has_waited_too_long;
 use crate::node::shard::requests::local_write::{LocalWrite, QueuedWrite};
 use crate::node::shard::requests::router::{HashedKey, RoutedRequest};
 use crate::node::shard::store::{
@@ -29,7 +32,7 @@ use crate::node::shard::store::{
 use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
 
 /// Bound the time that one step of a group takes beyond that of its value.
-const MAX_STEP_MUTATIONS: usize = 256;
+const MAX_STEP_MUTATIONS: usize = 128;
 const MAX_STEP_BYTES: usize = 64 << 10;
 
 struct Group<E: NodeEnv> {
@@ -56,6 +59,24 @@ impl<E: NodeEnv> Groups<E> {
             open.remove(id);
         }
     }
+}
+
+/// Removals and other mutations take separate steps. Moves those of the first member's kind ahead,
+/// but none past one of its own connection.
+fn gather_kind<E: NodeEnv>(members: &mut VecDeque<QueuedWrite<E>>) {
+    let mut first_kind = None;
+    let mut passed = BTreeSet::new();
+    let candidates = members.drain(..members.len().min(2 * MAX_STEP_MUTATIONS));
+    let (ahead, behind): (Vec<_>, Vec<_>) = candidates.partition(|member| {
+        let mutation = member.value.as_deref().and_then(|it| Mutation::decode(it).ok());
+        let is_removal = mutation.is_some_and(|it| it.is_removal());
+        let conn = (member.reply.to.core.0, member.reply.to.conn);
+        let is_ahead =
+            *first_kind.get_or_insert(is_removal) == is_removal && !passed.contains(&conn);
+        passed.extend((!is_ahead).then_some(conn));
+        is_ahead
+    });
+    ahead.into_iter().chain(behind).rev().for_each(|member| members.push_front(member));
 }
 
 impl<E: NodeEnv> Writes<E> {
@@ -123,12 +144,12 @@ impl<E: NodeEnv> Writes<E> {
         let now = self.context.env().now();
         members.retain_mut(|member| {
             member.write.attempt = self.store.dots().build_attempt(member.write.first_attempt);
-            let is_expired = member.reply.is_expired(now);
-            if is_expired {
-                count(&self.context.counters().deadline_exceeded);
-                self.connections.send_error(&member.reply, &RequestError::deadline_exceeded());
+            let is_refused = has_waited_too_long(&member.reply, now);
+            if is_refused {
+                count(&self.context.counters().requests_shed);
+                self.connections.send_error(&member.reply, &RequestError::overloaded());
             }
-            !is_expired
+            !is_refused
         });
         // The replicas may have changed while the group has waited.
         let QueuedWrite { keyspace, write, .. } = members.front()?;
@@ -139,6 +160,9 @@ impl<E: NodeEnv> Writes<E> {
             }
             path => path,
         };
+        if path == WritePath::First {
+            gather_kind(members);
+        }
         if let (Ok(stored), true) = (stored, path != WritePath::Remote)
             && let Some(object) = self.apply_members(members, StoredEntry { key, stored }, path)
         {
@@ -176,10 +200,15 @@ impl<E: NodeEnv> Writes<E> {
             write,
             value: last.value.as_deref(),
         };
+        // One second step repeats all removals, and is as late as the earliest.
+        let attempts = members.range(..count).filter_map(|member| member.write.attempt);
+        let attempt = attempts.min_by_key(|attempt| attempt.first);
+        let removal = Change { attempt, token: None, ..write.to_change(Some(&group.removal)) };
+        let note = FirstStep::describe(&removal, &group.last).map(Note::after_first_step);
         let proxy = self.connections.open_proxy(&last.reply);
         let started = match path {
             WritePath::Alone => local.store_only_copy(scratch, &group.last, &proxy),
-            _ => local.encode_context(None, &group.last, &mut scratch.context).and_then(|()| {
+            _ => local.encode_context(note, &group.last, &mut scratch.context).and_then(|()| {
                 let rpc_id =
                     self.queue_commit(local.store_object(scratch)?, to_partition(entry.key));
                 let delta = build_delta(write.kind, entry.stored, &scratch.object);
@@ -256,8 +285,11 @@ impl<E: NodeEnv> Writes<E> {
         members: Vec<(PendingReply, (Hlc, i64))>,
     ) {
         let got = self.connections.wait_for_proxy(&proxy).await;
+        // A removal that is alone may have found more in its second step.
+        let is_alone = members.len() == 1;
         for (reply, (hlc, result)) in members {
-            self.connections.relay_reply(&got, &reply, Some((hlc, &result.to_le_bytes())));
+            let result = result.to_le_bytes();
+            self.connections.relay_reply(&got, &reply, (!is_alone).then_some((hlc, &result)));
         }
     }
 }
