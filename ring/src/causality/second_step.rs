@@ -74,8 +74,10 @@ pub fn is_overtaken(written: &ObjectRef<'_>, merged: &ObjectRef<'_>) -> bool {
     let actor = own.dot.actor;
     let mut known = written.context();
     known.observe_through(Dot { actor, counter: merged.highest(actor) });
-    // An earlier timestamp is that of a twin, or of a write that the issuing replica has lost.
-    merged.siblings().all(|it| it.dot.actor == actor && it.hlc >= own.hlc)
+    // A reservation has no dot, so any later expiry may be one. An earlier timestamp is that of a
+    // twin, or of a write that the issuing replica has lost.
+    written.expiry().max(merged.expiry()) <= own.expiry
+        && merged.siblings().all(|it| it.dot.actor == actor && it.hlc >= own.hlc)
         && merged.highest(actor) > own.dot.counter
         && known.covers(&merged.context())
 }
