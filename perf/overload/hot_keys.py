@@ -101,7 +101,7 @@ def main(build: pathlib.Path) -> bool:
         ping = statistics.median(measure_ping_beside_set(nodes, turn) for turn in range(ROUNDS))
     spread = max(served) / max(min(served), 1)
     print("| figure | result | limit |\n|---|---|---|")
-    print(f"| transactions on one key over those on 48 | {hot / distinct:.1f}: {hot:.0f} and {distinct:.0f} per s | 2 |")
+    print(f"| transactions on one key over those on 48 | {hot / distinct:.1f}: {hot:.0f}/s, {distinct:.0f}/s | 2 |")
     print(f"| service of the best node's clients over that of the worst, {CROWD} on one key | {spread:.2f} | 1.3 |")
     print(f"| CPU time before a PING is answered, beside {CROWD} SADDs to a large set | {ping:.0f} ms | 20 ms |")
     return hot >= 2 * distinct and spread <= 1.3 and ping <= 20
