@@ -65,8 +65,7 @@ impl MutateTask {
     pub(super) fn send_first_request(&self, id: u64, has_peers: bool, requests: &mut Requests<'_>) {
         let can_change_type = matches!(self.kind, Kind::Increment | Kind::Assignment);
         if self.kind == Kind::Removal || (can_change_type && has_peers) {
-            let selection = Selection::encode(DataType::Map, self.list_assigned_fields());
-            requests.send_get_before_write(id, &self.key, &selection);
+            requests.send_get_before_write(id, &self.key, &self.select_targets());
         } else {
             self.send_mutation(id, &[], requests);
         }
@@ -83,6 +82,15 @@ impl MutateTask {
     fn send_mutation(&self, id: u64, context: &[u8], requests: &mut Requests<'_>) {
         let body = PutBody { key: &self.key, context, value: &self.mutation };
         requests.send_mutation(id, body, WriteOptions::default());
+    }
+
+    fn select_targets(&self) -> Vec<u8> {
+        let removal = (self.kind == Kind::Removal).then(|| Mutation::decode(&self.mutation));
+        match removal.and_then(Result::ok).map(|it| it.op) {
+            Some(MutationOp::Remove(members)) => Selection::encode(DataType::Set, members),
+            Some(MutationOp::RemoveFields(fields)) => Selection::encode(DataType::Map, fields),
+            _ => Selection::encode(DataType::Map, self.list_assigned_fields()),
+        }
     }
 
     fn list_assigned_fields(&self) -> Vec<Vec<u8>> {
@@ -147,7 +155,7 @@ impl MutateTask {
         if self.reply == WriteReply::Ok {
             return encoder.write_simple("OK");
         }
-        // A removal from a key without a value ends after its read.
+        // A removal whose read finds nothing ends there.
         let reply =
             MutateReply::decode(last.body).ok().filter(|_| last.header.status == Status::Ok);
         encoder.write_integer(reply.map_or(0, |reply| reply.result));

@@ -22,6 +22,45 @@ fn group_has_the_results_and_the_bytes_of_its_mutations_in_turn() {
     compare_groups(create_replicas());
 }
 
+/// The clients have read an older copy, the present one, or one with an addition that it lacks.
+#[test]
+fn removals_with_contexts_share_a_step_and_take_only_what_each_has_read() {
+    let [mut own, mut other] = create_peers();
+    own.mutate(Mutation::add_members(["a", "b", "kept"])).unwrap();
+    let old = own.read_context();
+    own.mutate(Mutation::add_members(["b", "c"])).unwrap();
+    other.merge_copy(&own);
+    other.mutate(Mutation::add_members(["d"])).unwrap();
+    let (present, ahead) = (own.read_context(), other.read_context());
+    let removals = [("a", &old), ("b", &old), ("d", &ahead), ("c", &present), ("a", &present)];
+    let values = removals.map(|(member, _)| Mutation::remove_members([member]).encode());
+    let mut changes =
+        Vec::from_iter(values.iter().zip(removals).map(|(value, (_, seen))| Change {
+            kind: WriteKind::Mutation,
+            value: Some(value),
+            context: Some(seen),
+            ..Change::default()
+        }));
+    changes.push(Change { context: None, ..changes[1] });
+    let (last_dot, now) = (Dot::new(own.actor, 9), Hlc::from_micros(9));
+    let issuer = Issuer { last_dot, now, max_value_bytes: 20_000, can_have_imports: false };
+    let (mut expected, mut object) = (own.copy.clone().unwrap(), Vec::new());
+    let group =
+        apply_together(&expected, &changes, (issuer, own.surroundings), &mut object).unwrap();
+    assert_eq!(Vec::from_iter(group.results.iter().map(|it| it.1)), [1, 0, 0, 1, 0]);
+    assert!(group.removal.is_empty());
+    let mut single = own.clone();
+    for change in &changes[..5] {
+        let stored = std::mem::take(&mut expected);
+        apply_in(Some(&stored), change, issuer, own.surroundings, &mut expected).unwrap();
+    }
+    (own.copy, single.copy) = (Some(object), Some(expected));
+    for mut replica in [own, single] {
+        replica.merge_copy(&other);
+        assert_eq!(replica.value(), build_set(&["b", "kept"]));
+    }
+}
+
 #[test]
 fn removals_share_a_second_step_only_if_each_has_found_its_members() {
     let [mut replica] = create_peers();

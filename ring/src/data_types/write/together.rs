@@ -3,15 +3,15 @@
 //! Each has its own dot, timestamp and receipt. [`apply_in`](super::apply_in) is the definition: a
 //! mutation that it would not simply apply ends the group.
 //!
-//! Where other replicas may have entries that this one lacks, a removal needs a second step. So
-//! removals then form groups of their own, whose step is one removal of all their names. Each of them
-//! must have found all its names, so that the step cannot change its result.
+//! Where there are other replicas, removals form groups of their own. Those without a context need
+//! a second step, which is one removal of all their names. Each of them must have found all its
+//! names, so that the step cannot change its result.
 
 use std::mem::discriminant;
 
 use super::{Issuer, Surroundings, TypedWrite, find_receipt};
 use crate::causality::update::{AppliedChange, Change, ChangeError, WriteKind, issue_dot};
-use crate::data_types::mutation::{Mutation, MutationOp};
+use crate::data_types::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 use crate::data_types::removal::list_write_targets;
 use crate::data_types::state::TypedState;
 use crate::{Hlc, ObjectRef};
@@ -25,18 +25,18 @@ pub struct AppliedGroup {
     pub removal: Vec<u8>,
 }
 
-/// Whether this is the first attempt of a mutation without a context that leaves the expiry.
+/// Whether this is the first attempt of a mutation that leaves the expiry, and has no context unless
+/// it removes.
 pub fn can_apply_together(change: &Change<'_>) -> bool {
     decode_member(change).is_some()
 }
 
 fn decode_member(change: &Change<'_>) -> Option<Mutation> {
-    let is_simple = change.kind == WriteKind::Mutation
-        && change.context.is_none()
-        && change.expiry.is_none()
-        && !change.if_unchanged;
+    let is_simple =
+        change.kind == WriteKind::Mutation && change.expiry.is_none() && !change.if_unchanged;
     let mutation = Mutation::decode(change.value.filter(|_| is_simple)?).ok()?;
-    (mutation.op != MutationOp::Touch).then_some(mutation)
+    let can_join = mutation.op != MutationOp::Touch && change.context.is_none();
+    (can_join || mutation.is_removal()).then_some(mutation)
 }
 
 /// Applies the first of `changes` in turn, and appends the object to `into`. `None` if the first
@@ -50,8 +50,9 @@ pub fn apply_together(
     let stored = ObjectRef::decode(stored).ok()?;
     let mut mutations: Vec<_> = changes.iter().map_while(decode_member).collect();
     if issuer.1.has_peers {
+        let alike = changes.chunk_by(|a, b| a.context.is_some() == b.context.is_some()).next()?;
         let shared = mutations.chunk_by(can_share_step).next()?.len();
-        mutations.truncate(shared);
+        mutations.truncate(shared.min(alike.len()));
     }
     let mut count = mutations.len();
     while count > 0 {
@@ -95,13 +96,14 @@ fn apply_all(
     let mut write = TypedWrite::new((stored, state), &changes[0], first, issuer, surroundings)
         .map_err(|_| 0_usize)?;
     let old_size = write.state.measure_entries();
+    let has_second_step = surroundings.has_peers && changes[0].context.is_none();
     let mut results = Vec::with_capacity(changes.len());
     for (at, change) in changes.iter().enumerate() {
         (write.change, write.mutation, write.targets) = (change, mutations.get(at), &targets[at]);
         let result = write.apply_member(at == 0).map_err(|_| at)?;
         let has_missed =
             mutations[at].is_removal() && result.unsigned_abs() < targets[at].len() as u64;
-        if has_missed && surroundings.has_peers && changes.len() > 1 {
+        if has_missed && has_second_step && changes.len() > 1 {
             return Err(at.max(1));
         }
         results.push((write.hlc, result));
@@ -116,7 +118,7 @@ fn apply_all(
     write.mutation = mutations.last();
     let (written, result) = results[results.len() - 1];
     let last = write.encode_object(result, written, expiry, into).map_err(|_| 0_usize)?;
-    let removal = if surroundings.has_peers { join_removals(mutations) } else { Vec::new() };
+    let removal = if has_second_step { join_removals(mutations) } else { Vec::new() };
     Ok(AppliedGroup { results, last, removal })
 }
 
@@ -143,6 +145,9 @@ impl TypedWrite<'_> {
         }
         let result = self.change_entries(self.first_attempt())?;
         self.record_receipt(result);
+        if self.is_waiting() && self.state.measure_waiting_removals() > MAX_TYPED_BYTES {
+            return Err(MutationError::TooLarge.into());
+        }
         Ok(result)
     }
 }

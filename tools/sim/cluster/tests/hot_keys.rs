@@ -255,6 +255,20 @@ fn waiting_mutations_of_a_large_set_are_replicated_together() {
     assert!((1..60).contains(&sum_counter(&script, "node.deltas_merged")));
 }
 
+/// SREM reads first, and sends the context.
+#[test]
+fn redis_removals_from_a_large_set_are_replicated_together() {
+    let script = start("N=3", None);
+    fill_set(&script);
+    script.world.sim.run_for(START_TIME);
+    let commands = Vec::from_iter((0..120).map(|it| format!("SREM set member{}", it / 2)));
+    let (replies, deltas) = rush(&script, 1, &commands, "node.deltas_merged");
+    assert_eq!(replies.iter().map(|it| it.parse::<u64>().unwrap()).sum::<u64>(), 60);
+    assert!((1..60).contains(&deltas), "{deltas}");
+    assert_eq!(script.redis(1, "SREM set absent"), "0");
+    assert_eq!(script.redis(2, "SCARD set"), "740");
+}
+
 /// Host 0 has missed that the members were added again, and a new one.
 #[test]
 fn group_of_removals_also_removes_what_its_replica_has_missed() {

@@ -35,6 +35,8 @@ pub(super) struct QueuedWrite<E: NodeEnv> {
     pub reply: PendingReply,
     pub write: ParsedWrite,
     pub value: Option<Vec<u8>>,
+    /// As the client has sent it.
+    pub context: Vec<u8>,
 }
 
 /// A write that this core applies itself, as the issuing or the only replica.

@@ -132,7 +132,8 @@ impl<E: NodeEnv> Writes<E> {
             && write.repetition.is_none()
             && !reply.to.tag.is_explained
         {
-            self.join_group(self.queue_write(keyspace, reply, write, value), &scratch.key, path);
+            let member = self.queue_write(keyspace, reply, write, (context, value));
+            self.join_group(member, &scratch.key, path);
             return Ok(ReplyState::Pending);
         }
         let local =
@@ -143,7 +144,7 @@ impl<E: NodeEnv> Writes<E> {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
                         let replacement = local.describe_replacement();
-                        let queued = self.queue_write(keyspace, reply, write, value);
+                        let queued = self.queue_write(keyspace, reply, write, (context, value));
                         self.store.update_after_read(
                             keyspace,
                             &scratch.key,
@@ -190,7 +191,7 @@ impl<E: NodeEnv> Writes<E> {
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: &PendingReply,
         write: ParsedWrite,
-        value: Option<&[u8]>,
+        (context, value): (&[u8], Option<&[u8]>),
     ) -> QueuedWrite<E> {
         QueuedWrite {
             connections: Rc::clone(&self.connections),
@@ -199,6 +200,7 @@ impl<E: NodeEnv> Writes<E> {
             reply: reply.clone(),
             write,
             value: value.map(<[u8]>::to_vec),
+            context: context.to_vec(),
         }
     }
 

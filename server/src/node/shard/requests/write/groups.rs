@@ -61,18 +61,17 @@ impl<E: NodeEnv> Groups<E> {
     }
 }
 
-/// Removals and other mutations take separate steps. Moves those of the first member's kind ahead,
-/// but none past one of its own connection.
+/// Removals with a context, those without, and other mutations take separate steps. Moves those of
+/// the first member's kind ahead, but none past one of its own connection.
 fn gather_kind<E: NodeEnv>(members: &mut VecDeque<QueuedWrite<E>>) {
     let mut first_kind = None;
     let mut passed = BTreeSet::new();
     let candidates = members.drain(..members.len().min(2 * MAX_STEP_MUTATIONS));
     let (ahead, behind): (Vec<_>, Vec<_>) = candidates.partition(|member| {
         let mutation = member.value.as_deref().and_then(|it| Mutation::decode(it).ok());
-        let is_removal = mutation.is_some_and(|it| it.is_removal());
+        let kind = (mutation.is_some_and(|it| it.is_removal()), member.write.context.is_some());
         let conn = (member.reply.to.core.0, member.reply.to.conn);
-        let is_ahead =
-            *first_kind.get_or_insert(is_removal) == is_removal && !passed.contains(&conn);
+        let is_ahead = *first_kind.get_or_insert(kind) == kind && !passed.contains(&conn);
         passed.extend((!is_ahead).then_some(conn));
         is_ahead
     });
@@ -172,7 +171,7 @@ impl<E: NodeEnv> Writes<E> {
         if path == WritePath::Alone {
             return first.run(&self.store, key, stored);
         }
-        let operation = first.write.to_operation(&[], first.value.as_deref());
+        let operation = first.write.to_operation(&first.context, first.value.as_deref());
         self.coordinate_member(&first, first.reply.clone(), key, operation);
         None
     }

@@ -123,10 +123,20 @@ impl<E: NodeEnv> Dots<E> {
     pub fn apply_together(
         &self,
         keyspace: &OpenKeyspace<E>,
-        StoredEntry { key, stored }: StoredEntry<'_>,
+        entry: StoredEntry<'_>,
         changes: &[Change<'_>],
         into: &mut Vec<u8>,
     ) -> Option<AppliedGroup> {
+        let StoredEntry { key, stored } = entry;
+        let worn_key = WornKey { dots: self, keyspace: keyspace.id, key };
+        let needs_own_step = |change: &Change<'_>| {
+            change.context.is_some_and(|seen| {
+                self.detect_lost_writes(keyspace, entry, seen, None);
+                self.context.cluster_version() == ClusterVersion::FIRST
+                    || worn_key.trim_context(stored, seen).is_some()
+            })
+        };
+        let changes = changes.split(needs_own_step).next()?;
         let wall_micros = self.engine.wall_micros();
         let issuer = Issuer {
             last_dot: self.last_dot(to_partition(key)),
@@ -137,7 +147,6 @@ impl<E: NodeEnv> Dots<E> {
         let surroundings = self.describe_surroundings(keyspace.id, wall_micros);
         let mut group = data_types::apply_together(stored?, changes, (issuer, surroundings), into)?;
         if is_worn(into) {
-            let worn_key = WornKey { dots: self, keyspace: keyspace.id, key };
             worn_key.trim_write(into, &mut group.last).ok()?;
         }
         Some(group)
