@@ -22,6 +22,9 @@ use crate::{Client, Reply};
 const REPLICAS: u8 = 3;
 const COORDINATOR: usize = 0;
 const RESTARTED_HOST: usize = 1;
+/// Too small to wait for their admission. Together they are twice the window of a link.
+const MEDIUM_VALUES: usize = 1024;
+const MEDIUM_VALUE_BYTES: usize = 31 << 10;
 /// Together the values are four times the window of a link.
 const LARGE_VALUES: usize = 64;
 const LARGE_VALUE_BYTES: usize = 1 << 20;
@@ -64,6 +67,9 @@ fn run_episodes(world: &mut World) -> Result<(), String> {
     let client = BulkClient::connect(world)?;
     let bandwidth = world.rng.range(20, 125) as u32 * 1_000_000; // up to 1 Gbit/s
     limit_bandwidth(world, bandwidth);
+    let keys = build_keys("medium", MEDIUM_VALUES);
+    let value = &vec![1; MEDIUM_VALUE_BYTES];
+    run_all(world, keys.iter().map(|key| client.put(key, value, Quorum::ALL)))?;
     let keys = build_keys("large", LARGE_VALUES);
     let value = &vec![1; LARGE_VALUE_BYTES];
     run_all(world, keys.iter().map(|key| client.put(key, value, Quorum::MAJORITY)))?;
@@ -73,7 +79,7 @@ fn run_episodes(world: &mut World) -> Result<(), String> {
     limit_bandwidth(world, bandwidth);
     check_handoff(world, &client)?;
     let mut history = world.history.borrow_mut();
-    history.acknowledged += (LARGE_VALUES + 1 + WRITES_DURING_OUTAGE) as u64;
+    history.acknowledged += (MEDIUM_VALUES + LARGE_VALUES + 1 + WRITES_DURING_OUTAGE) as u64;
     history.reads += LARGE_VALUES as u64;
     Ok(())
 }
