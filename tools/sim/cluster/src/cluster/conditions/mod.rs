@@ -52,6 +52,8 @@ pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
     let crowds = Crowds::start(&mut world);
     inject_faults(&mut world, CROWD_TIME);
     world.sim.block_on(crowds.stop());
+    // Clients learn of the nodes that have started only while the world runs.
+    world.run_for(CROWD_TIME);
     membership::wait_until_settled(&mut world);
     world.sim.block_on(crowds.check_results());
     world.build_report()
