@@ -7,7 +7,6 @@ use super::codec::{
     write_string_with, write_u64,
 };
 use super::register::Ballot;
-use super::request::{Condition, ConditionalWrite};
 use crate::bytes::Reader;
 use crate::causality::repetition::Repetition;
 use crate::coordinate::message::ReplicaError;
@@ -31,7 +30,7 @@ pub struct Operation {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Write {
-    /// An encoded [`ConditionalWrite`].
+    /// An encoded [`ConditionalWrite`](super::ConditionalWrite).
     pub body: Vec<u8>,
     pub context: CausalContext,
     pub token: Token,
@@ -133,16 +132,6 @@ impl Operation {
 
     pub(super) fn can_share(&self) -> bool {
         !self.is_sweep && (self.write.is_none() || self.terms().can_share)
-    }
-
-    /// Whether the write holds only if it is the first after what its client has read.
-    pub(super) fn is_swap(&self) -> bool {
-        self.write.as_ref().is_some_and(|write| match write.plain_rules {
-            Some(rules) => rules.if_unchanged,
-            None => ConditionalWrite::decode(&write.body).is_some_and(|it| {
-                matches!(it.condition, Condition::Unchanged | Condition::Equal(_))
-            }),
-        })
     }
 }
 

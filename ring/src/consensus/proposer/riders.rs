@@ -6,7 +6,8 @@
 use coronet_probe::{Bug, seeded};
 
 use super::{Phase, Proposer};
-use crate::consensus::operation::{Results, Verdict};
+use crate::consensus::operation::{Operation, Results, Verdict};
+use crate::consensus::request::{Condition, ConditionalWrite};
 use crate::consensus::round::World;
 use crate::consensus::task::{Fate, Task};
 use crate::coordinate::message::ReplicaError;
@@ -78,7 +79,7 @@ impl Proposer {
         results: Results,
         acks: AckSummary,
     ) -> Result<Verdict, ReplicaError> {
-        let swaps = self.task.list_operations().zip(&results).filter(|(it, _)| it.is_swap());
+        let swaps = self.task.list_operations().zip(&results).filter(|(it, _)| is_swap(it));
         let has_lost = swaps.map(|(_, it)| !it.as_ref().is_ok_and(|it| it.written.is_some())).max();
         self.succession = match has_lost {
             Some(true) if results.len() > 1 => Succession::RandomAfter(results.len()),
@@ -98,4 +99,13 @@ impl Proposer {
             self.fates.push((id, find_fate(&self.task, place)));
         }
     }
+}
+
+/// Whether the write holds only if it is the first after what its client has read.
+fn is_swap(operation: &Operation) -> bool {
+    operation.write.as_ref().is_some_and(|write| match write.plain_rules {
+        Some(rules) => rules.if_unchanged,
+        None => ConditionalWrite::decode(&write.body)
+            .is_some_and(|it| matches!(it.condition, Condition::Unchanged | Condition::Equal(_))),
+    })
 }

@@ -43,7 +43,6 @@
 mod clients;
 mod config;
 mod connections;
-mod contention;
 mod context;
 mod engine_key;
 mod error;

@@ -10,7 +10,7 @@
 //! coordinators, their timers and pending RPCs, and bounds them: beyond 100,000 requests, 512 MiB
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
-//! need no coordinator: they take the [`fast`] path. The [`proposers`] of conditional operations
+//! need no coordinator: they take the [`fast`] path. The proposers of conditional operations
 //! wait for their [`turns`], or ride with one that has it.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
@@ -25,7 +25,6 @@ mod explain;
 mod fast;
 mod latency;
 mod pending_rpc;
-mod proposers;
 mod refused_hints;
 mod requests;
 mod rpc;
@@ -54,7 +53,7 @@ use fast::{InboundRecords, OwnRequests};
 use latency::Latencies;
 pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, InventoryRpc, RpcPurpose, SessionRpc};
 use refused_hints::RefusedHints;
-use requests::{Input, Requests};
+use requests::{Coordinators, Input};
 pub(super) use rpc::{OutgoingRequest, build_merge_request};
 pub(super) use secondaries::Secondaries;
 use turns::Turns;
@@ -96,7 +95,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     /// Placement and reachability as the primary control core has published them.
     replica_sets: ReplicaSets,
     lanes: Lanes,
-    requests: Requests,
+    requests: Coordinators,
     turns: Turns,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
@@ -127,7 +126,7 @@ impl<E: NodeEnv> Coordination<E> {
             admission: Admission::new(partition_map, config.max_key_bytes),
             replica_sets: ReplicaSets::new(config.node_id()),
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
-            requests: Requests::new(control),
+            requests: Coordinators::new(control),
             turns: Turns::default(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),

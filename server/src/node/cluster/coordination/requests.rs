@@ -76,7 +76,7 @@ pub(super) struct RequestInfo {
 struct RunningRequest {
     info: RequestInfo,
     coordinator: Coordinator,
-    /// The key of the request's entry in [`Requests::timers`].
+    /// The key of the request's entry in [`Coordinators::timers`].
     next_tick: Option<Micros>,
     pending_rpcs: SmallVec<[u64; 4]>,
     /// Approximate size of the key, the value and the received copies.
@@ -85,7 +85,7 @@ struct RunningRequest {
     unanswered_bytes: usize,
 }
 
-pub(super) struct Requests {
+pub(super) struct Coordinators {
     running: Map<u64, Box<RunningRequest>>,
     /// Total size of the running requests.
     bytes: usize,
@@ -122,9 +122,9 @@ impl Coordinator {
     }
 }
 
-impl Requests {
+impl Coordinators {
     pub(super) fn new(control: ControlId) -> Self {
-        Requests {
+        Coordinators {
             running: new_map(),
             bytes: 0,
             unanswered_bytes: 0,

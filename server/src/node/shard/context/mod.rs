@@ -7,6 +7,7 @@
 //! the same for all steps between two awaits. No message overtakes an open batch.
 
 mod batches;
+mod contention;
 mod quorums;
 
 pub(super) use quorums::{
@@ -37,8 +38,8 @@ use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, SecondaryM
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
-use crate::node::shard::contention::Contention;
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
+use contention::Contention;
 
 /// A new cluster raises its version within this time.
 const FIRST_RAISE_TIME: Duration = Duration::from_secs(8);

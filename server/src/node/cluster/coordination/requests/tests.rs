@@ -23,7 +23,7 @@ impl ReplicaLookup for ThreeReplicas {
     }
 }
 
-fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
+fn start_get(requests: &mut Coordinators, bytes: usize) -> u64 {
     let get = GetRequest {
         quorum: QuorumSize::Quorum,
         mode: QuorumMode::Strict,
@@ -54,7 +54,7 @@ fn start_get(requests: &mut Requests, bytes: usize) -> u64 {
 
 #[test]
 fn finished_requests_release_their_bytes() {
-    let mut requests = Requests::new(ControlId::PRIMARY);
+    let mut requests = Coordinators::new(ControlId::PRIMARY);
     let first = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     assert!(!requests.has_room_for(1), "the client waits for its reply");
     requests.take_reply_address(first);
@@ -81,7 +81,7 @@ fn finished_requests_release_their_bytes() {
 
 #[test]
 fn read_is_busy_if_its_copy_does_not_fit() {
-    let mut requests = Requests::new(ControlId::PRIMARY);
+    let mut requests = Coordinators::new(ControlId::PRIMARY);
     let large = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     let small = start_get(&mut requests, 0);
     let mut respond = |bytes| {
@@ -103,13 +103,13 @@ fn read_is_busy_if_its_copy_does_not_fit() {
     assert_eq!(requests.bytes, 0);
 }
 
-fn add_rpc(requests: &mut Requests, node: u128, purpose: RpcPurpose) -> u64 {
+fn add_rpc(requests: &mut Coordinators, node: u128, purpose: RpcPurpose) -> u64 {
     requests.add_rpc(PendingRpc { node: NodeId(node), purpose, sent_at: Nanos(0) })
 }
 
 #[test]
 fn pending_rpcs_end_with_their_request() {
-    let mut requests = Requests::new(ControlId::PRIMARY);
+    let mut requests = Coordinators::new(ControlId::PRIMARY);
     let me = NodeId(9);
     let id = start_get(&mut requests, 10);
     let purpose = |id| RpcPurpose::Request { id, partition: PartitionId(0), kind: CallKind::Read };
@@ -131,7 +131,7 @@ fn pending_rpcs_end_with_their_request() {
 
 #[test]
 fn background_rpc_without_a_response_times_out() {
-    let mut requests = Requests::new(ControlId::PRIMARY);
+    let mut requests = Coordinators::new(ControlId::PRIMARY);
     let id = start_get(&mut requests, 10);
     add_rpc(
         &mut requests,

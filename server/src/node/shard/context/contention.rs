@@ -26,7 +26,7 @@ struct Slot {
 }
 
 /// Keys are named by the hash of key and keyspace.
-pub(super) struct Contention {
+pub(in crate::node::shard) struct Contention {
     slots: RefCell<Vec<Slot>>,
     /// The latest time of any slot.
     any_until: Cell<Nanos>,
