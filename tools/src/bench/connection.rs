@@ -107,7 +107,14 @@ impl<D: Driver> Connection<D> {
             match stream.write(&self.output.bytes[self.written..]) {
                 Ok(0) => return Err(build_closed_error()),
                 Ok(written) => self.written += written,
-                Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(e) if e.kind() == ErrorKind::WouldBlock => {
+                    // Under overload the socket may never take all of the output.
+                    if self.written > self.output.bytes.len() / 4 * 3 {
+                        self.sent_bytes += self.written as u64;
+                        self.output.bytes.drain(..std::mem::take(&mut self.written));
+                    }
+                    return Ok(());
+                }
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => return Err(BenchError::io("sending requests", e)),
             }
