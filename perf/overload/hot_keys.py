@@ -21,6 +21,7 @@ RESP_PORT = int(PORT) + 7
 ROUNDS = 3
 SECONDS = 4
 SET_MEMBERS = 20_000
+HASH_FIELDS = 10_000
 CROWD = 300
 
 
@@ -67,14 +68,14 @@ def read_cpu_millis(pid: str) -> float:
     return sum(int(file.read_text().split()[0]) for file in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e6
 
 
-def measure_ping_beside_set(nodes: Nodes, turn: int) -> float:
-    """Returns the most CPU time that node 0 spends during one PING, while a crowd adds to a large set."""
+def measure_ping_beside_set(nodes: Nodes, command: str, turn: int) -> float:
+    """Returns the most CPU time that node 0 spends during one PING, while a crowd changes a large set."""
     crowd, bystander = [connect(0) for _ in range(CROWD)], connect(0)
     waits = []
     with selectors.DefaultSelector() as selector:
         for number, client in enumerate(crowd):
             selector.register(client, selectors.EVENT_READ)
-            client.sendall(f"SADD set {turn}/{number}\r\n".encode())
+            client.sendall(f"{command} set {turn}/{number}\r\n".encode())
         while selector.get_map():
             before = read_cpu_millis(nodes.pids[0])
             call(bystander, "PING")
@@ -82,10 +83,31 @@ def measure_ping_beside_set(nodes: Nodes, turn: int) -> float:
             for ready, _ in selector.select(0):
                 client = next(it for it in crowd if it is ready.fileobj)
                 if (reply := client.recv(4096)) != b":1\r\n":
-                    sys.exit(f"SADD: {reply!r}")
+                    sys.exit(f"{command}: {reply!r}")
                 selector.unregister(client)
                 client.close()
     return max(waits)
+
+
+def count_changes(addition: str, removal: str) -> tuple[float, int]:
+    """Each client adds and removes its own name in turn. Returns the successes per second, and the errors."""
+    sockets, turns = [connect(number % 3) for number in range(CROWD)], [0] * CROWD
+    errors, start = 0, time.monotonic()
+    with selectors.DefaultSelector() as selector:
+        for number, client in enumerate(sockets):
+            selector.register(client, selectors.EVENT_READ, number)
+            client.sendall(f"{addition.format(number)}\r\n".encode())
+        while selector.get_map():
+            for ready, _ in selector.select():
+                number, client = ready.data, sockets[ready.data]
+                errors += client.recv(4096) != b":1\r\n"
+                turns[number] += 1
+                if time.monotonic() < start + SECONDS:
+                    client.sendall(f"{(addition, removal)[turns[number] % 2].format(number)}\r\n".encode())
+                else:
+                    selector.unregister(client)
+                    client.close()
+    return (sum(turns) - errors) / (time.monotonic() - start), errors
 
 
 def main(build: pathlib.Path) -> bool:
@@ -98,13 +120,22 @@ def main(build: pathlib.Path) -> bool:
         served = count_transactions(CROWD, lambda _: "hot")
         for start in range(0, SET_MEMBERS, 2000):
             call(connect(0), "SADD set " + " ".join(f"member{number:07}" for number in range(start, start + 2000)))
-        ping = statistics.median(measure_ping_beside_set(nodes, turn) for turn in range(ROUNDS))
+        pings = [[measure_ping_beside_set(nodes, name, turn) for name in ("SADD", "SREM")] for turn in range(ROUNDS)]
+        ping = max(map(statistics.median, zip(*pings, strict=True)))
+        for start in range(0, HASH_FIELDS, 2000):
+            call(connect(0), "HSET hash " + " ".join(f"field{number:07} x" for number in range(start, start + 2000)))
+        churn = {
+            "SADD and SREM": count_changes("SADD set {}", "SREM set {}"),
+            "HSET and HDEL": count_changes("HSET hash {} x", "HDEL hash {}"),
+        }
     spread = max(served) / max(min(served), 1)
     print("| figure | result | limit |\n|---|---|---|")
     print(f"| transactions on one key over those on 48 | {hot / distinct:.1f}: {hot:.0f}/s, {distinct:.0f}/s | 2 |")
     print(f"| service of the best node's clients over that of the worst, {CROWD} on one key | {spread:.2f} | 1.3 |")
-    print(f"| CPU time before a PING is answered, beside {CROWD} SADDs to a large set | {ping:.0f} ms | 20 ms |")
-    return hot >= 2 * distinct and spread <= 1.3 and ping <= 20
+    print(f"| CPU time before a PING is answered, beside {CROWD} SADDs or SREMs of a set | {ping:.0f} ms | 20 ms |")
+    for name, (rate, errors) in churn.items():
+        print(f"| {name} of one large value through all nodes | {rate:.0f}/s, {errors} errors | no error |")
+    return hot >= 2 * distinct and spread <= 1.3 and ping <= 20 and not any(errors for _, errors in churn.values())
 
 
 if __name__ == "__main__":

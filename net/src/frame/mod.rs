@@ -18,11 +18,14 @@
 mod flags;
 mod header;
 mod parse;
+mod skip;
 mod writer;
 
 pub use flags::{Consistency, Quorum, ReplyFlags, RequestFlags};
 pub use header::{HEADER_BYTES, ReplyHeader, RequestHeader};
 pub use parse::{FrameError, FrameSource, ParseOutcome, ReplyFrame, RequestFrame};
+#[doc(hidden)]
+pub use skip::PartialFrame;
 pub use writer::FrameWriter;
 
 pub use crate::legacy::paths::frame::*;

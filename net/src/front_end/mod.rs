@@ -20,7 +20,7 @@ use std::fmt;
 
 use coronet_ring::{CoreId, KeyspaceId, Token};
 
-use crate::codec::{Credentials, Hello, Request};
+use crate::codec::{Credentials, ErrorReply, Hello, Request};
 use crate::frame::{Quorum, ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
@@ -241,6 +241,28 @@ impl FrontEnd {
     /// Whether the input left by [`Self::read_requests`] is the start of a request.
     pub fn has_partial_request(&self) -> bool {
         self.has_partial_request
+    }
+
+    /// The least length of the incomplete request; 0 if it has announced none.
+    #[doc(hidden)]
+    pub fn measure_partial_request(&self) -> usize {
+        match &self.connection {
+            _ if self.is_closed() => 0,
+            Connection::Http(http) => http.measure_partial_request(),
+            Connection::Resp(resp) => resp.measure_partial_request(),
+        }
+    }
+
+    /// Refuses as "busy" the request that has announced a length and begins with `input`. The next
+    /// reads get it from its start, and drop it.
+    #[doc(hidden)]
+    pub fn refuse_partial_request(&mut self, input: &[u8], text: &str) {
+        let mut error = Vec::new();
+        ErrorReply { retry_after_ms: 0, text }.write(&mut error);
+        match &mut self.connection {
+            Connection::Http(http) => http.refuse_partial_request(input, &error, &mut self.output),
+            Connection::Resp(resp) => resp.refuse_partial_request(input, &error, &mut self.output),
+        }
     }
 
     #[inline]

@@ -1,4 +1,4 @@
-//! Bounds the values that reads have sent to another core and that it has not taken yet.
+//! Bounds the values that reads and forwarded writes have sent to another core, until it takes them.
 //!
 //! A connection admits reads by the size of its earlier replies. If the values are larger, the
 //! cores that read them would fill the queues between the cores faster than those are emptied.
@@ -27,6 +27,7 @@ impl CoreMessage {
     pub fn count_transit_bytes(&self) -> usize {
         let value = match self {
             CoreMessage::Reply { frame: value, .. }
+            | CoreMessage::Request { frame: value, .. }
             | CoreMessage::Outcome {
                 outcome: RequestOutcome::Read { object: Some(value), .. },
                 ..

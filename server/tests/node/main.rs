@@ -16,6 +16,7 @@ mod http;
 mod ingestion;
 mod keyspaces;
 mod large_sets;
+mod large_values;
 mod listing;
 mod operations;
 mod records;

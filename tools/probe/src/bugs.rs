@@ -351,5 +351,7 @@ crate::named_enum! {
         AbsorbedWriteSeesSuccessor = "absorbed-write-sees-successor",
         /// Mutations that are stored together use up one sequence number for all their dots.
         GroupDotsReissued = "group-dots-reissued",
+        /// A request shares a read of the replicas that has started before its arrival.
+        ReaderJoinsLate = "reader-joins-late",
     }
 }

@@ -176,6 +176,16 @@ impl Framing {
         check_head_length(self.searched, limits).map(|()| None)
     }
 
+    /// The least length of the request whose body is incomplete; otherwise 0.
+    pub(super) fn measure_partial_request(&self) -> usize {
+        self.needed.max(self.chunks.announced)
+    }
+
+    /// Forgets the request whose body is incomplete. Returns its length; 0 if it is chunked.
+    pub(super) fn abandon_request(&mut self) -> usize {
+        std::mem::take(self).needed
+    }
+
     /// Whether no part of the next request has been examined.
     pub(super) fn is_between_requests(&self) -> bool {
         self.searched == 0 && self.needed == 0 && self.chunks.at == 0 && !self.has_continued
@@ -331,6 +341,8 @@ struct ChunkScan {
     at: usize,
     /// Payload bytes of the chunks scanned so far.
     decoded: usize,
+    /// End of the last chunk whose length is known.
+    announced: usize,
 }
 
 impl ChunkScan {
@@ -346,6 +358,7 @@ impl ChunkScan {
                 return Err(Refusal::body(limit));
             }
             let end = line + size;
+            self.announced = self.at + end;
             match rest.get(end..end + 2) {
                 Some(b"\r\n") => {}
                 Some(_) => {

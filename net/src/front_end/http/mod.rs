@@ -39,7 +39,7 @@ use monitoring::Resource;
 use refusal::Refusal;
 use request::{Action, Call};
 pub(super) use response::encode_unavailable;
-use response::{KeysJson, ResponseOptions, write_refusal, write_response};
+use response::{KeysJson, ResponseOptions, write_node_error, write_refusal, write_response};
 use watch::EventStream;
 
 /// Encodes values that are not UTF-8. Contexts and cursors use the URL-safe alphabet instead.
@@ -61,6 +61,8 @@ pub(super) struct HttpConnection {
     limits: Limits,
     message_limits: MessageLimits,
     framing: Framing,
+    /// The rest of a request that was refused before it has arrived.
+    bytes_to_skip: usize,
     /// `None` if the node has no users.
     login: Option<Box<HttpLogin>>,
     queue: ReplyQueue<Exchange>,
@@ -118,6 +120,7 @@ impl HttpConnection {
                 body: BODY_OVERHEAD_BYTES + 2 * max_value,
             },
             framing: Framing::default(),
+            bytes_to_skip: 0,
             login: None,
             queue: ReplyQueue::default(),
             keys: KeysInUse::default(),
@@ -157,6 +160,12 @@ impl HttpConnection {
     ) -> ReadOutcome {
         if self.is_closed {
             return ReadOutcome::Bytes(input.len());
+        }
+        if self.bytes_to_skip > 0 {
+            let used = input.len().min(self.bytes_to_skip);
+            self.bytes_to_skip -= used;
+            self.is_closed = self.bytes_to_skip == 0 && self.is_next_request_last;
+            return ReadOutcome::Bytes(used);
         }
         if self.login.is_some()
             && let Some(consumed) = self.check_login(input, frames, output)
@@ -439,6 +448,28 @@ impl HttpConnection {
                 listing.keys.write(out, cursor, exchange.options());
             }
         });
+    }
+
+    pub(super) fn measure_partial_request(&self) -> usize {
+        self.framing.measure_partial_request()
+    }
+
+    /// The connection closes after a chunked body, whose end is unknown.
+    pub(super) fn refuse_partial_request(
+        &mut self,
+        input: &[u8],
+        error: &[u8],
+        output: &mut Vec<u8>,
+    ) {
+        self.bytes_to_skip = self.framing.abandon_request();
+        self.is_closed |= self.bytes_to_skip == 0;
+        let head = self.framing.parse_head(input, self.message_limits).ok().flatten();
+        let head = head.filter(|_| !self.is_closed && !self.is_next_request_last);
+        let connection = head.map_or(Some("close"), |head| head.choose_connection_header());
+        self.is_next_request_last = connection == Some("close");
+        let is_head = input.starts_with(b"HEAD ");
+        let options = ResponseOptions { is_head, connection, ..ResponseOptions::default() };
+        self.queue.push_reply(output, |out| write_node_error(out, ErrorCode::Busy, error, options));
     }
 
     pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {

@@ -296,7 +296,12 @@ fn write_headers<'a>(
     text
 }
 
-fn write_node_error(out: &mut Vec<u8>, code: ErrorCode, body: &[u8], options: ResponseOptions<'_>) {
+pub(super) fn write_node_error(
+    out: &mut Vec<u8>,
+    code: ErrorCode,
+    body: &[u8],
+    options: ResponseOptions<'_>,
+) {
     let error = ErrorReply::decode(body).unwrap_or(ErrorReply { retry_after_ms: 0, text: "" });
     let status = to_http_status(code);
     let mut response = ResponseWriter::start(out, status, JSON_CONTENT_TYPE, options);

@@ -165,7 +165,10 @@ impl RespConnection {
         if self.is_closed {
             return ReadOutcome::Bytes(input.len());
         }
-        let mut parsed = self.parser.parse(input, self.command_limits);
+        let mut parsed = match self.parser.is_skipping() {
+            true => self.parser.skip(input, self.command_limits),
+            false => self.parser.parse(input, self.command_limits),
+        };
         if let (Some(login), Ok(length)) = (&self.session.login, &parsed)
             && login.is_over_limit(length.unwrap_or(input.len()))
         {
@@ -574,6 +577,26 @@ impl RespConnection {
                 },
             );
         }
+    }
+
+    pub(super) fn measure_partial_request(&self) -> usize {
+        self.parser.measure_partial_command()
+    }
+
+    pub(super) fn refuse_partial_request(
+        &mut self,
+        input: &[u8],
+        error: &[u8],
+        output: &mut Vec<u8>,
+    ) {
+        let ranges = self.parser.arguments();
+        if let Some(transaction) = &mut self.session.transaction {
+            transaction.abort();
+        } else if !ranges.is_empty() && (Arguments { input, ranges }).is_command("WATCH") {
+            self.session.watch = Watch::Failed;
+        }
+        self.parser.start_skipping();
+        self.refuse_command(&task::format_error(crate::ErrorCode::Busy, error), output);
     }
 
     pub(super) fn refuse_pipeline(&mut self, reason: &str, output: &mut Vec<u8>) {

@@ -24,6 +24,10 @@ pub(super) struct CommandParser {
     at: usize,
     /// Offset at which the search for a line ending continues.
     searched: usize,
+    /// End of the last argument that was found incomplete.
+    announced: usize,
+    /// The command was refused. `at` can then lie beyond the input.
+    is_skipping: bool,
 }
 
 impl CommandParser {
@@ -59,24 +63,13 @@ impl CommandParser {
         while let Some(remaining @ 1..) = self.remaining {
             let at = self.at;
             let searched = self.searched;
-            let Some(line) = self.read_line(input)? else { return Ok(None) };
-            let length = match input[line].split_first() {
-                Some((b'$', length)) => parse_length(length),
-                Some((other, _)) => {
-                    return Err(format!("expected '$', got '{}'", other.escape_ascii()));
-                }
-                None => return Err("expected '$', got an empty line".to_owned()),
-            };
-            let length = length.and_then(|length| usize::try_from(length).ok());
-            let length = length.filter(|length| *length <= limits.argument);
-            let length = length.ok_or_else(|| {
-                format!("invalid bulk length: send at most {} bytes per argument", limits.argument)
-            })?;
+            let Some(length) = self.read_length(input, limits)? else { return Ok(None) };
             let end = self.at + length;
             if end > limits.command {
                 return Err(format!("the command exceeds {} bytes: split it", limits.command));
             }
             if input.len() < end + 2 {
+                self.announced = end + 2;
                 self.at = at;
                 self.searched = searched;
                 return Ok(None);
@@ -89,6 +82,70 @@ impl CommandParser {
         Ok(Some(self.finish_command()))
     }
 
+    /// Consumes the line that precedes an argument.
+    #[inline(always)] // as `read_line`
+    fn read_length(
+        &mut self,
+        input: &[u8],
+        limits: CommandLimits,
+    ) -> Result<Option<usize>, String> {
+        let Some(line) = self.read_line(input)? else { return Ok(None) };
+        let length = match input[line].split_first() {
+            Some((b'$', length)) => parse_length(length),
+            Some((other, _)) => {
+                return Err(format!("expected '$', got '{}'", other.escape_ascii()));
+            }
+            None => return Err("expected '$', got an empty line".to_owned()),
+        };
+        let length = length.and_then(|length| usize::try_from(length).ok());
+        let length = length.filter(|length| *length <= limits.argument);
+        let length = length.ok_or_else(|| {
+            format!("invalid bulk length: send at most {} bytes per argument", limits.argument)
+        })?;
+        Ok(Some(length))
+    }
+
+    /// The least length of an incomplete array; otherwise 0.
+    pub(super) fn measure_partial_command(&self) -> usize {
+        if self.is_skipping { 0 } else { self.announced }
+    }
+
+    /// From now on [`Self::skip`] gets the incomplete array, from its start.
+    pub(super) fn start_skipping(&mut self) {
+        self.is_skipping = true;
+    }
+
+    pub(super) fn is_skipping(&self) -> bool {
+        self.is_skipping
+    }
+
+    /// Like [`Self::parse`], but returns the command in pieces without arguments. The next call
+    /// passes what follows the piece.
+    #[cold]
+    pub(super) fn skip(
+        &mut self,
+        input: &[u8],
+        limits: CommandLimits,
+    ) -> Result<Option<usize>, String> {
+        self.arguments.clear();
+        while let Some(remaining @ 1..) = self.remaining
+            && self.at < input.len()
+            && let Some(length) = self.read_length(input, limits)?
+        {
+            self.at += length + 2;
+            self.searched = self.at;
+            self.remaining = Some(remaining - 1);
+        }
+        if self.remaining == Some(0) && self.at <= input.len() {
+            self.is_skipping = false;
+            return Ok(Some(self.finish_command()));
+        }
+        let used = self.at.min(input.len());
+        self.at -= used;
+        self.searched -= used;
+        Ok((used > 0).then_some(used))
+    }
+
     /// The arguments of a complete command: positions in its input.
     pub(super) fn arguments(&self) -> &[Range<usize>] {
         &self.arguments
@@ -97,6 +154,7 @@ impl CommandParser {
     fn finish_command(&mut self) -> usize {
         let length = self.at;
         self.remaining = None;
+        self.announced = 0;
         self.at = 0;
         self.searched = 0;
         length

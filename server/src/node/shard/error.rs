@@ -76,6 +76,10 @@ impl RequestError {
         RequestError { code: ErrorCode::Busy, retry_after_ms: BUSY_RETRY_MS, text }
     }
 
+    pub(super) fn damaged_verdict() -> Self {
+        Self::new(ErrorCode::Internal, "the key's object is damaged")
+    }
+
     pub(super) fn too_many_unread_bytes(bytes: usize) -> Self {
         let text = format!(
             "{bytes} bytes of replies wait on this connection: read them, or pipeline fewer reads"

@@ -313,3 +313,50 @@ fn feed_reports_each_of_the_writes_that_wait_together() {
         }
     });
 }
+
+/// With one replica, two of the nodes have no copy.
+#[test]
+fn waiting_reads_of_a_large_set_share_a_read_and_each_gets_its_own_member() {
+    for (setting, linearizable) in [("N=3", "no"), ("N=3", "yes"), ("N=1", "no")] {
+        let mut script = start(setting, None);
+        script.alter_default_keyspace(&[("linearizable", linearizable)]);
+        fill_set(&script);
+        set_delay(&script, 5000);
+        let commands = Vec::from_iter((740..860).map(|it| format!("SISMEMBER set member{it}")));
+        let (replies, reads) = rush(&script, 3, &commands, "cluster.requests_coordinated");
+        assert_eq!(replies, [["1"; 60], ["0"; 60]].concat());
+        assert!(reads <= 20, "{setting}, {linearizable}: {reads}");
+    }
+}
+
+/// Host 0 lags, so every read of the replicas merges two copies.
+#[test]
+fn redis_removals_share_their_reads_while_the_replicas_differ() {
+    let script = start("N=3", None);
+    fill_set(&script);
+    script.world.sim.run_for(START_TIME);
+    script.world.peer_network.slow_down(1, 0, 500);
+    script.world.peer_network.slow_down(2, 0, 20);
+    assert_eq!(script.redis(1, "SADD set member800"), "1");
+    let commands = Vec::from_iter((681..=800).rev().map(|it| format!("SREM set member{it}")));
+    let (replies, requests) = rush(&script, 1, &commands, "cluster.requests_coordinated");
+    assert_eq!(replies, ["1"; 120]);
+    assert!(requests < 40, "{requests}");
+    assert_eq!(script.redis(2, "SCARD set"), "681");
+}
+
+/// The responses to the first read are slow, and a write passes them.
+#[test]
+fn request_shares_no_read_that_has_begun() {
+    check_trap("N=3", Bug::ReaderJoinsLate, |script| {
+        fill_set(script);
+        script.world.sim.run_for(START_TIME);
+        [1, 2].into_iter().for_each(|from| script.world.peer_network.slow_down(from, 0, 150));
+        let later = async {
+            script.world.sim.node_env("clients").sleep(Duration::from_millis(10)).await;
+            script.send_redis(1, "SADD set new").await;
+            script.send_redis(0, "SISMEMBER set new").await
+        };
+        script.world.sim.block_on(join(script.send_redis(0, "SISMEMBER set new"), later)).1 == "1"
+    });
+}

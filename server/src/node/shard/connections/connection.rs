@@ -4,6 +4,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::frame::PartialFrame;
 use coronet_net::front_end::FrontEnd;
 use coronet_net::{ErrorCode, Op, ReplyHeader, RequestFlags, RequestHeader};
 
@@ -21,6 +22,13 @@ use crate::node::{CoreId, ReplyAddress};
 /// Buffers above 64 KiB are freed once they are empty, so that an idle connection does not hold the
 /// memory of its largest value.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
+
+/// Requests and replies from this size on are admitted by their bytes, smaller ones by their number.
+pub(in crate::node::shard) const MIN_LARGE_BYTES: usize = 32 << 10;
+
+/// A client has stalled if, for this long, it has neither read all its output nor sent 32 KiB of its
+/// upload.
+const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// Fits the metrics of a node with many cores and keyspaces.
 const EXPECTED_REPORT_BYTES: usize = 2 << 20;
@@ -40,6 +48,13 @@ pub(super) enum Timeout {
 pub(in crate::node::shard) struct Connection {
     /// An incomplete frame, or everything received while paused.
     input: Vec<u8>,
+    /// The admitted length of the incomplete request at the start of `input`; 0 for a small one.
+    upload_bytes: usize,
+    /// A refused upload of the binary protocol.
+    pub skipped_frame: Option<PartialFrame>,
+    progressed_at: Nanos,
+    /// Its upload has lost its reservation, and other clients may take the room of its buffers.
+    is_stalled: bool,
     /// Follows `input`.
     pub read_ahead: ReadAhead,
     /// Reply frames that the shell or the front end has not taken yet.
@@ -71,6 +86,8 @@ pub(in crate::node::shard) struct Connection {
     pub sending_bytes: usize,
     /// What the total of the core includes for this connection.
     pub(super) counted_bytes: usize,
+    /// The same for the total of the stalled connections.
+    pub(super) counted_stalled_bytes: usize,
     in_flight: usize,
     in_flight_bytes: usize,
     /// Estimated size of the next reply to a pending GET or LIST.
@@ -95,6 +112,10 @@ impl Connection {
     pub fn new(now: Nanos) -> Self {
         Connection {
             input: Vec::new(),
+            upload_bytes: 0,
+            skipped_frame: None,
+            progressed_at: now,
+            is_stalled: false,
             read_ahead: ReadAhead::Off,
             output: Vec::new(),
             front_end: None,
@@ -111,6 +132,7 @@ impl Connection {
             is_dirty: false,
             sending_bytes: 0,
             counted_bytes: 0,
+            counted_stalled_bytes: 0,
             in_flight: 0,
             in_flight_bytes: 0,
             expected_reply: ExpectedSize::default(),
@@ -174,7 +196,51 @@ impl Connection {
     /// Requests that are not executed yet, and replies that are not sent yet.
     pub(super) fn measure_buffers(&self) -> usize {
         let frames = self.front_end.as_ref().map_or(0, |front_end| front_end.frames_len());
-        self.input.len() + self.read_ahead.bytes() + frames + self.output_len() + self.sending_bytes
+        let input = self.input.len().max(if self.is_stalled { 0 } else { self.upload_bytes });
+        input + self.read_ahead.bytes() + frames + self.output_len() + self.sending_bytes
+    }
+
+    pub fn has_partial_request(&self) -> bool {
+        self.partial_since.is_some()
+    }
+
+    pub fn upload_bytes(&self) -> usize {
+        self.upload_bytes
+    }
+
+    pub fn reserve_upload(&mut self, bytes: usize, now: Nanos) {
+        self.upload_bytes = bytes;
+        self.record_progress(now);
+    }
+
+    pub fn finish_upload(&mut self) {
+        self.upload_bytes = 0;
+    }
+
+    /// Call before the bytes are buffered.
+    pub fn record_upload_progress(&mut self, bytes: usize, now: Nanos) {
+        if self.input.len() % MIN_LARGE_BYTES + bytes >= MIN_LARGE_BYTES {
+            self.record_progress(now);
+        }
+    }
+
+    pub fn record_progress(&mut self, now: Nanos) {
+        self.progressed_at = now;
+        if std::mem::take(&mut self.is_stalled) {
+            // The upload has to be admitted again.
+            self.upload_bytes = self.upload_bytes.min(self.input.len());
+        }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    pub(super) fn check_progress(&mut self, now: Nanos) {
+        if self.counted_bytes >= MIN_LARGE_BYTES && now.since(self.progressed_at) >= STALL_TIME {
+            self.is_stalled = true;
+            self.input.shrink_to(2 * self.input.len());
+        }
     }
 
     /// Whether the front end may translate further requests.
@@ -252,6 +318,10 @@ impl Connection {
     /// Drops the input of a closing connection.
     pub fn buffer_input(&mut self, bytes: &[u8]) {
         if !self.is_closing {
+            if self.upload_bytes > self.input.capacity() && !self.is_stalled {
+                // The last piece of an upload can come with the start of the next request.
+                self.input.reserve(self.upload_bytes + MIN_LARGE_BYTES - self.input.len());
+            }
             self.input.extend_from_slice(bytes);
         }
     }

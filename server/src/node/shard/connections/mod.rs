@@ -19,7 +19,7 @@ mod reply;
 mod table;
 
 pub(super) use batches::{KeyBatch, KeyResult, MAX_BATCH_BYTES, combine_acks};
-pub(super) use connection::Connection;
+pub(super) use connection::{Connection, MIN_LARGE_BYTES};
 pub(super) use explain::MAX_EXPLAINED_KEYS;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -233,6 +233,8 @@ impl<E: NodeEnv> Connections<E> {
             access.tick(&self.table);
         }
         self.table.sweep_next_batch(|id, conn| {
+            conn.check_progress(now);
+            self.table.count_buffers(conn);
             if reject_failed_login(conn, now) {
                 return self.table.mark_dirty(conn, id);
             }

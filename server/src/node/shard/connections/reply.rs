@@ -6,15 +6,33 @@ use std::task::Poll;
 use coronet_net::report::Step;
 use coronet_net::{ErrorCode, Op, ReplyHeader};
 
-use super::Connections;
 use super::explain::add_steps;
+use super::{Connections, MIN_LARGE_BYTES};
+use crate::node::counters::count;
 use crate::node::explain::{describe_object, new_step, prefix_key_index};
 use crate::node::load_shedding::QueuePosition;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::request::ReplyState;
 use crate::node::{CoreMessage, NodeEnv, PendingReply, ReplyAddress, ReplyTo};
 
+#[cold]
+fn replace_reply(output: &mut Vec<u8>, start: usize, to: &ReplyAddress, error: &RequestError) {
+    output.truncate(start);
+    output.shrink_to(2 * start);
+    write_error(output, &ReplyHeader::new(to.op, to.request_id, error.code.into()), error);
+}
+
 impl<E: NodeEnv> Connections<E> {
+    /// Refuses a read whose value would get a client of this core evicted that has not stalled.
+    #[inline]
+    pub fn check_room(&self, bytes: usize) -> Result<(), RequestError> {
+        if bytes < MIN_LARGE_BYTES || self.table.has_room_for(bytes) {
+            return Ok(());
+        }
+        count(&self.context.counters().requests_shed);
+        Err(RequestError::overloaded())
+    }
+
     /// Completes a pending request: writes its reply to the connection, or sends it to the core
     /// that holds the connection.
     pub fn send_reply(&self, reply: &PendingReply, write: impl FnOnce(&mut Vec<u8>)) {
@@ -44,12 +62,11 @@ impl<E: NodeEnv> Connections<E> {
         let bytes = conn.output.len() - start;
         let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
         if (is_read || to.tag.is_linearizable) && !self.table.has_room_for_reply(&conn, start) {
-            conn.output.truncate(start);
             let code = if is_read { ErrorCode::Busy } else { ErrorCode::InDoubt };
-            let header = ReplyHeader::new(to.op, to.request_id, code.into());
-            let error =
-                RequestError { code, ..RequestError::too_many_unread_bytes(conn.output_len()) };
-            write_error(&mut conn.output, &header, &error);
+            let unread = RequestError::too_many_unread_bytes(conn.output_len() - bytes);
+            replace_reply(&mut conn.output, start, to, &RequestError { code, ..unread });
+        } else if is_read && let Err(error) = self.check_room(bytes) {
+            replace_reply(&mut conn.output, start, to, &error);
         }
         self.observe_reply(&mut conn, to, start, ReplyState::Pending);
         self.table.finish_request(&mut conn, to, bytes);

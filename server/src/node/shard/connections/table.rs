@@ -1,14 +1,15 @@
 //! The open client connections of a shard, their queue of changes for the shell, and their memory.
 //!
 //! Together they have [`Limits::max_buffered_bytes`]. Once buffers and requests in flight take half
-//! of that, each connection is *throttled*: it waits for its own replies after 64 KiB. If the buffers
-//! still exceed the limit, because clients stop in the middle of large requests or replies, the
-//! connection with the largest ones is *evicted*. So no client waits for another one to read.
+//! of that, each connection is *throttled*: it waits for its own replies after 64 KiB. A large request
+//! or value that does not fit is refused, unless it would fit without the *stalled* connections, whose
+//! clients have stopped in the middle of a request or reply. While the buffers exceed the limit, the
+//! connection with the largest ones is *evicted*, a stalled one first.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 
-use super::connection::Connection;
+use super::connection::{Connection, MIN_LARGE_BYTES};
 use super::read_ahead::ReadAhead;
 use crate::node::ConnId;
 use crate::node::map::{Map, new_map};
@@ -32,6 +33,8 @@ pub(in crate::node::shard) struct ConnectionTable {
     in_flight_bytes: Cell<usize>,
     /// Sum of [`Connection::counted_bytes`].
     buffered_bytes: Cell<usize>,
+    /// Sum of [`Connection::counted_stalled_bytes`].
+    stalled_bytes: Cell<usize>,
     /// Removed connections whose sockets the shell has yet to close.
     evicted: RefCell<Vec<ConnId>>,
     limits: Limits,
@@ -47,6 +50,7 @@ impl ConnectionTable {
             in_flight: Cell::new(0),
             in_flight_bytes: Cell::new(0),
             buffered_bytes: Cell::new(0),
+            stalled_bytes: Cell::new(0),
             evicted: RefCell::default(),
             limits: limits.clone(),
             throttled_limits: limits.to_throttled(),
@@ -73,6 +77,12 @@ impl ConnectionTable {
             && (total <= self.limits.max_buffered_bytes / 2 || !conn.has_backlog(start))
     }
 
+    /// Whether a large request or value fits. 1/16 of the limit stays free for small ones.
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        let moving = self.buffered_bytes.get() - self.stalled_bytes.get();
+        moving + bytes <= self.limits.max_buffered_bytes / 16 * 15
+    }
+
     /// A pipeline may take half of the core's limit, while a quarter stays free for other clients.
     pub fn admit_read_ahead(&self, id: ConnId) -> bool {
         let Some(mut conn) = self.get(id) else { return false };
@@ -96,15 +106,19 @@ impl ConnectionTable {
         let bytes = conn.measure_buffers();
         let previous = std::mem::replace(&mut conn.counted_bytes, bytes);
         self.buffered_bytes.update(|total| total - previous + bytes);
+        let stalled = if conn.is_stalled() && bytes >= MIN_LARGE_BYTES { bytes } else { 0 };
+        let previous = std::mem::replace(&mut conn.counted_stalled_bytes, stalled);
+        self.stalled_bytes.update(|total| total - previous + stalled);
     }
 
-    /// The connection with the largest buffers, if all together exceed the limit.
+    /// `None` while the buffers are within the limit.
     pub(super) fn choose_eviction(&self) -> Option<ConnId> {
         if self.buffered_bytes.get() <= self.limits.max_buffered_bytes {
             return None;
         }
         let open = self.open.borrow();
-        open.iter().map(|(id, conn)| (conn.counted_bytes, *id)).max().map(|(_, id)| id)
+        let ranks = open.iter().map(|(id, it)| (it.counted_stalled_bytes, it.counted_bytes, *id));
+        ranks.max().map(|(.., id)| id)
     }
 
     /// Reports a removed connection as dirty, so that the shell closes it.
@@ -131,6 +145,7 @@ impl ConnectionTable {
         self.in_flight.set(self.in_flight.get() - conn.in_flight());
         self.in_flight_bytes.update(|total| total - conn.in_flight_bytes());
         self.buffered_bytes.update(|total| total - conn.counted_bytes);
+        self.stalled_bytes.update(|total| total - conn.counted_stalled_bytes);
         Some(*conn)
     }
 

@@ -67,7 +67,7 @@ impl<E: NodeEnv> Intake<E> {
         bytes: &[u8],
         now: Nanos,
     ) -> usize {
-        let mut at = 0;
+        let mut at = if conn.skipped_frame.is_some() { self.skip_frame(conn, bytes) } else { 0 };
         let mut partial = false;
         while conn.can_accept_requests(self.connections.table().current_limits())
             && at < bytes.len()
@@ -179,7 +179,7 @@ impl<E: NodeEnv> Intake<E> {
 
     /// Replies to an invalid frame. Returns its length if the stream can be read after it;
     /// otherwise the connection closes.
-    fn reject_frame(&self, conn: &mut Connection, error: &FrameError) -> usize {
+    pub(super) fn reject_frame(&self, conn: &mut Connection, error: &FrameError) -> usize {
         count(&self.context.counters().protocol_errors);
         let (op, request_id, consumed) = match error {
             FrameError::Refused { op, request_id, consumed, .. } => (*op, *request_id, *consumed),

@@ -2,7 +2,8 @@
 //!
 //! [`Intake`] cuts `frames` from the input, through a `front_end` for HTTP and Redis clients,
 //! replies to HELLO and passes the other requests on. It owns the policy for old clients and two
-//! reused buffers. After a start, [`Startup`] holds requests back until the node can serve them.
+//! reused buffers. It admits large requests by their length (`uploads`).
+//! After a start, [`Startup`] holds requests back until the node can serve them.
 //!
 //! Invariant: the requests of a connection start in the order of their arrival, and none starts
 //! while the connection is at one of its limits.
@@ -10,6 +11,7 @@
 mod frames;
 mod front_end;
 mod startup;
+mod uploads;
 
 pub(super) use startup::Startup;
 
@@ -113,6 +115,7 @@ impl<E: NodeEnv> Intake<E> {
         let now = self.context.env().now();
         add(&self.context.counters().bytes_received, bytes.len() as u64);
         conn.record_arrival(now);
+        conn.record_upload_progress(bytes.len(), now);
         conn.is_held = !self.startup.is_over();
         if !conn.read_ahead.is_off() {
             conn.read_ahead.push(bytes);
@@ -156,11 +159,21 @@ impl<E: NodeEnv> Intake<E> {
         }
     }
 
-    /// Executes whole requests from the front of `bytes`. Returns how many bytes were used.
+    /// Executes whole requests from the front of `bytes`, and skips refused ones. Returns how many
+    /// bytes were used.
     fn execute_input(&self, conn: &mut Connection, id: ConnId, bytes: &[u8], now: Nanos) -> usize {
-        match conn.front_end {
-            None => self.execute_frames(conn, id, bytes, now),
-            Some(_) => self.execute_translated(conn, id, bytes, now),
+        let mut at = 0;
+        loop {
+            at += match conn.front_end {
+                None => self.execute_frames(conn, id, &bytes[at..], now),
+                Some(_) => self.execute_translated(conn, id, &bytes[at..], now),
+            };
+            if at > 0 {
+                conn.finish_upload();
+            }
+            if !conn.has_partial_request() || self.admit_upload(conn, &bytes[at..], now) {
+                return at;
+            }
         }
     }
 
@@ -179,6 +192,7 @@ impl<E: NodeEnv> Intake<E> {
         let now = self.context.env().now();
         conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
+        conn.record_progress(now);
         conn.sending_bytes = into.len() - before;
         self.connections.table().count_buffers(&mut conn);
         add(&self.context.counters().bytes_sent, conn.sending_bytes as u64);

@@ -11,8 +11,6 @@
 
 mod queue;
 
-pub(super) use queue::MIN_LARGE_BYTES;
-
 use std::cell::RefCell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -31,6 +29,7 @@ use super::router::{HashedKey, RoutedRequest};
 use crate::node::counters::count;
 use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::config::Limits;
+use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::context::DEFAULT_REQUEST_TIMEOUT;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
@@ -62,11 +61,16 @@ struct RunningWrite {
 
 impl Backlog {
     pub(super) fn new(limits: &Limits) -> Self {
-        Backlog(RefCell::new(WriteQueue::new(MAX_WAITING_BYTES.min(limits.max_buffered_bytes / 2))))
+        Backlog(RefCell::new(WriteQueue::new(limit_waiting_bytes(limits))))
     }
 }
 
-fn measure_timeout(reply: &PendingReply) -> Duration {
+/// The writes that wait for the locks of their keys have as much.
+pub(super) fn limit_waiting_bytes(limits: &Limits) -> usize {
+    MAX_WAITING_BYTES.min(limits.max_buffered_bytes / 2)
+}
+
+pub(super) fn measure_timeout(reply: &PendingReply) -> Duration {
     reply.deadline.map_or(DEFAULT_REQUEST_TIMEOUT, |deadline| deadline.since(reply.to.arrived))
 }
 
@@ -85,6 +89,16 @@ impl<E: NodeEnv> Requests<E> {
         reply: &PendingReply,
     ) -> bool {
         request.frame.len() >= MIN_LARGE_BYTES && self.can_hold(request, reply)
+    }
+
+    /// Whether a write of which only the length is known would be admitted now. The backlog of this
+    /// core stands for that of its key.
+    pub fn can_admit_upload(&self, bytes: usize, deadline_us: u32) -> bool {
+        let timeout = match deadline_us {
+            0 => DEFAULT_REQUEST_TIMEOUT,
+            micros => Duration::from_micros(micros.into()),
+        };
+        self.backlog.0.borrow().can_admit(bytes, None, timeout / 2)
     }
 
     fn can_hold(&self, request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {

@@ -1,6 +1,6 @@
 //! Applies a client's write to the copy of this core, and stores the new object.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use coronet_lsm::CachedRead;
@@ -37,6 +37,14 @@ pub(super) struct QueuedWrite<E: NodeEnv> {
     pub value: Option<Vec<u8>>,
     /// As the client has sent it.
     pub context: Vec<u8>,
+    /// The bytes of the values of all such writes on this core.
+    pub queued_bytes: Rc<Cell<usize>>,
+}
+
+impl<E: NodeEnv> Drop for QueuedWrite<E> {
+    fn drop(&mut self) {
+        self.queued_bytes.update(|total| total - self.value.as_ref().map_or(0, Vec::len));
+    }
 }
 
 /// A write that this core applies itself, as the issuing or the only replica.

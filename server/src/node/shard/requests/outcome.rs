@@ -9,7 +9,7 @@ use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;
-use super::read::write_reply;
+use super::read::{SHARED_CONN, write_reply};
 use super::verdict::{describe_failure, write_verdict};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
@@ -25,6 +25,9 @@ impl<E: NodeEnv> Requests<E> {
                 return self.multi_gets.on_key_read(multi_get, index, outcome);
             }
         };
+        if client.reply.to.conn == SHARED_CONN {
+            return self.reads.shared().on_outcome(&client.reply, outcome);
+        }
         if client.reply.to.op == Op::Mutate.to_u8()
             && !client.prefix.is_empty()
             && matches!(outcome, RequestOutcome::Written { .. })
@@ -43,6 +46,15 @@ impl<E: NodeEnv> Requests<E> {
         let now = self.context.env().now();
         for (ticket, acks) in replies {
             let FastRequest { reply, hash, conflicts, operation, .. } = ticket.request();
+            if let (SHARED_CONN, FastOperation::Get(get)) = (reply.to.conn, operation) {
+                self.reads.shared().on_confirmation(
+                    reply,
+                    ticket.find_copy(),
+                    *acks,
+                    get.tested_at,
+                );
+                continue;
+            }
             let header = reply.build_quorum_header(Status::Ok, acks, now);
             self.connections.finish_request(&reply.to, |out| match operation {
                 FastOperation::Put(put) => {
@@ -77,9 +89,7 @@ impl<E: NodeEnv> Requests<E> {
                 if write_verdict(reply, &build_header(Status::Ok, acks), view, verdict, out)
                     .is_none()
                 {
-                    let error =
-                        RequestError::new(ErrorCode::Internal, "the key's object is damaged");
-                    write_failure(&error, acks, out);
+                    write_failure(&RequestError::damaged_verdict(), acks, out);
                 }
             }
             RequestOutcome::Failed(error) if client.reply.to.tag.is_agreed => {
@@ -158,7 +168,7 @@ pub(super) fn write_put_reply(header: &ReplyHeader, hlc: Hlc, context: &[u8], ou
 }
 
 /// The acknowledgments that are known in spite of the error.
-fn count_known_acks(error: &CoordinationError) -> AckSummary {
+pub(super) fn count_known_acks(error: &CoordinationError) -> AckSummary {
     let acknowledgments = match error {
         CoordinationError::InDoubt { acknowledgments, .. } => *acknowledgments,
         CoordinationError::TooFewResponses { responses, .. } => *responses,

@@ -3,6 +3,10 @@
 //! In a linearizable keyspace, copies hold only chosen objects, and whatever a client has been told
 //! is on a majority. So equal copies of a majority are the current object, and need no round.
 
+mod shared;
+
+pub(super) use shared::SHARED_CONN;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -17,11 +21,12 @@ use coronet_ring::data_types::{ExcerptCutter, Selection};
 use coronet_ring::{Conflicts, ObjectRef};
 use futures_util::future::{Either, select};
 
+use self::shared::SharedReads;
 use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
-use crate::node::shard::connections::Connections;
+use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath};
 use crate::node::shard::engine_key::{to_leaf, to_user_key, write_engine_key};
 use crate::node::shard::error::RequestError;
@@ -55,6 +60,7 @@ pub(super) struct Reads<E: NodeEnv> {
     /// Reused, so that a read from memory does not allocate.
     engine_key: RefCell<Vec<u8>>,
     cutter: RefCell<ExcerptCutter>,
+    shared: SharedReads,
 }
 
 impl<E: NodeEnv> Reads<E> {
@@ -71,7 +77,12 @@ impl<E: NodeEnv> Reads<E> {
             router: Rc::clone(router),
             engine_key: RefCell::default(),
             cutter: RefCell::new(ExcerptCutter::new(MAX_ENTRY_INDEX_BYTES)),
+            shared: SharedReads::new(),
         }
+    }
+
+    pub(super) fn shared(&self) -> &SharedReads {
+        &self.shared
     }
 
     /// `hash` covers key and keyspace.
@@ -129,10 +140,7 @@ impl<E: NodeEnv> Reads<E> {
         if reply.to.tag.is_linearizable {
             (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
         }
-        let path = match self.store.is_incomplete(key.leaf.partition, keyspace) {
-            true => ReadPath::Remote,
-            false => self.context.choose_read_path(&get, &replicas),
-        };
+        let path = self.choose_path(keyspace, key, &get, &replicas);
         if path != ReadPath::Alone {
             self.start_quorum_read(routed, reply, get, path, &replicas)?;
             return Ok(ReplyState::Pending);
@@ -147,12 +155,17 @@ impl<E: NodeEnv> Reads<E> {
             let stored = excerpt.as_deref().or(stored);
             let has_room = !reply.is_forwarded
                 || transit::has_room(self.context.env(), stored, || reply.to.core);
-            has_room.then(|| write_reply(reply, &reply.build_header(Status::Ok), view, stored, out))
+            has_room.then(|| {
+                self.check_room(reply, stored)?;
+                write_reply(reply, &reply.build_header(Status::Ok), view, stored, out)
+            })
         });
         let has_others = replicas.replicas.len() > 1;
         match read {
             Ok(CachedRead::Done(Some(Ok(())))) => Ok(ReplyState::Written),
-            Ok(CachedRead::Done(Some(Err(error)))) if !has_others => Err(error),
+            Ok(CachedRead::Done(Some(Err(error)))) if !has_others || error.is_full_or_busy() => {
+                Err(error)
+            }
             Err(error) if !has_others => Err(error.into()),
             Ok(_) | Err(_) => {
                 self.start_disk_read(DiskRead {
@@ -165,6 +178,33 @@ impl<E: NodeEnv> Reads<E> {
                 Ok(ReplyState::Pending)
             }
         }
+    }
+
+    #[inline(always)]
+    fn choose_path(
+        &self,
+        keyspace: &OpenKeyspace<E>,
+        key: HashedKey<'_>,
+        get: &GetRequest,
+        replicas: &ReplicaSet,
+    ) -> ReadPath {
+        match self.store.is_incomplete(key.leaf.partition, keyspace) {
+            true => ReadPath::Remote,
+            false => self.context.choose_read_path(get, replicas),
+        }
+    }
+
+    /// The core of a forwarded request checks when it gets the reply.
+    #[inline(always)]
+    fn check_room(&self, reply: &PendingReply, object: Option<&[u8]>) -> Result<(), RequestError> {
+        object
+            .filter(|_| !reply.is_forwarded)
+            .map_or(Ok(()), |it| self.connections.check_room(it.len()))
+    }
+
+    #[inline(always)]
+    fn can_use_fast_path(&self, get: &GetRequest, reply: &PendingReply) -> bool {
+        (!get.monotonic || reply.to.tag.is_linearizable) && self.context.has_fast_path(reply)
     }
 
     fn start_quorum_read(
@@ -181,20 +221,34 @@ impl<E: NodeEnv> Reads<E> {
             let operation = Operation::Get { request: get.clone(), own_copy };
             self.router.start_coordinator(build_client().into(), keyspace, key, operation);
         };
+        // An explanation shows the steps of its own read.
+        let can_share = !reply.to.tag.is_explained;
+        // The cost has the size of the connection's recent replies, of which an excerpt says nothing.
+        let start_without_copy = || match can_share
+            && (reply.to.cost >= MIN_LARGE_BYTES || !request.selection().is_empty())
+        {
+            true => self.share_read(routed, reply, get.clone()),
+            false => start_coordinator(None),
+        };
         if path == ReadPath::Remote {
-            start_coordinator(None);
+            start_without_copy();
             return Ok(());
         }
-        let is_fast =
-            (!get.monotonic || reply.to.tag.is_linearizable) && self.context.has_fast_path(reply);
+        let is_fast = self.can_use_fast_path(&get, reply);
+        let mut is_shared = false;
         let start_with_copy = |copy: Option<&[u8]>| {
             let target = routed.to_target(reply);
-            if !is_fast || !self.try_fast_path(&target, &get, request.selection(), copy) {
+            if can_share && copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES) {
+                is_shared = true;
+            } else if !is_fast || !self.try_fast_path(&target, &get, request.selection(), copy) {
                 start_coordinator(Some(copy.map(<[u8]>::to_vec)));
             }
         };
         let to = || self.router.find_coordinator(key);
         if self.use_cached_copy(keyspace, key, to, start_with_copy)?.is_some() {
+            if is_shared {
+                self.share_read(routed, reply, get);
+            }
             return Ok(());
         }
         // Unless the others can confirm the copy from memory, all read their disks at once.
@@ -208,7 +262,7 @@ impl<E: NodeEnv> Reads<E> {
                 needs_quorum: true,
             });
         } else {
-            start_coordinator(None);
+            start_without_copy();
         }
         Ok(())
     }

@@ -12,12 +12,12 @@ use crate::node::message::{
     Operation, ReplyTo,
 };
 use crate::node::object_view::resolve_conflict_policy;
-use crate::node::shard::connections::Connections;
+use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
-use crate::node::{ControlMessage, CoreId, CoreMessage, NodeEnv, PendingReply};
+use crate::node::{ControlMessage, CoreId, CoreMessage, NodeEnv, PendingReply, transit};
 
 /// A user key with its hash and leaf.
 #[derive(Debug, Clone, Copy)]
@@ -161,6 +161,12 @@ impl<E: NodeEnv> Router<E> {
             let text = "the request was forwarded to a core that does not own its key: report \
                         this as a bug";
             return Err(RequestError::new(ErrorCode::Internal, text));
+        }
+        if request.frame.len() >= MIN_LARGE_BYTES
+            && !transit::has_room(self.context.env(), Some(request.frame), || reply.owner)
+        {
+            count(&self.context.counters().requests_shed);
+            return Err(RequestError::overloaded());
         }
         count(&self.context.counters().forwarded);
         let frame = request.frame.to_vec();

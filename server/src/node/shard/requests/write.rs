@@ -23,6 +23,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
 use self::groups::Groups;
+use super::backlog::limit_waiting_bytes;
 use super::local_write::{LocalWrite, QueuedWrite, Scratch};
 use super::parsed_write::{
     ParsedWrite, classify_write, find_repetition, is_touch, must_bind_token,
@@ -65,6 +66,7 @@ pub(super) struct Writes<E: NodeEnv> {
     router: Rc<Router<E>>,
     /// Shared with the writes that wait for the lock of their key.
     scratch: Rc<RefCell<Scratch>>,
+    queued_bytes: Rc<Cell<usize>>,
     groups: Groups<E>,
     /// Identifies the commit of the next write that the control core coordinates.
     next_rpc_id: Cell<u64>,
@@ -83,6 +85,7 @@ impl<E: NodeEnv> Writes<E> {
             connections: Rc::clone(connections),
             router: Rc::clone(router),
             scratch: Rc::default(),
+            queued_bytes: Rc::default(),
             groups: Groups::new(),
             next_rpc_id: Cell::new(Operation::first_rpc_id(context.me())),
         }
@@ -132,7 +135,7 @@ impl<E: NodeEnv> Writes<E> {
             && write.repetition.is_none()
             && !reply.to.tag.is_explained
         {
-            let member = self.queue_write(keyspace, reply, write, (context, value));
+            let member = self.queue_write(keyspace, reply, write, (context, value))?;
             self.join_group(member, &scratch.key, path);
             return Ok(ReplyState::Pending);
         }
@@ -144,7 +147,7 @@ impl<E: NodeEnv> Writes<E> {
                     Ok(true) => return Ok(ReplyState::Pending),
                     Ok(false) => {
                         let replacement = local.describe_replacement();
-                        let queued = self.queue_write(keyspace, reply, write, (context, value));
+                        let queued = self.queue_write(keyspace, reply, write, (context, value))?;
                         self.store.update_after_read(
                             keyspace,
                             &scratch.key,
@@ -192,8 +195,14 @@ impl<E: NodeEnv> Writes<E> {
         reply: &PendingReply,
         write: ParsedWrite,
         (context, value): (&[u8], Option<&[u8]>),
-    ) -> QueuedWrite<E> {
-        QueuedWrite {
+    ) -> Result<QueuedWrite<E>, RequestError> {
+        if self.queued_bytes.get() >= limit_waiting_bytes(self.context.limits()) {
+            count(&self.context.counters().requests_shed);
+            return Err(RequestError::overloaded());
+        }
+        self.queued_bytes.update(|total| total + value.map_or(0, <[u8]>::len));
+        Ok(QueuedWrite {
+            queued_bytes: Rc::clone(&self.queued_bytes),
             connections: Rc::clone(&self.connections),
             scratch: Rc::clone(&self.scratch),
             keyspace: Rc::clone(keyspace),
@@ -201,7 +210,7 @@ impl<E: NodeEnv> Writes<E> {
             write,
             value: value.map(<[u8]>::to_vec),
             context: context.to_vec(),
-        }
+        })
     }
 
     /// An invalid context is an error: if it were ignored, the write could destroy siblings that

@@ -8,9 +8,8 @@ use coronet_net::{Consistency, Quorum};
 use coronet_ring::KeyspaceId;
 
 use crate::node::map::{Map, new_map};
+use crate::node::shard::connections::MIN_LARGE_BYTES;
 
-/// Smaller writes are admitted by their number.
-pub(in crate::node::shard::requests) const MIN_LARGE_BYTES: usize = 32 << 10;
 const MIN_WINDOW_BYTES: usize = 1 << 20;
 const FIRST_WINDOW_BYTES: usize = 2 << 20;
 /// A peer link has as much credit.

@@ -224,7 +224,7 @@ impl<E: NodeEnv> Writes<E> {
             keyspace.client_data.record_write(entry.key, other.value.as_ref().map_or(0, Vec::len));
         }
         let replies =
-            members.drain(..count).map(|member| member.reply).zip(group.results).collect();
+            members.drain(..count).map(|member| member.reply.clone()).zip(group.results).collect();
         self.context
             .env()
             .spawn(TaskClass::Foreground, Rc::clone(self).relay_results(proxy, replies));

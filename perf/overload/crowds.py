@@ -1,0 +1,88 @@
+#!/usr/bin/env python3
+"""Lets 300 Redis clients write and read values of 4 MB at once, on one node and on three.
+
+    perf/overload/crowds.py [DIR]
+
+Exits with 1 if a request ends otherwise than served or "busy", if a load has no success, or if a node takes more
+memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020).
+Takes two minutes.
+"""
+
+import collections
+import itertools
+import os
+import pathlib
+import re
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+from local_nodes import PORT, start_empty_nodes
+from sizes import read_peak_mib
+
+RESP_PORT = int(PORT) + 7
+CLIENTS = 300
+SECONDS = 5
+PAUSE_SECONDS = 0.5
+VALUE = b"$4000000\r\n" + os.urandom(4_000_000) + b"\r\n"
+STORED_KEYS = [f"k{number}" for number in range(100)]
+SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB", "CORONET_MEMORY_CLIENT_BUFFERS": "192MiB"}
+MAX_MIB = 1024 + 192 + 192
+
+
+def run_client(node: int, command: str, keys: Iterator[str], end: float) -> list[str]:
+    """Returns how each request has ended. A client that is refused pauses."""
+    outcomes, value = [], bytearray(len(VALUE))
+    has_value = command != "GET"
+    with socket.create_connection(("127.0.0.1", RESP_PORT + 10 * node), 60) as client, client.makefile("rb") as replies:
+        for key in itertools.takewhile(lambda _: time.monotonic() < end, keys):
+            try:
+                client.sendall(f"*{2 + has_value}\r\n${len(command)}\r\n{command}\r\n${len(key)}\r\n{key}\r\n".encode())
+                client.sendall(VALUE if has_value else b"")
+                line = replies.readline().decode()
+                length = int(line[1:]) + 2 if line.startswith("$4") else 0
+                if not line or replies.readinto(memoryview(value)[:length]) < length:
+                    raise ConnectionError
+            except OSError:
+                return [*outcomes, "disconnected"]
+            if line.startswith(("-", "$-")):
+                outcomes.append("busy" if "busy" in line else re.sub(r"\d+", "N", line.strip())[:70])
+                time.sleep(PAUSE_SECONDS)
+            else:
+                outcomes.append("served")
+    return outcomes
+
+
+def measure(build: pathlib.Path, count: int) -> bool:
+    loads: dict[tuple[str, str], Iterator[str]] = {
+        ("GET", "one"): itertools.repeat(STORED_KEYS[0]),
+        ("GET", "many"): itertools.cycle(STORED_KEYS),
+        ("SET", "one"): itertools.repeat(STORED_KEYS[0]),
+        ("SET", "many"): itertools.cycle(STORED_KEYS),
+        ("SETNX", "many"): map(str, itertools.count()),
+    }
+    is_right = True
+    with start_empty_nodes(build, count, settings=SETTINGS, options=["--resp", str(RESP_PORT)]) as nodes:
+        run_client(0, "SET", iter(STORED_KEYS), time.monotonic() + 120)
+        for (command, spread), keys in loads.items():
+            end = time.monotonic() + SECONDS
+            with ThreadPoolExecutor(CLIENTS) as pool:
+                runs = [pool.submit(run_client, number % count, command, keys, end) for number in range(CLIENTS)]
+            outcomes = collections.Counter(outcome for run in runs for outcome in run.result())
+            memory = max(map(read_peak_mib, nodes.pids))
+            text = "; ".join(f"{kind}: {number}" for kind, number in sorted(outcomes.items()))
+            print(f"| {count} | {command} | {spread} | {memory} | {text} |", flush=True)
+            is_right &= {"served"} <= set(outcomes) <= {"served", "busy"} and memory <= MAX_MIB
+    return is_right
+
+
+def main(build: pathlib.Path) -> bool:
+    print(f"| nodes | command | keys | peak memory so far, of {MAX_MIB} MiB | requests |\n" + "|---" * 5 + "|")
+    return measure(build, 1) & measure(build, 3)
+
+
+if __name__ == "__main__":
+    sys.exit(not main(pathlib.Path(sys.argv[1] if sys.argv[1:] else "target/release").resolve()))
