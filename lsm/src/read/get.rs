@@ -507,8 +507,21 @@ pub(super) fn find_candidates_from<'a, E: Env>(
     version: &'a Version<E>,
     key: &'a [u8],
 ) -> impl Iterator<Item = Candidate<'a, E>> {
-    let levels = version.levels.iter().enumerate();
-    let runs = levels.flat_map(|(level, runs)| runs.iter().map(move |run| (level, run)));
-    let runs = runs.enumerate().skip(first_run);
-    runs.filter_map(|(n, (level, run))| Some(Candidate { run: n, level, live: run.find(key)? }))
+    // Nested adapters cost 190 instructions per key even in an empty tree (`perf/counts`).
+    let (mut level, mut in_level, mut next_run) = (0, first_run, first_run);
+    std::iter::from_fn(move || {
+        loop {
+            let runs = version.levels.get(level)?;
+            let Some(run) = runs.get(in_level) else {
+                in_level -= runs.len();
+                level += 1;
+                continue;
+            };
+            in_level += 1;
+            next_run += 1;
+            if let Some(live) = run.find(key) {
+                return Some(Candidate { run: next_run - 1, level, live });
+            }
+        }
+    })
 }
