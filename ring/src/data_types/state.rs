@@ -1,5 +1,6 @@
 //! The content of a typed sibling, and how several of them merge to one value.
 
+use std::cmp::Ordering;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,16 +156,25 @@ impl<'a> TypedState<'a> {
         let other_extended = self.find_extended_writes(&other);
         self.merge_lifetime(&other);
         let is_union = seeded(Bug::RemovedMemberReturns);
-        self.entries.retain(|key, _| {
-            !other.seen.contains(key.dot)
-                || other.entries.contains_key(key)
-                || own_extended.contains(key.dot)
-                || is_union
+        // Both are sorted, and mostly equal.
+        let mut theirs = other.entries.into_iter().peekable();
+        let mut lacking = Vec::new();
+        self.entries.retain(|key, own| {
+            while let Some((next, content)) = theirs.peek() {
+                match next.cmp(key) {
+                    Ordering::Less => lacking.extend(theirs.next()),
+                    Ordering::Equal => {
+                        *own = (*content).max(*own);
+                        theirs.next();
+                        return true;
+                    }
+                    Ordering::Greater => break,
+                }
+            }
+            !other.seen.contains(key.dot) || own_extended.contains(key.dot) || is_union
         });
-        for (key, content) in other.entries {
-            if let Some(own) = self.entries.get_mut(&key) {
-                *own = content.max(*own);
-            } else if !self.seen.contains(key.dot) || other_extended.contains(key.dot) || is_union {
+        for (key, content) in lacking.into_iter().chain(theirs) {
+            if !self.seen.contains(key.dot) || other_extended.contains(key.dot) || is_union {
                 self.entries.insert(key, content);
             }
         }

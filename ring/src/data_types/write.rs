@@ -278,16 +278,19 @@ impl<'a> TypedWrite<'a> {
             && !seeded(Bug::IncrementCountedTwice)
     }
 
-    /// Refuses a write that may have been applied before, or would undo later ones.
-    fn check_order(&self) -> Result<(), ChangeError> {
-        let change = self.change;
-        let replace = match self.mutation.map(|mutation| &mutation.op) {
+    fn can_replace_unseen(&self) -> bool {
+        match self.mutation.map(|mutation| &mutation.op) {
             Some(MutationOp::Increment(_) | MutationOp::Add(_)) => false,
             Some(MutationOp::Assign(_) | MutationOp::AssignFields(_) | MutationOp::Touch) => true,
             Some(MutationOp::Remove(_) | MutationOp::RemoveFields(_)) | None => {
-                change.context.is_none()
+                self.change.context.is_none()
             }
-        };
+        }
+    }
+
+    /// Refuses a write that may have been applied before, or would undo later ones.
+    fn check_order(&self) -> Result<(), ChangeError> {
+        let (change, replace) = (self.change, self.can_replace_unseen());
         check_age(&self.stored, &self.stored.superseded(), &Change { replace, ..*change })?;
         if self.state.receipts.can_have_evicted(self.first_attempt(), self.is_retry())
             || self.can_become_twin()

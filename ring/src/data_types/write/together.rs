@@ -125,7 +125,9 @@ fn apply_all(
 impl TypedWrite<'_> {
     fn apply_member(&mut self, is_first: bool) -> Result<i64, ChangeError> {
         // A late write would undo the members before it, which the stored object does not show.
-        let is_late = !is_first && self.change.attempt.is_some_and(|it| it.is_late_after(self.hlc));
+        let is_late = !is_first
+            && self.can_replace_unseen()
+            && self.change.attempt.is_some_and(|it| it.is_late_after(self.hlc));
         // Only the definition begins the lifetime of a value.
         let is_new = !self.state.has_value(&[]);
         if is_late || is_new || find_receipt(&self.stored, &self.state, self.change).is_some() {

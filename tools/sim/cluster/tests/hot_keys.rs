@@ -228,8 +228,17 @@ fn fill_set(script: &Script) {
 
 /// Sends the mutations through host 0 in one pipeline. Returns the sum of their results.
 fn mutate_all(script: &Script, mutations: impl Iterator<Item = Mutation>) -> i64 {
+    mutate_key(script, b"set", &[], mutations)
+}
+
+fn mutate_key(
+    script: &Script,
+    key: &[u8],
+    context: &[u8],
+    mutations: impl Iterator<Item = Mutation>,
+) -> i64 {
     let values = Vec::from_iter(mutations.map(|mutation| mutation.encode()));
-    let mutate = |value| Request::Mutate(PutBody { key: b"set", context: &[], value });
+    let mutate = |value| Request::Mutate(PutBody { key, context, value });
     let requests = Vec::from_iter(values.iter().map(Vec::as_slice).map(mutate));
     let env = script.world.sim.node_env("clients");
     let node = script.world.directory.borrow()[0].clone().unwrap();
@@ -359,4 +368,58 @@ fn request_shares_no_read_that_has_begun() {
         };
         script.world.sim.block_on(join(script.send_redis(0, "SISMEMBER set new"), later)).1 == "1"
     });
+}
+
+/// Host 0 lacks a write that all removals have read, which may be an increment of their fields.
+#[test]
+fn removals_of_fields_share_the_lookup_of_a_replica_that_lags() {
+    let script = start("N=3", None);
+    let fields = Vec::from_iter((0..800).map(|field| format!("field{field} x")));
+    script.redis(0, &format!("HSET hash {}", fields.join(" ")));
+    script.world.sim.run_for(START_TIME);
+    script.world.peer_network.slow_down(1, 0, 500);
+    script.world.peer_network.slow_down(2, 0, 20);
+    script.redis(1, "HINCRBY hash field800 5");
+    let found = script.call(2, &Request::Get { key: b"hash" }, &RequestHeader::new(Op::Get, 0));
+    let context = GetReply::decode(&found.body).unwrap().context();
+    let before = sum_counter(&script, "cluster.requests_coordinated");
+    let removals = (701..=800).map(|it| Mutation::remove_fields([format!("field{it}")]));
+    assert_eq!(mutate_key(&script, b"hash", context, removals), 100);
+    let requests = sum_counter(&script, "cluster.requests_coordinated") - before;
+    assert!(requests < 20, "{requests}");
+    assert_eq!(script.redis(2, "HLEN hash"), "701");
+}
+
+/// Each write takes more than an eighth of its timeout, and more than the last quarter.
+#[test]
+fn slow_large_writes_start_only_if_they_can_finish() {
+    let script = start("N=3", None);
+    set_delay(&script, 350_000);
+    let keys = Vec::from_iter((0..40).map(|key| vec![key]));
+    let header = RequestHeader { deadline_us: 2_000_000, ..RequestHeader::new(Op::Put, 0) };
+    let replies = put_all(&script, &keys, 512 << 10, &header);
+    let count = |status| replies.iter().filter(|it| it.header.status == status).count();
+    let [written, busy] = [Status::Ok, Status::Error(ErrorCode::Busy)].map(count);
+    assert!(written > 0 && written + busy == keys.len(), "{written}, {busy}");
+}
+
+#[test]
+fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
+    let script = start("N=3", None);
+    let keys = Vec::from_iter((0..160).map(|key| vec![key]));
+    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
+    keys.chunks(8).for_each(|keys| drop(put_all(&script, keys, 512 << 10, &header)));
+    set_delay(&script, 40_000);
+    let env = &script.world.sim.node_env("clients");
+    let ends = script.world.sim.block_on(join_all(keys.iter().map(async |key| {
+        let header = RequestHeader::new(Op::Get, 0);
+        assert_eq!(
+            script.send(0, &Request::Get { key }, &header, None).await.header.status,
+            Status::Ok
+        );
+        env.now()
+    })));
+    let first = *ends.iter().min().unwrap();
+    let early = ends.iter().filter(|end| end.since(first) < Duration::from_millis(60)).count();
+    assert!(early <= 128, "{early}");
 }

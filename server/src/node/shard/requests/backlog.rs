@@ -22,7 +22,7 @@ use coronet_net::codec::Request;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::find_leader;
 use coronet_ring::{CausalContext, Conflicts};
-use futures_util::future::{Either, select};
+use futures_util::future::{maybe_done, select};
 
 use super::Requests;
 use super::router::{HashedKey, RoutedRequest};
@@ -42,6 +42,8 @@ const MAX_WAITING_BYTES: usize = 128 << 20;
 /// A running write is overdue after 1/8 of its timeout, but no earlier: short timeouts say nothing of
 /// the load.
 const MIN_OVERDUE_TIME: Duration = Duration::from_millis(250);
+/// An overdue write counts as stuck after this time, or half of its timeout.
+const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Backlog(RefCell<WriteQueue<Client>>);
 
@@ -98,7 +100,8 @@ impl<E: NodeEnv> Requests<E> {
             0 => DEFAULT_REQUEST_TIMEOUT,
             micros => Duration::from_micros(micros.into()),
         };
-        self.backlog.0.borrow().can_admit(bytes, None, timeout / 2)
+        let queue = self.backlog.0.borrow();
+        queue.can_admit(bytes, None, queue.limit_expected_wait(timeout))
     }
 
     fn can_hold(&self, request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
@@ -147,7 +150,8 @@ impl<E: NodeEnv> Requests<E> {
             is_redis: reply.to.tag.is_redis,
         });
         let mut queue = self.backlog.0.borrow_mut();
-        if !queue.can_admit(request.frame.len(), series.as_ref(), measure_timeout(reply) / 2) {
+        let max_wait = queue.limit_expected_wait(measure_timeout(reply));
+        if !queue.can_admit(request.frame.len(), series.as_ref(), max_wait) {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
         }
@@ -211,8 +215,9 @@ impl<E: NodeEnv> Requests<E> {
             let Some((write, permit)) = self.backlog.0.borrow_mut().pop(env.now()) else { return };
             let HeldWrite { frame, reply: client, absorbed, .. } = write;
             let mut proxy = self.connections.open_proxy(&client.reply);
-            let is_started =
-                frame.len() < MIN_LARGE_BYTES || !has_waited_too_long(&client.reply, env.now());
+            let max_wait = self.backlog.0.borrow().limit_wait(measure_timeout(&client.reply));
+            let is_started = frame.len() < MIN_LARGE_BYTES
+                || env.now().since(client.reply.to.arrived) < max_wait;
             if is_started {
                 self.execute_held_write(&frame, &mut proxy);
             } else {
@@ -225,30 +230,23 @@ impl<E: NodeEnv> Requests<E> {
         }
     }
 
-    async fn finish_held_write(self: Rc<Self>, write: RunningWrite, permit: Permit) {
+    async fn finish_held_write(self: Rc<Self>, write: RunningWrite, mut permit: Permit) {
         let RunningWrite { proxy, client: Client { reply, hash }, absorbed, is_started } = write;
         let (env, timeout) = (self.context.env(), measure_timeout(&reply));
-        let mut replied = pin!(self.connections.wait_for_proxy(&proxy));
-        let in_time = match select(
-            replied.as_mut(),
-            pin!(env.sleep(MIN_OVERDUE_TIME.max(timeout / 8))),
-        )
-        .await
-        {
-            Either::Left((got, _)) => Some(got),
-            Either::Right(_) => None,
-        };
-        let ending = match &in_time {
-            None => Ending::Overdue,
-            Some(_) if is_started => Ending::Replied,
-            Some(_) => Ending::NotStarted,
-        };
+        let mut replied = pin!(maybe_done(self.connections.wait_for_proxy(&proxy)));
+        select(replied.as_mut(), pin!(env.sleep(MIN_OVERDUE_TIME.max(timeout / 8)))).await;
+        let mut ending = if is_started { Ending::Replied } else { Ending::NotStarted };
+        if replied.as_mut().output_mut().is_none() {
+            ending = Ending::Overdue;
+            self.backlog.0.borrow_mut().pass_series(&mut permit);
+            self.start_held_writes();
+            // A write that is merely slow still loads the replicas, so it retains its bytes.
+            select(replied.as_mut(), pin!(env.sleep(MAX_OVERDUE_TIME.min(timeout / 2)))).await;
+        }
         self.backlog.0.borrow_mut().release(permit, ending, env.now());
         self.start_held_writes();
-        let got = match in_time {
-            Some(got) => got,
-            None => replied.await,
-        };
+        replied.as_mut().await;
+        let Some(got) = replied.take_output() else { return };
         self.connections.relay_reply(&got, &reply, None);
         if absorbed.is_empty() {
             return;

@@ -60,7 +60,7 @@ pub(super) struct Reads<E: NodeEnv> {
     /// Reused, so that a read from memory does not allocate.
     engine_key: RefCell<Vec<u8>>,
     cutter: RefCell<ExcerptCutter>,
-    shared: SharedReads,
+    shared: SharedReads<E>,
 }
 
 impl<E: NodeEnv> Reads<E> {
@@ -81,7 +81,7 @@ impl<E: NodeEnv> Reads<E> {
         }
     }
 
-    pub(super) fn shared(&self) -> &SharedReads {
+    pub(super) fn shared(&self) -> &SharedReads<E> {
         &self.shared
     }
 

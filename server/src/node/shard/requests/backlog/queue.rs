@@ -89,6 +89,8 @@ pub(super) struct WriteQueue<R> {
     running_bytes: usize,
     window_bytes: usize,
     seconds_per_byte: f64,
+    /// The longest of the recent large writes; falls by 1/16 with each shorter one.
+    running_time: Duration,
 }
 
 impl<R> WriteQueue<R> {
@@ -102,11 +104,22 @@ impl<R> WriteQueue<R> {
             running_bytes: 0,
             window_bytes: FIRST_WINDOW_BYTES,
             seconds_per_byte: 0.0,
+            running_time: Duration::ZERO,
         }
     }
 
     pub(super) fn has_series(&self, series: &Series) -> bool {
         self.series.contains_key(series)
+    }
+
+    /// A large write that has waited so long does not start, because it could end in doubt.
+    pub(super) fn limit_wait(&self, timeout: Duration) -> Duration {
+        timeout - (3 * self.running_time).clamp(timeout / 4, timeout * 3 / 4)
+    }
+
+    /// Leaves a margin, so that few writes are refused only after their wait.
+    pub(super) fn limit_expected_wait(&self, timeout: Duration) -> Duration {
+        self.limit_wait(timeout) * 2 / 3
     }
 
     /// Whether a write is expected to start within `max_wait`. One that absorbs another adds no work.
@@ -168,6 +181,11 @@ impl<R> WriteQueue<R> {
         Some((write, Permit { bytes, window_bytes, series, started_at: now }))
     }
 
+    /// Lets the next write of the series run beside this one, as far as the window allows.
+    pub(super) fn pass_series(&mut self, permit: &mut Permit) {
+        permit.series.take().into_iter().for_each(|series| self.advance_series(series));
+    }
+
     /// The window grows while writes wait and the running ones are in time, and shrinks otherwise.
     pub(super) fn release(&mut self, permit: Permit, ending: Ending, now: Nanos) {
         let Permit { bytes, window_bytes, series, started_at } = permit;
@@ -180,6 +198,7 @@ impl<R> WriteQueue<R> {
             Ending::Replied => (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES),
         };
         if bytes > 0 {
+            self.running_time = now.since(started_at).max(self.running_time / 16 * 15);
             let sample = now.since(started_at).as_secs_f64() / window_bytes as f64;
             self.seconds_per_byte += (sample - self.seconds_per_byte) * SAMPLE_WEIGHT;
         }

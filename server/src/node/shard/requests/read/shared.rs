@@ -1,12 +1,14 @@
 //! The quorum reads that wait for one large value share a single read of its replicas.
 //!
 //! The reads of a key with the same quorum form a *series*. One read of the replicas runs at a time,
-//! and the next one serves all that have arrived meanwhile, each with its own excerpt.
+//! and the next one serves all that have arrived meanwhile, each with its own excerpt. The running reads
+//! of all series have a window of bytes, by the size of the recent values; the others wait in line.
 //!
 //! Invariant: a request shares only a read that has started after its arrival, so it misses no write
 //! that a read of its own would find. Decision 0087 has the reasons.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
@@ -24,11 +26,13 @@ use coronet_ring::{KeyspaceId, Subpartition};
 use futures_util::future::select;
 
 use super::{Reads, write_reply};
+use crate::node::counters::count;
+use crate::node::expected_size::ExpectedSize;
 use crate::node::map::{Map, new_map};
 use crate::node::message::{ClientReply, Operation};
 use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use crate::node::shard::error::{RequestError, write_error};
-use crate::node::shard::requests::backlog::measure_timeout;
+use crate::node::shard::requests::backlog::{has_waited_too_long, measure_timeout};
 use crate::node::shard::requests::outcome::count_known_acks;
 use crate::node::shard::requests::router::{HashedKey, KeyTarget, RoutedRequest};
 use crate::node::shard::requests::verdict::describe_failure;
@@ -39,6 +43,8 @@ use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress, to_micros, transi
 pub(in crate::node::shard::requests) const SHARED_CONN: ConnId = ConnId(u64::MAX - 1);
 /// A read that may be stuck holds up its series for this long, or a quarter of its timeout.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
+/// The last read may exceed the window, so that one of any size runs.
+const WINDOW_BYTES: usize = 32 << 20;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Series {
@@ -61,6 +67,7 @@ struct SharedRead<E: NodeEnv> {
     series: Series,
     keyspace: Rc<OpenKeyspace<E>>,
     leaf: Subpartition,
+    /// Empty until its start.
     members: Vec<Member>,
 }
 
@@ -75,21 +82,32 @@ struct ReadResult {
 struct Running {
     /// The whole copy, while the fast path has only the excerpt of one of several members.
     own_copy: Option<Vec<u8>>,
+    expected_bytes: usize,
     result: Option<ReadResult>,
     task: Option<Waker>,
 }
 
-pub(in crate::node::shard::requests) struct SharedReads {
-    /// Each series with a running read.
+pub(in crate::node::shard::requests) struct SharedReads<E: NodeEnv> {
+    /// Each series with a running read or a place in the line.
     waiting: RefCell<Map<Series, Vec<Member>>>,
     running: RefCell<Map<u64, Running>>,
+    line: RefCell<VecDeque<SharedRead<E>>>,
+    running_bytes: Cell<usize>,
+    expected_size: RefCell<ExpectedSize>,
     last_id: Cell<u64>,
 }
 
-impl SharedReads {
+impl<E: NodeEnv> SharedReads<E> {
     pub(super) fn new() -> Self {
         let (waiting, running) = (RefCell::new(new_map()), RefCell::new(new_map()));
-        SharedReads { waiting, running, last_id: Cell::new(0) }
+        SharedReads {
+            waiting,
+            running,
+            line: RefCell::default(),
+            running_bytes: Cell::new(0),
+            expected_size: RefCell::default(),
+            last_id: Cell::new(0),
+        }
     }
 
     #[cold]
@@ -146,14 +164,26 @@ impl SharedReads {
         .await;
     }
 
-    /// The series ends if none waits.
     fn take_waiting(&self, series: &Series) -> Vec<Member> {
+        self.waiting.borrow_mut().get_mut(series).map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Gives the series a place in the line if a request waits, and otherwise ends it.
+    fn advance_series(&self, next: SharedRead<E>) {
         let mut waiting = self.waiting.borrow_mut();
-        let members = waiting.get_mut(series).map(std::mem::take).unwrap_or_default();
-        if members.is_empty() {
-            waiting.remove(series);
+        match waiting.get(&next.series).is_none_or(Vec::is_empty) {
+            true => drop(waiting.remove(&next.series)),
+            false => self.line.borrow_mut().push_back(next),
         }
-        members
+    }
+
+    fn has_room(&self) -> bool {
+        self.running_bytes.get() < WINDOW_BYTES
+    }
+
+    fn pop_line(&self) -> Option<SharedRead<E>> {
+        let next = self.line.borrow_mut().pop_front_if(|_| self.has_room())?;
+        Some(SharedRead { members: self.take_waiting(&next.series), ..next })
     }
 }
 
@@ -179,14 +209,32 @@ impl<E: NodeEnv> Reads<E> {
         if let Some(waiting) = self.shared.waiting.borrow_mut().get_mut(&series) {
             return waiting.push(member);
         }
-        self.shared.waiting.borrow_mut().insert(series.clone(), Vec::new());
+        self.shared.waiting.borrow_mut().insert(series.clone(), vec![member]);
         let keyspace = Rc::clone(keyspace);
-        self.start_shared(SharedRead { series, keyspace, leaf: key.leaf, members: vec![member] });
+        let read = SharedRead { series, keyspace, leaf: key.leaf, members: Vec::new() };
+        self.shared.line.borrow_mut().push_back(read);
+        // With room, the line has no other read.
+        self.shared.pop_line().into_iter().for_each(|read| self.start_shared(read));
+    }
+
+    /// Sends refusals, so no connection may be borrowed.
+    fn start_waiting(self: &Rc<Self>) {
+        while let Some(mut read) = self.shared.pop_line() {
+            let now = self.context.env().now();
+            for late in read.members.extract_if(.., |it| has_waited_too_long(&it.client.reply, now))
+            {
+                count(&self.context.counters().requests_shed);
+                self.connections.send_error(&late.client.reply, &RequestError::overloaded());
+            }
+            self.start_shared(read);
+        }
     }
 
     fn start_shared(self: &Rc<Self>, read: SharedRead<E>) {
         // The newest has the current defaults of the keyspace.
-        let Some(Member { client, request }) = read.members.last() else { return };
+        let Some(Member { client, request }) = read.members.last() else {
+            return self.shared.advance_series(read);
+        };
         let (env, id) = (self.context.env(), self.shared.last_id.get() + 1);
         self.shared.last_id.set(id);
         let core = self.context.me();
@@ -200,7 +248,9 @@ impl<E: NodeEnv> Reads<E> {
             ..*request
         };
         let proxy = ClientReply { reply, prefix: client.prefix.clone(), ..*client };
-        let mut running = Running::default();
+        let expected_bytes = self.shared.expected_size.borrow().bytes().min(client.reply.to.cost);
+        self.shared.running_bytes.update(|total| total + expected_bytes);
+        let mut running = Running { expected_bytes, ..Running::default() };
         match self.ask_replicas(&read, proxy, request) {
             Ok(own_copy) => running.own_copy = own_copy,
             Err(error) => {
@@ -249,16 +299,22 @@ impl<E: NodeEnv> Reads<E> {
         if seeded(Bug::ReaderJoinsLate) {
             members.extend(self.shared.take_waiting(&read.series));
         }
-        self.start_shared(SharedRead { members: self.shared.take_waiting(&read.series), ..read });
+        self.shared.advance_series(read);
+        self.start_waiting();
         self.shared.wait_for_result(id).await;
         let running = self.shared.running.borrow_mut().remove(&id);
-        let Some(result) = running.and_then(|it| it.result) else { return };
+        let Some(Running { result: Some(result), expected_bytes, .. }) = running else { return };
+        if let Ok(object) = &result.object {
+            self.shared.expected_size.borrow_mut().record(object.as_ref().map_or(0, Vec::len));
+        }
         for (at, member) in members.iter().enumerate() {
             if at > 0 {
                 env.coop().await;
             }
             self.reply_to_member(&member.client, &result);
         }
+        self.shared.running_bytes.update(|total| total - expected_bytes);
+        self.start_waiting();
     }
 
     fn reply_to_member(&self, client: &ClientReply, result: &ReadResult) {

@@ -5,7 +5,9 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
@@ -16,6 +18,7 @@ use coronet_ring::coordinate::preface::Note;
 use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::data_types::{AppliedGroup, Mutation, can_apply_together};
 use coronet_ring::{Conflicts, Hlc, KeyspaceId};
+use futures_util::future::{maybe_done, select};
 
 use super::Writes;
 use crate::node::counters::count;
@@ -34,6 +37,17 @@ use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
 /// Bound the time that one step of a group takes beyond that of its value.
 const MAX_STEP_MUTATIONS: usize = 128;
 const MAX_STEP_BYTES: usize = 64 << 10;
+/// A lookup may be stuck.
+const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(250);
+
+/// A member for which this replica lags. Its coordinator brings the copies of the others, after which
+/// the rest of the group needs no coordinators of its own.
+struct Lookup<E: NodeEnv> {
+    client: PendingReply,
+    proxy: PendingReply,
+    key: Vec<u8>,
+    followers: VecDeque<QueuedWrite<E>>,
+}
 
 struct Group<E: NodeEnv> {
     members: VecDeque<QueuedWrite<E>>,
@@ -172,8 +186,37 @@ impl<E: NodeEnv> Writes<E> {
             return first.run(&self.store, key, stored);
         }
         let operation = first.write.to_operation(&first.context, first.value.as_deref());
-        self.coordinate_member(&first, first.reply.clone(), key, operation);
+        let lags = |member: &QueuedWrite<E>| {
+            let Ok(stored) = stored else { return false };
+            let (dots, entry) = (self.store.dots(), StoredEntry { key, stored });
+            let issuer = KeyIssuer { dots, keyspace: &member.keyspace, entry };
+            issuer.needs_lookup(&member.write.to_change(member.value.as_deref()))
+        };
+        let mut reply = first.reply.clone();
+        if path == WritePath::First && lags(&first) && members.iter().any(lags) {
+            let proxy = self.connections.open_proxy(&reply);
+            let lookup = Lookup {
+                client: std::mem::replace(&mut reply, proxy.clone()),
+                proxy,
+                key: key.to_vec(),
+                followers: std::mem::take(members),
+            };
+            self.context.env().spawn(TaskClass::Foreground, Rc::clone(self).finish_lookup(lookup));
+        }
+        self.coordinate_member(&first, reply, key, operation);
         None
+    }
+
+    async fn finish_lookup(self: Rc<Self>, lookup: Lookup<E>) {
+        let Lookup { client, proxy, key, followers } = lookup;
+        let mut replied = pin!(maybe_done(self.connections.wait_for_proxy(&proxy)));
+        select(replied.as_mut(), pin!(self.context.env().sleep(MAX_LOOKUP_WAIT))).await;
+        followers.into_iter().for_each(|member| self.join_group(member, &key, WritePath::First));
+        replied.as_mut().await;
+        replied
+            .take_output()
+            .iter()
+            .for_each(|got| self.connections.relay_reply(got, &client, None));
     }
 
     /// `None` if nothing was written, because the first member has to run alone.
