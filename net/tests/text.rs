@@ -44,3 +44,32 @@ fn figures_get_fitting_units_and_plurals() {
     let counts = ["key", "entry", "batch"].map(|noun| format_count(2, noun));
     assert_eq!(counts, ["2 keys", "2 entries", "2 batches"]);
 }
+
+#[test]
+fn durations_have_any_case_and_unclear_or_huge_ones_are_refused() {
+    for text in ["90m", "1.5H", " 1h 30MIN ", "1h30m", "5 400 s", "5.4e3s", ".0625 Days"] {
+        assert_eq!(parse_duration(text).map(|it| it.as_nanos()), Some(5_400_000_000_000), "{text}");
+    }
+    let huge = ["18446744073709551615s 1000ms", "18446744073709551615y", "inf s"];
+    for text in
+        ["", "5", "5M", "1h 5M", "h", "-1s", "1h 5", "1,5h", "NaN s", "5é"].iter().chain(&huge)
+    {
+        assert_eq!(parse_duration(text), None, "{text}");
+    }
+    assert_eq!(parse_seconds("1.5"), parse_duration("1500ms"));
+    assert_eq!((parse_lifetime("60.0"), parse_lifetime("1.000")), (parse_duration("1m"), None));
+}
+
+#[test]
+fn zones_apply_in_every_spelling() {
+    let parse = |time: &str| parse_time(&format!("1970-01-02{time}")).map(|it| it.as_secs());
+    for time in
+        ["t00:00:00z", " 00:00:00 UTC", "T02:00:00.5+02:00", "T00:15:00+0015", " 02:00:00,1 +02"]
+    {
+        assert_eq!(parse(time), Some(86_400), "{time}");
+    }
+    assert_eq!(parse("T00:00:00-0130"), Some(91_800));
+    for zone in ["", "+", "+015", "+2400", "+02:60", "++2", " CET", "Z+02", "é", "+1é1"] {
+        assert_eq!(parse(&format!("T12:00:00{zone}")), None, "{zone}");
+    }
+}

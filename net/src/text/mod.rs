@@ -7,7 +7,10 @@
 mod decode;
 mod escape;
 mod figures;
+mod time;
 
 pub use decode::{decode_text, explain_syntax_error, find_line_number, read_lines, read_text};
 pub use escape::{escape_bytes, escape_controls, escape_start};
 pub use figures::{format_bytes, format_count};
+#[doc(hidden)]
+pub use time::{parse_duration, parse_lifetime, parse_seconds, parse_time};

@@ -122,11 +122,7 @@ pub(super) fn read_duration(value: &Value) -> Result<Duration, String> {
 
 /// Converts text such as `50 ms`, `1.5h`, `1h 30m` or `2 days`. Only 0 needs no unit.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    // `M` may mean minutes or months.
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return None;
-    }
-    humantime::parse_duration(&text.trim().to_ascii_lowercase()).ok()
+    coronet_net::text::parse_duration(text)
 }
 
 pub(super) fn read_count(value: &Value, low: u64, high: u64) -> Result<u64, String> {

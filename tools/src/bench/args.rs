@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::Quorum;
-use coronet_server::config::parse_duration;
 
 use super::cassandra;
 use super::coronet::RequestSettings;
@@ -15,7 +14,10 @@ use super::memcached;
 use super::phase::{Part, Plan};
 use super::worker::{Job, Protocol};
 use super::workload::{Mix, Workload};
-use crate::common::args::{DurabilityArg, parse_location, parse_quorum, parse_size};
+use crate::common::args::{
+    DurabilityArg, parse_latency_micros, parse_location, parse_period, parse_quorum, parse_seconds,
+    parse_size,
+};
 use crate::common::exit::CliError;
 use crate::common::login::Login;
 
@@ -199,7 +201,7 @@ pub struct RunArgs {
     #[arg(long, value_parser = parse_positive)]
     pub rate: Option<f64>,
     /// Search for the highest rate at which every operation meets this p99, as in 2ms or 500us.
-    #[arg(long, value_name = "TIME", value_parser = parse_micros, conflicts_with_all = ["rate", "requests"])]
+    #[arg(long, value_name = "TIME", value_parser = parse_latency_micros, conflicts_with_all = ["rate", "requests"])]
     pub p99: Option<f64>,
     /// Repeat the measurement, so that `compare` can estimate its noise.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -404,26 +406,8 @@ fn parse_not_negative(text: &str) -> Result<f64, String> {
     parse_at_least(text, 0.0)
 }
 
-/// A number of seconds, or a time with a unit.
-fn parse_seconds(text: &str, min: f64) -> Result<f64, String> {
-    let seconds = parse_duration(text).map(|time| time.as_secs_f64().to_string());
-    parse_at_least(seconds.as_deref().unwrap_or(text), min)
-}
-
-fn parse_period(text: &str) -> Result<f64, String> {
-    parse_seconds(text, 0.001)
-}
-
-fn parse_micros(text: &str) -> Result<f64, String> {
-    [("us", 1.0), ("ms", 1e3), ("s", 1e6)]
-        .into_iter()
-        .find_map(|(unit, micros)| Some(parse_positive(text.strip_suffix(unit)?).ok()? * micros))
-        .or_else(|| Some(parse_duration(text)?.as_micros() as f64).filter(|micros| *micros > 0.0))
-        .ok_or_else(|| "use a time with us, ms or s, as in 2ms".to_owned())
-}
-
 fn parse_deadline(text: &str) -> Result<u32, String> {
-    let micros = parse_micros(text)?;
+    let micros = parse_latency_micros(text)?;
     let is_valid = (1.0..=3600e6).contains(&micros);
     is_valid.then_some(micros as u32).ok_or_else(|| "use a time from 1us to 3600s".to_owned())
 }

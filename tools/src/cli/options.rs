@@ -237,8 +237,8 @@ pub struct PutArgs {
 }
 
 pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
-    let ttl = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
-    ttl.map_err(|_| "not a time: write seconds, or add a unit as in 30s or 2h")
+    let ttl = coronet_net::text::parse_lifetime(text);
+    ttl.ok_or("not a time: write seconds, or add a unit as in 30s, 5min or 2h")
 }
 
 #[derive(Debug, Args)]

@@ -13,6 +13,8 @@ use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::fault::Fault;
 use coronet_sim_cluster::cluster::operations::StepSelection;
 
+use crate::common::args::parse_whole_seconds;
+
 #[derive(Debug, Subcommand)]
 pub enum SimCommand {
     /// Measure latency and traffic of up to 250 simulated nodes whose work takes time.
@@ -86,10 +88,10 @@ pub struct SimArgs {
     #[arg(long, conflicts_with = "queue")]
     pub backups: bool,
     /// Set `cluster.repair_interval` of the nodes.
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(3..=3600))]
+    #[arg(long, value_name = "SECONDS", value_parser = |text: &str| parse_whole_seconds(text, 3..=3600))]
     pub repair_interval: Option<u64>,
     /// Set `cluster.stale_after` of the nodes, and take some away for longer.
-    #[arg(long, value_name = "SECONDS", requires = "queue", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", requires = "queue", value_parser = |text: &str| parse_whole_seconds(text, 1..=3600))]
     pub stale_after: Option<u64>,
     /// Simulate two regions with their relays, and cut them apart at times.
     #[arg(long, requires = "long_run")]
@@ -127,12 +129,12 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 /// Parses seconds, returns milliseconds.
 fn parse_millis(text: &str) -> Result<u64, String> {
-    let seconds: f64 = text
-        .parse()
-        .map_err(|_| format!("{text:?} is not a number of seconds: use one such as 1.25"))?;
-    let time = Duration::try_from_secs_f64(seconds).ok();
-    time.and_then(|time| u64::try_from(time.as_millis()).ok())
-        .ok_or_else(|| format!("{text} seconds is out of range: use 0 to 10^16, such as 1.25"))
+    let time = coronet_net::text::parse_seconds(text);
+    time.and_then(|time| u64::try_from(time.as_millis()).ok()).ok_or_else(|| {
+        format!(
+            "{text:?} is not a number of seconds, or out of range: use 0 to 10^16, such as 1.25"
+        )
+    })
 }
 
 #[cfg(debug_assertions)]

@@ -11,6 +11,7 @@ use indicatif::HumanBytes;
 use unicode_width::UnicodeWidthStr;
 
 use super::{print, print_json, print_raw};
+use crate::common::args::parse_whole_seconds;
 use crate::common::exit::{CliError, Exit};
 
 /// Moves the cursor to the top left, erases the screen, and cuts long lines instead of wrapping
@@ -24,7 +25,7 @@ pub struct TopArgs {
     #[arg(long)]
     pub once: bool,
     /// Refresh after this time.
-    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = |text: &str| parse_whole_seconds(text, 1..=u64::MAX))]
     pub interval: u64,
     /// Show this many keys and slow requests in each list.
     #[arg(long, value_name = "N", default_value_t = 3)]

@@ -1,6 +1,7 @@
 //! Arguments that several tools have.
 
 use std::any::TypeId;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -78,6 +79,36 @@ pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     T::try_from(bytes).map_err(|_| {
         format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())
     })
+}
+
+const DURATION_ADVICE: &str = "write a number with a unit, as in 500ms, 30s, 5min or 2h";
+
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    coronet_net::text::parse_duration(text).ok_or(DURATION_ADVICE)
+}
+
+/// A bare number counts seconds.
+pub(crate) fn parse_seconds(text: &str, min: f64) -> Result<f64, String> {
+    let seconds = coronet_net::text::parse_seconds(text).map(|time| time.as_secs_f64());
+    let seconds = seconds.filter(|seconds| (min..=1e9).contains(seconds));
+    seconds
+        .ok_or_else(|| format!("use a number from {min} to 1e9 for seconds, or {DURATION_ADVICE}"))
+}
+
+pub(crate) fn parse_period(text: &str) -> Result<f64, String> {
+    parse_seconds(text, 0.001)
+}
+
+pub(crate) fn parse_whole_seconds(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+    let time = coronet_net::text::parse_lifetime(text).filter(|time| time.subsec_nanos() == 0);
+    let seconds = time.map(|time| time.as_secs()).filter(|seconds| range.contains(seconds));
+    seconds.ok_or_else(|| format!("use whole seconds in {range:?}, as in 30 or 2min"))
+}
+
+pub(crate) fn parse_latency_micros(text: &str) -> Result<f64, &'static str> {
+    let time = coronet_net::text::parse_duration(text).filter(|time| !time.is_zero());
+    let time = time.ok_or("use a time above 0 with us, ms or s, as in 2ms")?;
+    Ok(time.as_nanos() as f64 / 1e3)
 }
 
 pub fn parse_quorum(text: &str) -> Result<Quorum, String> {

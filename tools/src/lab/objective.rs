@@ -5,6 +5,7 @@ use std::fmt;
 use super::grid::Configuration;
 use super::metric::Metric;
 use super::results::Row;
+use crate::common::args::parse_latency_micros;
 
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 enum Goal {
@@ -41,9 +42,7 @@ pub fn parse_positive(text: &str) -> Result<f64, String> {
 }
 
 fn parse_millis(text: &str) -> Result<f64, String> {
-    let in_unit = |(unit, millis)| Some(parse_positive(text.strip_suffix(unit)?).ok()? * millis);
-    let millis = [("us", 1e-3), ("ms", 1.0), ("s", 1e3)].into_iter().find_map(in_unit);
-    millis.ok_or_else(|| "use a number above 0 with us, ms or s".to_owned())
+    Ok(parse_latency_micros(text)? / 1e3)
 }
 
 pub struct Choice<'a> {

@@ -10,13 +10,15 @@ use crate::cli::client::connect;
 use crate::common::exit::CliError;
 use coronet_backup::follow::Follower;
 
+use crate::common::args::parse_whole_seconds;
+
 #[derive(Debug, Args)]
 pub struct FollowArgs {
     #[command(flatten)]
     repository: RepositoryArgs,
     /// Store the changes this often; newer ones are lost if the cluster is lost.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(value_parser = |text: &str| parse_whole_seconds(text, 1..=3600))]
     interval: u64,
     /// Count the log as complete while up to this many nodes are down.
     #[arg(long, value_name = "NODES", default_value_t = 0)]

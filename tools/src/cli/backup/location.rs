@@ -14,7 +14,7 @@ use object_store::local::LocalFileSystem;
 use super::bucket::open_bucket;
 use super::report_retry;
 use super::reserve::{create_reserve, release_reserve};
-use crate::common::args::parse_location;
+use crate::common::args::{parse_duration, parse_location};
 use crate::common::exit::CliError;
 use coronet_backup::change_log::format_log_dir;
 use coronet_backup::{BackupError, Location, Repository, RetryPolicy};
@@ -31,7 +31,7 @@ pub struct RepositoryArgs {
     key_file: Option<PathBuf>,
     /// Repeat a request that fails temporarily for this long, as in 30s or 1h. The default is 5m,
     /// and no limit for `follow`.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     retry_for: Option<Duration>,
 }
 

@@ -2,11 +2,11 @@
 
 use std::ffi::OsString;
 use std::ops::Range;
-use std::time::UNIX_EPOCH;
 
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
+use coronet_net::text::parse_time;
 use coronet_net::text::{escape_bytes, format_count};
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 
@@ -29,7 +29,8 @@ use coronet_backup::{BackupError, Destination, Transport};
 pub struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Include the logged changes up to this time in UTC, as in 2027-01-31T12:00:00Z, or `latest`.
+    /// Include the logged changes up to this time, as in 2027-01-31T12:00:00Z, or `latest`.
+    /// Without a zone it is in UTC.
     #[arg(long, value_name = "TIME", value_parser = parse_until)]
     until: Option<Until>,
     /// Restore only these keyspaces.
@@ -80,9 +81,9 @@ fn parse_until(text: &str) -> Result<Until, &'static str> {
     if text == "latest" {
         return Ok(Until { micros: None });
     }
-    let time = humantime::parse_rfc3339_weak(text)
-        .map_err(|_| "use a time in UTC as in 2027-01-31T12:00:00Z, or latest")?;
-    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = parse_time(text).or_else(|| parse_time(&format!("{text}Z")));
+    let since_epoch = since_epoch
+        .ok_or("use a time in UTC as in 2027-01-31T12:00:00Z, one with an offset, or latest")?;
     Ok(Until { micros: Some(since_epoch.as_micros() as u64) })
 }
 

@@ -21,6 +21,8 @@ use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 use report::Comparison;
 
+use crate::common::args::{parse_duration, parse_whole_seconds};
+
 #[derive(Debug, Subcommand)]
 pub enum QuorumCommand {
     /// Measure what other values of R and W would cost, and how often reads would be stale. Writes
@@ -31,10 +33,10 @@ pub enum QuorumCommand {
 #[derive(Debug, Args)]
 pub struct WhatIfArgs {
     /// Probe for this many seconds.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 20, value_parser = |text: &str| parse_whole_seconds(text, 1..=600))]
     seconds: u64,
     /// Consider the reads that start within this time after a write is acknowledged.
-    #[arg(long, default_value = "5ms", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "5ms", value_parser = parse_duration)]
     within: Duration,
     /// Write values of this many bytes.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(..=16 << 20))]

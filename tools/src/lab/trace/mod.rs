@@ -20,6 +20,7 @@ use coronet_net::client::Client;
 use super::LabError;
 use super::objective::parse_positive;
 use super::sender::{Pace, Sender};
+use crate::common::args::parse_period;
 use crate::common::login::Login;
 
 #[derive(Debug, Subcommand)]
@@ -37,7 +38,7 @@ pub struct RecordArgs {
     /// File to write when the recording ends.
     file: PathBuf,
     /// Stop after this time.
-    #[arg(long, default_value_t = 60.0, value_parser = parse_positive)]
+    #[arg(long, default_value_t = 60.0, value_parser = parse_period)]
     seconds: f64,
     /// Stop after this many requests; each takes 25 bytes.
     #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..=file::MAX_RECORDS))]

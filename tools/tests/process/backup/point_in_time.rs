@@ -42,7 +42,8 @@ fn wait_for_log(addr: &str, repository: &str) {
 /// Returns the current time and contents. Reads before and after separate that time from any write.
 fn mark_time(addr: &str) -> (String, Contents) {
     read_samples(addr);
-    (humantime::format_rfc3339_micros(SystemTime::now()).to_string(), read_samples(addr))
+    let local = SystemTime::now() + std::time::Duration::from_secs(2 * 3600);
+    (humantime::format_rfc3339_micros(local).to_string().replace('Z', "+02:00"), read_samples(addr))
 }
 
 #[test]
