@@ -18,7 +18,8 @@ use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, LoneRound,
-    Operation, PlainRules, Promise, Register, RegisterPage, Step, Terms, Verdict, Write,
+    Operation, PlainRules, Promise, RecordValue, Register, RegisterPage, Step, Terms, Verdict,
+    Write,
 };
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
@@ -342,6 +343,14 @@ fn numbered_messages_have_fixed_bytes() {
     step.is_relative = true;
     let batch = Batch::new(7, vec![step]);
     assert_eq!(Batch::decode(&pin_bytes("batch.relative", &batch.encode())), Some(batch));
+    let value = RecordValue { is_typed: true, expiry: Some(Expiry(9)), bytes: b"v" };
+    let record = RecordValue::encode_all(&[value]);
+    assert_eq!(RecordValue::decode_all(&record), Some(vec![value]));
+    let import = ConditionalWrite::new(Condition::Absent, Action::Import(&record));
+    assert_eq!(
+        ConditionalWrite::decode(&pin_bytes("action.import", &import.encode())),
+        Some(import)
+    );
     let change = Change { value: Some(b"value"), ..Change::default() };
     pin_bytes("token.bound", &toggle_binding(&[7; 16], &change));
     let envelope = Envelope { number: 0xfffe, body: "body".into() };

@@ -7,5 +7,6 @@ mod consensus_model;
 mod coordinate;
 mod gossip;
 mod placement;
+mod records;
 mod rng;
 mod topology_log;

@@ -109,7 +109,6 @@ impl Client {
         condition: Condition<'_>,
         options: &RequestOptions,
     ) -> Result<ConditionalResult, ClientError> {
-        self.inner.check_key(key)?;
         let (condition, context): (_, &[u8]) = match condition {
             Condition::Absent => (consensus::Condition::Absent, &[]),
             Condition::Present => (consensus::Condition::Present, &[]),
@@ -118,7 +117,19 @@ impl Client {
                 (consensus::Condition::Unchanged, context)
             }
         };
-        let value = &ConditionalWrite::new(condition, action).encode();
+        self.send_conditional(key, ConditionalWrite::new(condition, action), context, options).await
+    }
+
+    #[doc(hidden)]
+    pub async fn send_conditional(
+        &self,
+        key: &[u8],
+        write: ConditionalWrite<'_>,
+        context: &[u8],
+        options: &RequestOptions,
+    ) -> Result<ConditionalResult, ClientError> {
+        self.inner.check_key(key)?;
+        let value = &write.encode();
         let request = Request::Put(PutBody { key, context, value });
         let options = options.to_linearizable();
         let replies = self.inner.call(Target::Key(key), &request, &options).await?;

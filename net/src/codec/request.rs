@@ -3,7 +3,7 @@
 use coronet_ring::ObjectRef;
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::context::MAX_CONTEXT_BYTES;
-use coronet_ring::consensus::ConditionalWrite;
+use coronet_ring::consensus::{Action, ConditionalWrite, RecordValue};
 
 use super::admin::AdminRequest;
 use super::checkpoint::CheckpointRequest;
@@ -219,7 +219,14 @@ fn decode_put<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, Decode
 fn decode_conditional<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
     let put = decode_write(body, limits)?;
     let write = ConditionalWrite::decode(put.value).ok_or(DecodeError::OutOfBounds("condition"))?;
-    let len = write.value().len();
+    let len = match write.action {
+        Action::Import(record) => {
+            let values =
+                RecordValue::decode_all(record).ok_or(DecodeError::OutOfBounds("record"))?;
+            values.iter().map(|value| value.bytes.len()).sum()
+        }
+        _ => write.value().len(),
+    };
     if len > limits.max_value as usize {
         return Err(DecodeError::ValueTooLarge { len, limit: limits.max_value });
     }

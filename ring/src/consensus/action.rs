@@ -5,11 +5,12 @@ use coronet_probe::{Bug, seeded};
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
 use super::operation::{Terms, Write};
+use super::record::RecordValue;
 use super::request::{Action, Condition, ConditionalWrite};
 use crate::causality::repetition::Repetition;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
-    self, AppliedChange, Attempt, Change, ChangeError, WriteKind, WriteTime,
+    self, AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, WriteTime,
 };
 use crate::causality::{restore, touch};
 use crate::collection::retired::MAX_UNWORN_ACTORS;
@@ -40,6 +41,13 @@ impl Stamp {
     /// Under a slow clock, a rebuild would mistake a write before the stable point for a ghost.
     pub(super) fn to_hlc(self) -> Hlc {
         Hlc::from_micros(self.clock.wall_micros).max(Hlc(self.stable_point.0.saturating_add(1)))
+    }
+
+    /// A timestamp below those of the plain writes that are under way beside this one.
+    fn to_yielding_hlc(self, write: &Write) -> Hlc {
+        let began = write.first_attempt.min(self.clock.wall_micros);
+        let earlier = Hlc::from_micros(began.saturating_sub(LATE_WRITE_AGE_MICROS));
+        earlier.max(Hlc(self.stable_point.0.saturating_add(1)))
     }
 }
 
@@ -169,6 +177,9 @@ impl<'a> Subject<'a> {
         request: &ConditionalWrite<'_>,
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
+        if let (Action::Import(record), Condition::Absent) = (request.action, request.condition) {
+            return self.apply_record(record, self.stamp.to_yielding_hlc(self.write), into);
+        }
         let expiry =
             if request.keeps_expiry { self.find_expiry() } else { self.find_requested_expiry() };
         if matches!(request.action, Action::Put(_) | Action::Mutate(_)) {
@@ -215,6 +226,7 @@ impl<'a> Subject<'a> {
         let touch = Change { expiry: Some(expiry), ..mutation };
         match action {
             Action::Batch(batch) => self.apply_batch(batch, into),
+            Action::Import(record) => self.apply_record(record, self.stamp.to_hlc(), into),
             Action::Put(part) if self.terms().is_restore => {
                 restore::apply(self.stored(), &Change { value: Some(part), ..change }, into)
             }
@@ -230,6 +242,62 @@ impl<'a> Subject<'a> {
             }
             Action::Touch => self.apply_change(Change { value: Some(&[]), ..touch }, into),
         }
+    }
+
+    /// The first value replaces all that the key has; the others become its siblings.
+    fn apply_record(
+        &self,
+        record: &[u8],
+        now: Hlc,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
+        let values = RecordValue::decode_all(record).ok_or(MutationError::Malformed)?;
+        let (first, others) = values.split_first().ok_or(MutationError::Malformed)?;
+        let last_dot = self.stamp.last_dot;
+        let time = WriteTime::new(now, self.stamp.clock.wall_micros);
+        let change = self.build_change(first.expiry);
+        let mut object = Vec::new();
+        let mut applied = if first.is_typed {
+            let parts = self.plan_replacement(first)?;
+            let (issuer, surroundings) = self.describe_issuer();
+            let issuer = (Issuer { now, ..issuer }, surroundings);
+            data_types::apply_parts(self.object, &change, (&parts, None), issuer, &mut object)?
+        } else {
+            let seen = self.object.context();
+            let change = Change { value: Some(first.bytes), context: Some(&seen), ..change };
+            update::apply_at(self.stored(), &change, last_dot, time, &mut object)?
+        };
+        for other in others {
+            // With the token, readers would take the values for attempts of one write.
+            let (value, expiry) = (Some(other.bytes), other.expiry);
+            let change = Change { value, expiry, ttl: self.write.ttl, ..Change::default() };
+            let stored = std::mem::take(&mut object);
+            applied = update::apply_at(Some(&stored), &change, last_dot, time, &mut object)?;
+            if object.len() > self.write.max_value_bytes {
+                return Err(MutationError::TooLarge.into());
+            }
+        }
+        into.extend_from_slice(&object);
+        let context = ObjectRef::decode(&object)?.context();
+        // Clients check their clocks against the timestamp in a reply.
+        let hlc = applied.hlc.max(self.stamp.to_hlc());
+        Ok(AppliedChange { context, hlc, result: None, ..applied })
+    }
+
+    /// Only touches an equal value. A value remembers its removed counters for a while, so each
+    /// repetition of an import would make it larger.
+    fn plan_replacement(
+        &self,
+        new: &RecordValue<'_>,
+    ) -> Result<Vec<Option<Mutation>>, MutationError> {
+        // A touch cannot return to the keyspace's time to live.
+        let can_touch = new.expiry.is_some()
+            || (self.write.ttl.is_none() && self.find_expiry() == Some(Expiry::NEVER));
+        if can_touch && matches!(&self.values[..], [(_, Some(old))] if old.encode() == new.bytes) {
+            return Ok(vec![Some(MutationOp::Touch.into())]);
+        }
+        let creation = data_types::plan_creation(new.bytes)?.into_iter().map(Some);
+        Ok(self.stored().map(|_| None).into_iter().chain(creation).collect())
     }
 
     fn find_newest(&self) -> Option<&(SiblingRef<'a>, Option<TypedValue>)> {

@@ -56,7 +56,9 @@ impl Write {
             Some(Action::Delete) => (WriteKind::Plain, None),
             Some(Action::Mutate(value)) => (WriteKind::Mutation, Some(value)),
             Some(Action::Touch) => (WriteKind::Mutation, Some(&[][..])),
-            Some(Action::Batch(_)) | None => (WriteKind::Mutation, Some(&self.body[..])),
+            Some(Action::Batch(_) | Action::Import(_)) | None => {
+                (WriteKind::Mutation, Some(&self.body[..]))
+            }
         };
         let change = Change { kind, value, context: Some(&self.context), ..Change::default() };
         toggle_binding(&self.token, &change)
@@ -83,7 +85,10 @@ pub(super) fn decide_write(
     let write = as_earlier.as_ref().unwrap_or(write);
     let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.clock.wall_micros };
     let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
-    let Some(request) = ConditionalWrite::decode(&write.body) else {
+    // Below cluster version 3, every leader refuses an import as one of an earlier release does.
+    let request = ConditionalWrite::decode(&write.body)
+        .filter(|it| write.terms.is_some() || !matches!(it.action, Action::Import(_)));
+    let Some(request) = request else {
         return Decision::without_change(Err(ReplicaError::Invalid));
     };
     while refusals.len() > MIN_REFUSALS && refusals[0].at.abs_diff(refusal.at) > TOKEN_AGE_MICROS {
@@ -155,9 +160,9 @@ impl Trial<'_> {
             Attempts::Unknown => return Err(ChangeError::TooOld),
             Attempts::NoneRefused => {}
         }
-        if write.terms.is_some_and(|terms| terms.is_dated)
-            && attempt.is_late_after(current.latest_hlc())
-        {
+        let is_dated = write.terms.is_some_and(|terms| terms.is_dated)
+            || matches!(request.action, Action::Import(_));
+        if is_dated && attempt.is_late_after(current.latest_hlc()) {
             return Err(ChangeError::TooOld);
         }
         if request.action == Action::Delete && subject.is_absent() && write.repetition.is_none() {
@@ -188,7 +193,7 @@ impl Trial<'_> {
     ) -> Result<Decision, ChangeError> {
         let applied = match self.request.action {
             _ if self.request.returns_previous => None,
-            Action::Put(_) | Action::Delete | Action::Touch => Some(earlier),
+            Action::Put(_) | Action::Delete | Action::Touch | Action::Import(_) => Some(earlier),
             // Only its receipt has the result of a mutation.
             _ => subject.apply(&self.request, &mut Vec::new()).ok().filter(|it| it.is_retry),
         };

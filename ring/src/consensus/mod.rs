@@ -38,6 +38,7 @@ pub(crate) mod operation;
 mod promises;
 mod proposer;
 mod recent_keys;
+mod record;
 pub(crate) mod register;
 mod request;
 mod round;
@@ -59,6 +60,8 @@ pub use promises::Promises;
 pub use proposer::Proposer;
 #[doc(hidden)]
 pub use proposer::{Succession, find_leader};
+#[doc(hidden)]
+pub use record::RecordValue;
 pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::{Ballots, World};

@@ -43,6 +43,10 @@ pub enum Action<'a> {
     /// An encoded [`Batch`](super::Batch). With it, `Absent` also fails on a deletion that the
     /// context of the request does not cover.
     Batch(&'a [u8]),
+    /// Replaces all values by those of an encoded [record](super::RecordValue). Needs cluster
+    /// version 3.
+    #[doc(hidden)]
+    Import(&'a [u8]),
 }
 
 /// Encoded as condition u8, action u8, options u8, the operand of the condition (u32 length,
@@ -69,7 +73,10 @@ impl<'a> ConditionalWrite<'a> {
     /// The operand of the action.
     pub fn value(&self) -> &'a [u8] {
         match self.action {
-            Action::Put(value) | Action::Mutate(value) | Action::Batch(value) => value,
+            Action::Put(value)
+            | Action::Mutate(value)
+            | Action::Batch(value)
+            | Action::Import(value) => value,
             Action::Delete | Action::Touch => &[],
         }
     }
@@ -94,6 +101,7 @@ impl<'a> ConditionalWrite<'a> {
             Action::Mutate(_) => 3,
             Action::Touch => 4,
             Action::Batch(_) => 5,
+            Action::Import(_) => 6,
         };
         let options = (u8::from(self.returns_previous) * OPTION_RETURNS_PREVIOUS)
             | (u8::from(self.keeps_expiry) * OPTION_KEEPS_EXPIRY)
@@ -126,6 +134,7 @@ impl<'a> ConditionalWrite<'a> {
             (3, mutation @ [_, ..]) => Action::Mutate(mutation),
             (4, []) => Action::Touch,
             (5, batch) => Action::Batch(batch),
+            (6, record) => Action::Import(record),
             _ => return None,
         };
         let known = OPTION_RETURNS_PREVIOUS | OPTION_KEEPS_EXPIRY | OPTION_NEEDS_STRING;

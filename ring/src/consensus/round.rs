@@ -56,10 +56,10 @@ impl Ballots {
         self.advances_until = now.saturating_add(ADVANCING_TIME);
     }
 
-    /// Also takes a counter for the dot of each rider.
+    /// Also takes a counter for each further dot of the round.
     pub(super) fn take_next(&mut self, task: &Task) -> Ballot {
         let ballot = self.last.saturating_add(1);
-        self.last = self.last.saturating_add(task.count_operations() as u64);
+        self.last = self.last.saturating_add(task.count_dots());
         ballot
     }
 

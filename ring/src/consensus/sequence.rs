@@ -6,6 +6,7 @@ use super::action::Stamp;
 use super::decision::{Decision, decide_write};
 use super::operation::{LoneRound, Operation, Results, Verdict};
 use super::register::{Refusal, Register};
+use super::request::{Action, ConditionalWrite};
 use crate::causality::token_clock::TokenClock;
 use crate::{Dot, Hlc, ObjectError, ObjectRef};
 
@@ -28,6 +29,15 @@ pub struct Decisions {
 impl Operation {
     pub(super) fn weigh(&self) -> usize {
         self.estimate_bytes() + OPERATION_OVERHEAD_BYTES
+    }
+
+    /// Each value of a record has a dot of its own.
+    pub(super) fn count_dots(&self) -> u64 {
+        let request = self.write.as_ref().and_then(|write| ConditionalWrite::decode(&write.body));
+        match request.map(|request| request.action) {
+            Some(Action::Import(&[values @ 1..=u8::MAX, ..])) => values.into(),
+            _ => 1,
+        }
     }
 }
 
@@ -74,7 +84,7 @@ pub(super) fn decide_in_turn<'a>(
         if all.is_reservation {
             break;
         }
-        stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(1);
+        stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(operation.count_dots());
     }
     Ok(all)
 }

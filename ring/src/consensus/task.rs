@@ -80,8 +80,8 @@ impl Task {
         [&self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| operation))
     }
 
-    pub(super) fn count_operations(&self) -> usize {
-        1 + self.riders.len()
+    pub(super) fn count_dots(&self) -> u64 {
+        self.list_operations().map(Operation::count_dots).sum()
     }
 
     /// Such writes store their ballot anyway, so the promises of all would not save them a step.

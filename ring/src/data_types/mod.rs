@@ -25,6 +25,7 @@
 mod codec;
 mod consolidation;
 pub(crate) mod conversion;
+mod creation;
 mod excerpt;
 mod joined;
 mod lifetime;
@@ -43,6 +44,8 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use creation::plan_creation;
 pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 pub use numbers::add_later_increments;
