@@ -27,7 +27,7 @@ pub struct SharedArgs {
     /// Separate the cells of CSV with this character, or `tab`.
     #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
     pub delimiter: Option<u8>,
-    /// Limit connecting and each request to this many milliseconds.
+    /// Wait up to this many milliseconds for a connection, or for a server that pauses.
     #[arg(long, value_name = "MS", default_value_t = 30_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub deadline_ms: u32,
     /// Show no progress.
@@ -48,6 +48,11 @@ impl SharedArgs {
     /// Strict, because a fallback replica knows neither what to export nor what to replace.
     pub fn to_options(&self) -> RequestOptions {
         RequestOptions::new().timeout(self.timeout()).quorum_mode(QuorumMode::Strict)
+    }
+
+    /// Also waits until the deadline for replicas that are down.
+    pub fn to_patient_options(&self) -> RequestOptions {
+        self.to_options().max_retries(u32::MAX)
     }
 }
 
@@ -75,6 +80,15 @@ pub struct ImportArgs {
     /// Import only the keys of Redis that match this pattern, as in 'session:*'.
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<String>,
+    /// Trust this authority for rediss://, instead of those of the system.
+    #[arg(long, value_name = "FILE")]
+    pub redis_ca: Option<PathBuf>,
+    /// Log in to rediss:// with this certificate.
+    #[arg(long, value_name = "FILE")]
+    pub redis_cert: Option<PathBuf>,
+    /// Read the key of --redis-cert from this file, not from the one with the extension .key.
+    #[arg(long, value_name = "FILE", requires = "redis_cert")]
+    pub redis_cert_key: Option<PathBuf>,
     /// Leave keys that have a value as they are, instead of replacing them.
     #[arg(long)]
     pub keep_existing: bool,
@@ -84,8 +98,11 @@ pub struct ImportArgs {
     /// Check the whole source and write nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Set how many replicas must store a write. Defaults to quorum, and to all for typed values
-    /// and siblings.
+    /// Write nothing, and name each record whose key differs in the cluster. Exits with code 8 if
+    /// one does.
+    #[arg(long, conflicts_with_all = ["dry_run", "keep_existing"])]
+    pub compare: bool,
+    /// Set how many replicas must store a write. Defaults to quorum.
     #[arg(long, value_name = "N|quorum|all", value_parser = parse_quorum)]
     pub w: Option<Quorum>,
     /// Choose when replicas acknowledge a write.
@@ -99,6 +116,12 @@ pub struct ImportArgs {
     pub json: bool,
     #[command(flatten)]
     pub shared: SharedArgs,
+}
+
+impl ImportArgs {
+    pub fn is_read_only(&self) -> bool {
+        self.dry_run || self.compare
+    }
 }
 
 #[derive(Args)]

@@ -36,6 +36,7 @@ pub async fn export_keys(
     let mut encoder = Encoder::new(args)?;
     let options = args.shared.to_options().r(args.r);
     let has_ttl = KeyspaceRules::fetch(client, &options).await?.ttl.is_some();
+    let options = args.shared.to_patient_options().r(args.r);
     let fail = |error: io::Error| match error.kind() {
         // As for other commands: `coronet export | head`.
         io::ErrorKind::BrokenPipe if args.file.as_os_str() == "-" => std::process::exit(0),
@@ -46,11 +47,14 @@ pub async fn export_keys(
     let listing = client.list_with(prefix, ListOptions::new().request(options.clone()));
     let mut reader = Reader { client, options, listing, has_ttl };
     let mut keys = 0;
-    encoder.write_header(output.buffer());
+    output.push(|out| encoder.write_header(out));
+    output.flush().map_err(fail)?;
     let incomplete = |e: CliError| CliError::new(e.exit, format!("the export is incomplete: {e}"));
     while let Some(records) = reader.read_batch().await.map_err(incomplete)? {
         keys += records.len() as u64;
-        records.into_iter().for_each(|record| encoder.write_record(&record, output.buffer()));
+        records
+            .into_iter()
+            .for_each(|record| output.push(|out| encoder.write_record(&record, out)));
         // A slow pipe must not let the next request of the listing time out.
         let flushing = tokio::task::spawn_blocking(move || output.flush().map(|()| output));
         output = flushing.await.map_err(io::Error::from).flatten().map_err(fail)?;

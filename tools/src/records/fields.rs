@@ -7,9 +7,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coronet_net::TypedValue;
+use coronet_net::text::{parse_lifetime, parse_time};
 
 use super::args::ImportArgs;
-use super::json::{self, Members};
+use super::json::{self, TypedParser};
 use super::record::{Content, Lifetime, Record, Value, quote};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +33,9 @@ pub const FIELDS: [(Field, &str); 7] = [
     (Field::KeyEncoding, "key_encoding"),
     (Field::Ttl, "ttl"),
 ];
+
+/// More than a key takes, because `--lww` stores only one.
+const MAX_LISTED_SIBLINGS: usize = 4096;
 
 /// The end of the year 9999, and of RFC 3339.
 const LATEST_EXPIRY: Duration = Duration::from_secs(253_402_300_799);
@@ -73,17 +77,18 @@ impl IndexMut<Field> for Fields<'_> {
 }
 
 impl<'a> Fields<'a> {
-    pub fn from_members(
-        members: Members<'a>,
+    pub fn from_json(
+        object: &'a str,
         find: impl Fn(&str) -> Result<Option<Field>, String>,
     ) -> Result<Self, String> {
         let mut fields = Fields::default();
-        for (name, value) in members.0 {
-            let Some(field) = find(&name)? else { continue };
+        json::visit_members(object, |name, value| {
+            let Some(field) = find(name)? else { return Ok(()) };
             if std::mem::replace(&mut fields[field], json::to_text(value)?).is_some() {
                 return Err(format!("{} appears twice: remove one", quote(name)));
             }
-        }
+            Ok(())
+        })?;
         Ok(fields)
     }
 
@@ -92,7 +97,7 @@ impl<'a> Fields<'a> {
         let key = decode_bytes(key, &self.read_word(Field::KeyEncoding))?;
         let values = match &*self.read_word(Field::Type) {
             "siblings" => self.parse_siblings()?,
-            _ => vec![self.parse_value()?],
+            _ => vec![self.parse_value(&mut 0)?],
         };
         Ok(Record { key, values })
     }
@@ -117,14 +122,22 @@ impl<'a> Fields<'a> {
             }
             Some((field, _)) => Ok(Some(*field)),
         };
-        let siblings: Vec<Members<'_>> = json::parse(self.read_trimmed(Field::Value))?;
+        let mut siblings = Vec::new();
+        let mut typed_bytes = 0;
+        json::visit_elements(self.read_trimmed(Field::Value), |sibling| {
+            if siblings.len() == MAX_LISTED_SIBLINGS {
+                return Err(format!("the key has over {MAX_LISTED_SIBLINGS} siblings: merge them"));
+            }
+            siblings.push(Fields::from_json(sibling, find)?.parse_value(&mut typed_bytes)?);
+            Ok(())
+        })?;
         if siblings.is_empty() {
             return Err("the list of siblings is empty: leave the key out".into());
         }
-        siblings.into_iter().map(|it| Fields::from_members(it, find)?.parse_value()).collect()
+        Ok(siblings)
     }
 
-    fn parse_value(&self) -> Result<Value, String> {
+    fn parse_value(&self, typed_bytes: &mut usize) -> Result<Value, String> {
         let text = self[Field::Value].as_deref();
         let text = text.ok_or("the value is missing: write \"\" for an empty one")?;
         let encoding = self.read_word(Field::Encoding);
@@ -133,7 +146,8 @@ impl<'a> Fields<'a> {
             "" | "bytes" | "string" => Content::Plain(decode(text)?),
             "register" => Content::Typed(TypedValue::Register(decode(text)?)),
             name @ ("counter" | "set" | "map") => {
-                let typed = json::parse_typed(self.read_trimmed(Field::Value), &decode, 0)?;
+                let parser = TypedParser { decode: &decode, bytes: typed_bytes };
+                let typed = parser.parse(self.read_trimmed(Field::Value))?;
                 let found = typed.data_type().name();
                 if found != name {
                     return Err(format!("the type is {name}, the value a {found}: change one"));
@@ -163,11 +177,11 @@ impl<'a> Fields<'a> {
                     quote(time)
                 )
             }),
-            (text, "") => match parse_ttl(text) {
+            (text, "") => match parse_lifetime(text).filter(|ttl| !ttl.is_zero()) {
                 Some(ttl) => Ok(Lifetime::Remaining(ttl, Instant::now())),
                 None => Err(format!(
-                    "ttl {} is not a lifetime: write whole seconds above 0, a unit as in 2h, or \
-                     never",
+                    "ttl {} is not a lifetime: write whole seconds above 0, a unit as in 5min or \
+                     2h, or never",
                     quote(text)
                 )),
             },
@@ -250,7 +264,7 @@ fn decode_bytes(text: &str, encoding: &str) -> Result<Vec<u8>, String> {
     match encoding {
         "" | "utf-8" | "utf8" => Ok(text.into()),
         "apostrophe" => Ok(strip_apostrophe(text).into()),
-        "json" => json::parse::<String>(text).map(Vec::from),
+        "json" => json::parse_string(text).map(Vec::from),
         "base64" => STANDARD
             .decode(strip_apostrophe(text.trim()))
             .map_err(|_| format!("{} is not base64: correct it or its encoding", quote(text))),
@@ -258,27 +272,5 @@ fn decode_bytes(text: &str, encoding: &str) -> Result<Vec<u8>, String> {
             "unknown encoding {}: use utf-8, base64, apostrophe or json",
             quote(encoding)
         )),
-    }
-}
-
-/// Accepts `60.0`, as data frames write a column with gaps; `1.000` would depend on the country.
-fn parse_ttl(text: &str) -> Option<Duration> {
-    let seconds = text.strip_suffix(".0").unwrap_or(text).parse().map(Duration::from_secs);
-    seconds.or_else(|_| humantime::parse_duration(text)).ok().filter(|ttl| !ttl.is_zero())
-}
-
-fn parse_time(text: &str) -> Option<Duration> {
-    let (local, zone) = text.split_at(text.rfind(['Z', 'z', '+', '-'])?);
-    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    if zone.eq_ignore_ascii_case("z") {
-        return Some(local);
-    }
-    let (hours, minutes) = zone[1..].split_once(':').unwrap_or((&zone[1..], "0"));
-    let parse = |text: &str, end: u64| text.parse().ok().filter(|number: &u64| *number < end);
-    let offset = Duration::from_secs(parse(hours, 24)? * 3600 + parse(minutes, 60)? * 60);
-    match &zone[..1] {
-        "+" => local.checked_sub(offset),
-        "-" => local.checked_add(offset),
-        _ => None,
     }
 }

@@ -13,11 +13,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::args::ImportArgs;
 use super::keyspace::KeyspaceRules;
+use super::outcome::{Outcome, StoreError};
 use super::progress::{Progress, format_keys};
 use super::queue::{Item, MAX_ITEMS, create_queue};
 use super::record::{Origin, quote};
 use super::source::read_source;
-use super::store::{Outcome, Store, StoreError};
+use super::store::{Predecessor, Store};
 use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
 
@@ -36,6 +37,9 @@ pub struct Summary {
     kept: u64,
     expired: u64,
     rejected: u64,
+    /// Only in a comparison, where `imported` counts the equal keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    different: Option<u64>,
     /// Records whose key an earlier one has; each is also in one of the counts above.
     repeated: u64,
     /// Whether every record of the source is counted.
@@ -44,11 +48,22 @@ pub struct Summary {
     seconds: f64,
 }
 
+impl Summary {
+    fn verb(&self) -> &'static str {
+        match (self.different, self.dry_run) {
+            (Some(_), _) => "matched",
+            (None, true) => "checked",
+            (None, false) => "imported",
+        }
+    }
+}
+
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.dry_run { "checked" } else { "imported" };
+        let verb = self.verb();
         write!(f, "{verb} {} in {:.1} s", format_keys(self.imported), self.seconds)?;
         for (count, what) in [
+            (self.different.unwrap_or(0), "different"),
             (self.repeated, "repeated"),
             (self.kept, "existing kept"),
             (self.expired, "already expired"),
@@ -69,8 +84,9 @@ pub async fn import_keys(
 ) -> Result<(Summary, Result<(), CliError>), CliError> {
     let rules = KeyspaceRules::fetch(client, &args.shared.to_options()).await?;
     let store = Store::new(client, args, &rules).await?;
-    let verb = if args.dry_run { "checked" } else { "imported" };
-    let progress = Progress::new(verb, args.shared.quiet);
+    let different = args.compare.then_some(0);
+    let summary = Summary { dry_run: args.is_read_only(), different, ..Summary::default() };
+    let progress = Progress::new(summary.verb(), args.shared.quiet);
     if let Some(ttl) = &rules.ttl {
         progress.print_note(format!("values without a lifetime get that of the keyspace, {ttl}"));
     }
@@ -82,7 +98,6 @@ pub async fn import_keys(
     std::thread::spawn(move || {
         queue.send(Item::End(read_source(&source, max_value, &queue, &bar)))
     });
-    let summary = Summary { dry_run: args.dry_run, ..Summary::default() };
     let mut import = Import { args, progress, summary, seen: HashSet::new(), end: None };
     import.store_items(items, &store).await;
     Ok(import.finish(store.has_written()))
@@ -92,6 +107,7 @@ struct Import<'a> {
     args: &'a ImportArgs,
     progress: Progress,
     summary: Summary,
+    /// The hashes of the keys so far; inverted while no record of the key is stored.
     seen: HashSet<u64>,
     /// Once it is set, only the records in flight are finished.
     end: Option<Result<(), CliError>>,
@@ -117,9 +133,9 @@ impl Import<'_> {
                             waiting.push_front(Item::Record(origin, record, permit));
                             break;
                         }
-                        self.check_repetition(hash, &origin, &record.key);
+                        let predecessor = self.check_repetition(hash, &origin, &record.key);
                         writes.push(async move {
-                            (hash, origin, store.write_record(record).await, permit)
+                            (hash, origin, store.write_record(record, predecessor).await, permit)
                         });
                     }
                     Some(Item::Rejected(origin, cause)) => {
@@ -138,6 +154,7 @@ impl Import<'_> {
                 biased;
                 Some((hash, origin, result, _permit)) = writes.next() => {
                     busy_keys.remove(&hash);
+                    self.remember_key(hash, &origin, matches!(result, Ok(Outcome::Imported)));
                     self.count_result(&origin, result);
                 }
                 _ = ticks.tick() => self.progress.show(self.summary.imported),
@@ -156,8 +173,9 @@ impl Import<'_> {
         }
     }
 
-    fn check_repetition(&mut self, hash: u64, origin: &Origin, key: &[u8]) {
-        if self.seen.contains(&hash) {
+    fn check_repetition(&mut self, hash: u64, origin: &Origin, key: &[u8]) -> Predecessor {
+        let is_stored = self.seen.contains(&hash);
+        if is_stored || self.seen.contains(&!hash) {
             self.summary.repeated += 1;
             if self.summary.repeated <= MAX_REPETITION_NOTES {
                 let winner = if self.args.keep_existing { "first" } else { "last" };
@@ -165,8 +183,17 @@ impl Import<'_> {
                     format!("{origin}: {} is repeated; its {winner} value stays", quote(key));
                 self.progress.print_note(note);
             }
-        } else if self.seen.len() < MAX_REMEMBERED_KEYS {
-            self.seen.insert(hash);
+        }
+        match self.seen.len() {
+            _ if is_stored => Predecessor::Stored,
+            MAX_REMEMBERED_KEYS => Predecessor::Unknown,
+            _ => Predecessor::None,
+        }
+    }
+
+    fn remember_key(&mut self, hash: u64, origin: &Origin, is_stored: bool) {
+        if self.seen.len() < MAX_REMEMBERED_KEYS {
+            self.seen.insert(if is_stored { hash } else { !hash });
             if self.seen.len() == MAX_REMEMBERED_KEYS {
                 let note = format!("{origin}: repetitions of further keys apply without a report");
                 self.progress.print_note(note);
@@ -179,6 +206,10 @@ impl Import<'_> {
             Ok(Outcome::Imported) => self.summary.imported += 1,
             Ok(Outcome::Kept) => self.summary.kept += 1,
             Ok(Outcome::Expired) => self.summary.expired += 1,
+            Ok(Outcome::Different(how)) => {
+                *self.summary.different.get_or_insert(0) += 1;
+                self.progress.print_note(format_args!("{origin} {how}"));
+            }
             Err(StoreError::Rejected(cause)) => {
                 self.summary.rejected += 1;
                 self.progress.print_note(format_args!("{origin}: {cause}"));
@@ -204,16 +235,24 @@ impl Import<'_> {
     fn finish(mut self, has_written: bool) -> (Summary, Result<(), CliError>) {
         self.summary.seconds = self.progress.seconds();
         self.summary.complete = matches!(self.end, Some(Ok(())));
+        let different = self.summary.different.unwrap_or(0);
         let result = match self.end {
             Some(Err(error)) if has_written => {
                 // "Unavailable" would promise that nothing was applied.
                 let exit = if error.exit == Exit::Unavailable { Exit::InDoubt } else { error.exit };
-                Err(CliError::new(exit, format!("{error}; a part is stored, repeat the import")))
+                Err(CliError::new(
+                    exit,
+                    format!("{error}; a part may be stored, repeat the import"),
+                ))
             }
             Some(Err(error)) => Err(error),
             _ if self.summary.rejected > 0 => {
                 let keys = format_keys(self.summary.rejected);
                 Err(CliError::new(Exit::Data, format!("rejected {keys}: the causes are above")))
+            }
+            _ if different > 0 => {
+                let keys = format_keys(different);
+                Err(CliError::new(Exit::Data, format!("the cluster differs in {keys}: see above")))
             }
             _ => Ok(()),
         };

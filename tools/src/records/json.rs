@@ -1,48 +1,90 @@
-//! JSON objects with their members as written, and typed values in JSON.
+//! Walks JSON objects and arrays without collecting them, and converts typed values.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use coronet_net::TypedValue;
-use coronet_ring::data_types::MAX_PATH_FIELDS;
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use coronet_ring::data_types::{MAX_PATH_FIELDS, MAX_TYPED_BYTES};
+use serde::Deserializer;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::record::quote;
+use super::record::{ENTRY_BYTES, NAME_BYTES, quote};
 
 /// Unlike a map, retains repeated names and every digit of a number.
-pub struct Members<'a>(pub Vec<(String, &'a RawValue)>);
+pub fn visit_members<'a>(
+    text: &'a str,
+    visit: impl FnMut(&str, &'a RawValue) -> Result<(), String>,
+) -> Result<(), String> {
+    walk(text, ('{', "an object"), visit)
+}
 
-impl<'a> Deserialize<'a> for Members<'a> {
-    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Members(Vec::new()))
+pub fn visit_elements<'a>(
+    text: &'a str,
+    mut visit: impl FnMut(&'a str) -> Result<(), String>,
+) -> Result<(), String> {
+    walk(text, ('[', "an array"), |_, element| visit(element.get()))
+}
+
+fn walk<'a>(
+    text: &'a str,
+    (bracket, expected): (char, &str),
+    visit: impl FnMut(&str, &'a RawValue) -> Result<(), String>,
+) -> Result<(), String> {
+    // The parser's own error would quote a string of any length.
+    if !text.trim_start().starts_with(bracket) {
+        return Err(format!("invalid JSON: expected {expected}, found {}", quote(text)));
+    }
+    let mut walker = Walker { visit, refusal: None };
+    let mut parser = serde_json::Deserializer::from_str(text);
+    let walked = parser.deserialize_any(&mut walker).and_then(|()| parser.end());
+    walked.map_err(|error| walker.refusal.unwrap_or_else(|| describe_error(&error)))
+}
+
+struct Walker<F> {
+    visit: F,
+    refusal: Option<String>,
+}
+
+impl<F> Walker<F> {
+    fn stop<E: Error>(&mut self, cause: String) -> E {
+        self.refusal = Some(cause);
+        E::custom("refused")
     }
 }
 
-impl<'a> Visitor<'a> for Members<'a> {
-    type Value = Self;
+impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for &mut Walker<F> {
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+        f.write_str("an object or an array")
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(member) = map.next_entry()? {
-            self.0.push(member);
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some((name, value)) = map.next_entry::<String, _>()? {
+            (self.visit)(&name, value).map_err(|cause| self.stop::<A::Error>(cause))?;
         }
-        Ok(self)
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(self, mut array: A) -> Result<(), A::Error> {
+        while let Some(element) = array.next_element()? {
+            (self.visit)("", element).map_err(|cause| self.stop::<A::Error>(cause))?;
+        }
+        Ok(())
     }
 }
 
-pub fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, String> {
-    serde_json::from_str(text).map_err(|error| {
-        if error.is_eof() {
-            return "the JSON ends early: check that the file is complete".to_owned();
-        }
-        format!("invalid JSON: {error}").replace(" at line 1 column ", " at byte ")
-    })
+fn describe_error(error: &serde_json::Error) -> String {
+    if error.is_eof() {
+        return "the JSON ends early: check that the file is complete".to_owned();
+    }
+    format!("invalid JSON: {error}").replace(" at line 1 column ", " at byte ")
+}
+
+pub fn parse_string(text: &str) -> Result<String, String> {
+    serde_json::from_str(text).map_err(|error| describe_error(&error))
 }
 
 /// The content of a string, or any other value as it is written. `None` for null.
@@ -50,7 +92,7 @@ pub fn to_text(value: &RawValue) -> Result<Option<Cow<'_, str>>, String> {
     Ok(match value.get() {
         "null" => None,
         text if !text.starts_with('"') => Some(text.into()),
-        text if text.contains('\\') => Some(parse::<String>(text)?.into()),
+        text if text.contains('\\') => Some(parse_string(text)?.into()),
         text => Some(text[1..text.len() - 1].into()),
     })
 }
@@ -59,40 +101,84 @@ pub fn format_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// `depth` counts the maps around the value.
-pub fn parse_typed(
-    text: &str,
-    decode: &dyn Fn(&str) -> Result<Vec<u8>, String>,
-    depth: usize,
-) -> Result<TypedValue, String> {
-    const EMPTY: &str = "an empty set or map cannot be stored: leave it out";
-    Ok(match text.as_bytes().first() {
-        Some(b'{') if depth > MAX_PATH_FIELDS => {
-            return Err(format!("more than {depth} maps are nested: store the value as text"));
-        }
-        Some(b'{') => {
-            let mut fields = BTreeMap::new();
-            for (name, value) in parse::<Members<'_>>(text)?.0 {
-                let value = parse_typed(value.get(), decode, depth + 1)?;
-                if fields.insert(decode(&name)?, value).is_some() {
-                    return Err(format!("the map has {} twice: remove one", quote(name)));
-                }
+/// Stops at the size limit of a typed value, which bounds its memory.
+pub struct TypedParser<'a> {
+    pub decode: &'a dyn Fn(&str) -> Result<Vec<u8>, String>,
+    /// What the typed values of the record take so far.
+    pub bytes: &'a mut usize,
+}
+
+const EMPTY: &str = "an empty set or map cannot be stored: leave it out";
+
+impl TypedParser<'_> {
+    pub fn parse(mut self, text: &str) -> Result<TypedValue, String> {
+        self.parse_value(text, 0, ENTRY_BYTES)
+    }
+
+    /// `depth` counts the maps around the value. Each entry repeats `prefix` bytes.
+    fn parse_value(
+        &mut self,
+        text: &str,
+        depth: usize,
+        prefix: usize,
+    ) -> Result<TypedValue, String> {
+        match text.as_bytes().first() {
+            Some(b'"') => {
+                let bytes = (self.decode)(&parse_string(text)?)?;
+                self.count_bytes(prefix + 1 + bytes.len()).map(|()| TypedValue::Register(bytes))
             }
-            TypedValue::Map(Some(fields).filter(|it| !it.is_empty()).ok_or(EMPTY)?)
+            _ if depth > MAX_PATH_FIELDS => Err(format!(
+                "{depth} maps are nested, so the innermost takes only text: store the value as text"
+            )),
+            Some(b'{') => self.parse_map(text, depth, prefix),
+            Some(b'[') => self.parse_set(text, prefix),
+            _ => self.count_bytes(prefix + 1).and_then(|()| parse_counter(text)),
         }
-        Some(b'[') => {
-            let members = Some(parse::<Vec<String>>(text)?).filter(|it| !it.is_empty());
-            let members = members.ok_or(EMPTY)?.into_iter().map(|member| decode(&member));
-            TypedValue::Set(members.collect::<Result<_, _>>()?)
+    }
+
+    fn parse_map(&mut self, text: &str, depth: usize, prefix: usize) -> Result<TypedValue, String> {
+        let mut fields = BTreeMap::new();
+        visit_members(text, |written, value| {
+            let name = (self.decode)(written)?;
+            let value =
+                self.parse_value(value.get(), depth + 1, prefix + NAME_BYTES + name.len())?;
+            match fields.insert(name, value) {
+                Some(_) => Err(format!("the map has {} twice: remove one", quote(written))),
+                None => Ok(()),
+            }
+        })?;
+        if fields.is_empty() { Err(EMPTY.into()) } else { Ok(TypedValue::Map(fields)) }
+    }
+
+    fn parse_set(&mut self, text: &str, prefix: usize) -> Result<TypedValue, String> {
+        let mut members = BTreeSet::new();
+        visit_elements(text, |member| {
+            let member = (self.decode)(&parse_string(member)?)?;
+            let bytes = prefix + NAME_BYTES + member.len();
+            if members.insert(member) { self.count_bytes(bytes) } else { Ok(()) }
+        })?;
+        if members.is_empty() { Err(EMPTY.into()) } else { Ok(TypedValue::Set(members)) }
+    }
+
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), String> {
+        *self.bytes += bytes;
+        if *self.bytes <= MAX_TYPED_BYTES {
+            return Ok(());
         }
-        Some(b'"') => TypedValue::Register(decode(&parse::<String>(text)?)?),
-        _ => TypedValue::Counter(text.strip_suffix(".0").unwrap_or(text).parse().map_err(|_| {
-            format!(
-                "{} is not a typed value: write a counter as digits within 64 signed bits, a set \
-                 as [\"a\"], a map as {{\"a\": \"text\"}}",
-                quote(text)
-            )
-        })?),
+        Err(format!(
+            "the value takes {} bytes or more, its type {MAX_TYPED_BYTES} at most: split it",
+            self.bytes
+        ))
+    }
+}
+
+fn parse_counter(text: &str) -> Result<TypedValue, String> {
+    text.strip_suffix(".0").unwrap_or(text).parse().map(TypedValue::Counter).map_err(|_| {
+        format!(
+            "{} is not a typed value: write a counter as digits within 64 signed bits, a set as \
+             [\"a\"], a map as {{\"a\": \"text\"}}",
+            quote(text)
+        )
     })
 }
 

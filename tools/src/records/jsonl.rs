@@ -2,7 +2,6 @@
 
 use super::args::ImportArgs;
 use super::fields::{Fields, find_field};
-use super::json;
 use super::lines::{Lines, fail_at};
 use super::queue::Sender;
 use super::record::Origin;
@@ -17,8 +16,7 @@ pub fn read_records(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Res
         return Err(fail_at(lines.number(), cause));
     }
     while !lines.current().is_empty() {
-        let record = json::parse(lines.current().trim_end())
-            .and_then(|members| Fields::from_members(members, |name| find_field(name, args)))
+        let record = Fields::from_json(lines.current().trim_end(), |name| find_field(name, args))
             .and_then(|fields| fields.to_record());
         queue.send_record(Origin::Line(lines.number()), record)?;
         lines.advance_to_text()?;

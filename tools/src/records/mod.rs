@@ -5,7 +5,7 @@
 //!
 //! * **Import**: a thread reads the source (`lines`, then `jsonl` or `csv`; or `redis_source`) into
 //!   a `queue` that is bounded in records and bytes. `import` keeps many records in flight, and
-//!   `store` turns each into ordinary requests.
+//!   `store` writes each in one request, or lets `compare` check it.
 //! * **Export**: lists the keys, reads them in batches, and appends them to an `output`.
 //!
 //! Invariants: a record replaces its key, so an import can be repeated. Records of one key are
@@ -13,6 +13,8 @@
 //! name or ends within a record.
 
 mod args;
+mod clock;
+mod compare;
 mod csv;
 mod export;
 mod fields;
@@ -20,7 +22,9 @@ mod import;
 mod json;
 mod jsonl;
 mod keyspace;
+mod legacy;
 mod lines;
+mod outcome;
 mod output;
 mod progress;
 mod queue;

@@ -9,17 +9,21 @@ use tempfile::TempPath;
 
 /// The closing brace or quote of the last record, and its line end.
 const WITHHELD_BYTES: usize = 2;
+/// A pipe takes a write of up to this size whole or not at all.
+const ATOMIC_WRITE_BYTES: usize = 4096;
 
 pub struct Output {
     file: File,
     /// For a regular file: its name while it is written, and afterwards.
     names: Option<(TempPath, PathBuf)>,
     pending: Vec<u8>,
+    /// For each record in `pending`, the offset of its last [`WITHHELD_BYTES`].
+    cuts: Vec<usize>,
 }
 
 impl Output {
     pub fn open(path: &Path) -> io::Result<Output> {
-        let to_stream = |file| Output { file, names: None, pending: Vec::new() };
+        let to_stream = |file| Output { file, names: None, pending: Vec::new(), cuts: Vec::new() };
         if path.as_os_str() == "-" || path == Path::new("/dev/stdout") {
             return Ok(to_stream(io::stdout().as_fd().try_clone_to_owned()?.into()));
         }
@@ -43,15 +47,27 @@ impl Output {
         io::IsTerminal::is_terminal(&self.file)
     }
 
-    /// Takes whole records.
-    pub fn buffer(&mut self) -> &mut Vec<u8> {
-        &mut self.pending
+    /// `write` appends one record, or the header.
+    pub fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(&mut self.pending);
+        self.cuts.push(self.pending.len().saturating_sub(WITHHELD_BYTES));
     }
 
-    /// Leaves the last record open, so that a reader notices if this process fails or is killed.
+    /// Each write ends within a record, so that a reader notices if this process fails or is killed.
     pub fn flush(&mut self) -> io::Result<()> {
-        let end = self.pending.len().saturating_sub(WITHHELD_BYTES);
-        self.file.write_all(self.pending.drain(..end).as_slice())
+        let max_bytes = if self.names.is_some() { self.pending.len() } else { ATOMIC_WRITE_BYTES };
+        let mut cuts = &self.cuts[..];
+        let mut start = 0;
+        while !cuts.is_empty() {
+            let (near, far) = cuts.split_at(cuts.partition_point(|cut| cut - start <= max_bytes));
+            // A row that lacks only its last cell would look complete, so stay far from the end.
+            let end = near.last().copied().unwrap_or(start + max_bytes / 2);
+            self.file.write_all(&self.pending[start..end])?;
+            (start, cuts) = (end, far);
+        }
+        self.pending.drain(..start);
+        self.cuts.clear();
+        Ok(())
     }
 
     pub fn finish(mut self) -> io::Result<()> {

@@ -1,13 +1,16 @@
 //! A key with its values, independent of any format.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use coronet_net::TypedValue;
 
 /// What a node adds to each entry of a typed value, and to each name in its path.
-const ENTRY_BYTES: usize = 21;
-const NAME_BYTES: usize = 5;
+pub const ENTRY_BYTES: usize = 21;
+pub const NAME_BYTES: usize = 5;
+/// The memory of a map or set with one element.
+const COLLECTION_BYTES: usize = 640;
 const MAX_QUOTED_CHARS: usize = 200;
 
 pub struct Record {
@@ -44,17 +47,43 @@ pub enum Origin {
 
 impl Record {
     pub fn estimate_bytes(&self) -> usize {
-        self.key.len() + self.values.iter().map(|value| value.content.measure()).sum::<usize>()
+        let values = self.values.iter().map(|value| match &value.content {
+            Content::Plain(bytes) => size_of::<Value>() + bytes.len(),
+            Content::Typed(typed) => {
+                value.content.measure() + COLLECTION_BYTES * count_collections(typed)
+            }
+        });
+        self.key.len() + values.sum::<usize>()
     }
 }
 
 impl Content {
+    pub fn is_typed(&self) -> bool {
+        matches!(self, Content::Typed(_))
+    }
+
+    /// As in requests and replies.
+    pub fn encode(&self) -> Cow<'_, [u8]> {
+        match self {
+            Content::Plain(bytes) => bytes.into(),
+            Content::Typed(typed) => typed.encode().into(),
+        }
+    }
+
     /// The bytes that count toward the limits of a node.
     pub fn measure(&self) -> usize {
         match self {
             Content::Plain(bytes) => bytes.len(),
             Content::Typed(typed) => measure_entries(typed, ENTRY_BYTES),
         }
+    }
+}
+
+fn count_collections(value: &TypedValue) -> usize {
+    match value {
+        TypedValue::Map(fields) => 1 + fields.values().map(count_collections).sum::<usize>(),
+        TypedValue::Set(_) => 1,
+        TypedValue::Counter(_) | TypedValue::Register(_) => 0,
     }
 }
 

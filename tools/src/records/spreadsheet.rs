@@ -22,6 +22,8 @@ pub fn protect_fields(fields: &mut Fields<'_>) {
         protect_text(fields, Field::Value, Field::Encoding);
     } else if is_long && fields[Field::Type].as_deref() == Some("counter") {
         add_apostrophe(fields, Field::Value);
+    } else if let Some(json) = &mut fields[Field::Value] {
+        *json = escape_fragile(json).into();
     }
     add_apostrophe(fields, Field::ExpiresAt);
 }
@@ -33,13 +35,30 @@ pub fn has_overlong_cell(fields: &Fields<'_>) -> bool {
 
 fn protect_text(fields: &mut Fields<'_>, field: Field, encoding: Field) {
     let Some(text) = fields[field].as_deref() else { return };
-    if text.starts_with('\'') || text.trim() != text || text.contains(char::is_control) {
-        fields[field] = Some(format_string(text).into());
+    if text.starts_with('\'') || text.trim() != text || text.contains(is_fragile) {
+        fields[field] = Some(escape_fragile(&format_string(text)).into());
         fields[encoding] = Some("json".into());
     } else if !is_always_text(text) {
         add_apostrophe(fields, field);
         fields[encoding].get_or_insert("apostrophe".into());
     }
+}
+
+/// Whether a spreadsheet may drop the character, or end a line at it.
+fn is_fragile(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// JSON itself escapes only the characters below the space.
+fn escape_fragile(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        match is_fragile(c) {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            false => escaped.push(c),
+        }
+    }
+    escaped
 }
 
 fn add_apostrophe(fields: &mut Fields<'_>, field: Field) {

@@ -1,47 +1,41 @@
-//! Replaces one key by a record, with ordinary requests.
+//! Replaces one key by a record, in one request.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::{Client, ClientError, RequestOptions};
-use coronet_net::{ErrorCode, Limits, Mutation, MutationOp, Quorum, TypedValue};
+use coronet_net::{ErrorCode, Limits, Quorum, ReplyFlags};
 use coronet_ring::causality::update::MAX_WRITE_SIBLINGS;
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite, RecordValue};
 use coronet_ring::data_types::MAX_TYPED_BYTES;
 
 use super::args::ImportArgs;
+use super::clock::ClusterClock;
+use super::compare::Comparison;
 use super::keyspace::KeyspaceRules;
-use super::record::{Content, Lifetime, Record, Value};
+use super::legacy::Steps;
+use super::outcome::{Outcome, StoreError};
+use super::record::{Content, Record, Value};
 use crate::common::exit::CliError;
+use crate::common::interrupt;
 
-pub enum Outcome {
-    Imported,
-    Kept,
-    Expired,
-}
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub enum StoreError {
-    /// Concerns only this record.
-    Rejected(String),
-    Failed(CliError),
-}
-
-impl From<ClientError> for StoreError {
-    fn from(error: ClientError) -> Self {
-        let of_record = [ErrorCode::ValueTooLarge, ErrorCode::WrongType, ErrorCode::Changed];
-        if error.code().is_some_and(|code| of_record.contains(&code)) && !error.possibly_applied() {
-            return StoreError::Rejected(error.to_string());
-        }
-        StoreError::Failed(error.into())
-    }
+/// Whether this import has stored an earlier record of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Predecessor {
+    None,
+    Stored,
+    /// The import has more keys than it remembers.
+    Unknown,
 }
 
 pub struct Store<'a> {
     client: &'a Client,
     args: &'a ImportArgs,
     limits: Limits,
-    is_lww: bool,
-    /// The cluster's time since the Unix epoch, and when it was read.
-    clock: (Duration, Instant),
+    rules: &'a KeyspaceRules,
+    clock: ClusterClock,
     has_written: Cell<bool>,
 }
 
@@ -49,14 +43,14 @@ impl<'a> Store<'a> {
     pub async fn new(
         client: &'a Client,
         args: &'a ImportArgs,
-        rules: &KeyspaceRules,
+        rules: &'a KeyspaceRules,
     ) -> Result<Self, CliError> {
         Ok(Store {
             client,
             args,
             limits: client.layout().limits().to_owned(),
-            is_lww: rules.is_lww,
-            clock: (Duration::from_micros(client.fetch_server_micros().await?), Instant::now()),
+            rules,
+            clock: ClusterClock::fetch(client).await?,
             has_written: Cell::new(false),
         })
     }
@@ -65,99 +59,167 @@ impl<'a> Store<'a> {
         self.has_written.get()
     }
 
-    pub async fn write_record(&self, mut record: Record) -> Result<Outcome, StoreError> {
-        record.values.retain(|value| self.find_ttl(value) != Some(Duration::ZERO));
+    pub async fn write_record(
+        &self,
+        mut record: Record,
+        predecessor: Predecessor,
+    ) -> Result<Outcome, StoreError> {
+        record.values.retain(|value| !self.clock.has_expired(value));
+        // The boxes keep the future of a plain value small.
         if record.values.is_empty() {
+            Box::pin(self.remove_predecessor(&record.key, predecessor)).await?;
             return Ok(Outcome::Expired);
         }
         if self.args.lww {
             record.values.drain(..record.values.len() - 1);
         }
         self.check_limits(&record).map_err(StoreError::Rejected)?;
-        let options = self.build_options(Quorum::MAJORITY);
-        // The boxes keep the future of a plain value small.
-        if self.args.keep_existing
-            && Box::pin(self.client.get_with(&record.key, &options)).await?.exists()
-        {
-            return Ok(Outcome::Kept);
-        }
+        record.values.sort_by_key(|value| !value.content.is_typed());
         match &record.values[..] {
-            _ if self.args.dry_run => {}
-            [value @ Value { content: Content::Plain(bytes), .. }] => {
-                // Replaces the key even where blind writes become siblings.
-                let options = self.add_ttl(options, value).last_write_wins(true);
-                self.client.put_with(&record.key, bytes, &options).await?;
+            _ if self.args.is_read_only() => Box::pin(self.inspect_key(&record)).await,
+            [value @ Value { content: Content::Plain(bytes), .. }] if !self.args.keep_existing => {
+                let put = async |options| {
+                    // Replaces the key even where blind writes become siblings.
+                    let options = self.clock.add_ttl(options, value).last_write_wins(true);
+                    self.client.put_with(&record.key, bytes, &options).await
+                };
+                self.repeat_until_deadline(put).await?;
                 self.has_written.set(true);
+                Ok(Outcome::Imported)
             }
-            _ => Box::pin(self.write_in_steps(&record)).await?,
+            _ => Box::pin(self.write_whole(&record)).await,
         }
+    }
+
+    async fn inspect_key(&self, record: &Record) -> Result<Outcome, StoreError> {
+        let (client, options) = (self.client, self.build_options(Quorum::MAJORITY));
+        if self.args.compare {
+            let has_ttl = self.rules.ttl.is_some();
+            let comparison = Comparison { client, clock: &self.clock, has_ttl };
+            let difference = comparison.find_difference(record, &options).await?;
+            return Ok(difference.map_or(Outcome::Imported, Outcome::Different));
+        }
+        let is_kept =
+            self.args.keep_existing && client.get_with(&record.key, &options).await?.exists();
+        Ok(if is_kept { Outcome::Kept } else { Outcome::Imported })
+    }
+
+    /// An expired record takes the place of an earlier one, but of no value from before the import.
+    async fn remove_predecessor(
+        &self,
+        key: &[u8],
+        predecessor: Predecessor,
+    ) -> Result<(), ClientError> {
+        if predecessor == Predecessor::None || self.args.keep_existing || self.args.is_read_only() {
+            return Ok(());
+        }
+        let mut context = Vec::new();
+        if predecessor == Predecessor::Unknown {
+            let found = self.client.get_with(key, &self.build_options(Quorum::MAJORITY)).await?;
+            let mut times = found.siblings.iter().map(|it| Duration::from_micros(it.hlc.micros()));
+            if !times.any(|written| written > self.clock.start()) {
+                return Ok(());
+            }
+            context = found.context;
+        }
+        let delete = async |options: RequestOptions| {
+            self.client.delete_with(key, &options.context(context.clone())).await
+        };
+        self.repeat_until_deadline(delete).await.map(drop)
+    }
+
+    async fn write_whole(&self, record: &Record) -> Result<Outcome, StoreError> {
+        let encoded = self.encode_values(&record.values);
+        let condition = if self.args.keep_existing { Condition::Absent } else { Condition::Always };
+        let write = ConditionalWrite::new(condition, Action::Import(&encoded));
+        let send =
+            async |options| self.client.send_conditional(&record.key, write, &[], &options).await;
+        match self.repeat_until_deadline(send).await {
+            Ok(Ok(_)) => self.has_written.set(true),
+            Ok(Err(_)) => return Ok(Outcome::Kept),
+            Err(error) if is_unknown_request(&error) => {
+                return Box::pin(self.write_in_steps(record)).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+        self.wait_for_spread(&record.key).await?;
         Ok(Outcome::Imported)
     }
 
-    /// Asks all replicas by default: an increment that an earlier import has left on only one of
-    /// them would otherwise escape the deletion, and count twice.
-    async fn write_in_steps(&self, record: &Record) -> Result<(), StoreError> {
-        let key = &record.key;
-        let options = self.build_options(Quorum::ALL);
-        let found = self.client.get_with(key, &options).await?;
-        let replacing = options.clone().context(found.context.clone());
-        if let Some((value, mutations)) = plan_mutations(record) {
-            if found.exists() {
-                self.client.delete_with(key, &replacing).await?;
-                self.has_written.set(true);
+    fn encode_values(&self, values: &[Value]) -> Vec<u8> {
+        let contents = Vec::from_iter(values.iter().map(|value| value.content.encode()));
+        let values = values.iter().zip(&contents).map(|(value, bytes)| RecordValue {
+            is_typed: value.content.is_typed(),
+            expiry: self.clock.find_expiry(value),
+            bytes,
+        });
+        RecordValue::encode_all(&Vec::from_iter(values))
+    }
+
+    /// A conditional write waits only for a majority. Reads repair the further replicas of `--w`.
+    async fn wait_for_spread(&self, key: &[u8]) -> Result<(), ClientError> {
+        let is_met = |w: &Quorum| w.0 <= 2 || [Quorum::MAJORITY, Quorum::AVAILABLE].contains(w);
+        let Some(w) = self.args.w.filter(|w| !is_met(w)) else { return Ok(()) };
+        let read = async |options: RequestOptions| {
+            let found = self.client.get_with(key, &options.r(w)).await?;
+            match found.info.flags.contains(ReplyFlags::REPAIRED) {
+                true => Err(ClientError::Timeout { possibly_applied: true }),
+                false => Ok(()),
             }
-            let mut is_exact = true;
-            for mutation in &mutations {
-                let options = self.add_ttl(options.clone(), value);
-                let result = self.client.mutate_with(key, mutation, &options).await?.result;
-                self.has_written.set(true);
-                is_exact &= !matches!(mutation.op, MutationOp::Increment(by) if by != result);
-            }
-            if !is_exact {
-                let cause = "the count was added to that of a simultaneous writer: import it again";
-                return Err(StoreError::Rejected(cause.into()));
-            }
+        };
+        self.repeat_until_deadline(read).await
+    }
+
+    async fn write_in_steps(&self, record: &Record) -> Result<Outcome, StoreError> {
+        let build_steps = |w| Steps {
+            client: self.client,
+            clock: &self.clock,
+            options: self.build_options(w),
+            has_written: &self.has_written,
+        };
+        match self.args.keep_existing {
+            true => build_steps(Quorum::MAJORITY).create_key(record).await,
+            false => build_steps(Quorum::ALL).replace_key(record).await,
         }
-        // Writes with the same context become siblings.
-        for value in &record.values {
-            if let Content::Plain(bytes) = &value.content {
-                self.client.put_with(key, bytes, &self.add_ttl(replacing.clone(), value)).await?;
-                self.has_written.set(true);
+    }
+
+    /// Goes on where the client gives up, as after "too old": storing a record twice does no harm.
+    async fn repeat_until_deadline<T>(
+        &self,
+        request: impl AsyncFn(RequestOptions) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let mut time_left = self.args.shared.timeout();
+        let deadline = Instant::now() + time_left;
+        loop {
+            let error = match request(self.build_options(Quorum::MAJORITY).timeout(time_left)).await
+            {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            self.has_written.set(self.has_written() || error.possibly_applied());
+            let can_pass = error.is_retryable()
+                || matches!(error.code(), Some(ErrorCode::TooOld | ErrorCode::Changed));
+            time_left = deadline.saturating_duration_since(Instant::now() + RETRY_DELAY);
+            if !can_pass || time_left < RETRY_DELAY || interrupt::is_requested() {
+                return Err(error);
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        Ok(())
     }
 
     fn build_options(&self, default: Quorum) -> RequestOptions {
         let w = self.args.w.unwrap_or(default);
         let r = if w == Quorum::ALL { w } else { Quorum::MAJORITY };
-        self.args.shared.to_options().r(r).w(w).durability(self.args.durability.into())
+        self.args.shared.to_patient_options().r(r).w(w).durability(self.args.durability.into())
     }
 
-    fn find_ttl(&self, value: &Value) -> Option<Duration> {
-        let (cluster_time, read_at) = self.clock;
-        match value.lifetime {
-            Lifetime::OfKeyspace => None,
-            Lifetime::Unlimited => Some(Duration::MAX),
-            Lifetime::Until(end) => Some(end.saturating_sub(cluster_time + read_at.elapsed())),
-            Lifetime::Remaining(ttl, at) => Some(ttl.saturating_sub(at.elapsed())),
-        }
-    }
-
-    fn add_ttl(&self, options: RequestOptions, value: &Value) -> RequestOptions {
-        match self.find_ttl(value) {
-            Some(ttl) => options.ttl(ttl),
-            None => options,
-        }
-    }
-
-    /// A node would refuse only after the old value is gone.
+    /// Finds what a node would refuse, also in a dry run.
     fn check_limits(&self, record: &Record) -> Result<(), String> {
         let Limits { max_key, max_value, .. } = self.limits;
         let siblings = record.values.len();
         let contents = record.values.iter().map(|value| &value.content);
         let bytes: usize = contents.clone().map(Content::measure).sum();
-        let typed = contents.filter(|content| matches!(content, Content::Typed(_)));
+        let typed = contents.filter(|content| content.is_typed());
         let typed_bytes: usize = typed.clone().map(Content::measure).sum();
         if !(1..=max_key as usize).contains(&record.key.len()) {
             Err(format!("the key has {} bytes: use 1 to {max_key}", record.key.len()))
@@ -169,7 +231,7 @@ impl<'a> Store<'a> {
             Err(format!(
                 "the value has {bytes} bytes, the limit is {max_value}: raise limits.value"
             ))
-        } else if siblings > 1 && self.is_lww {
+        } else if siblings > 1 && self.rules.is_lww {
             Err(format!("the key has {siblings} siblings, the keyspace keeps one: pass --lww"))
         } else if siblings > MAX_WRITE_SIBLINGS || typed.count() > 1 {
             Err(format!("a key takes {MAX_WRITE_SIBLINGS} siblings, one with a type: merge them"))
@@ -179,34 +241,7 @@ impl<'a> Store<'a> {
     }
 }
 
-/// The typed value of a record, and the mutations that create it.
-fn plan_mutations(record: &Record) -> Option<(&Value, Vec<Mutation>)> {
-    record.values.iter().find_map(|value| {
-        let Content::Typed(typed) = &value.content else { return None };
-        let mut mutations = Vec::new();
-        collect_mutations(typed, &[], &mut mutations);
-        Some((value, mutations))
-    })
-}
-
-fn collect_mutations(value: &TypedValue, path: &[&[u8]], into: &mut Vec<Mutation>) {
-    let mutation = match value {
-        TypedValue::Counter(count) => Mutation::increment(*count),
-        TypedValue::Set(members) => Mutation::add_members(members.iter().cloned()),
-        TypedValue::Register(bytes) => Mutation::assign(bytes.clone()),
-        TypedValue::Map(fields) => {
-            let mut registers = Vec::new();
-            for (name, field) in fields {
-                match field {
-                    TypedValue::Register(bytes) => registers.push((name.clone(), bytes.clone())),
-                    _ => collect_mutations(field, &[path, &[name.as_slice()]].concat(), into),
-                }
-            }
-            if registers.is_empty() {
-                return;
-            }
-            Mutation::assign_fields(registers)
-        }
-    };
-    into.push(mutation.at(path.iter().copied()));
+/// How nodes refuse a whole record below cluster version 3.
+fn is_unknown_request(error: &ClientError) -> bool {
+    matches!(error.code(), Some(ErrorCode::InvalidArgument | ErrorCode::Unsupported))
 }

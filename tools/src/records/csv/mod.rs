@@ -12,6 +12,7 @@ use row::{Cell, Row};
 
 const DELIMITERS: &[u8] = b",;\t|";
 const MAX_TITLE_LINES: usize = 50;
+const OPEN_QUOTE: &str = "a quote is not closed: close it, and check that the file is complete";
 
 struct Header {
     delimiter: u8,
@@ -67,8 +68,7 @@ fn read_row(lines: &mut Lines, row: &mut Row) -> Result<(), CliError> {
     while !row.push_line(lines.current()).map_err(|cause| fail_at(line, cause))? {
         lines.advance()?;
         if lines.current().is_empty() || row.raw_bytes() > lines.max_bytes() {
-            let cause = "a quote is not closed: close it, and check that the file is complete";
-            return Err(fail_at(line, cause));
+            return Err(fail_at(line, OPEN_QUOTE));
         }
     }
     Ok(())
@@ -105,6 +105,9 @@ fn find_header(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Result<H
             lines.advance_to_text()?;
             return Ok(header);
         }
+        if is_cut_within_quotes(lines.current()) {
+            return Err(fail_at(line, OPEN_QUOTE));
+        }
         let title = quote(lines.current().trim());
         notes.push(format!("line {line}: skipped {title} above the header"));
         lines.advance_to_text()?;
@@ -116,6 +119,10 @@ fn find_header(lines: &mut Lines, args: &ImportArgs, queue: &Sender) -> Result<H
         quote(&args.value_column)
     );
     Err(fail_at(first_line, cause))
+}
+
+fn is_cut_within_quotes(line: &str) -> bool {
+    line.starts_with('"') && !line.ends_with(['\n', '\r']) && line.matches('"').count() % 2 == 1
 }
 
 fn build_given_header(lines: &Lines, args: &ImportArgs) -> Result<Header, CliError> {

@@ -1,7 +1,7 @@
 //! Files as people and spreadsheets save them.
 
 use super::{assert_contains, export_sorted, import};
-use crate::{run_line, start_node};
+use crate::{expect_failure, run_line, start_node};
 
 #[test]
 fn untidy_file_gives_the_result_of_a_clean_one() {
@@ -76,4 +76,33 @@ fn exported_text_is_marked_and_returns_with_or_without_the_mark() {
         import(addr, "", saved, 0);
         assert_eq!(export_sorted(addr, ""), before);
     }
+}
+
+#[test]
+fn characters_that_spreadsheets_drop_are_escaped_in_every_type() {
+    let (_scratch, node) = start_node();
+    let records = r#"{"key":"\ufeffa","value":"\u007f"}
+        {"key":"b\u0085","value":"\ufeffb","type":"register"}
+        {"key":"c","value":{"\u007f":["\ufeff\u2028"]},"type":"map"}
+        {"key":"d","value":[{"value":"\u009b"},{"value":"\uffff"}],"type":"siblings"}"#;
+    import(&node.addr, "", records, 0);
+    let csv = run_line(&node.addr, "export --format csv");
+    assert!(csv.chars().skip(1).all(|c| c.is_ascii_graphic() || c == '\n'), "{csv:?}");
+    assert_contains(&import(&node.addr, "--compare", csv, 0), "matched 4 keys");
+}
+
+#[test]
+fn units_and_zones_mean_the_same_in_files_and_arguments() {
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    assert_contains(&import(addr, "", "key,value,ttl\na,1,5M\n", 8), "ttl \"5M\"");
+    for line in ["put a 1 --ttl", "mutate a increment --ttl", "quorum what-if --within"] {
+        expect_failure(addr, &format!("{line} 5M"), 2, "5min");
+    }
+    run_line(addr, "put a 1 --ttl 2H");
+    import(addr, "--compare", "key,value,ttl\na,1,7200\na,1,1H 60MIN\n", 0);
+    let times = ["T14:00:00+0200", "T12:15:00+0015", " 06:30:00 -0530", " 12:00:00 UTC"];
+    let rows = times.map(|time| format!("z{time},1,counter,2100-01-01{time}\n")).concat();
+    import(addr, "", format!("key,value,type,expires_at\n{rows}"), 0);
+    assert_eq!(export_sorted(addr, "").matches("2100-01-01T12:00:00Z").count(), times.len());
 }

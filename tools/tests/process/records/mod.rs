@@ -1,10 +1,14 @@
 //! `coronet import` and `coronet export`.
 
+mod clusters;
+mod cost;
 mod files;
+mod moving;
+mod sources;
 mod valkey;
 
 use std::io::{Read, Seek, Write};
-use std::process::Stdio;
+use std::process::{Child, Output, Stdio};
 
 use coronet_net::client::blocking::Client;
 use coronet_net::{Mutation, TypedValue};
@@ -34,7 +38,23 @@ fn import(addr: &str, flags: &str, input: impl AsRef<[u8]>, code: i32) -> String
     file.write_all(input.as_ref()).unwrap();
     file.rewind().unwrap();
     let mut command = build_command(addr, &["import"]);
-    let output = command.args(flags.split_whitespace()).stdin(file).output().unwrap();
+    check_exit(command.args(flags.split_whitespace()).stdin(file).output().unwrap(), code)
+}
+
+/// The import reads a pipe. All that it prints must fit into another.
+fn start_import(addr: &str, flags: &str) -> Child {
+    let mut command = build_command(addr, &["import", "--quiet"]);
+    command.args(flags.split_whitespace()).stdin(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn wait_for_exit(mut child: Child, code: i32) -> String {
+    child.stdin = None;
+    wait_until("the import ends", || child.try_wait().unwrap().is_some());
+    check_exit(child.wait_with_output().unwrap(), code)
+}
+
+fn check_exit(output: Output, code: i32) -> String {
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
@@ -78,25 +98,35 @@ fn export_that_is_imported_twice_is_equal_in_every_format() {
 }
 
 #[test]
-fn counters_need_all_replicas_and_never_double() {
+fn counters_need_a_majority_and_never_double() {
     let mut cluster = Cluster::start::<3>(3);
     let addresses = cluster.addresses();
     let addr = &addresses[0];
     for other in &addresses {
         import(other, "", SAMPLES, 0);
     }
+    import(addr, "--w all", SAMPLES, 0);
     cluster.stop_node(2);
     let counter = r#"{"key":"zero","value":5,"type":"counter"}"#;
-    assert_contains(&import(addr, "", counter, 5), "then stopped");
+    import(addr, "", counter, 0);
+    assert_eq!(run_line(addr, "get zero").trim(), "5");
+    assert_contains(&import(addr, "--w all --deadline-ms 3000", counter, 6), "then stopped");
     import(addr, "--w quorum", SAMPLES, 0);
     assert_eq!(export_sorted(addr, ""), SAMPLES);
 
     let scratch = tempfile::tempdir().unwrap();
     let file = scratch.path().join("a.csv");
     std::fs::write(&file, "older").unwrap();
-    expect_failure(addr, &format!("export --r all {}", file.display()), 5, "incomplete");
+    expect_failure(
+        addr,
+        &format!("export --r all --deadline-ms 3000 {}", file.display()),
+        5,
+        "incomplete",
+    );
     assert_eq!(std::fs::read(&file).unwrap(), b"older");
     assert_eq!(std::fs::read_dir(&scratch).unwrap().count(), 1);
+    cluster.restart_node(2);
+    assert_eq!(export_sorted(addr, "--r all"), SAMPLES);
 }
 
 #[test]
@@ -168,4 +198,38 @@ fn interrupted_pipes_do_not_look_complete() {
         written.extend(output.stdout);
         assert_contains(&import(addr, "", written, 8), "check that the file is complete");
     }
+}
+
+#[test]
+fn export_that_is_killed_at_a_full_pipe_ends_within_a_record() {
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    // Each line has 4096 bytes, like a page of the pipe.
+    let build = |n| format!("{{\"key\":\"{n}\",\"value\":\"{}\"}}\n", "x".repeat(4096 - 25));
+    import(addr, "", String::from_iter((100..400).map(build)), 0);
+    for line in ["export", "export --format csv"] {
+        let mut command = build_command(addr, &split_words(line));
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut written = vec![0; 8192];
+        child.stdout.as_mut().unwrap().read_exact(&mut written).unwrap();
+        child.kill().unwrap();
+        written.extend(child.wait_with_output().unwrap().stdout);
+        assert_contains(&import(addr, "--dry-run", written, 8), "check that the file is complete");
+    }
+}
+
+#[test]
+fn expired_record_removes_only_an_earlier_record() {
+    let (_scratch, node) = start_node();
+    let addr = &node.addr;
+    run_line(addr, "put old 1");
+    let rows =
+        "key,value,type,expires_at\na,1,,\nb,1,counter,\na,2,,@\nb,2,,@\nold,2,,@\nold,3,,@\n";
+    let rows = rows.replace('@', "2001-01-01T00:00:00Z");
+    for flags in ["--keep-existing", "--dry-run"] {
+        import(addr, flags, &rows, 0);
+        assert_eq!(run_line(addr, "ls --sorted"), "a\nb\nold\n");
+    }
+    assert_contains(&import(addr, "", &rows, 0), "3 repeated, 4 already expired");
+    assert_eq!(run_line(addr, "ls"), "old\n");
 }

@@ -9,7 +9,7 @@ use crate::prerequisite::require;
 use crate::support::{Background, find_free_addresses};
 use crate::{run_line, split_words, start_node};
 
-const VALKEY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/valkey/bin/valkey-server");
+pub const VALKEY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/valkey/bin/valkey-server");
 
 const EXPECTED: &str = r#"{"key":"a:binary","value":"gA==","encoding":"base64"}
 {"key":"a:hash","value":{"f":"1"},"type":"map"}
@@ -17,7 +17,10 @@ const EXPECTED: &str = r#"{"key":"a:binary","value":"gA==","encoding":"base64"}
 "#;
 
 /// Returns the process, its address and a connection. The password is `secret`.
-fn start_valkey(dir: &Path, options: &[&str]) -> Option<(Background, String, redis::Connection)> {
+pub fn start_valkey(
+    dir: &Path,
+    options: &[&str],
+) -> Option<(Background, String, redis::Connection)> {
     if !require(Path::new(VALKEY).exists(), "run .ci/install-valkey") {
         return None;
     }
@@ -29,6 +32,13 @@ fn start_valkey(dir: &Path, options: &[&str]) -> Option<(Background, String, red
     let client = redis::Client::open(format!("redis://:secret@{addr}")).unwrap();
     wait_until("Valkey listens", || client.get_connection().is_ok());
     Some((process, addr, client.get_connection().unwrap()))
+}
+
+/// `lines` are separated by commas.
+pub fn run_commands(connection: &mut redis::Connection, lines: &str) {
+    for words in lines.split(',').map(split_words) {
+        redis::cmd(words[0]).arg(&words[1..]).exec(connection).unwrap();
+    }
 }
 
 #[test]
@@ -56,10 +66,8 @@ fn strings_sets_and_hashes_arrive_and_all_else_is_named() {
     let lines = "SETBIT a:binary 0 1,HSET a:hash f 1,SADD a:set x y,SET t 1 EXAT 4102444860,\
                  RPUSH list x,ZADD zset 1 x,HSET fields f 1,HEXPIRE fields 9999 FIELDS 1 f,\
                  SETRANGE huge 20000000 x,SELECT 2,SET other 1";
-    for words in lines.split(',').map(split_words) {
-        commands.cmd(words[0]).arg(&words[1..]);
-    }
     commands.exec(&mut connection).unwrap();
+    run_commands(&mut connection, lines);
 
     let text = import(addr, &url, "", 8);
     for key in ["list", "zset", "fields", "huge"] {

@@ -1,28 +1,33 @@
 //! Reads one database of a running Redis or Valkey, with commands that change nothing.
 
+mod link;
+mod login;
+mod server_info;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use coronet_net::TypedValue;
 use coronet_ring::data_types::MAX_TYPED_BYTES;
 use indicatif::{HumanBytes, ProgressBar};
-use redis::{
-    Connection, ConnectionInfo, ErrorKind, FromRedisValue, IntoConnectionInfo, Pipeline,
-    RedisError, RedisResult, cmd, pipe,
-};
+use redis::{FromRedisValue, Pipeline, RedisResult, pipe};
 
 use super::args::ImportArgs;
 use super::queue::{Item, Sender};
-use super::record::{Content, Lifetime, Origin, Record, Value, quote};
-use crate::common::exit::{CliError, Exit};
+use super::record::{Content, ENTRY_BYTES, Lifetime, NAME_BYTES, Origin, Record, Value, quote};
+use crate::common::exit::CliError;
+use link::Link;
 
 const SCAN_COUNT: usize = 1000;
 /// Values are fetched together until they have about this size.
 const BATCH_BYTES: usize = 4 << 20;
 /// A set or hash that takes more memory in Redis cannot fit a typed value, and is not fetched.
 const MAX_COLLECTION_BYTES: usize = 16 * MAX_TYPED_BYTES;
-/// The assumed size of a member where MEMORY USAGE is refused.
-const MEMBER_BYTES: usize = 256;
+const MAX_MEMBERS: usize = MAX_TYPED_BYTES / (ENTRY_BYTES + NAME_BYTES);
+/// The memory that a member takes here, beyond its bytes.
+const MEMBER_BYTES: usize = 128;
+/// The assumed size of a set or hash where MEMORY USAGE is refused.
+const UNMEASURED_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -49,31 +54,22 @@ pub fn read_records(
     queue: &Sender,
     bar: &ProgressBar,
 ) -> Result<(), CliError> {
-    let info = parse_url(url)?;
-    let addr = info.addr().to_string();
-    let db = info.redis_settings().db();
-    let connection = connect(info, args.shared.timeout()).map_err(|e| describe_error(&addr, &e))?;
-    let mut source = Source {
-        connection,
-        addr,
-        max_value,
-        queue,
-        has_field_lifetimes: false,
-        has_memory_usage: false,
-    };
+    let client = login::build_client(url, args)?;
+    let db = client.get_connection_info().redis_settings().db();
+    let (link, info) = Link::open(client, args.shared.timeout())?;
+    let mut source =
+        Source { link, max_value, queue, has_field_lifetimes: false, has_memory_usage: false };
     source.has_field_lifetimes = source.has_command("HPTTL")?;
     source.has_memory_usage = source.has_command("MEMORY")?;
-    let total = source.report_other_keys(db)?;
+    info.list_notes(db).into_iter().try_for_each(|note| queue.send_note(note))?;
+    let total = info.count_keys().remove(&db).unwrap_or(0);
     bar.set_length(if args.pattern.is_some() { 0 } else { total });
     let mut cursor = 0;
     loop {
-        let mut scan = cmd("SCAN");
-        scan.arg(cursor).arg("COUNT").arg(SCAN_COUNT);
-        scan.arg("MATCH").arg(args.pattern.as_deref().unwrap_or("*"));
-        let page = scan.query::<(u64, Vec<Vec<u8>>)>(&mut source.connection);
-        let (next, keys) = page.map_err(|e| describe_error(&source.addr, &e))?;
+        let (next, keys) = source.scan_keys(cursor, args.pattern.as_deref().unwrap_or("*"))?;
         bar.inc(keys.len() as u64);
         let keys = source.select_supported(keys)?;
+        let keys = source.measure_lengths(keys)?;
         for batch in source.split_by_size(keys)? {
             let records = source.fetch_records(batch)?;
             source.send_records(records)?;
@@ -85,48 +81,18 @@ pub fn read_records(
     }
 }
 
-/// The error leaves out the URL, which may have a password.
-fn parse_url(url: &str) -> Result<ConnectionInfo, CliError> {
-    let info = url.into_connection_info().map_err(|_| {
-        CliError::usage(
-            "invalid URL: write redis://HOST, or redis://USER:PASSWORD@HOST:PORT/DB with special \
-             characters as %XX",
-        )
-    })?;
-    let settings = info.redis_settings().clone();
-    Ok(match std::env::var("REDISCLI_AUTH") {
-        Ok(password) if settings.password().is_none() && !password.is_empty() => {
-            info.set_redis_settings(settings.set_password(password))
-        }
-        _ => info,
-    })
-}
-
-fn connect(info: ConnectionInfo, timeout: Duration) -> RedisResult<Connection> {
-    let connection = redis::Client::open(info)?.get_connection_with_timeout(timeout)?;
-    connection.set_read_timeout(Some(timeout))?;
-    connection.set_write_timeout(Some(timeout))?;
-    Ok(connection)
-}
-
-fn describe_error(addr: &str, error: &RedisError) -> CliError {
-    let is_denied = error.kind() == ErrorKind::AuthenticationFailed
-        || matches!(error.code(), Some("NOAUTH" | "NOPERM" | "WRONGPASS"));
-    let (exit, advice) = match is_denied {
-        true => (Exit::Denied, "check the user, and the password in the URL or REDISCLI_AUTH"),
-        false => (Exit::Unavailable, "check the URL and that server"),
-    };
-    CliError::new(exit, format!("cannot read Redis at {addr}: {error}; {advice}"))
-}
-
 /// The replies of a pipeline. An error in one concerns only its key.
 struct Replies(std::vec::IntoIter<redis::Value>);
 
 impl Replies {
+    fn parse_next<T: FromRedisValue>(&mut self) -> RedisResult<T> {
+        // The link returns a reply for each command.
+        let reply = self.0.next().unwrap_or(redis::Value::Nil);
+        Ok(redis::from_redis_value(reply.extract_error()?)?)
+    }
+
     fn take<T: FromRedisValue>(&mut self) -> Result<T, String> {
-        let reply = self.0.next().ok_or("Redis has sent no reply")?;
-        let reply = reply.extract_error().and_then(|it| Ok(redis::from_redis_value(it)?));
-        reply.map_err(|error| format!("Redis replies {}", quote(error.to_string())))
+        self.parse_next().map_err(|error| format!("Redis replies {}", quote(error.to_string())))
     }
 
     /// `None` if the key is gone.
@@ -147,10 +113,11 @@ impl Replies {
 }
 
 type Keys = Vec<(Vec<u8>, Kind)>;
+/// With the bytes of a string, or the number of members.
+type KeysWithLengths = Vec<(Vec<u8>, Kind, usize)>;
 
 struct Source<'a> {
-    connection: Connection,
-    addr: String,
+    link: Link,
     max_value: usize,
     queue: &'a Sender,
     has_memory_usage: bool,
@@ -158,12 +125,14 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn query(&mut self, commands: &mut Pipeline) -> Result<Replies, CliError> {
-        let replies: RedisResult<Vec<redis::Value>> = match commands.is_empty() {
-            true => Ok(Vec::new()),
-            false => commands.ignore_errors().query(&mut self.connection),
-        };
-        replies.map(|it| Replies(it.into_iter())).map_err(|e| describe_error(&self.addr, &e))
+    fn query(&mut self, commands: &Pipeline) -> Result<Replies, CliError> {
+        Ok(Replies(self.link.query(commands)?.into_iter()))
+    }
+
+    fn scan_keys(&mut self, cursor: u64, pattern: &str) -> Result<(u64, Vec<Vec<u8>>), CliError> {
+        let mut scan = pipe();
+        scan.cmd("SCAN").arg(cursor).arg("COUNT").arg(SCAN_COUNT).arg("MATCH").arg(pattern);
+        self.query(&scan)?.parse_next().map_err(|error| self.link.describe_error(&error))
     }
 
     /// Sends no arguments: the refusal would quote them, and binary ones make it unreadable.
@@ -176,36 +145,12 @@ impl Source<'_> {
         self.queue.send(Item::Rejected(Origin::Key(key), cause))
     }
 
-    /// Names the keys that SCAN does not see, and returns how many it does.
-    fn report_other_keys(&mut self, db: i64) -> Result<u64, CliError> {
-        let Ok(info) = self.query(pipe().cmd("INFO"))?.take::<String>() else {
-            let note = "Redis refuses INFO: it may have keys in other databases or on other nodes";
-            return self.queue.send_note(note.into()).map(|()| 0);
-        };
-        if info.contains("cluster_enabled:1") {
-            let note = "this is one node of a Redis cluster: import each of its primaries";
-            self.queue.send_note(note.into())?;
-        }
-        let databases = info.lines().filter_map(|line| {
-            let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-            Some((number.parse::<i64>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))
-        });
-        let mut databases: BTreeMap<_, _> = databases.collect();
-        let total = databases.remove(&db).unwrap_or(0);
-        for other in databases.keys() {
-            let note =
-                format!("database {other} has keys, too: end the URL with /{other} for them");
-            self.queue.send_note(note)?;
-        }
-        Ok(total)
-    }
-
     fn select_supported(&mut self, keys: Vec<Vec<u8>>) -> Result<Keys, CliError> {
         let mut commands = pipe();
         for key in &keys {
             commands.cmd("TYPE").arg(key);
         }
-        let mut replies = self.query(&mut commands)?;
+        let mut replies = self.query(&commands)?;
         let mut supported = Vec::new();
         for key in keys {
             match replies.take::<String>().as_deref() {
@@ -223,26 +168,44 @@ impl Source<'_> {
         Ok(supported)
     }
 
-    fn split_by_size(&mut self, keys: Keys) -> Result<Vec<Keys>, CliError> {
+    fn measure_lengths(&mut self, keys: Keys) -> Result<KeysWithLengths, CliError> {
         let mut commands = pipe();
         for (key, kind) in &keys {
             commands.cmd(kind.commands().0).arg(key);
-            if *kind != Kind::String && self.has_memory_usage {
-                commands.cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(100);
+        }
+        let mut replies = self.query(&commands)?;
+        let mut measured = Vec::new();
+        for (key, kind) in keys {
+            // The command that fetches the value reports any error.
+            let length = replies.take().unwrap_or(0);
+            if kind == Kind::String || length <= MAX_MEMBERS {
+                measured.push((key, kind, length));
+            } else {
+                let cause = format!("the value has {length} members, at most {MAX_MEMBERS} fit");
+                self.reject(key, format!("{cause}: split it"))?;
             }
         }
-        let mut replies = self.query(&mut commands)?;
+        Ok(measured)
+    }
+
+    fn split_by_size(&mut self, keys: KeysWithLengths) -> Result<Vec<Keys>, CliError> {
+        let mut commands = pipe();
+        for (key, kind, _) in &keys {
+            if *kind != Kind::String && self.has_memory_usage {
+                // Counts all members, because a sample can miss a huge one.
+                commands.cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").arg(0);
+            }
+        }
+        let mut replies = self.query(&commands)?;
         let mut batches = Vec::new();
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        for (key, kind) in keys {
-            // The command that fetches the value reports any error.
-            let length: usize = replies.take().unwrap_or(0);
+        for (key, kind, length) in keys {
             let (bytes, max_bytes, limit) = match kind {
                 Kind::String => (length, self.max_value, self.max_value),
                 Kind::Set | Kind::Hash => {
                     let usage = self.has_memory_usage.then(|| replies.take().ok()).flatten();
-                    let bytes = usage.unwrap_or(length.saturating_mul(MEMBER_BYTES));
+                    let bytes = usage.unwrap_or(UNMEASURED_BYTES).max(length * MEMBER_BYTES);
                     (bytes, MAX_COLLECTION_BYTES, MAX_TYPED_BYTES)
                 }
             };
@@ -270,7 +233,7 @@ impl Source<'_> {
         for (key, kind) in &keys {
             commands.cmd(kind.commands().1).arg(key).cmd("PTTL").arg(key);
         }
-        let mut replies = self.query(&mut commands)?;
+        let mut replies = self.query(&commands)?;
         let now = Instant::now();
         let mut records = Vec::new();
         for (key, kind) in keys {
@@ -302,7 +265,7 @@ impl Source<'_> {
                 _ => self.queue.send_record(Origin::Key(record.key.clone()), Ok(record))?,
             }
         }
-        let mut replies = self.query(&mut commands)?;
+        let mut replies = self.query(&commands)?;
         for record in hashes {
             let origin = Origin::Key(record.key.clone());
             let checked = match replies.take::<Vec<i64>>() {
