@@ -108,7 +108,8 @@ pub struct ImportArgs {
     /// Choose when replicas acknowledge a write.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Durable)]
     pub durability: DurabilityArg,
-    /// Write up to this many keys at the same time.
+    /// Write up to this many keys at the same time. Of conditional writes, as for typed values, at
+    /// most 64 or a sixteenth of it.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(1..))]
     pub concurrency: u16,
     /// Print the summary as JSON.
@@ -119,6 +120,12 @@ pub struct ImportArgs {
 }
 
 impl ImportArgs {
+    /// On a slow cluster, as many conditional writes as plain ones would outlast their attempts and
+    /// start again.
+    pub fn max_conditional_writes(&self) -> usize {
+        usize::from(self.concurrency / 16).max(64)
+    }
+
     pub fn is_read_only(&self) -> bool {
         self.dry_run || self.compare
     }

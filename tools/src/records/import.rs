@@ -119,6 +119,7 @@ impl Import<'_> {
         let mut waiting = VecDeque::new();
         let mut writes = FuturesUnordered::new();
         let mut busy_keys = HashSet::new();
+        let mut conditional_keys = HashSet::new();
         let mut ticks = tokio::time::interval(TICK);
         loop {
             if interrupt::is_requested() && self.end.is_none() {
@@ -129,10 +130,13 @@ impl Import<'_> {
                     None => break,
                     Some(Item::Record(origin, record, permit)) => {
                         let hash = xxh3_64(&record.key);
-                        if !busy_keys.insert(hash) {
+                        let is_conditional = store.needs_conditional_write(&record);
+                        let is_full = conditional_keys.len() >= self.args.max_conditional_writes();
+                        if (is_conditional && is_full) || !busy_keys.insert(hash) {
                             waiting.push_front(Item::Record(origin, record, permit));
                             break;
                         }
+                        conditional_keys.extend(is_conditional.then_some(hash));
                         let predecessor = self.check_repetition(hash, &origin, &record.key);
                         writes.push(async move {
                             (hash, origin, store.write_record(record, predecessor).await, permit)
@@ -154,6 +158,7 @@ impl Import<'_> {
                 biased;
                 Some((hash, origin, result, _permit)) = writes.next() => {
                     busy_keys.remove(&hash);
+                    conditional_keys.remove(&hash);
                     self.remember_key(hash, &origin, matches!(result, Ok(Outcome::Imported)));
                     self.count_result(&origin, result);
                 }

@@ -59,6 +59,11 @@ impl<'a> Store<'a> {
         self.has_written.get()
     }
 
+    pub fn needs_conditional_write(&self, record: &Record) -> bool {
+        let is_plain = matches!(&record.values[..], [only] if !only.content.is_typed());
+        !self.args.is_read_only() && (self.args.keep_existing || !is_plain)
+    }
+
     pub async fn write_record(
         &self,
         mut record: Record,
