@@ -40,6 +40,15 @@ struct Edit {
     increment: Option<i128>,
 }
 
+impl Edit {
+    /// False if the sum no longer fits one increment: the number must then be replaced.
+    fn add_increment(&mut self, amount: i64) -> bool {
+        let sum = self.increment.get_or_insert(0);
+        *sum += i128::from(amount);
+        i64::try_from(*sum).is_ok()
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
     /// Plain bytes are a register.
@@ -164,7 +173,9 @@ impl Draft {
             (self.converted, self.is_touched) = (converted, is_touched);
             self.start = start.unwrap_or(0);
         }
-        *self.edits.entry(Vec::new()).or_default().increment.get_or_insert(0) += i128::from(amount);
+        if !self.edits.entry(Vec::new()).or_default().add_increment(amount) {
+            self.is_replaced = true;
+        }
         self.value = Some(TypedValue::Counter(count));
         Ok(count)
     }
@@ -289,8 +300,8 @@ fn edit_elements(
             fields.insert(name.clone(), TypedValue::Counter(result));
             let edit = edits.entry(name.clone()).or_default();
             // An assignment writes the final digits.
-            if !edit.is_assigned {
-                *edit.increment.get_or_insert(0) += i128::from(amount);
+            if !edit.is_assigned && !edit.add_increment(amount) {
+                *edit = Edit { is_assigned: true, ..removal };
             }
         }
         _ => return Err(StepError::WrongType),
