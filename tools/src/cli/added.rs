@@ -8,6 +8,7 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 use super::compact::{CompactArgs, compact_keyspaces};
 use super::key::parse_key;
+use super::truncate::{TruncateArgs, truncate_keyspace};
 use super::{client, print, print_json};
 use crate::common::args::RequestArgs;
 use crate::common::exit::{CliError, Exit};
@@ -24,6 +25,8 @@ enum AddedCommand {
     Export(ExportArgs),
     /// Free the space of deleted and replaced values now, by rewriting keyspaces.
     Compact(CompactArgs),
+    /// Delete all keys of a keyspace, which retains its name and settings.
+    Truncate(TruncateArgs),
 }
 
 pub(super) fn define_commands() -> Vec<clap::Command> {
@@ -67,6 +70,10 @@ async fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 matches.value_source("in_keyspace") != Some(ValueSource::DefaultValue);
             let selected = matches.get_one("in_keyspace").filter(|_| is_selected);
             compact_keyspaces(&client::connect_pinned(global("addr")).await?, &args, selected).await
+        }
+        AddedCommand::Truncate(args) => {
+            let client = client::connect_for(global("addr"), &RequestArgs::default()).await?;
+            truncate_keyspace(&client, &args).await
         }
         AddedCommand::Export(args) => {
             let prefix = parse_key(&args.prefix, args.escaped)?;

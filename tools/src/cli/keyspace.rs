@@ -182,7 +182,8 @@ pub(super) async fn run_with_flags(
         }
         KeyspaceCommand::Drop { name, yes } => {
             let loss = format!(
-                "this deletes all data of {name} on all nodes, and only a restore reuses the name"
+                "this deletes all data of {name} on all nodes, and only a restore reuses the name \
+                 (`coronet truncate` retains it)"
             );
             require_flag(&loss, "--yes", *yes)?;
             client.drop_keyspace(name).await?;

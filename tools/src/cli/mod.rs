@@ -44,6 +44,7 @@ pub mod sim_args;
 mod sim_load;
 pub mod stats;
 mod top;
+mod truncate;
 mod upgrade;
 mod user;
 pub mod verbs;

@@ -42,6 +42,7 @@ mod repair;
 mod restarts;
 mod security;
 mod training;
+mod truncate;
 mod upgrade;
 mod verbs;
 mod voters;
