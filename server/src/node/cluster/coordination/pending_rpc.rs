@@ -52,6 +52,8 @@ pub enum RpcPurpose {
     Inventory(InventoryRpc),
     /// An operator's command, with the number of its job.
     Command(u64),
+    /// Tells another node where Redis clients reach this one; with the revision of that message.
+    Advertisement(u64),
     /// Checks whether a data core of another node serves a new keyspace.
     KeyspaceCheck {
         keyspace: KeyspaceId,
@@ -105,6 +107,7 @@ impl PendingRpc {
             | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::Inventory(_)
             | RpcPurpose::Command(_)
+            | RpcPurpose::Advertisement(_)
             | RpcPurpose::KeyspaceCheck { .. } => age >= BACKGROUND_RPC_TIMEOUT,
             RpcPurpose::HintDelivery(delivery) => {
                 let seconds = delivery.object.len() / SLOWEST_NETWORK_BYTES_PER_SECOND;

@@ -337,6 +337,7 @@ impl<E: NodeEnv> Coordination<E> {
             | RpcPurpose::AntiEntropy(_)
             | RpcPurpose::Inventory(_)
             | RpcPurpose::Command(_)
+            | RpcPurpose::Advertisement(_)
             | RpcPurpose::KeyspaceCheck { .. }) => {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }

@@ -26,7 +26,7 @@ const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 
 /// The origin of a connection, and its user after the login.
 #[derive(Debug)]
-pub(super) struct ClientSession {
+pub(in crate::node::shard) struct ClientSession {
     origin: ClientOrigin,
     user: Option<Arc<User>>,
     /// Set until the client logs in, checks health, or has a refusal in the audit log.
@@ -36,6 +36,10 @@ pub(super) struct ClientSession {
 impl ClientSession {
     pub(super) fn is_anonymous(&self) -> bool {
         self.user.is_none()
+    }
+
+    pub fn can_read_stats(&self) -> bool {
+        self.user.as_ref().is_some_and(|it| it.check_request(Scope::Node, &Request::Stats).is_ok())
     }
 
     fn has_certificate_user(&self) -> bool {

@@ -57,7 +57,7 @@ pub(in crate::node::shard) struct Connection {
     /// Requests wait, because the node has just started.
     pub is_held: bool,
     /// `None` if the node has no users.
-    pub(super) session: Option<Box<ClientSession>>,
+    pub session: Option<Box<ClientSession>>,
     pub(super) pending_login: Option<Box<PendingLogin>>,
     /// No more input is read; the connection closes once its output is sent.
     pub is_closing: bool,
