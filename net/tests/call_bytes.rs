@@ -30,7 +30,10 @@ use coronet_ring::coordinate::preface::Note;
 use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
-use coronet_ring::rpc::{AppliedWrite, Call, CallKind, Envelope, OwnedPreface, Reply, WriteResult};
+use coronet_ring::rpc::{
+    Advertisement, AppliedWrite, Call, CallKind, Envelope, OwnedPreface, Reply, RespAddress,
+    WriteResult,
+};
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
 };
@@ -320,6 +323,15 @@ fn numbered_messages_have_fixed_bytes() {
     pin_call("compact", CallKind::Compact, Call::Compact { starts: true });
     pin_reply("counters", CallKind::Compact, Reply::Counters(vec![("name".into(), 7)]));
     pin_call("describe_keyspace", CallKind::DescribeKeyspace, Call::DescribeKeyspace);
+    let address = RespAddress { host: "host".into(), port: 9 };
+    let advertisement = Advertisement {
+        node: NodeId(7),
+        generation: 8,
+        address,
+        is_ready: true,
+        has_cluster_clients: false,
+    };
+    pin_call("advertise", CallKind::Advertise, Call::Advertise(Box::new(advertisement)));
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
     let mut write = operation.write.clone().unwrap();
     let mut operations = vec![operation.clone(), operation.clone(), Operation::default()];

@@ -316,14 +316,13 @@ fn hset_of_a_counter_is_not_left_to_a_replica_that_may_lack_it() {
 }
 
 #[test]
-fn keys_and_flushdb_beyond_their_limit_change_nothing() {
+fn keys_has_a_limit_and_flushdb_has_none() {
     let mut node = Node::new();
     let keys = (0..=100_000).map(|n| format!("k{n}").into_bytes());
     node.stored = keys.map(|key| (key, (Vec::new(), Expiry::NEVER))).collect();
-    assert!(node.run_command("FLUSHDB").contains("more than 100000 keys"));
+    assert!(node.run_command("KEYS *").contains("more than 100000 keys"));
     assert_eq!(node.stored.len(), 100_001);
     assert!(node.run_command("KEYS k9999?").starts_with("*10\r\n"));
-    node.stored.retain(|key, _| key.len() < 5);
     assert_eq!(node.send_bytes("FLUSHDB\r\nKEYS *\r\n"), "+OK\r\n*0\r\n");
 }
 
@@ -336,6 +335,8 @@ fn unsupported_commands_are_refused_with_the_reason() {
         ("SET a 1 NX XX", "syntax"),
         ("SET a 1 IFEQ", "syntax"),
         ("WATCH a b", "transactions"),
+        ("EVAL x 0", "-UNSUPPORTED ERR EVAL is not supported: there are no scripts"),
+        ("RENAME a b", "not supported"),
         ("LPUSH a 1", "no lists"),
         ("ZADD a 1 b", "no sorted sets"),
         ("NOTHING", "unknown command 'NOTHING'"),

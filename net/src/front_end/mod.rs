@@ -24,9 +24,10 @@ use crate::codec::{Credentials, Hello, Request};
 use crate::frame::{Quorum, ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
-#[doc(hidden)]
-pub use resp::is_database;
 use resp::{NodeState, RespConnection};
+#[doc(hidden)]
+pub use resp::{find_database, is_database, view};
+use view::{CommandCounts, FindView};
 
 /// Most requests that are translated before the first is executed.
 const MAX_GROUP_REQUESTS: usize = 16;
@@ -211,6 +212,19 @@ impl FrontEnd {
         context: ReadContext,
         find_order: FindOrder<'_>,
     ) -> usize {
+        self.read_node_requests(input, context, find_order, &|_| None)
+    }
+
+    /// Like [`Self::read_ordered_requests`]. Calls `find_view` only for INFO and CLUSTER.
+    #[doc(hidden)]
+    pub fn read_node_requests(
+        &mut self,
+        input: &[u8],
+        context: ReadContext,
+        find_order: FindOrder<'_>,
+        find_view: FindView<'_>,
+    ) -> usize {
+        let node = NodeState { context, find_order, find_view };
         let mut at = 0;
         self.has_partial_request = false;
         for _ in 0..MAX_GROUP_REQUESTS {
@@ -222,9 +236,7 @@ impl FrontEnd {
             let output = &mut self.output;
             let consumed = match &mut self.connection {
                 Connection::Http(http) => http.read_request(rest, context, frames, output),
-                Connection::Resp(resp) => {
-                    resp.read_request(rest, &NodeState { context, find_order }, frames, output)
-                }
+                Connection::Resp(resp) => resp.read_request(rest, &node, frames, output),
             };
             match consumed {
                 ReadOutcome::Bytes(len) => at += len,
@@ -353,6 +365,22 @@ impl FrontEnd {
         if let Connection::Http(http) = &mut self.connection {
             http.is_next_request_last = true;
         }
+    }
+
+    /// Starts no further Redis command. Returns whether one is still running.
+    #[doc(hidden)]
+    pub fn hold_commands(&mut self) -> bool {
+        let Connection::Resp(resp) = &mut self.connection else { return false };
+        resp.is_held = true;
+        resp.has_running_command()
+    }
+
+    /// The Redis commands since the last call.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_counts(&mut self) -> Option<CommandCounts> {
+        let Connection::Resp(resp) = &mut self.connection else { return None };
+        Some(std::mem::take(&mut resp.counts))
     }
 
     /// Refuses the first request that was not read yet, and closes the connection.

@@ -1,5 +1,6 @@
 //! The requests to a replica.
 
+use super::advertisement::Advertisement;
 use super::envelope::Envelope;
 use super::write::OwnedPreface;
 use crate::anti_entropy::inventory::InventoryRequest;
@@ -88,6 +89,8 @@ pub enum Call {
     /// Report on the rewrite of the keyspace on this data core, after starting one if asked. Reply:
     /// `Counters`.
     Compact { starts: bool },
+    /// Pass this to the control core. Sent to partition 0. Reply: `Stored`.
+    Advertise(Box<Advertisement>),
     /// A numbered call of a later release. It is refused.
     Unknown(Envelope),
 }
@@ -120,6 +123,7 @@ impl Call {
             | Call::Forward(_)
             | Call::DescribeKeyspace
             | Call::Compact { .. }
+            | Call::Advertise(_)
             | Call::Unknown(_) => false,
         }
     }

@@ -203,6 +203,7 @@ impl Call {
             Call::Decide(round) => {
                 Call::encode_decide(round.actor, round.ballot, round.operations.iter())
             }
+            Call::Advertise(it) => Envelope::of_advertisement(&it).into_request(),
             Call::DescribeKeyspace => Envelope::of_describe_keyspace().into_request(),
             Call::Compact { starts } => Envelope::of_compact(starts).into_request(),
             Call::Unknown(envelope) => envelope.into_request(),

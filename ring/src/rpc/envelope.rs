@@ -1,6 +1,6 @@
 //! The numbered messages, from cluster version 3 on. Calls and replies are numbered separately.
 
-use super::{Call, CallKind, Reply};
+use super::{Advertisement, Call, CallKind, Reply};
 use crate::bytes::Reader;
 use crate::consensus::operation::{
     LoneRound, Operation, Results, Terms, read_results, write_results,
@@ -12,6 +12,7 @@ const CALL_COMPACT: u16 = 1;
 pub(super) const CALL_FORWARD: u16 = 2;
 pub(super) const CALL_DECIDE: u16 = 3;
 const CALL_DESCRIBE_KEYSPACE: u16 = 4;
+const CALL_ADVERTISE: u16 = 5;
 
 const REPLY_COUNTERS: u16 = 1;
 const REPLY_RESULTS: u16 = 2;
@@ -33,6 +34,7 @@ impl CallKind {
             CALL_FORWARD => CallKind::Forward,
             CALL_DECIDE => CallKind::Decide,
             CALL_DESCRIBE_KEYSPACE => CallKind::DescribeKeyspace,
+            CALL_ADVERTISE => CallKind::Advertise,
             _ => CallKind::Unknown,
         }
     }
@@ -45,6 +47,10 @@ impl Envelope {
 
     pub(super) fn of_describe_keyspace() -> Self {
         Envelope { number: CALL_DESCRIBE_KEYSPACE, body: Vec::new() }
+    }
+
+    pub(super) fn of_advertisement(advertisement: &Advertisement) -> Self {
+        Envelope { number: CALL_ADVERTISE, body: advertisement.encode() }
     }
 
     pub(super) fn of_counters(counters: &[(String, u64)]) -> Self {
@@ -74,6 +80,7 @@ impl Envelope {
             }
             CALL_DECIDE => Call::Decide(Box::new(LoneRound::read(reader)?)),
             CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
+            CALL_ADVERTISE => Call::Advertise(Box::new(Advertisement::read(reader)?)),
             _ => Call::Unknown(self),
         })
     }

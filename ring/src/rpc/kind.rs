@@ -42,6 +42,7 @@ pub enum CallKind {
     Decide,
     DescribeKeyspace,
     Compact,
+    Advertise,
     /// In an [`Envelope`](super::Envelope) with a number that this release does not know.
     Unknown,
 }
@@ -113,6 +114,7 @@ impl CallKind {
             CallKind::Decide => (Key, "decide the write as the only replica"),
             CallKind::DescribeKeyspace => (Partition, "describe the keyspace"),
             CallKind::Compact => (Partition, "compact the keyspace"),
+            CallKind::Advertise => (Partition, "note the address for Redis clients"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }
     }

@@ -11,6 +11,7 @@
 //! Invariants: the bytes of a released message never change (`net/tests/call_bytes.rs`); the
 //! encoding moves values, or copies them once; malformed bytes decode to `None`.
 
+mod advertisement;
 mod call;
 mod carriers;
 mod envelope;
@@ -19,6 +20,7 @@ mod refusal;
 mod reply;
 mod write;
 
+pub use advertisement::{Advertisement, RespAddress};
 pub use call::{Call, MAX_MONOTONIC_INLINE_BYTES};
 pub use envelope::Envelope;
 pub use kind::CallKind;

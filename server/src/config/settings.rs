@@ -204,6 +204,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         .default("10 s")
         .help("How long a node behind a load balancer still serves after SIGTERM."),
     super::resp::DATABASES,
+    super::resp::DISCOVERY,
+    super::resp::ADVERTISE_ADDRESS,
     super::resp::TRANSACTIONS,
     legacy_clients::CLIENTS,
     legacy_clients::EXCEPTIONS,

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use coronet_lsm::env::Env;
 use coronet_lsm::{CompactionPolicy, Options};
 use coronet_net::front_end::FrontEndProtocol;
+use coronet_net::front_end::view::NodeView;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::text::format_count;
 use coronet_ring::PartitionMap;
@@ -78,6 +79,8 @@ struct NodeSetup {
     incarnation_renewed: AtomicBool,
     ready_tx: mpsc::Sender<()>,
     drain: Arc<Drain>,
+    /// `None` without a port for Redis clients.
+    resp_view: Option<Arc<NodeView>>,
     service: Arc<ServiceManager>,
 }
 
@@ -115,10 +118,13 @@ pub(super) fn run_node(
     let front_ends: Vec<_> = front_ends
         .filter_map(|(protocol, socket)| Some((*protocol, socket.local_addr().ok()?)))
         .collect();
+    let resp_port = front_ends.iter().find(|(protocol, _)| *protocol == FrontEndProtocol::Resp);
+    let node = data.identity().node_id;
     let (ready_tx, ready_rx) = mpsc::channel();
     let setup = Arc::new(NodeSetup {
         settings: config.clone(),
         service: Arc::new(ServiceManager::new(cpus.len())),
+        resp_view: resp_port.map(|(_, it)| Arc::new(resp::build_first_view(config, node, *it))),
         drain: Arc::new(Drain::new(config, cpus.len())),
         cluster: build_cluster_config(config, &data, &dir, client_address, stored_cluster)?,
         shard: build_shard_config(config, &data, converted, client_address.port()),
@@ -443,6 +449,7 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         shard.set_client_policy(setup.client_policy.clone());
         shard.set_atomic_transactions(resp::needs_atomic_transactions(&setup.settings));
         shard.set_resp_settings(resp::derive_settings(&setup.settings));
+        setup.resp_view.iter().for_each(|view| shard.set_resp_view(Arc::clone(view)));
         Some(shard)
     } else {
         None
@@ -491,6 +498,7 @@ fn build_control(
     let cluster = cluster.map_err(DaemonError::Cluster)?;
     cluster.set_context_key(setup.shard.context_secret);
     let primary = Control::new(env.clone(), setup.data_cores, cluster);
+    setup.resp_view.iter().for_each(|view| primary.publish_resp_views(Arc::clone(view)));
     Ok(ControlRole::Primary(primary.with_settings(setup.settings.clone())))
 }
 

@@ -7,19 +7,22 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_net::front_end::view::NodeView;
 use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
 use super::control_layout::{ControlId, ControlLayout};
 use super::counters::ClientStats;
 use super::legacy::write_counters;
-use super::message::{AdminCommand, AdminTask, ReplyAddress, SecondaryMessage};
+use super::message::{AdminCommand, AdminTask, ReplyAddress, RespNews, SecondaryMessage};
 use super::monitor::{CoreCondition, CpuSample, Health};
 use super::report_collector::{Collector, ReportRequest};
+use super::resp_view::ViewPublisher;
 use super::{Cluster, ControlMessage, CoreMessage, CoreStats, IS_OPTIMIZED, NodeEnv};
 use crate::config::Config;
 
@@ -52,6 +55,8 @@ struct State<E: NodeEnv> {
     admin_jobs: AdminJobs,
     health: Health,
     collector: Collector,
+    /// `None` without a port for Redis clients.
+    resp: Option<ViewPublisher>,
     settings: Config,
 }
 
@@ -93,6 +98,7 @@ impl<E: NodeEnv> Control<E> {
             admin_jobs: AdminJobs::default(),
             health: Health::new(cores, layout.control_cores, now),
             collector: Collector::default(),
+            resp: None,
             settings: Config::default(),
             env,
         };
@@ -107,6 +113,24 @@ impl<E: NodeEnv> Control<E> {
         }
         self.state.borrow_mut().settings = settings;
         self
+    }
+
+    /// `first`: the view that the data cores were opened with.
+    pub(crate) fn publish_resp_views(&self, first: Arc<NodeView>) {
+        let state = &mut *self.state.borrow_mut();
+        state.resp = Some(ViewPublisher::new(first, state.layout.data_cores, state.env.now()));
+    }
+
+    pub(super) fn on_resp_news(&self, news: RespNews) {
+        match news {
+            RespNews::Advertisement(advertisement) => self.cluster.on_advertisement(advertisement),
+            RespNews::ClusterClient => self.cluster.record_cluster_client(),
+            RespNews::Figures(core, figures) => {
+                if let Some(resp) = &mut self.state.borrow_mut().resp {
+                    resp.record_figures(core, figures);
+                }
+            }
+        }
     }
 
     pub fn cluster(&self) -> &Cluster<E> {
@@ -187,6 +211,9 @@ impl<E: NodeEnv> Control<E> {
         let state = &mut *self.state.borrow_mut();
         state.ping_cores();
         state.health.tick(self.cluster.assess_health(), state.env.now());
+        if let Some(resp) = &mut state.resp {
+            resp.tick(&state.env, &self.cluster, &state.health);
+        }
     }
 
     /// From now on the node reports that it is not ready.

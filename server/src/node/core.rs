@@ -128,6 +128,11 @@ impl<E: NodeEnv> NodeCore<E> {
                     control.on_client_stats(collection, &clients);
                 }
             }
+            (CoreMessage::Secondary(SecondaryMessage::RespNews(news)), _) => {
+                if let Some(control) = self.control() {
+                    control.on_resp_news(*news);
+                }
+            }
             (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
                 self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
             }
@@ -137,6 +142,7 @@ impl<E: NodeEnv> NodeCore<E> {
                     SecondaryMessage::Time(_)
                         | SecondaryMessage::FromControl(_)
                         | SecondaryMessage::RespSettings(_)
+                        | SecondaryMessage::RespView(_)
                 ) =>
             {
                 secondary.on_message(message);

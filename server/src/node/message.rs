@@ -10,7 +10,7 @@ pub use batch::{
 };
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{
-    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, PageCall, SecondaryMessage,
+    ClusterTime, ConsensusRequest, LinkPlan, LinkedPeer, PageCall, RespNews, SecondaryMessage,
     SecondaryStatus,
 };
 

@@ -37,6 +37,7 @@ mod outbox;
 mod replica_sets;
 mod reply;
 mod report_collector;
+mod resp_view;
 pub mod shard;
 pub(crate) mod state_file;
 mod stats;

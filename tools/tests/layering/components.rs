@@ -31,6 +31,7 @@ const CLUSTER: ImportTable = &[
     ("repair", &["peers", "coordination", "membership"]),
     ("regions", &["peers", "coordination", "membership"]),
     ("commands", &["coordination", "membership"]),
+    ("discovery", &["coordination", "membership"]),
 ];
 
 const REPAIR: ImportTable = &[

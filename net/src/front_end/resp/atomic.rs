@@ -10,7 +10,8 @@ use coronet_ring::consensus::{
 use coronet_ring::data_types::MutationError;
 
 use super::command::{INTEGER_ERROR, NewExpiry, ReadReply, Timeout, Update};
-use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, name_type};
+use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, measure_value, name_type};
+use super::rename::NO_KEY_ERROR;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::{MAX_COLLECTED_BYTES, find_newest_sibling, write_expiry};
@@ -153,8 +154,8 @@ pub(super) enum AtomicStep {
     Write(AtomicWrite),
     Read(ReadReply),
     Query(Query),
-    /// MGET, which names the key once.
-    Values,
+    /// MGET, which names the key this many times.
+    Values(usize),
     /// EXISTS, which names the key this many times.
     Count(usize),
     /// The encoded reply of a command without a key.
@@ -260,9 +261,14 @@ impl BatchTask {
                 _ if !has_room => write_overflow(encoder),
                 AtomicStep::Read(reply) => write_property(*reply, &draft, now, encoder),
                 AtomicStep::Query(query) => query.write_reply(draft.value(), encoder),
-                AtomicStep::Values => {
-                    encoder.write_array(1);
-                    encoder.write_optional(string.as_deref());
+                AtomicStep::Values(count)
+                    if string.as_ref().is_some_and(|it| it.len() * count > MAX_COLLECTED_BYTES) =>
+                {
+                    write_overflow(encoder)
+                }
+                AtomicStep::Values(count) => {
+                    encoder.write_array(*count);
+                    (0..*count).for_each(|_| encoder.write_optional(string.as_deref()));
                 }
             }
         }
@@ -275,19 +281,25 @@ fn write_overflow(encoder: &mut Encoder<'_>) {
     ));
 }
 
-fn start_draft(found: &GetReply<'_>) -> Draft {
+pub(super) fn start_draft(found: &GetReply<'_>) -> Draft {
     let Some(newest) = find_newest_sibling(found) else { return Draft::default() };
     let value =
         newest.decode_typed_value().unwrap_or_else(|| TypedValue::Register(newest.value.to_vec()));
     Draft::new(value, newest.expiry, found.iter().any(|sibling| !sibling.typed))
 }
 
-fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder: &mut Encoder<'_>) {
+pub(super) fn write_property(reply: ReadReply, draft: &Draft, now: u64, encoder: &mut Encoder<'_>) {
     let expiry = draft.value().map(|_| draft.expiry());
     match (reply, draft.value().map(TypedValue::to_bytes)) {
         (ReadReply::Type, _) => encoder.write_simple(draft.value().map_or("none", name_type)),
         (ReadReply::TimeToLive(unit), _) => write_expiry(expiry, now, unit, encoder),
         (ReadReply::ExpiryTime(unit), _) => write_expiry(expiry, 0, unit, encoder),
+        (ReadReply::Size(key_bytes), _) => match draft.value() {
+            Some(value) => encoder.write_integer((key_bytes + measure_value(value)) as i64),
+            None => encoder.write_null(),
+        },
+        (ReadReply::Presence, Some(_)) => encoder.write_simple("OK"),
+        (ReadReply::Presence, None) => encoder.write_error(NO_KEY_ERROR),
         (_, Some(None)) | (ReadReply::Siblings, _) => encoder.write_error(WRONG_TYPE_ERROR),
         (ReadReply::Value, string) => encoder.write_optional(string.flatten().as_deref()),
         (ReadReply::Length, string) => {

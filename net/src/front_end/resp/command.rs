@@ -7,8 +7,9 @@ use coronet_ring::Expiry;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use super::atomic::{AtomicWrite, BatchTask, WriteReply};
-use super::data_types::{TypedCommand, decode_typed};
+use super::data_types::{Query, SetQuery, TypedCommand, decode_typed};
 use super::select::DATABASES;
+use super::sets::SetOperation;
 use super::table::{COMMANDS, describe_refusal};
 use crate::Quorum;
 use crate::front_end::text::{decode_opaque, parse_quorum};
@@ -80,6 +81,10 @@ pub(super) enum ReadReply {
     TimeToLive(u64),
     /// The expiry since the Unix epoch, in units of this many milliseconds.
     ExpiryTime(u64),
+    /// MEMORY USAGE, with the bytes of the key.
+    Size(usize),
+    /// RENAME of a key to itself: OK, or an error if it is absent.
+    Presence,
     /// All siblings with their causal context.
     Siblings,
 }
@@ -185,8 +190,19 @@ pub(super) enum Command<'a> {
     WriteMany(Vec<(&'a [u8], &'a [u8])>),
     Scan(ScanOptions),
     CountKeys,
-    /// KEYS with its pattern, or FLUSHDB.
-    Keys(Option<Vec<u8>>),
+    /// KEYS with its pattern.
+    Keys(Vec<u8>),
+    Flush,
+    /// The keys differ.
+    Rename {
+        from: &'a [u8],
+        to: &'a [u8],
+    },
+    /// At least two keys differ.
+    Combine {
+        keys: Vec<&'a [u8]>,
+        operation: SetOperation,
+    },
     /// SELECT of another database than 0.
     Select(i64),
     Watch {
@@ -279,9 +295,9 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         }
         "WATCH" if count == 2 => Ok(Command::Watch { key: args.get(1) }),
         "WATCH" => Err("ERR transactions are atomic on one key only: watch one key".to_owned()),
-        "KEYS" => Ok(Command::Keys(Some(decode_pattern(args.get(1))?))),
+        "KEYS" => Ok(Command::Keys(decode_pattern(args.get(1))?)),
         "FLUSHDB" => match (count, args.read_keyword(1).as_str()) {
-            (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Keys(None)),
+            (1, _) | (2, "SYNC" | "ASYNC") => Ok(Command::Flush),
             _ => Err(SYNTAX_ERROR.to_owned()),
         },
         "SELECT" => match args.decode_number(1)? {
@@ -289,6 +305,12 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
             database @ 1..DATABASES => Ok(Command::Select(database)),
             _ => Err(format!("ERR DB index is out of range: use 0 to {}", DATABASES - 1)),
         },
+        "RENAME" if args.get(1) == args.get(2) => Ok(build_read(args, ReadReply::Presence)),
+        "RENAME" => Ok(Command::Rename { from: args.get(1), to: args.get(2) }),
+        "SINTER" => build_combination(args, SetOperation::Intersection),
+        "SUNION" => build_combination(args, SetOperation::Union),
+        "SDIFF" => build_combination(args, SetOperation::Difference),
+        "MEMORY" => decode_memory(args),
         "HSET" | "HMSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
         _ => Ok(decode_typed(name, args)?.unwrap_or(Command::Session)),
     }
@@ -296,6 +318,31 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
 
 fn build_read(args: Arguments<'_>, reply: ReadReply) -> Command<'_> {
     Command::Read { key: args.get(1), reply, r: Quorum::DEFAULT }
+}
+
+/// With a single key it is a query, which can be part of an atomic transaction.
+fn build_combination(args: Arguments<'_>, operation: SetOperation) -> Result<Command<'_>, String> {
+    let key = args.get(1);
+    check_key_count(args.len() - 1)?;
+    if args.iter_from(2).any(|other| other != key) {
+        return Ok(Command::Combine { keys: args.iter_from(1).collect(), operation });
+    }
+    let is_empty = operation == SetOperation::Difference && args.len() > 2;
+    let query = Query::Set(if is_empty { SetQuery::NoMembers } else { SetQuery::Members });
+    Ok(Command::Typed { key, command: Box::new(TypedCommand::Query(query)) })
+}
+
+/// `MEMORY USAGE key [SAMPLES n]`. The whole value is measured, whatever the samples.
+fn decode_memory(args: Arguments<'_>) -> Result<Command<'_>, String> {
+    match (args.read_keyword(1).as_str(), args.len()) {
+        ("USAGE", 2) => return Err(describe_wrong_count("memory|usage")),
+        ("USAGE", 3) => {}
+        ("USAGE", 5) if args.read_keyword(3) == "SAMPLES" && args.decode_number(4)? >= 0 => {}
+        ("USAGE", _) => return Err(SYNTAX_ERROR.to_owned()),
+        _ => return Err(describe_refusal("MEMORY")),
+    }
+    let key = args.get(2);
+    Ok(Command::Read { key, reply: ReadReply::Size(key.len()), r: Quorum::DEFAULT })
 }
 
 pub(super) fn build_conditional<'a>(

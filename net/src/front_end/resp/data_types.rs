@@ -35,10 +35,14 @@ pub(super) enum Query {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SetQuery {
     Members,
+    /// The difference between a set and itself.
+    NoMembers,
     Count,
     Contains(Vec<u8>),
     ContainsEach(Vec<Vec<u8>>),
-    Scan { pattern: Vec<u8> },
+    Scan {
+        pattern: Vec<u8>,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -163,6 +167,7 @@ impl SetQuery {
                 encoder.write_set(members.len());
                 members.iter().for_each(|member| encoder.write_bulk(member));
             }
+            SetQuery::NoMembers => encoder.write_set(0),
             SetQuery::Count => encoder.write_integer(members.len() as i64),
             SetQuery::Contains(member) => encoder.write_integer(members.contains(member).into()),
             SetQuery::ContainsEach(names) => {
@@ -246,6 +251,18 @@ pub(super) fn read_string<'a>(sibling: &ReplySibling<'a>) -> Option<Cow<'a, [u8]
     match sibling.decode_typed_value() {
         Some(typed) => typed.to_bytes().map(|bytes| bytes.into_owned().into()),
         None => Some(Cow::Borrowed(sibling.value)),
+    }
+}
+
+/// What MEMORY USAGE counts of a value.
+pub(super) fn measure_value(value: &TypedValue) -> usize {
+    match value {
+        TypedValue::Set(members) => members.iter().map(Vec::len).sum(),
+        TypedValue::Map(fields) => {
+            fields.iter().map(|(name, it)| name.len() + measure_value(it)).sum()
+        }
+        TypedValue::Counter(count) => count.to_string().len(),
+        TypedValue::Register(bytes) => bytes.len(),
     }
 }
 

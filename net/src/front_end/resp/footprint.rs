@@ -39,12 +39,16 @@ impl Command<'_> {
             | Command::Batch { key, .. }
             | Command::Watch { key }
             | Command::Update { key, .. } => visit(key),
-            Command::Many { keys, .. } => keys.iter().for_each(|key| visit(key)),
+            Command::Rename { from, to } => [*from, *to].into_iter().for_each(visit),
+            Command::Many { keys, .. } | Command::Combine { keys, .. } => {
+                keys.iter().for_each(|key| visit(key))
+            }
             Command::WriteMany(writes) => writes.iter().for_each(|(key, _)| visit(key)),
             Command::Scan(_)
             | Command::CountKeys
             | Command::Keys(_)
             | Command::Select(_)
+            | Command::Flush
             | Command::Session => {}
         }
     }
@@ -57,6 +61,7 @@ impl Command<'_> {
                 | Command::CountKeys
                 | Command::Keys(_)
                 | Command::Select(_)
+                | Command::Flush
                 | Command::Watch { .. }
         )
     }
@@ -66,7 +71,9 @@ impl Command<'_> {
         match self {
             Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,
             Command::Update { .. } | Command::Many { kind: ManyKeys::Delete, .. } => KeyUse::Update,
-            Command::Conditional { .. } | Command::Batch { .. } => KeyUse::Update,
+            Command::Conditional { .. } | Command::Batch { .. } | Command::Rename { .. } => {
+                KeyUse::Update
+            }
             Command::Typed { command, .. } => match &**command {
                 TypedCommand::Query(_) => KeyUse::Read,
                 TypedCommand::Mutate(mutate) => mutate.key_use,

@@ -2,6 +2,10 @@
 
 /// Whether the whole of `text` matches. Takes at most the product of both lengths in steps.
 pub(super) fn is_match(pattern: &[u8], text: &[u8]) -> bool {
+    // In Redis only a single star matches an empty member or field.
+    if text.is_empty() {
+        return matches!(pattern, b"" | b"*");
+    }
     let mut p = 0;
     let mut t = 0;
     // Backtracking point: the pattern position after the last star, and the end of its match.
@@ -51,7 +55,7 @@ fn match_set(set: &[u8], byte: u8) -> Option<usize> {
                 is_member |= *literal == byte;
                 at += 2;
             }
-            [low, b'-', high, ..] if *high != b']' => {
+            [low, b'-', high, ..] => {
                 is_member |= (*low.min(high)..=*low.max(high)).contains(&byte);
                 at += 3;
             }
@@ -86,6 +90,8 @@ mod tests {
             ("*a*b*c", "xaybzc", "xaybz"),
             ("[a", "a", "b"),
             ("", "", "a"),
+            ("**", "a", ""),
+            ("[a-]x]", "x", "-x]"),
         ] {
             assert!(is_match(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
             assert!(!is_match(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");

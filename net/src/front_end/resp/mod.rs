@@ -6,24 +6,31 @@
 //! queues them.
 
 mod atomic;
+mod cluster;
 mod command;
 mod data_types;
 mod explain;
+mod flush;
 mod footprint;
 mod glob;
+mod info;
 mod keys;
 mod login;
 mod mutate;
 mod parse;
+mod rename;
 mod reply;
 mod requests;
 mod scan;
 mod select;
 mod session;
+mod sets;
 mod table;
 mod task;
 mod transaction;
 mod update;
+#[doc(hidden)]
+pub mod view;
 mod watch;
 
 use coronet_ring::consensus::Condition;
@@ -37,20 +44,24 @@ use atomic::AtomicWrite;
 use command::{Arguments, Command, ManyKeys};
 use data_types::TypedCommand;
 use explain::Explanations;
+use flush::FlushTask;
 use footprint::KeyHashes;
 use keys::KeysTask;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser};
+use rename::RenameTask;
 use reply::Encoder;
 use requests::{Requests, WriteOptions};
 use scan::{KeyCount, Scan};
 use select::SelectTask;
-pub use select::is_database;
+pub use select::{find_database, is_database};
 use session::Session;
+use sets::CombineTask;
 use task::{ManyTask, Task};
 use transaction::Scope;
 use update::UpdateTask;
+use view::{CommandCounts, FindView};
 use watch::Watch;
 
 /// Each command reserves this many consecutive request ids.
@@ -62,6 +73,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
 pub(super) struct NodeState<'a> {
     pub context: ReadContext,
     pub find_order: FindOrder<'a>,
+    pub find_view: FindView<'a>,
 }
 
 /// The RESP state of one client connection.
@@ -84,6 +96,10 @@ pub(super) struct RespConnection {
     pub(super) needs_atomic_transactions: bool,
     pub(super) passes_lifetimes: bool,
     is_closed: bool,
+    /// The node is about to stop, so no further command starts.
+    pub(super) is_held: bool,
+    /// Since the node has last taken them.
+    pub(super) counts: CommandCounts,
 }
 
 #[derive(Debug)]
@@ -130,6 +146,8 @@ impl RespConnection {
             needs_atomic_transactions: false,
             passes_lifetimes: false,
             is_closed: false,
+            is_held: false,
+            counts: CommandCounts::default(),
         }
     }
 
@@ -153,6 +171,10 @@ impl RespConnection {
     /// Whether one command sends a long series of requests.
     pub(super) fn is_streaming(&self) -> bool {
         self.has_barrier || self.session.transaction.as_ref().is_some_and(|it| it.is_running())
+    }
+
+    pub(super) fn has_running_command(&self) -> bool {
+        !self.queue.is_empty() || self.is_streaming()
     }
 
     pub(super) fn read_request(
@@ -188,6 +210,7 @@ impl RespConnection {
         let arguments = Arguments { input, ranges: parser.arguments() };
         let is_started = self.execute_command(arguments, node, frames, output);
         self.parser = parser;
+        self.counts.commands += u64::from(is_started);
         if is_started { ReadOutcome::Bytes(length) } else { ReadOutcome::Blocked }
     }
 
@@ -206,7 +229,8 @@ impl RespConnection {
             self.is_closed = true;
             return true;
         }
-        if self.has_barrier {
+        // A running transaction continues by reading its EXEC again.
+        if self.has_barrier || (self.is_held && !self.is_streaming()) {
             return false;
         }
         if self.session.transaction.is_some() {
@@ -268,8 +292,7 @@ impl RespConnection {
                 self.session.transaction = Some(transaction);
                 return false;
             }
-            match transaction.build_batch(&mut self.session, node.context.now / 1000).map(Box::new)
-            {
+            match transaction.build_batch(&mut self.session, node).map(Box::new) {
                 Ok(batch) => {
                     return self.start_command(
                         Command::Batch { key, batch },
@@ -324,7 +347,8 @@ impl RespConnection {
             }
             Ok(Command::Session) => {
                 let session = &mut self.session;
-                self.queue.push_reply(output, |out| session.execute_command(args, out));
+                self.queue
+                    .push_reply(output, |out| session.execute_command(args, node.find_view, out));
                 self.is_closed = self.session.has_quit;
                 return true;
             }
@@ -361,7 +385,11 @@ impl RespConnection {
             return true;
         }
         let key_hashes = KeyHashes::of(&command);
-        let key_use = command.key_use();
+        let key_use = match command.key_use() {
+            // A probe reads before it writes.
+            KeyUse::Write if matches!(self.session.watch, Watch::Key(_)) => KeyUse::Update,
+            key_use => key_use,
+        };
         let is_ordered = node.context.writes_are_ordered && self.batches.is_empty();
         if key_hashes.iter().any(|hash| self.keys.has_conflict(*hash, key_use, is_ordered)) {
             return false;
@@ -431,6 +459,12 @@ impl RespConnection {
                     requests.send_selective_get(first_id, key, &query.encode_selection());
                     Task::Query(Box::new(query))
                 }
+                TypedCommand::Mutate(mutate)
+                    if self.session.watch.needs_probe(requests.keyspace, key, &mutate.mutation) =>
+                {
+                    requests.send_linearizable_get(first_id, key);
+                    Task::Probe(Some(Box::new(mutate)))
+                }
                 TypedCommand::Mutate(mut mutate) => {
                     if find_order().is_some_and(|order| order.is_total) {
                         mutate.send_without_read(first_id, &mut requests);
@@ -450,9 +484,26 @@ impl RespConnection {
                 Task::Watch(key.into())
             }
             Command::Keys(pattern) => {
-                let keys = KeysTask::new(pattern, find_order());
+                let keys = KeysTask::new(pattern);
                 keys.request_page(first_id, &[], &mut requests);
                 Task::Keys(Box::new(keys))
+            }
+            Command::Flush => {
+                let flush = FlushTask::new(find_order());
+                flush.request_page(first_id, &mut requests);
+                Task::Flush(Box::new(flush))
+            }
+            Command::Rename { from, to } => {
+                let w = find_order().map_or(Quorum::DEFAULT, |order| order.w);
+                let mut rename = RenameTask::new(from, to, w, self.limits.max_value as usize);
+                rename.read_old_key(first_id, &mut requests);
+                Task::Rename(Box::new(rename))
+            }
+            Command::Combine { keys, operation } => {
+                for (id, key) in (first_id..).zip(&keys) {
+                    requests.send_get(id, key, Quorum::DEFAULT);
+                }
+                Task::Combine(Box::new(CombineTask::new(operation, keys.len())))
             }
             Command::Select(database) => {
                 let select = SelectTask::new(database);
@@ -539,6 +590,13 @@ impl RespConnection {
             return pending.explanations.iter_mut().for_each(|all| all.add(reply.body));
         }
         self.is_closed |= matches!(pending.task, Task::Login) && reply.header.status != Status::Ok;
+        if pending.task.is_lookup() {
+            match reply.header.status {
+                Status::Error(_) => {}
+                Status::NotFound => self.counts.misses += 1,
+                _ => self.counts.hits += 1,
+            }
+        }
         let start = frames.len();
         let is_mutation = matches!(pending.task, Task::Mutate(_));
         let is_explained = pending.explanations.is_some();

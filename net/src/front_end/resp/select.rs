@@ -18,9 +18,17 @@ const MAX_ROLLOUT_MICROS: u64 = 5_000_000;
 /// Whether SELECT can name the keyspace.
 #[doc(hidden)]
 pub fn is_database(keyspace: &str) -> bool {
-    let number = keyspace.strip_prefix("db").filter(|digits| !digits.starts_with('0'));
-    keyspace == DEFAULT_NAME
-        || number.and_then(|it| it.parse().ok()).is_some_and(|it| (1..DATABASES).contains(&it))
+    find_database(keyspace).is_some()
+}
+
+/// The number by which SELECT names the keyspace.
+#[doc(hidden)]
+pub fn find_database(keyspace: &str) -> Option<i64> {
+    if keyspace == DEFAULT_NAME {
+        return Some(0);
+    }
+    let digits = keyspace.strip_prefix("db").filter(|digits| !digits.starts_with('0'))?;
+    digits.parse().ok().filter(|number| (1..DATABASES).contains(number))
 }
 
 #[derive(Debug)]

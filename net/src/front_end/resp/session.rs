@@ -3,15 +3,15 @@
 use coronet_ring::KeyspaceId;
 
 use super::command::Arguments;
-use super::glob;
+use super::info::{REDIS_VERSION, format_info};
 use super::login::RespLogin;
 use super::reply::Encoder;
 use super::table::{COMMANDS, CommandSpec};
 use super::transaction::Transaction;
+use super::view::{FindView, Topic};
 use super::watch::Watch;
+use super::{cluster, glob};
 
-/// The Redis version reported to clients, which choose their features by it.
-const REDIS_VERSION: &str = "7.2.0";
 const MAX_NAME_BYTES: usize = 255;
 
 /// The settings that a client has chosen for its connection.
@@ -37,7 +37,12 @@ impl Session {
     }
 
     /// Appends the reply to a command without keys.
-    pub(super) fn execute_command(&mut self, args: Arguments<'_>, out: &mut Vec<u8>) {
+    pub(super) fn execute_command(
+        &mut self,
+        args: Arguments<'_>,
+        find_view: FindView<'_>,
+        out: &mut Vec<u8>,
+    ) {
         if args.read_keyword(0) == "HELLO" {
             // The reply already uses the negotiated protocol.
             if let Err(error) = self.apply_hello(args) {
@@ -85,7 +90,10 @@ impl Session {
                 *self = Session { login: self.login.take(), ..Session::new(self.client_id) };
                 self.new_encoder(out).write_simple("RESET");
             }
-            ("INFO", _) => encoder.write_bulk(format_info().as_bytes()),
+            ("INFO", _) => encoder
+                .write_bulk(format_info(args, find_view(Topic::Figures).as_deref()).as_bytes()),
+            ("CLUSTER", _) => cluster::write_reply(args, find_view, &mut encoder),
+            ("READONLY" | "READWRITE", _) => encoder.write_simple("OK"),
             ("CONFIG", "GET") => write_config(&mut encoder, args),
             ("CONFIG", _) => {
                 encoder.write_error(
@@ -189,17 +197,6 @@ fn write_hello_reply(encoder: &mut Encoder<'_>, client_id: i64) {
     write_field(encoder, "role", "master");
     encoder.write_bulk(b"modules");
     encoder.write_array(0);
-}
-
-/// The text of the INFO reply. Clients wait until `loading` is 0.
-fn format_info() -> String {
-    format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
-         coronet_version:{}\r\n\
-         \r\n# Persistence\r\nloading:0\r\n\r\n# Replication\r\nrole:master\r\n\
-         connected_slaves:0\r\n",
-        env!("CARGO_PKG_VERSION")
-    )
 }
 
 /// Replies to CONFIG GET with the three settings that tools such as `redis-benchmark` read.

@@ -22,6 +22,8 @@ pub(super) struct KeyPositions {
 const NO_KEYS: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
 const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
 const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
+const SUBCOMMAND_KEY: KeyPositions = KeyPositions { first: 2, last: 2, step: 1 };
 const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
 const fn define_command(
@@ -92,6 +94,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("DISCARD", 1, false, NO_KEYS),
     define_command("WATCH", -2, false, ALL_KEYS),
     define_command("UNWATCH", 1, false, NO_KEYS),
+    define_command("RENAME", 3, true, TWO_KEYS),
+    define_command("SINTER", -2, false, ALL_KEYS),
+    define_command("SUNION", -2, false, ALL_KEYS),
+    define_command("SDIFF", -2, false, ALL_KEYS),
+    define_command("MEMORY", -2, false, SUBCOMMAND_KEY),
     define_command("KEYS", 2, false, NO_KEYS),
     define_command("FLUSHDB", -1, true, NO_KEYS),
     define_command("SCAN", -2, false, NO_KEYS),
@@ -101,12 +108,15 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("CORONET.EXPLAIN", -2, true, NO_KEYS),
     define_command("AUTH", -2, false, NO_KEYS),
     define_command("CLIENT", -2, false, NO_KEYS),
+    define_command("CLUSTER", -2, false, NO_KEYS),
     define_command("COMMAND", -1, false, NO_KEYS),
     define_command("CONFIG", -2, false, NO_KEYS),
     define_command("ECHO", 2, false, NO_KEYS),
     define_command("HELLO", -1, false, NO_KEYS),
     define_command("INFO", -1, false, NO_KEYS),
     define_command("QUIT", -1, false, NO_KEYS),
+    define_command("READONLY", 1, false, NO_KEYS),
+    define_command("READWRITE", 1, false, NO_KEYS),
     define_command("RESET", 1, false, NO_KEYS),
     define_command("SELECT", 2, false, NO_KEYS),
 ];
@@ -119,7 +129,7 @@ const REFUSED_COMMANDS: &[(&str, &str)] = &[
          then use SET with IFEQ, or CORONET.PUT with the context",
     ),
     (
-        "MSETNX RENAME RENAMENX COPY MOVE SMOVE SWAPDB",
+        "MSETNX RENAMENX COPY MOVE SMOVE SWAPDB",
         "no write is atomic over several keys; write them one by one",
     ),
     (
@@ -150,7 +160,8 @@ const REFUSED_COMMANDS: &[(&str, &str)] = &[
 /// The error reply to an unsupported or unknown command.
 pub(super) fn describe_refusal(name: &str) -> String {
     match REFUSED_COMMANDS.iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
-        Some((_, reason)) => format!("ERR {name} is not supported: {reason}"),
+        // phpredis turns a reply that begins with ERR into `false`, which libraries take for a result.
+        Some((_, reason)) => format!("UNSUPPORTED ERR {name} is not supported: {reason}"),
         None => format!("ERR unknown command '{name}': COMMAND lists the supported ones"),
     }
 }

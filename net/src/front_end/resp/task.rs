@@ -6,16 +6,20 @@ use coronet_ring::Expiry;
 use coronet_ring::consensus::Condition;
 use coronet_ring::data_types::{DataType, MutationError};
 
-use super::atomic::{AtomicWrite, BatchTask};
+use super::atomic::{AtomicWrite, BatchTask, start_draft, write_property};
 use super::command::{ManyKeys, ReadReply};
 use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, describe_type, read_string};
+use super::flush::FlushTask;
 use super::keys::KeysTask;
 use super::mutate::MutateTask;
+use super::rename::RenameTask;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::scan::{KeyCount, Scan};
 use super::select::SelectTask;
+use super::sets::CombineTask;
 use super::update::UpdateTask;
+use super::watch::has_effect;
 use crate::codec::{
     ConditionalReply, DeleteBody, ErrorReply, GetReply, ListPage, PutReply, ReplySibling,
 };
@@ -47,7 +51,12 @@ pub(super) enum Task {
     Batch(Box<BatchTask>),
     /// WATCH with its key.
     Watch(Box<[u8]>),
+    /// Reads the watched key, and starts the mutation only if that would change it.
+    Probe(Option<Box<MutateTask>>),
     Keys(Box<KeysTask>),
+    Flush(Box<FlushTask>),
+    Rename(Box<RenameTask>),
+    Combine(Box<CombineTask>),
     Select(Box<SelectTask>),
     Scan(Box<Scan>),
     CountKeys(KeyCount),
@@ -280,6 +289,17 @@ impl Task {
                 *self = next;
                 false
             }
+            (Task::Probe(waiting), _) => {
+                let Some(mutate) = waiting.take_if(|it| has_effect(&it.mutation, reply)) else {
+                    return true;
+                };
+                mutate.send_first_request(id, true, requests);
+                *self = Task::Mutate(mutate);
+                false
+            }
+            (Task::Flush(flush), _) => flush.on_reply(part, reply, requests),
+            (Task::Rename(rename), _) => rename.on_reply(reply, requests),
+            (Task::Combine(combine), _) => combine.on_reply(part, reply),
             (Task::Keys(keys), _) => keys.on_reply(reply, requests),
             (Task::Select(select), _) => select.on_reply(reply, requests),
             (Task::Scan(scan), Some(page)) => scan.on_page(id, &page, requests),
@@ -288,10 +308,22 @@ impl Task {
         }
     }
 
+    /// Whether each reply is a hit or a miss.
+    #[inline]
+    pub(super) fn is_lookup(&self) -> bool {
+        match self {
+            Task::Read(_) | Task::Query(_) | Task::Combine(_) => true,
+            Task::Many(many) => matches!(many.kind, ManyKind::Values(_) | ManyKind::Count(_)),
+            _ => false,
+        }
+    }
+
     /// Bytes of values buffered until the command is complete.
     pub(super) fn collected_bytes(&self) -> usize {
         match self {
             Task::Many(many) => many.collected_bytes,
+            Task::Flush(flush) => flush.collected_bytes(),
+            Task::Combine(combine) => combine.collected_bytes(),
             Task::Keys(keys) => keys.collected_bytes(),
             _ => 0,
         }
@@ -302,6 +334,10 @@ impl Task {
         match (self, last.header.status) {
             (Task::Update(update), _) => update.write_reply(encoder),
             (Task::Many(many), _) => many.write_reply(encoder),
+            (Task::Probe(_), _) => encoder.write_integer(0),
+            (Task::Flush(flush), _) => flush.write_reply(encoder),
+            (Task::Rename(rename), _) => rename.write_reply(encoder),
+            (Task::Combine(combine), _) => combine.write_reply(encoder),
             (Task::Keys(keys), _) => keys.write_reply(encoder),
             (Task::Select(select), _) => select.write_reply(last, encoder),
             // Under cluster version 1 no type changes.
@@ -340,7 +376,7 @@ impl Task {
 
 /// Whether the condition of an ordered write holds, but has failed in an attempt whose reply was
 /// lost. No attempt with that token is ever applied.
-fn needs_new_token(reply: &ReplyFrame<'_>) -> bool {
+pub(super) fn needs_new_token(reply: &ReplyFrame<'_>) -> bool {
     reply.header.status == Status::Error(ErrorCode::Changed)
 }
 
@@ -413,6 +449,9 @@ fn write_value(reply: ReadReply, found: &GetReply<'_>, now: u64, encoder: &mut E
         }
         (ReadReply::ExpiryTime(unit), newest) => {
             write_expiry(newest.map(|it| it.expiry), 0, unit, encoder)
+        }
+        (ReadReply::Size(_) | ReadReply::Presence, _) => {
+            write_property(reply, &start_draft(found), now, encoder)
         }
         (ReadReply::Siblings, _) => {
             encoder.write_array(1 + found.len());

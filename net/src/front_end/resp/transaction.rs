@@ -7,6 +7,7 @@ use std::ops::Range;
 use coronet_ring::KeyspaceId;
 use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
 
+use super::NodeState;
 use super::atomic::{AtomicStep, AtomicWrite, BatchTask, WriteReply};
 use super::command::{self, Arguments, Command, ManyKeys, ReadReply};
 use super::data_types::TypedCommand;
@@ -16,8 +17,8 @@ use super::watch::{Watch, WatchedKey};
 
 /// Commands that change how the following ones are read, or whose reply or work is out of
 /// proportion to their length.
-const REFUSED_COMMANDS: [&str; 8] =
-    ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
+const REFUSED_COMMANDS: [&str; 9] =
+    ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CLUSTER", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
 /// The exact text of Redis, because clients may match on it.
 const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_ERROR: &str =
@@ -144,8 +145,13 @@ impl Transaction {
         self.commands.pop_front()
     }
 
-    /// For a transaction on one key. `now`: milliseconds since the Unix epoch.
-    pub(super) fn build_batch(&self, session: &mut Session, now: u64) -> Result<BatchTask, String> {
+    /// For a transaction on one key.
+    pub(super) fn build_batch(
+        &self,
+        session: &mut Session,
+        node: &NodeState<'_>,
+    ) -> Result<BatchTask, String> {
+        let now = node.context.now / 1000;
         if self.commands.len() > Batch::MAX_STEPS {
             return Err(format!(
                 "EXECABORT the transaction has {} commands, the limit for one key is {}: split it",
@@ -156,7 +162,7 @@ impl Transaction {
         let steps = self.commands.iter().map(QueuedCommand::arguments).map(|args| {
             let mut out = Vec::new();
             match command::decode(args, now) {
-                Ok(Command::Session) => session.execute_command(args, &mut out),
+                Ok(Command::Session) => session.execute_command(args, node.find_view, &mut out),
                 Ok(command) => return to_atomic_step(command).ok_or_else(|| args.read_keyword(0)),
                 Err(text) => Encoder { out: &mut out, is_resp3: false }.write_error(&text),
             }
@@ -185,7 +191,7 @@ fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {
             write(Condition::Present, Action::Delete, None, WriteReply::Number)
         }
         Command::Many { kind: ManyKeys::Count, keys } => AtomicStep::Count(keys.len()),
-        Command::Many { kind: ManyKeys::Values, keys } if keys.len() == 1 => AtomicStep::Values,
+        Command::Many { kind: ManyKeys::Values, keys } => AtomicStep::Values(keys.len()),
         Command::Conditional { write, .. } => AtomicStep::Write(write),
         Command::Update { update, .. } => AtomicStep::Write(AtomicWrite::from_update(&update)),
         Command::Typed { command, .. } => match *command {

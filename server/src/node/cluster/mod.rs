@@ -12,18 +12,20 @@
 //! | [`repair`] | all that compares, moves or collects data | the first three |
 //! | [`regions`] | calls and reports of relays | the first three |
 //! | [`commands`] | commands of operators for the data cores | the first three |
+//! | [`discovery`] | the addresses for Redis clients | the first three |
 //!
 //! A component borrows those below it for a call. What concerns one above or beside it is a return
 //! value or an event, which [`primary`] passes on. That file also has the order of a tick.
 //!
 //! With several control cores each coordinates a subset of the partitions, within limits and over
-//! links of its own; [`handle`] takes their inputs. The last five components run only on the
+//! links of its own; [`handle`] takes their inputs. The last six components run only on the
 //! primary one, which publishes placement, cycle and linked nodes to each [`secondary`] one and
 //! gets its status in return.
 
 mod commands;
 mod config;
 mod coordination;
+mod discovery;
 mod handle;
 mod membership;
 mod peers;
@@ -39,7 +41,9 @@ use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::OperatorCommand;
+use coronet_net::front_end::view::Endpoint;
 use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::{Advertisement, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
 use crate::node::control_layout::ControlLayout;
@@ -51,6 +55,7 @@ use crate::node::{ControlId, HintDelivery, IngestionResult, NodeEnv, PartitionHi
 use commands::Commands;
 pub use config::{ClusterConfig, StoredCluster};
 use coordination::{Coordination, Secondaries, SessionRpc};
+use discovery::Discovery;
 pub use handle::CoordinationHandle;
 pub use membership::{
     ALL_REACHED, ClusterError, IdentityError, check_identity, read_stored_cluster,
@@ -91,6 +96,7 @@ struct ClusterState<E: NodeEnv> {
     repair: Repair<E>,
     regions: Regions<E>,
     commands: Commands<E>,
+    discovery: Discovery,
     next_hint_replay: Nanos,
 }
 
@@ -132,6 +138,31 @@ impl<E: NodeEnv> Cluster<E> {
             let members = state.membership.members();
             state.commands.start_job(reply_to, command, members, &mut state.coordination);
         });
+    }
+
+    /// Returns the nodes that serve Redis clients.
+    pub(super) fn advertise(&self, address: &RespAddress, is_ready: bool) -> Vec<Endpoint> {
+        self.update_state(|state| {
+            let members = state.membership.members();
+            state.discovery.advertise(address, is_ready, members, &mut state.coordination);
+        });
+        let state = self.state();
+        state.discovery.list_serving(state.membership.members())
+    }
+
+    pub(super) fn on_advertisement(&self, advertisement: Advertisement) {
+        let state = &mut *self.state_mut();
+        state.discovery.on_advertisement(advertisement, state.membership.members());
+    }
+
+    pub(super) fn record_cluster_client(&self) {
+        self.state_mut().discovery.record_cluster_client();
+    }
+
+    /// Whether there may be Redis clients that would move to another node.
+    pub(crate) fn can_hand_over_clients(&self) -> bool {
+        let state = self.state();
+        state.discovery.can_hand_over(state.membership.members())
     }
 
     pub(super) fn require_linearizable_databases(&self) {

@@ -16,6 +16,7 @@ use super::ClusterState;
 use super::commands::Commands;
 use super::config::ClusterConfig;
 use super::coordination::{Coordination, CoordinationEvent, RpcPurpose, Secondaries};
+use super::discovery::Discovery;
 use super::membership::{ClusterError, Membership, StoredView};
 use super::regions::Regions;
 use super::repair::{Repair, RepairContext};
@@ -55,6 +56,7 @@ impl<E: NodeEnv> ClusterState<E> {
             schema: Schema::new(env.clone(), Rc::clone(&config), partition_map),
             repair: Repair::new(env.clone(), &config, partition_map, membership.members(), horizon),
             commands: Commands::new(env.clone(), partition_map.partitions()),
+            discovery: Discovery::default(),
             regions: Regions::new(env, Rc::clone(&config)),
             membership,
             next_hint_replay: Nanos(0),
@@ -242,6 +244,9 @@ impl<E: NodeEnv> ClusterState<E> {
                     self.regions.gateway_mut().finish_call(&self.env, id, response)
                 }
                 RpcPurpose::Command(id) => self.commands.on_response(id, from, response),
+                RpcPurpose::Advertisement(revision) => {
+                    self.discovery.on_response(revision, from, response)
+                }
                 RpcPurpose::KeyspaceCheck { keyspace, core } => {
                     self.schema.on_keyspace_check(from, keyspace, core, &response);
                 }

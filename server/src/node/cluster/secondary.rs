@@ -102,6 +102,8 @@ impl<E: NodeEnv> State<E> {
             // `NodeCore` routes these elsewhere.
             SecondaryMessage::Time(_)
             | SecondaryMessage::RespSettings(_)
+            | SecondaryMessage::RespView(_)
+            | SecondaryMessage::RespNews(_)
             | SecondaryMessage::FromControl(_)
             | SecondaryMessage::Consensus(_)
             | SecondaryMessage::PageFetched(_)

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::OperatorCommand;
+use coronet_net::front_end::view::{Figures, NodeView};
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::consensus::Operation;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::rpc::Advertisement;
 use coronet_ring::time::TimeBase;
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
 use super::batch::{ControlBatch, DataBatch};
 use super::{ReplyAddress, ReplyTo};
@@ -26,7 +28,7 @@ pub struct ClusterTime {
     pub(crate) linked_at: Nanos,
 }
 
-/// The first eight go to other cores; the released `CoreMessage` can get no further variant.
+/// The first ten go to other cores; the released `CoreMessage` can get no further variant.
 #[derive(Debug, Clone)]
 pub enum SecondaryMessage {
     /// For a data core.
@@ -35,6 +37,10 @@ pub enum SecondaryMessage {
     FromControl(Arc<ControlBatch>),
     /// For a data core.
     RespSettings(RespSettings),
+    /// For a data core.
+    RespView(Arc<NodeView>),
+    /// For the primary control core.
+    RespNews(Box<RespNews>),
     /// For any control core.
     FromData(Arc<DataBatch>),
     /// For any control core.
@@ -60,6 +66,16 @@ pub enum SecondaryMessage {
         collection: u64,
     },
     Ping,
+}
+
+/// What a data core contributes to the [`NodeView`].
+#[derive(Debug, Clone)]
+pub enum RespNews {
+    Figures(CoreId, Figures),
+    /// Of another node.
+    Advertisement(Advertisement),
+    /// A client has sent CLUSTER.
+    ClusterClient,
 }
 
 #[derive(Debug, Clone, Copy)]

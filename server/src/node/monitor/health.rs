@@ -156,6 +156,13 @@ impl Health {
         self.cluster.is_removed.then_some(removal).or(self.cluster.exclusion)
     }
 
+    /// Whether the node is alone, or has started and reaches a majority of N.
+    pub fn has_quorum(&self) -> bool {
+        self.find_exclusion().is_none()
+            && self.cluster.reachable_nodes > self.cluster.replicas / 2
+            && (self.cluster.nodes == 1 || !(self.is_starting() || self.awaits_raise))
+    }
+
     pub fn announce_stop(&mut self) {
         self.is_stop_announced = true;
     }

@@ -92,6 +92,12 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.announce_stop();
     }
 
+    /// Starts no further Redis command, so that one without a reply has not been applied when its
+    /// connection closes. Returns whether any is still running.
+    pub(crate) fn hold_redis_commands(&self) -> bool {
+        self.inner.intake.resp().hold_commands()
+    }
+
     /// Closes the connections that take a dismissal and have all their replies. That last frame says
     /// that no other request was applied.
     pub fn dismiss_clients(&self) {

@@ -93,6 +93,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Secondary(SecondaryMessage::RespSettings(settings)) => {
                 context.set_resp_settings(settings);
             }
+            CoreMessage::Secondary(SecondaryMessage::RespView(view)) => self.set_resp_view(view),
             CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
                 inner.replica.execute_records(&batch);
                 inner.requests.send_fast_replies(&batch.replies);

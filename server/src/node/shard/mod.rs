@@ -63,9 +63,11 @@ pub use crate::legacy::paths::node_shard::*;
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Seq, SyncMode};
+use coronet_net::front_end::view::NodeView;
 use coronet_ring::PartitionMapError;
 
 use crate::node::access::UserDirectory;
@@ -75,7 +77,7 @@ use connections::Connections;
 use context::Context;
 use intake::{Intake, Startup};
 use maintenance::{
-    AdminTasks, Cleanup, Collector, DamageRepair, Handoff, LiveBytesEstimator, Sweeper,
+    AdminTasks, Cleanup, Collector, DamageRepair, Handoff, KeySampler, LiveBytesEstimator, Sweeper,
 };
 use replica::Replica;
 use requests::Requests;
@@ -98,6 +100,7 @@ struct ShardInner<E: NodeEnv> {
     damage_repair: Rc<DamageRepair<E>>,
     sweeper: Rc<Sweeper<E>>,
     live_bytes: Rc<LiveBytesEstimator<E>>,
+    key_sampler: Rc<KeySampler<E>>,
     admin_tasks: Rc<AdminTasks<E>>,
     startup: Rc<Startup<E>>,
     intake: Intake<E>,
@@ -157,6 +160,10 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.context.set_resp_settings(settings);
     }
 
+    pub(crate) fn set_resp_view(&self, view: Arc<NodeView>) {
+        self.inner.intake.resp().set_view(view);
+    }
+
     /// Checks timeouts; called about every 50 ms.
     pub fn tick(&self) {
         let inner = &self.inner;
@@ -166,6 +173,10 @@ impl<E: NodeEnv> Shard<E> {
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
         inner.sweeper.tick();
+        if inner.intake.resp().is_report_due(now) {
+            let databases = inner.key_sampler.collect_samples();
+            inner.intake.resp().report_figures(inner.store.engine(), databases);
+        }
         inner.context.tick();
     }
 
@@ -221,6 +232,7 @@ impl<E: NodeEnv> ShardInner<E> {
             damage_repair: Rc::new(DamageRepair::new(&context, &store)),
             sweeper: Rc::new(Sweeper::new(&context, &store)),
             live_bytes: Rc::new(LiveBytesEstimator::new(&context, store.keyspaces())),
+            key_sampler: Rc::new(KeySampler::new(&store)),
             admin_tasks: Rc::new(AdminTasks::new(&context, &store)),
             intake: Intake::new(&context, store.engine(), &connections, &requests, &startup),
             early_messages: RefCell::default(),

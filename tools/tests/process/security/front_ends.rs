@@ -80,6 +80,33 @@ fn redis_command_without_a_login_is_rejected() {
 }
 
 #[test]
+fn rename_combined_sets_and_figures_need_their_rights() {
+    let site = Site::create();
+    let [resp] = find_free_addresses();
+    let _node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let run = |cert, line: &str| {
+        site.exchange_bytes(&resp, cert, format!("{line};QUIT;").replace(';', "\r\n"))
+    };
+    let as_admin = |line| run(Some("user-admin.crt"), line);
+    let as_shop = |line| run(None, &format!("AUTH shop {};{line}", site.password));
+    as_admin("SADD shop/a 1;SADD b 2");
+    for line in
+        ["RENAME shop/a b", "RENAME b shop/a", "SUNION shop/a b", "MEMORY USAGE b", "FLUSHDB"]
+    {
+        assert!(as_shop(line).starts_with("+OK\r\n-NOPERM"), "{line}");
+    }
+    assert!(as_admin("SUNION shop/a b").starts_with("*2\r\n"));
+    assert!(as_admin("INFO").contains("used_memory:"));
+    let info = as_shop("INFO");
+    assert!(
+        info.contains("loading:0") && !info.contains("used_memory") && !info.contains("Keyspace"),
+        "{info}"
+    );
+    assert!(as_shop("CLUSTER NODES").contains(&resp));
+    assert!(run(None, "CLUSTER NODES").starts_with("-NOAUTH"));
+}
+
+#[test]
 fn benchmark_logs_in_over_resp() {
     let site = Site::create();
     let [resp] = find_free_addresses();

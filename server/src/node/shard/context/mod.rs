@@ -34,7 +34,7 @@ use coronet_ring::{
 
 use crate::node::control_layout::ControlId;
 use crate::node::counters::Counters;
-use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, SecondaryMessage};
+use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews, SecondaryMessage};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::shard::config::{Limits, ShardConfig};
@@ -248,6 +248,11 @@ impl<E: NodeEnv> Context<E> {
         let to = self.config.control_layout().address_of(ControlId::PRIMARY);
         let message = SecondaryMessage::Command(Box::new((reply_to, command)));
         self.env.send(to, CoreMessage::Secondary(message));
+    }
+
+    pub fn send_resp_news(&self, news: RespNews) {
+        let to = self.config.control_layout().address_of(ControlId::PRIMARY);
+        self.env.send(to, CoreMessage::Secondary(SecondaryMessage::RespNews(Box::new(news))));
     }
 
     pub fn send_reply(&self, rpc_id: u64, reply: Reply) {

@@ -1,6 +1,7 @@
 //! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
 
 use coronet_lsm::env::Nanos;
+use coronet_net::front_end::view::Topic;
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 
 use super::Intake;
@@ -20,6 +21,9 @@ impl<E: NodeEnv> Intake<E> {
         front_end.pass_on_lifetimes();
         if self.needs_atomic_transactions.get() {
             front_end.require_atomic_transactions();
+        }
+        if self.resp.is_held() {
+            front_end.hold_commands();
         }
         front_end
     }
@@ -46,7 +50,15 @@ impl<E: NodeEnv> Intake<E> {
                     writes_are_ordered: self.requests.are_writes_ordered(),
                 };
                 let find_order = |keyspace| self.requests.find_key_order(keyspace);
-                let used = front_end.read_ordered_requests(&bytes[at..], context, &find_order);
+                let find_view = |topic| match topic {
+                    Topic::Figures => self
+                        .resp
+                        .view()
+                        .filter(|_| conn.session.as_ref().is_none_or(|it| it.can_read_stats())),
+                    Topic::Nodes => self.resp.view().inspect(|_| self.resp.record_cluster_client()),
+                };
+                let used =
+                    front_end.read_node_requests(&bytes[at..], context, &find_order, &find_view);
                 at += used;
                 if used == 0 && !front_end.has_frames() {
                     break;

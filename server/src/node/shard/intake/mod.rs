@@ -9,6 +9,7 @@
 
 mod frames;
 mod front_end;
+mod resp;
 mod startup;
 
 pub(super) use startup::Startup;
@@ -27,6 +28,7 @@ use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
+use resp::RespClients;
 
 pub(super) struct Intake<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -36,6 +38,7 @@ pub(super) struct Intake<E: NodeEnv> {
     startup: Rc<Startup<E>>,
     client_policy: RefCell<ClientPolicy>,
     needs_atomic_transactions: Cell<bool>,
+    resp: RespClients<E>,
     /// The engine keys of a group of requests; reused, so that a prefetch does not allocate.
     prefetch_keys: RefCell<Vec<u8>>,
     /// Holds replies that a front end translates at once; otherwise empty.
@@ -58,9 +61,14 @@ impl<E: NodeEnv> Intake<E> {
             startup: Rc::clone(startup),
             client_policy: RefCell::default(),
             needs_atomic_transactions: Cell::new(false),
+            resp: RespClients::new(context, connections),
             prefetch_keys: RefCell::default(),
             replies: RefCell::default(),
         }
+    }
+
+    pub fn resp(&self) -> &RespClients<E> {
+        &self.resp
     }
 
     pub fn set_client_policy(&self, policy: ClientPolicy) {
@@ -179,6 +187,9 @@ impl<E: NodeEnv> Intake<E> {
         let now = self.context.env().now();
         conn.translate_replies(self.engine.wall_micros_at(now));
         conn.drain_output(into);
+        if let Some(front_end) = &mut conn.front_end {
+            self.resp.count_commands(front_end);
+        }
         conn.sending_bytes = into.len() - before;
         self.connections.table().count_buffers(&mut conn);
         add(&self.context.counters().bytes_sent, conn.sending_bytes as u64);

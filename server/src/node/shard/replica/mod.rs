@@ -37,6 +37,7 @@ use coronet_ring::coordinate::message::{Durability, ReplicaError};
 use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, Reply};
 
 use crate::node::keyspaces::LINEARIZABLE;
+use crate::node::message::RespNews;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
 use crate::node::shard::store::{
@@ -207,6 +208,10 @@ impl<E: NodeEnv> Replica<E> {
             }
             Call::List { prefix, after, limit } => {
                 KeyListing::new(&self.store, keyspace, request, prefix, limit).start(after);
+            }
+            Call::Advertise(advertisement) => {
+                self.context.send_resp_news(RespNews::Advertisement(*advertisement));
+                self.context.send_reply(rpc_id, Reply::Stored);
             }
             Call::Compact { starts } => {
                 if starts {

@@ -136,6 +136,10 @@ impl<E: NodeEnv> TreeReader<E> {
         self.0.stats().table_bytes
     }
 
+    pub fn count_changes(&self) -> u64 {
+        self.writable().count_changes()
+    }
+
     pub fn compaction_bytes_left(&self) -> u64 {
         self.0.compaction_bytes_left()
     }

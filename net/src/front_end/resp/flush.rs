@@ -1,0 +1,96 @@
+//! FLUSHDB: lists a page of keys, deletes them, and continues with the next page.
+
+use coronet_ring::consensus::Condition;
+
+use super::reply::Encoder;
+use super::requests::Requests;
+use super::task::format_error;
+use crate::codec::{DeleteBody, ListBody, ListPage, Request};
+use crate::front_end::KeyOrder;
+use crate::limits::MAX_LIST_PAGE_ENTRIES;
+use crate::{Op, ReplyFrame, Status};
+
+const MAX_PENDING_DELETIONS: usize = 128;
+
+#[derive(Debug, Default)]
+pub(super) struct FlushTask {
+    order: Option<KeyOrder>,
+    /// The keys of the page whose deletion has not started.
+    keys: Vec<Vec<u8>>,
+    key_bytes: usize,
+    /// Of the next page; empty at the start, and after the last one.
+    cursor: Vec<u8>,
+    pending_deletions: usize,
+    error: Option<String>,
+}
+
+impl FlushTask {
+    pub(super) fn new(order: Option<KeyOrder>) -> Self {
+        FlushTask { order, ..FlushTask::default() }
+    }
+
+    pub(super) fn collected_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    pub(super) fn request_page(&self, id: u64, requests: &mut Requests<'_>) {
+        let cursor = &self.cursor;
+        let list = ListBody { page_limit: MAX_LIST_PAGE_ENTRIES, credit: 1, prefix: &[], cursor };
+        requests.send_request(id, &Request::List(list));
+    }
+
+    /// `part`: the position of the request's id among those of the command. Returns true if the
+    /// command is complete.
+    pub(super) fn on_reply(
+        &mut self,
+        part: usize,
+        reply: &ReplyFrame<'_>,
+        requests: &mut Requests<'_>,
+    ) -> bool {
+        let id = reply.header.request_id;
+        if let Status::Error(code) = reply.header.status {
+            self.error.get_or_insert_with(|| format_error(code, reply.body));
+        }
+        if reply.header.op != Op::List.to_u8() {
+            self.pending_deletions -= 1;
+            self.delete_next_key(id, requests);
+        } else if self.error.is_none() {
+            self.add_page(reply.body);
+            (id..).take(MAX_PENDING_DELETIONS).for_each(|id| self.delete_next_key(id, requests));
+        }
+        if self.pending_deletions == 0 && self.error.is_none() && !self.cursor.is_empty() {
+            self.request_page(id - part as u64, requests);
+            return false;
+        }
+        self.pending_deletions == 0
+    }
+
+    fn add_page(&mut self, body: &[u8]) {
+        match ListPage::decode(body) {
+            Ok(page) => {
+                self.keys = page.entries().map(|entry| entry.key.to_vec()).collect();
+                self.key_bytes = self.keys.iter().map(Vec::len).sum();
+                self.cursor = page.cursor().to_vec();
+            }
+            Err(error) => self.error = Some(format!("ERR invalid reply: {error}; report this bug")),
+        }
+    }
+
+    fn delete_next_key(&mut self, id: u64, requests: &mut Requests<'_>) {
+        if let Some(key) = self.keys.pop().filter(|_| self.error.is_none()) {
+            self.pending_deletions += 1;
+            self.key_bytes -= key.len();
+            match self.order {
+                Some(order) => requests.send_delete_if(id, &key, Condition::Always, order.w),
+                None => requests.send_delete(id, DeleteBody { key: &key, context: &[] }),
+            }
+        }
+    }
+
+    pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
+        match &self.error {
+            Some(error) => encoder.write_error(error),
+            None => encoder.write_simple("OK"),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! What INFO and CLUSTER report. The node renews it in the background, so they wait for nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coronet_ring::NodeId;
+use coronet_ring::rpc::RespAddress;
+
+/// Returns `None` if the node has no view, or the user no right to the topic.
+pub type FindView<'a> = &'a dyn Fn(Topic) -> Option<Arc<NodeView>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    Figures,
+    Nodes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeView {
+    pub me: Endpoint,
+    /// The nodes that share the slots, by id. `None` if discovery is off.
+    pub serving: Option<Vec<Endpoint>>,
+    pub uptime_seconds: u64,
+    pub max_clients: u64,
+    pub figures: Figures,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub node: NodeId,
+    pub address: RespAddress,
+}
+
+/// Of one data core, or the sum of all.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Figures {
+    pub commands: CommandCounts,
+    pub connections: u64,
+    pub connections_opened: u64,
+    pub memory_bytes: u64,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+    /// By the number of the database.
+    pub databases: BTreeMap<i64, KeySample>,
+}
+
+impl Figures {
+    pub fn add(&mut self, other: &Figures) {
+        self.commands.add(other.commands);
+        self.connections += other.connections;
+        self.connections_opened += other.connections_opened;
+        self.memory_bytes += other.memory_bytes;
+        self.bytes_received += other.bytes_received;
+        self.bytes_sent += other.bytes_sent;
+        for (database, theirs) in &other.databases {
+            let ours = self.databases.entry(*database).or_default();
+            ours.share += theirs.share;
+            ours.keys += theirs.keys;
+            ours.expiring += theirs.expiring;
+            ours.lifetime_millis += theirs.lifetime_millis;
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CommandCounts {
+    pub commands: u64,
+    /// Keys that reading commands have found.
+    pub hits: u64,
+    pub misses: u64,
+}
+
+impl CommandCounts {
+    #[inline]
+    pub fn add(&mut self, other: CommandCounts) {
+        self.commands += other.commands;
+        self.hits += other.hits;
+        self.misses += other.misses;
+    }
+}
+
+/// The keys in a part of the ring.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeySample {
+    /// The size of that part, of [`Self::WHOLE_RING`].
+    pub share: u64,
+    pub keys: u64,
+    pub expiring: u64,
+    /// The sum of the times that the expiring keys have left.
+    pub lifetime_millis: u128,
+}
+
+impl KeySample {
+    /// A multiple of any number of leaves.
+    pub const WHOLE_RING: u64 = 1 << 32;
+
+    pub(super) fn extrapolate(&self, count: u64) -> u128 {
+        u128::from(count) * u128::from(Self::WHOLE_RING) / u128::from(self.share.max(1))
+    }
+}
