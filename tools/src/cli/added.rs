@@ -72,8 +72,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CliError> {
             compact_keyspaces(&client::connect_pinned(global("addr")).await?, &args, selected).await
         }
         AddedCommand::Truncate(args) => {
-            let client = client::connect_for(global("addr"), &RequestArgs::default()).await?;
-            truncate_keyspace(&client, &args).await
+            truncate_keyspace(&client::connect(global("addr")).await?, &args).await
         }
         AddedCommand::Export(args) => {
             let prefix = parse_key(&args.prefix, args.escaped)?;
