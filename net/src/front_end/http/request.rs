@@ -17,6 +17,7 @@ use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
+use crate::text::{parse_duration, parse_seconds};
 use crate::{Durability, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
@@ -144,8 +145,9 @@ pub(super) fn decode<'a>(
     if let (Some(text), Action::Put { .. } | Action::Mutate { .. }) =
         (head.get(Field::Ttl), &action)
     {
-        let ttl = parse_duration(text).or_else(|| scale_duration(text, 1000));
-        let ttl = ttl.filter(|ttl| !ttl.is_zero());
+        // Rounds to milliseconds.
+        let ttl = parse_seconds(text).map(|ttl| ttl.saturating_add(Duration::from_micros(500)));
+        let ttl = ttl.filter(|ttl| ttl.as_millis() > 0);
         let ttl = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
         let ttl = ttl.filter(|ttl| ttl.saturating_add(now / 1000) < Expiry::NEVER.0);
         header.flags.set(RequestFlags::LIFETIME, true);
@@ -407,26 +409,6 @@ fn decode_options(head: &Head<'_>, header: &mut RequestHeader) -> Result<(), Ref
     Ok(())
 }
 
-/// Parses a number with a unit, such as `500ms`, `1.5h` or `7 days`.
-fn parse_duration(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-    let unit_millis = match unit.trim() {
-        "ms" => 1,
-        "s" | "sec" | "second" | "seconds" => 1000,
-        "m" | "min" | "minute" | "minutes" => 60_000,
-        "h" | "hour" | "hours" => 3_600_000,
-        "d" | "day" | "days" => 86_400_000,
-        _ => return None,
-    };
-    scale_duration(number, unit_millis)
-}
-
-/// Rounds to milliseconds.
-fn scale_duration(number: &str, unit_millis: u32) -> Option<Duration> {
-    let millis = (number.parse::<f64>().ok()? * f64::from(unit_millis)).round();
-    (0.0..u64::MAX as f64).contains(&millis).then(|| Duration::from_millis(millis as u64))
-}
-
 /// Hashes an idempotency key, so that every retry of a request has the same token.
 fn derive_token(idempotency_key: &str) -> Token {
     let mut token = Token::default();
@@ -444,7 +426,7 @@ mod tests {
     fn duration_without_a_known_unit_is_refused() {
         assert_eq!(parse_duration("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(parse_duration("2 h"), Some(Duration::from_secs(7200)));
-        for text in ["", "5", "ms", "-1s", "1 week", "99999999999999999999s"] {
+        for text in ["", "5", "ms", "-1s", "1 moon", "99999999999999999999s"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }
