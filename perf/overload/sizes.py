@@ -5,7 +5,7 @@
 
 The writes are plain ones, or rounds in a linearizable keyspace, of one key or many. The nodes share one CPU, and the
 generator has another. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes
-about 80 s per size.
+about 140 s per size.
 """
 
 import itertools
@@ -52,10 +52,13 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, k
             time.sleep(0.5)
         load = f"--keyspace load --keys {keys} --value-size {size}"
         in_flight = min(max(PEAK_BYTES // size, 3), 16 * CONNECTIONS)
-        shape = f"--connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
-        peak = run_bench(nodes, f"{load} {shape} --warmup 2 --seconds 4")["throughput"]
-        shape = f"--connections {CONNECTIONS} --depth {min(OVERLOAD_BYTES // size // CONNECTIONS, 1024)}"
-        run = run_bench(nodes, f"{load} {shape} --deadline {DEADLINE} --rate {10 * peak:.0f} --warmup 4 --seconds 6")
+        closed = f"{load} --connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
+        depth = min(OVERLOAD_BYTES // size // CONNECTIONS, 1024)
+        flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
+        # New nodes spend most of their time on first touches of memory, and have nothing to compact.
+        run_bench(nodes, f"{flood} --seconds 8")
+        peak = run_bench(nodes, f"{closed} --warmup 2 --seconds 6")["throughput"]
+        run = run_bench(nodes, f"{flood} --rate {10 * peak:.0f} --warmup 4 --seconds 6")
         memory = max(map(read_peak_mib, nodes.pids))
     share: float = run["throughput"] / peak
     errors = "; ".join(f"{kind}: {count:,}" for kind, count in run["errors"].items())
