@@ -43,6 +43,8 @@ pub use crate::legacy::paths::coordinate_put::*;
 
 /// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
 const MIN_BUSY_BACKOFF: Micros = 10_000;
+/// Each repetition adds to the load of a busy replica, so an object is resent at no more than 20 MB/s.
+const RESENT_BYTES_PER_MICRO: u64 = 20;
 /// The issuing replica of a large write gets the time that it takes at 4 MB/s, too. A failover
 /// would add to the load that has made it slow.
 const TRANSFER_UNIT_BYTES: usize = 64 << 10;
@@ -167,7 +169,9 @@ impl PutCoordinator {
     fn postpone_merge(&mut self, at: usize, now: Micros) {
         if self.slots[at].state == SlotState::Pending {
             self.slots[at].state = SlotState::Busy;
-            self.busy_retry_at = now.saturating_add(MIN_BUSY_BACKOFF << self.busy_retries.min(6));
+            let bytes = self.applied.as_ref().map_or(0, |applied| applied.object.len() as u64);
+            let backoff = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
+            self.busy_retry_at = now.saturating_add(backoff.max(bytes / RESENT_BYTES_PER_MICRO));
         }
     }
 
