@@ -147,8 +147,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("memory.client_buffers",
         |c, v| set_field(&mut c.client_buffer_bytes, read_size_within(v, 1 << 20, 1 << 44)))
         .example("8 GiB")
-        .help("Unexecuted requests and unsent replies of all connections; beyond it, those with \
-               the most are closed. Each data core gets at least 4 times limits.value. The \
+        .help("Unexecuted requests and unsent replies of all connections; beyond it, large ones \
+               are refused. Each data core gets at least 4 times limits.value. The \
                default is 1/8 of the available memory."),
     Setting::new("memory.memtable",
         |c, v| set_field(&mut c.memtable_bytes, read_size_within(v, 1 << 20, 4 << 30)))
@@ -202,7 +202,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("Log to this file instead of standard error. SIGHUP reopens it."),
     Setting::new("shutdown.delay", |c, v| set_field(&mut c.shutdown_delay, read_duration(v)))
         .default("10 s")
-        .help("How long a node behind a load balancer still serves after SIGTERM."),
+        .help("How long a node behind a load balancer still serves after SIGTERM. Unless you set \
+               it, a node with Redis cluster clients takes 70 s."),
     super::resp::DATABASES,
     super::resp::DISCOVERY,
     super::resp::ADVERTISE_ADDRESS,

@@ -107,9 +107,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clients", nargs="+", metavar="NAME=COMMAND")
     parser.add_argument("--max-seconds", type=float, default=float("inf"), help="bound for the failover")
-    parser.add_argument("--delay", default="1s", help="shutdown.delay of the nodes")
+    parser.add_argument("--delay", default="1s", help="shutdown.delay of the nodes, or default")
     args = parser.parse_args()
-    with Nodes(3, shutdown_delay=args.delay) as nodes:
+    with Nodes(3, **({} if args.delay == "default" else {"shutdown_delay": args.delay})) as nodes:
         results = [*restart_in_turn(args.clients, nodes), *kill_one(args.clients, nodes, args.max_seconds)]
         assert all(results), "a client has failed; see above"
 
