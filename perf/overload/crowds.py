@@ -35,7 +35,8 @@ MAX_MIB = 1024 + 192 + 192
 
 def run_client(node: int, command: str, keys: Iterator[str], end: float) -> list[str]:
     """Returns how each request has ended. A client that is refused pauses."""
-    outcomes, value = [], bytearray(len(VALUE))
+    outcomes: list[str] = []
+    value = bytearray(len(VALUE))
     has_value = command != "GET"
     with socket.create_connection(("127.0.0.1", RESP_PORT + 10 * node), 60) as client, client.makefile("rb") as replies:
         for key in itertools.takewhile(lambda _: time.monotonic() < end, keys):

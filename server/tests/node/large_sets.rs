@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{MutateReply, PutBody, Request};
-use coronet_net::{Mutation, Op, RequestHeader, Status};
+use coronet_net::{ErrorCode, Mutation, Op, RequestHeader, Status};
 use coronet_probe::{Bug, Watch};
 use coronet_ring::Expiry;
 
@@ -91,4 +91,24 @@ fn dots_of_a_group_are_not_issued_again_after_the_value_has_expired() {
         conn.put_with(KEY, b"beside", &context);
         assert_eq!(decode_values(&conn.get(KEY)).len(), if bug.is_none() { 2 } else { 1 });
     }
+}
+
+#[test]
+fn removal_that_has_become_late_in_the_node_is_busy_instead_of_too_old() {
+    let node = start_node();
+    let (conn, other) = (create_set(&node, None), node.connect_client(0));
+    let header = RequestHeader { first_attempt: Some(node.env().wall_micros()), ..conn.header() };
+    let (value, mut frame) = (&Mutation::remove_members(["a"]).encode(), Vec::new());
+    Request::Mutate(PutBody { key: KEY, context: &[], value }).encode(
+        &header,
+        Some(&[1; 16]),
+        &mut frame,
+    );
+    conn.send_bytes(&frame[..1]);
+    node.advance_time(Duration::from_secs(3));
+    send_all(&other, &[Mutation::add_members(["a"])]);
+    assert_eq!(collect_results(&node, &other), [Some(1)]);
+    conn.send_bytes(&frame[1..]);
+    node.settle();
+    assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::Busy));
 }

@@ -362,8 +362,7 @@ fn redis_removals_share_their_reads_while_the_replicas_differ() {
     assert_eq!(script.redis(1, "SADD set member800"), "1");
     let commands = Vec::from_iter((681..=800).rev().map(|it| format!("SREM set member{it}")));
     let (replies, requests) = rush(&script, 1, &commands, COORDINATED);
-    // The first reply is what host 0 knows; its member goes all the same.
-    assert_eq!(replies[1..], ["1"; 119]);
+    assert_eq!(replies, ["1"; 120]);
     assert!(requests < 40, "{requests}");
     assert_eq!(script.redis(2, "SCARD set"), "681");
 }

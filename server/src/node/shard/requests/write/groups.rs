@@ -37,6 +37,8 @@ use crate::node::{ClientReply, NodeEnv, Operation, PendingReply};
 /// Bound the time that one step of a group takes beyond that of its value.
 const MAX_STEP_MUTATIONS: usize = 128;
 const MAX_STEP_BYTES: usize = 64 << 10;
+/// From this age on, a write replaces nothing that was written since.
+const LATE_AGE: Duration = Duration::from_secs(2);
 /// A lookup may be stuck.
 const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(250);
 
@@ -182,6 +184,16 @@ impl<E: NodeEnv> Writes<E> {
             return Some(object);
         }
         let first = members.pop_front()?;
+        // Behind later writes it would end as "too old, possibly applied", though it has only waited.
+        let is_large = stored.is_ok_and(|it| it.is_some_and(is_slow_to_update));
+        if is_large
+            && first.write.context.is_none()
+            && now.since(first.reply.to.arrived) >= LATE_AGE
+        {
+            count(&self.context.counters().requests_shed);
+            self.connections.send_error(&first.reply, &RequestError::overloaded());
+            return None;
+        }
         if path == WritePath::Alone {
             return first.run(&self.store, key, stored);
         }

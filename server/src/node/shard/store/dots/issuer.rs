@@ -22,6 +22,7 @@ use super::Dots;
 use super::wear::WornKey;
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
+use crate::node::shard::store::key_locks::is_slow_to_update;
 use crate::node::shard::store::keyspaces::OpenKeyspace;
 
 /// Why a replica does not apply a client's write.
@@ -162,6 +163,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         can_spare_twin
             || (can_expire && touch::can_cover_extension(entry.stored, change, actor, now))
             || can_lack_read_increments(entry.stored, change, now)
+            || entry.stored.is_some_and(|stored| has_passed_read_repair(stored, change))
     }
 
     fn to_change<'a>(
@@ -240,4 +242,12 @@ pub(in crate::node::shard) fn build_delta(
     object: &[u8],
 ) -> Option<Vec<u8>> {
     encode_delta(stored.filter(|_| kind.is_mutation())?, object)
+}
+
+/// The repair of a large value waits in the queue of its key. A removal that passes it would not
+/// count the members that its client has read on other replicas.
+fn has_passed_read_repair(stored: &[u8], change: &Change<'_>) -> bool {
+    let Some(read) = change.context.filter(|_| change.kind.is_mutation()) else { return false };
+    is_slow_to_update(stored)
+        && ObjectRef::decode(stored).is_ok_and(|it| !it.vector().covers(read.vector()))
 }
