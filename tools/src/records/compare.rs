@@ -39,7 +39,7 @@ impl Comparison<'_> {
                 Some(_) => return Ok(Some("has another expiry in the cluster")),
                 None if self.is_ending(value) => {}
                 None if is_missing => return Ok(Some("is missing in the cluster")),
-                None => return Ok(Some("has another value in the cluster")),
+                None => return Ok(Some("has another value or type in the cluster")),
             }
         }
         Ok((!stored.is_empty()).then_some("has a further value in the cluster"))

@@ -253,7 +253,11 @@ impl Import<'_> {
             Some(Err(error)) => Err(error),
             _ if self.summary.rejected > 0 => {
                 let keys = format_keys(self.summary.rejected);
-                Err(CliError::new(Exit::Data, format!("rejected {keys}: the causes are above")))
+                let mut text = format!("rejected {keys}: the causes are above");
+                if different > 0 {
+                    text += &format!("; the cluster also differs in {}", format_keys(different));
+                }
+                Err(CliError::new(Exit::Data, text))
             }
             _ if different > 0 => {
                 let keys = format_keys(different);

@@ -70,5 +70,7 @@ fn comparison_names_each_difference_and_writes_nothing() {
     ] {
         assert_contains(&text, part);
     }
+    let with_rejected = format!("{rows}bad,x,counter,\n");
+    assert_contains(&import(addr, "--compare", with_rejected, 8), "also differs in 5 keys");
     assert_eq!(export_sorted(addr, ""), SAMPLES);
 }
