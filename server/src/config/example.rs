@@ -55,7 +55,8 @@ mod tests {
     fn load_config(text: &str) -> Config {
         let mut config = Config::default();
         config.apply_file("example", text).unwrap();
-        config.overrides.clear();
+        // No field has the value of this setting.
+        config.overrides.retain(|name, _| *name == "resp.advertise_address");
         config
     }
 

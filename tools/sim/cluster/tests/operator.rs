@@ -37,7 +37,7 @@ fn seeded_bugs_are_found() {
         (Bug::OlderMembersIgnored, 67, "lost: "),
         (Bug::VotersIgnoreRacks, 822, "no way out: "),
         (Bug::RefusedChangeProposed, 32, "failed command: "),
-        (Bug::ReplacementsNotCounted, 1299, "lost: "),
+        (Bug::ReplacementsNotCounted, 415, "lost: "),
     ] {
         // These seeds begin with the same mistake.
         let mut seeds = (0..40).map(|round| first_seed + round * MISTAKE_KINDS);
