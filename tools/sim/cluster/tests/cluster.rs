@@ -70,7 +70,10 @@ fn clusters_pass_all_checkers_and_coverage_marks() {
     }
     let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
     assert!(acknowledged > 500, "{acknowledged} writes were acknowledged, expected over 500");
-    let marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
+    // The first seed in which a write meets the ingestion of its key.
+    let rare = check_seed(299).marks;
+    let mut marks: BTreeSet<_> = results.iter().flat_map(|(_, marks)| marks.keys()).collect();
+    marks.extend(rare.keys());
     let expected = Mark::ALL.iter().filter(|mark| AVAILABLE && !RARE_MARKS.contains(mark));
     let unreached: Vec<_> = expected.filter(|mark| !marks.contains(mark)).collect();
     assert!(unreached.is_empty(), "marks that no seed reached: {unreached:?}");
