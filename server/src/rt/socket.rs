@@ -61,6 +61,9 @@ pub(super) struct Sockets {
     closing: Vec<ConnId>,
     /// The clients that may stall, each once.
     watched: Vec<ConnId>,
+    /// The clients that have found no receive buffer in this turn. The kernel serves receives in their
+    /// order, so these start again after those of peers, on whose messages the admitted work depends.
+    starved: Vec<ConnId>,
     listeners: Vec<Listener>,
     /// The tasks that accept on the TLS thread.
     tls_listeners: Vec<AbortHandle>,
@@ -83,6 +86,7 @@ impl Sockets {
             moving: Vec::new(),
             closing: Vec::new(),
             watched: Vec::new(),
+            starved: Vec::new(),
             listeners: Vec::new(),
             tls_listeners: Vec::new(),
             stats: NetStats::default(),
@@ -213,7 +217,7 @@ impl Sockets {
         if !more {
             connection.receive = ReceiveState::Off;
         }
-        let stage = connection.stage;
+        let (stage, kind) = (connection.stage, connection.kind);
         let was_reading_ahead = connection.is_reading_ahead;
         let mut input = InputState::Open;
         if let Some(buffer) = completion.buffer_id() {
@@ -230,7 +234,12 @@ impl Sockets {
         match -completion.result {
             0 => self.on_end_of_input(core, id),
             count if count < 0 => {}
-            libc::ENOBUFS => self.stats.buffer_shortages += 1,
+            libc::ENOBUFS => {
+                self.stats.buffer_shortages += 1;
+                if kind.is_client() {
+                    return self.starved.push(id);
+                }
+            }
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => {}
             _ => return self.abort_connection(core, id),
         }
@@ -290,6 +299,9 @@ impl Sockets {
 
     /// Sends the output of all dirty connections, then moves connections to other cores.
     pub(super) fn flush(&mut self, core: &Core) {
+        for id in std::mem::take(&mut self.starved) {
+            self.reconcile_connection(core, id);
+        }
         let Some(handler) = self.handler.clone() else { return };
         while let Some(id) = handler.next_dirty() {
             let Some(connection) = find_connection(&mut self.connections, id) else { continue };

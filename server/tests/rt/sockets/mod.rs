@@ -3,6 +3,7 @@
 
 mod messages;
 mod moving;
+mod shortage;
 
 #[path = "../../../examples/support/echo_handler.rs"]
 mod echo_handler;
