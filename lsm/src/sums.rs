@@ -48,6 +48,7 @@ fn to_index(group: u16) -> usize {
 }
 
 impl Sums {
+    #[inline]
     pub fn add(&mut self, addition: Addition) {
         let sum = &mut self.group_mut(addition.group)[usize::from(addition.slot)];
         *sum = sum.wrapping_add(addition.delta);

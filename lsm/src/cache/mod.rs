@@ -154,6 +154,7 @@ impl BlockCache {
         RowNamespace(self.last_namespace.get())
     }
 
+    #[inline]
     pub(crate) fn rows(&self) -> Ref<'_, RowCache> {
         self.rows.borrow()
     }

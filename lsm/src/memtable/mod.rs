@@ -173,6 +173,7 @@ impl Memtable {
 
     /// The newest version of `key` up to sequence number `at`. `hash` is the [`crate::key_hash`] of
     /// the key.
+    #[inline]
     pub fn get(&self, key: &[u8], hash: u64, at: Seq) -> Option<EntryRef<'_>> {
         let mut version = self.keys[self.find_key(key, hash)?].newest;
         while version != NO_RECORD {
@@ -285,6 +286,7 @@ impl Memtable {
     }
 
     /// The version at `pos`.
+    #[inline]
     pub fn entry(&self, pos: Pos) -> EntryRef<'_> {
         let version = &self.versions[pos.0];
         EntryRef {

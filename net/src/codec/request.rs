@@ -241,6 +241,7 @@ fn decode_restore<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, De
     }
 }
 
+#[inline]
 fn decode_key<'a>(body: &'a [u8], limits: &Limits) -> Result<&'a [u8], DecodeError> {
     let mut reader = Reader::new(body);
     let key = read_key(&mut reader, limits)?;
@@ -249,6 +250,7 @@ fn decode_key<'a>(body: &'a [u8], limits: &Limits) -> Result<&'a [u8], DecodeErr
 }
 
 /// Decodes key and context. The remaining bytes become the value, without a check of their length.
+#[inline]
 fn decode_write<'a>(body: &'a [u8], limits: &Limits) -> Result<PutBody<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let key = reader.u32().ok_or(DecodeError::Truncated("lengths"))?;

@@ -117,6 +117,7 @@ impl RequestHeader {
         if self.op.has_keyspace() { self.keyspace } else { KeyspaceId::DEFAULT }
     }
 
+    #[inline]
     pub(crate) fn to_wire(self) -> WireRequest {
         WireRequest {
             prefix: new_prefix(self.op.to_u8(), self.flags.0, self.request_id),
@@ -177,6 +178,7 @@ impl ReplyHeader {
         self.flags.contains(ReplyFlags::MORE)
     }
 
+    #[inline]
     pub(crate) fn to_wire(self) -> WireReply {
         WireReply {
             prefix: new_prefix(self.op, self.flags.0 | DIRECTION_REPLY, self.request_id),

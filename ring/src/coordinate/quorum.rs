@@ -48,6 +48,7 @@ impl QuorumSize {
 
     /// The number of nodes that a request waits for while `usable` ones have not failed. Exceeds
     /// [`Self::count_required`] only for [`Self::AVAILABLE`].
+    #[inline]
     pub fn count_awaited(self, n: usize, usable: usize) -> Option<usize> {
         match self {
             QuorumSize::AVAILABLE if !seeded(Bug::AvailableAwaitsOne) => {

@@ -50,7 +50,9 @@ impl Copies {
 
 impl<'a> FromIterator<&'a [u8]> for Copies {
     fn from_iter<I: IntoIterator<Item = &'a [u8]>>(objects: I) -> Self {
+        let objects: SmallVec<[&[u8]; 4]> = objects.into_iter().collect();
         let mut copies = Copies::default();
+        copies.buffer.reserve(objects.iter().map(|object| object.len()).sum());
         for object in objects {
             copies.ranges.push(copies.buffer.len()..copies.buffer.len() + object.len());
             copies.buffer.extend_from_slice(object);

@@ -257,6 +257,7 @@ impl ReplicaSets {
     }
 
     /// Why this node must not serve the keys of clients.
+    #[inline]
     pub fn find_exclusion(&self) -> Option<&'static str> {
         if self.view.is_rejected {
             return Some(

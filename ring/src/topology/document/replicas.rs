@@ -45,11 +45,13 @@ fn find_position(
 
 impl Topology {
     /// N of the replicas that serve reads.
+    #[inline]
     pub fn serving_n(&self, replication: Replication) -> u8 {
         replication.resolve_n(&self.counts)
     }
 
     /// N in the [second placement table](Self::other_table); the serving N without a change.
+    #[inline]
     pub fn other_n(&self, replication: Replication) -> u8 {
         replication.resolve_n(self.change.as_ref().map_or(&self.counts, |change| &change.counts))
     }

@@ -226,6 +226,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         });
     }
 
+    #[inline]
     pub fn get(&self, id: KeyspaceId) -> Option<Rc<OpenKeyspace<E>>> {
         match id {
             KeyspaceId::DEFAULT => Some(Rc::clone(&self.default.borrow())),
@@ -264,6 +265,7 @@ impl<E: NodeEnv> Keyspaces<E> {
         self.get(id).map_or_else(|| format!("(unknown, id {id})"), |open| open.name.to_string())
     }
 
+    #[inline]
     pub fn require_keyspace(&self, id: KeyspaceId) -> Result<Rc<OpenKeyspace<E>>, RequestError> {
         self.get(id).ok_or_else(|| {
             let text = match self.is_dropped(id) {

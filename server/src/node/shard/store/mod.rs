@@ -318,6 +318,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Whether other replicas must serve reads in place of this one.
+    #[inline]
     pub fn is_incomplete(&self, partition: PartitionId, keyspace: &OpenKeyspace<E>) -> bool {
         self.incomplete.contains(partition)
             && self.context.replica_sets().has_other_copies(partition, keyspace.replication())
