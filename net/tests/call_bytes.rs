@@ -28,12 +28,13 @@ use coronet_ring::coordinate::message::{
 };
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::preface::Note;
-use coronet_ring::coordinate::quorum::AckSummary;
+use coronet_ring::coordinate::put::{PutOptions, PutRequest};
+use coronet_ring::coordinate::quorum::{AckSummary, QuorumMode, QuorumSize};
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
 use coronet_ring::rpc::{
-    Advertisement, AppliedWrite, Call, CallKind, Envelope, OwnedPreface, Reply, RespAddress,
-    WriteResult,
+    Advertisement, AppliedWrite, Call, CallKind, Coordinated, Envelope, OwnedPreface, Reply,
+    RespAddress, WriteResult,
 };
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
@@ -368,6 +369,35 @@ fn numbered_messages_have_fixed_bytes() {
     let envelope = Envelope { number: 0xfffe, body: "body".into() };
     pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
     pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));
+}
+
+#[test]
+fn delegation_has_fixed_bytes() {
+    let write = ClientWrite {
+        kind: WriteKind::Mutation,
+        value: Some("mutation".into()),
+        context: "context".into(),
+        token: Some([7; 16]),
+        first_attempt: Some(8),
+        ..ClientWrite::default()
+    };
+    let options = PutOptions {
+        quorum: QuorumSize::Count(3),
+        min_racks: 2,
+        mode: QuorumMode::Sloppy,
+        durability: Durability::Durable,
+        deadline: 0,
+        apply_timeout: 9,
+    };
+    pin_call(
+        "delegate",
+        CallKind::Delegate,
+        Call::Delegate(Box::new(PutRequest { write, options })),
+    );
+    let acks = AckSummary { acknowledgments: 3, racks: 2, sloppy: true, ..AckSummary::default() };
+    let result = Coordinated { hlc: Hlc(7), result: -8, acks };
+    pin_reply("coordinated", CallKind::Delegate, Reply::Coordinated(Some(result)));
+    pin_reply("coordinated.doubt", CallKind::Delegate, Reply::Coordinated(None));
 }
 
 #[test]

@@ -6,7 +6,7 @@ pub(super) fn write_u64(number: u64, into: &mut Vec<u8>) {
     into.extend_from_slice(&number.to_le_bytes());
 }
 
-pub(super) fn write_string(bytes: &[u8], into: &mut Vec<u8>) {
+pub(crate) fn write_string(bytes: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // messages are far below 4 GiB
     into.extend_from_slice(bytes);
 }
@@ -19,7 +19,7 @@ pub(super) fn write_string_with(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<
     into[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
 }
 
-pub(super) fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+pub(crate) fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     let len = reader.u32()?;
     reader.take(len as usize)
 }
@@ -33,11 +33,11 @@ pub(super) fn read_object(reader: &mut Reader<'_>) -> Option<Option<Vec<u8>>> {
     read_string(reader).map(|bytes| (!bytes.is_empty()).then(|| bytes.to_vec()))
 }
 
-pub(super) fn write_optional(number: Option<u64>, into: &mut Vec<u8>) {
+pub(crate) fn write_optional(number: Option<u64>, into: &mut Vec<u8>) {
     into.push(number.is_some().into());
     write_u64(number.unwrap_or_default(), into);
 }
 
-pub(super) fn read_optional(reader: &mut Reader<'_>) -> Option<Option<u64>> {
+pub(crate) fn read_optional(reader: &mut Reader<'_>) -> Option<Option<u64>> {
     Some((reader.u8()? != 0).then_some(reader.u64()?))
 }

@@ -29,7 +29,7 @@
 
 mod action;
 mod batch;
-mod codec;
+pub(crate) mod codec;
 mod decision;
 mod draft;
 mod handover;

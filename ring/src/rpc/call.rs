@@ -11,6 +11,7 @@ use crate::consensus::message::{HandoverRequest, Step};
 use crate::consensus::operation::{LoneRound, Operation};
 use crate::coordinate::lookahead::ChunkLimit;
 use crate::coordinate::message::{ClientWrite, Durability, KnownKeys};
+use crate::coordinate::put::PutRequest;
 use crate::feed::log::LogRead;
 use crate::region::message::RelayRequest;
 use crate::{Cycle, Dot, NodeId};
@@ -91,6 +92,8 @@ pub enum Call {
     Compact { starts: bool },
     /// Pass this to the control core. Sent to partition 0. Reply: `Stored`.
     Advertise(Box<Advertisement>),
+    /// Coordinate this mutation as if a client had sent it. Reply: `Coordinated`.
+    Delegate(Box<PutRequest>),
     /// A numbered call of a later release. It is refused.
     Unknown(Envelope),
 }
@@ -124,6 +127,7 @@ impl Call {
             | Call::DescribeKeyspace
             | Call::Compact { .. }
             | Call::Advertise(_)
+            | Call::Delegate(_)
             | Call::Unknown(_) => false,
         }
     }

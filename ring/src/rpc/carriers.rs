@@ -204,6 +204,7 @@ impl Call {
                 Call::encode_decide(round.actor, round.ballot, round.operations.iter())
             }
             Call::Advertise(it) => Envelope::of_advertisement(&it).into_request(),
+            Call::Delegate(request) => Envelope::of_delegation(&request).into_request(),
             Call::DescribeKeyspace => Envelope::of_describe_keyspace().into_request(),
             Call::Compact { starts } => Envelope::of_compact(starts).into_request(),
             Call::Unknown(envelope) => envelope.into_request(),
@@ -376,6 +377,7 @@ impl Reply {
             Reply::Verdict { verdict, acks } => encode_verdict(verdict.encode(), acks),
             Reply::Results(results) => Envelope::of_results(&results).into_response(),
             Reply::Waiting => Envelope { number: REPLY_WAITING, body: Vec::new() }.into_response(),
+            Reply::Coordinated(result) => Envelope::of_coordinated(result).into_response(),
             Reply::InDoubt => ReplicaResponse::Copy(None),
             Reply::Refused(error) => ReplicaResponse::Refused(error),
             Reply::Counters(counters) => Envelope::of_counters(&counters).into_response(),

@@ -1,10 +1,12 @@
 //! The numbered messages, from cluster version 3 on. Calls and replies are numbered separately.
 
+use super::delegation::{Coordinated, encode_delegation, read_delegation};
 use super::{Advertisement, Call, CallKind, Reply};
 use crate::bytes::Reader;
 use crate::consensus::operation::{
     LoneRound, Operation, Results, Terms, read_results, write_results,
 };
+use crate::coordinate::put::PutRequest;
 use crate::gossip::codec::{read_text, write_text};
 
 const CALL_COMPACT: u16 = 1;
@@ -13,10 +15,12 @@ pub(super) const CALL_FORWARD: u16 = 2;
 pub(super) const CALL_DECIDE: u16 = 3;
 const CALL_DESCRIBE_KEYSPACE: u16 = 4;
 const CALL_ADVERTISE: u16 = 5;
+const CALL_DELEGATE: u16 = 6;
 
 const REPLY_COUNTERS: u16 = 1;
 const REPLY_RESULTS: u16 = 2;
 pub(super) const REPLY_WAITING: u16 = 3;
+const REPLY_COORDINATED: u16 = 4;
 
 const MAX_COUNTER_NAME_BYTES: usize = 255;
 
@@ -35,6 +39,7 @@ impl CallKind {
             CALL_DECIDE => CallKind::Decide,
             CALL_DESCRIBE_KEYSPACE => CallKind::DescribeKeyspace,
             CALL_ADVERTISE => CallKind::Advertise,
+            CALL_DELEGATE => CallKind::Delegate,
             _ => CallKind::Unknown,
         }
     }
@@ -51,6 +56,14 @@ impl Envelope {
 
     pub(super) fn of_advertisement(advertisement: &Advertisement) -> Self {
         Envelope { number: CALL_ADVERTISE, body: advertisement.encode() }
+    }
+
+    pub(super) fn of_delegation(request: &PutRequest) -> Self {
+        Envelope { number: CALL_DELEGATE, body: encode_delegation(request) }
+    }
+
+    pub(super) fn of_coordinated(result: Option<Coordinated>) -> Self {
+        Envelope { number: REPLY_COORDINATED, body: result.map_or(Vec::new(), Coordinated::encode) }
     }
 
     pub(super) fn of_counters(counters: &[(String, u64)]) -> Self {
@@ -81,6 +94,7 @@ impl Envelope {
             CALL_DECIDE => Call::Decide(Box::new(LoneRound::read(reader)?)),
             CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
             CALL_ADVERTISE => Call::Advertise(Box::new(Advertisement::read(reader)?)),
+            CALL_DELEGATE => Call::Delegate(Box::new(read_delegation(reader)?)),
             _ => Call::Unknown(self),
         })
     }
@@ -91,6 +105,7 @@ impl Envelope {
             REPLY_COUNTERS => Reply::Counters(read_counters(reader)?),
             REPLY_RESULTS => Reply::Results(read_results(reader)?),
             REPLY_WAITING => Reply::Waiting,
+            REPLY_COORDINATED => Reply::Coordinated(Coordinated::read(reader)),
             _ => Reply::Unknown(self),
         })
     }

@@ -43,6 +43,7 @@ pub enum CallKind {
     DescribeKeyspace,
     Compact,
     Advertise,
+    Delegate,
     /// In an [`Envelope`](super::Envelope) with a number that this release does not know.
     Unknown,
 }
@@ -115,6 +116,7 @@ impl CallKind {
             CallKind::DescribeKeyspace => (Partition, "describe the keyspace"),
             CallKind::Compact => (Partition, "compact the keyspace"),
             CallKind::Advertise => (Partition, "note the address for Redis clients"),
+            CallKind::Delegate => (Key, "coordinate the mutation"),
             CallKind::Unknown => (Partition, "execute an unknown call"),
         }
     }

@@ -14,6 +14,7 @@
 mod advertisement;
 mod call;
 mod carriers;
+mod delegation;
 mod envelope;
 mod kind;
 mod refusal;
@@ -22,6 +23,7 @@ mod write;
 
 pub use advertisement::{Advertisement, RespAddress};
 pub use call::{Call, MAX_MONOTONIC_INLINE_BYTES};
+pub use delegation::Coordinated;
 pub use envelope::Envelope;
 pub use kind::CallKind;
 pub use reply::Reply;

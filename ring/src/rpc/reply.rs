@@ -1,5 +1,6 @@
 //! The responses of a replica.
 
+use super::delegation::Coordinated;
 use super::envelope::Envelope;
 use super::write::AppliedWrite;
 use crate::anti_entropy::inventory::{GarbagePlaces, Totals};
@@ -57,6 +58,8 @@ pub enum Reply {
     Waiting,
     /// The forwarded operation may or may not take effect.
     InDoubt,
+    /// The result of a delegated mutation; `None` if it is in doubt.
+    Coordinated(Option<Coordinated>),
     /// The part of one data core in an operator's command: numbers by their names.
     Counters(Vec<(String, u64)>),
     /// Nothing was applied.

@@ -74,6 +74,7 @@ pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> S
             Some(Err(error)) => format!("refused: {error}"),
             None => "unexpected response".to_owned(),
         },
+        Some(Reply::Coordinated(_)) => "has coordinated the mutation".to_owned(),
         Some(Reply::Waiting) => "the leader is at work on earlier requests".to_owned(),
         Some(Reply::InDoubt) => "the leader is in doubt".to_owned(),
         Some(Reply::Refused(error)) => format!("refused: {error}"),

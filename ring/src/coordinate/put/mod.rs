@@ -18,6 +18,7 @@
 //! A lost apply request may have been executed. It is retried on another replica only if the write
 //! has a token: then the write may get two dots, but readers see it once.
 
+mod delegation;
 mod probe;
 mod reservations;
 mod rounds;
@@ -71,6 +72,10 @@ pub struct PutCoordinator {
     /// For hints, in case that the second step fails.
     first_object: Option<Vec<u8>>,
     announces_failovers: bool,
+    /// The node that the probe finds becomes the delegate.
+    awaits_delegate: bool,
+    /// The only write so far has gone to a [delegate](delegation).
+    is_delegated: bool,
     /// When busy replicas get the object again.
     busy_retry_at: Micros,
     busy_retries: u32,
@@ -104,6 +109,9 @@ impl PutCoordinator {
         }
         if !matches!(reply, Reply::Applied { is_stored: false, .. }) {
             self.slots[at].record_last_response();
+        }
+        if self.take_delegate_reply(at, &reply, now, effects) {
+            return self.advance_request(now, effects);
         }
         match reply {
             Reply::Applied { write, is_stored } if self.round.is_answered_by(&write) => {
@@ -301,6 +309,7 @@ impl PutCoordinator {
         }
         let write = Call::add_preface(write, &preface);
         self.issuer = at;
+        self.is_delegated = false;
         let bytes = write.value.as_ref().map_or(0, Vec::len) + write.context.len();
         let transfer_time = (bytes / TRANSFER_UNIT_BYTES) as u64 * TRANSFER_UNIT_TIME;
         let transfer_time = transfer_time.min(self.options.deadline.saturating_sub(now) / 4);

@@ -30,7 +30,7 @@ pub(super) enum Round {
     /// `removed`: the result of the first step of a removal.
     SecondStep {
         has_token: bool,
-        /// The first step has only recognized an earlier attempt.
+        /// The first step has only recognized an earlier attempt of the client.
         is_retry: bool,
         removed: Option<i64>,
     },
@@ -232,12 +232,14 @@ impl PutCoordinator {
         let copies = [&applied.object].into_iter().chain(&reports).map(Vec::as_slice).collect();
         self.preface =
             OwnedPreface { note: Some(Box::new(note.clone())), copies, ..OwnedPreface::default() };
-        self.write = Some(ClientWrite::default());
+        let has_sent_write = self.write.replace(ClientWrite::default()).is_some();
         let removed = match applied.result {
             WriteResult::Number(removed) => Some(removed),
             WriteResult::Context(_) | WriteResult::Reservation { .. } => None,
         };
         let FirstStep { has_token, is_retry, .. } = note.first_step();
+        let has_failed_over = self.maybe_applied && has_sent_write;
+        let is_retry = is_retry && !has_failed_over;
         self.round = Round::SecondStep { has_token, is_retry, removed };
         self.first_object = self.applied.take().map(|applied| applied.object);
         self.slots.reopen();

@@ -144,6 +144,8 @@ impl PutCoordinator {
             copies: Vec::new(),
             first_object: None,
             announces_failovers: false,
+            awaits_delegate: false,
+            is_delegated: false,
             busy_retry_at: 0,
             busy_retries: 0,
             was_busy: false,

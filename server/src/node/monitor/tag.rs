@@ -26,6 +26,10 @@ pub struct RequestTag {
     pub(crate) is_agreed: bool,
     /// The leader of the key is to issue the write, because blind writes have collided.
     pub(crate) is_for_leader: bool,
+    /// A replica could apply the mutation together with others.
+    pub(crate) can_delegate: bool,
+    /// The client has not sent the request before. Set only for a coordinator.
+    pub(crate) is_first_attempt: bool,
     /// A front end reads the reply.
     pub(crate) is_translated: bool,
     /// That front end serves a Redis client.

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use coronet_ring::rpc::CallKind;
+
 use super::{Shard, ShardInner};
 use crate::node::message::SecondaryMessage;
 use crate::node::monitor::StoreReport;
@@ -67,6 +69,11 @@ impl<E: NodeEnv> Shard<E> {
                     context.send_to_control(sample.to_message(context.me()));
                 }
                 context.send_to_control(ControlMessage::Pong { core: context.me(), condition });
+            }
+            CoreMessage::ShardRequest(call)
+                if CallKind::of(&call.request) == CallKind::Delegate =>
+            {
+                inner.requests.execute_delegated(call);
             }
             CoreMessage::ShardRequest(request) => inner.replica.admit_replica_request(request),
             CoreMessage::StoreHint(request) => inner.replica.store_own_hint(request),

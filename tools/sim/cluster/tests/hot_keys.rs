@@ -17,7 +17,7 @@ use coronet_sim_cluster::cluster::requests::connect;
 use futures_util::future::{join, join_all};
 
 use crate::parallel::map_seeds;
-use crate::script::{START_TIME, Script};
+use crate::script::{START_TIME, Script, build_keys};
 
 #[test]
 fn crowds_get_one_order() {
@@ -50,7 +50,7 @@ fn crowds_find_seeded_bugs() {
 }
 
 /// The nodes have their default settings, and engines with room for large values.
-fn start(setting: &str, bug: Option<Bug>) -> Script {
+pub fn start(setting: &str, bug: Option<Bug>) -> Script {
     let script = Script::start_prepared(setting, 3600, bug, |world| {
         world.resp_settings = RespSettings::default();
         world.use_default_blind_writes();
@@ -77,7 +77,7 @@ fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) 
 /// The label of the requests that control cores have coordinated, which only the metrics have.
 const COORDINATED: &str = "from=\"client\"";
 
-fn sum_counter(script: &Script, name: &str) -> u64 {
+pub fn sum_counter(script: &Script, name: &str) -> u64 {
     if name == COORDINATED {
         let fetch = |host| script.operate(host, &Request::Report(ReportKind::Metrics));
         let text = String::from_utf8((0..3).flat_map(fetch).collect()).unwrap();
@@ -92,7 +92,12 @@ fn sum_counter(script: &Script, name: &str) -> u64 {
 
 /// Sends the commands at once, in turn through the first `hosts` nodes. Returns the replies, and how
 /// much the counter has grown on all nodes.
-fn rush(script: &Script, hosts: usize, commands: &[String], counter: &str) -> (Vec<String>, u64) {
+pub fn rush(
+    script: &Script,
+    hosts: usize,
+    commands: &[String],
+    counter: &str,
+) -> (Vec<String>, u64) {
     let before = sum_counter(script, counter);
     let clients = commands.iter().enumerate().map(|(at, it)| script.send_redis(at % hosts, it));
     let replies = script.world.sim.block_on(join_all(clients));
@@ -244,7 +249,7 @@ fn mutate_all(script: &Script, mutations: impl Iterator<Item = Mutation>) -> i64
     mutate_key(script, b"set", &[], mutations)
 }
 
-fn mutate_key(
+pub fn mutate_key(
     script: &Script,
     key: &[u8],
     context: &[u8],
@@ -435,4 +440,26 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
     let first = *ends.iter().min().unwrap();
     let early = ends.iter().filter(|end| end.since(first) < Duration::from_millis(60)).count();
     assert!(early <= 128, "{early}");
+}
+
+/// The last write of host 0 waits for the window while one of host 1 passes it.
+#[test]
+fn write_that_has_become_late_while_it_waited_is_busy() {
+    let script = &start("N=3", None);
+    set_delay(script, 400_000);
+    let env = &script.world.sim.node_env("clients");
+    let value = "x".repeat(512 << 10);
+    let send = async |millis, host, command: String| {
+        env.sleep(Duration::from_millis(millis)).await;
+        script.exchange_redis(host, &command).await
+    };
+    let keys = Vec::from_iter(build_keys("k", 35).into_iter().flat_map(String::from_utf8));
+    let (last, keys) = keys.split_last().unwrap();
+    let others = join_all(keys.iter().map(|key| send(0, 0, format!("SET {key} {value}"))));
+    let rivals =
+        join(send(300, 0, format!("SET {last} {value}")), send(2900, 1, format!("SET {last} new")));
+    let (others, (late, _)) = script.world.sim.block_on(join(others, rivals));
+    assert_eq!(others, ["+OK\r\n"; 34]);
+    assert!(late.starts_with("-ERR busy"), "{late}");
+    assert_eq!(script.redis(2, &format!("GET {last}")), "new");
 }

@@ -8,6 +8,7 @@ mod clocks;
 mod cluster;
 mod concerns;
 mod conditions;
+mod delegates;
 mod extensions;
 mod fast_path;
 mod given_tokens;

@@ -11,10 +11,11 @@ use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
-use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::coordinate::quorum::{CoordinationError, ReplicaSet};
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::rpc::CallKind;
+use coronet_ring::upgrade::ClusterVersion;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -164,6 +165,16 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
+    /// Whether the leader of its key is to coordinate a mutation, together with those beside it.
+    fn choose_delegation(&mut self, id: u64, reply_to: &ReplyTo, replicas: &ReplicaSet) -> bool {
+        let ReplyTo::Client(client) = reply_to else { return false };
+        let is_running = |id| self.requests.get(id).is_some_and(|info| info.reply_to.is_some());
+        client.reply.to.tag.can_delegate
+            && !self.replica_sets.contains_me(replicas)
+            && self.replica_sets.cluster_version() >= ClusterVersion::THIRD
+            && self.crowds.record(client.hash, id, is_running)
+    }
+
     /// Returns the id of the request and its first effects; `None` if it was refused.
     fn start_coordinator(
         &mut self,
@@ -186,9 +197,10 @@ impl<E: NodeEnv> Coordination<E> {
         let replication = Replication::new(keyspace, n);
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
-        if matches!(operation, Operation::Put(_))
-            && matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_leader)
-        {
+        let is_delegated = self.choose_delegation(id, &reply_to, &replicas);
+        let is_for_leader =
+            matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_leader);
+        if matches!(operation, Operation::Put(_)) && (is_delegated || is_for_leader) {
             let peers = &mut Rc::make_mut(&mut replicas).replicas;
             let leader = find_leader(&key, peers.iter().map(|peer| peer.node));
             peers.sort_by_key(|peer| Some(peer.node) != leader);
@@ -237,6 +249,9 @@ impl<E: NodeEnv> Coordination<E> {
                     &mut effects,
                 );
                 put.announce_failovers();
+                if is_delegated {
+                    put.delegate(now, &mut effects);
+                }
                 Coordinator::Put(put)
             }
             Operation::PutApplied { options, applied, rpc_id } => {

@@ -19,6 +19,7 @@
 
 mod admission;
 mod client_requests;
+mod crowds;
 mod departure;
 mod effects;
 mod explain;
@@ -48,6 +49,7 @@ use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
+use crowds::Crowds;
 use departure::Departures;
 use fast::{InboundRecords, OwnRequests};
 use latency::Latencies;
@@ -97,6 +99,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     lanes: Lanes,
     requests: Coordinators,
     turns: Turns,
+    crowds: Crowds,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
@@ -128,6 +131,7 @@ impl<E: NodeEnv> Coordination<E> {
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
             requests: Coordinators::new(control),
             turns: Turns::default(),
+            crowds: Crowds::new(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),
             departures: Departures::default(),

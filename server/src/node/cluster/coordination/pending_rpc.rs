@@ -60,11 +60,11 @@ pub enum RpcPurpose {
         core: CoreId,
     },
     /// A request of another node's coordinator, which chose `rpc_id`. `bytes` are returned as
-    /// credit with the last response.
+    /// credit with the last response, unless the request has left its room at its arrival.
     Inbound {
         lane: LaneId,
         rpc_id: u64,
-        bytes: u64,
+        bytes: Option<u64>,
         deadline: Option<Nanos>,
     },
 }
@@ -80,7 +80,7 @@ impl PendingRpc {
     /// Credit that is owed for the request of another node.
     pub(super) fn inbound_bytes(&self) -> u64 {
         match self.purpose {
-            RpcPurpose::Inbound { bytes, .. } => bytes,
+            RpcPurpose::Inbound { bytes, .. } => bytes.unwrap_or(0),
             _ => 0,
         }
     }

@@ -283,7 +283,7 @@ impl Coordinators {
             }
             // The credit is returned with the last response.
             RpcPurpose::Inbound { lane, rpc_id, deadline, .. } => {
-                RpcPurpose::Inbound { lane, rpc_id, bytes: 0, deadline }
+                RpcPurpose::Inbound { lane, rpc_id, bytes: None, deadline }
             }
             _ => return self.remove_rpc(rpc_id),
         };

@@ -85,7 +85,11 @@ pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> Replica
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
 fn can_predict_reads(kind: CallKind, response: &ReplicaResponse) -> bool {
     match kind {
-        CallKind::Prepare | CallKind::Store | CallKind::Forward | CallKind::Decide => false,
+        CallKind::Prepare
+        | CallKind::Store
+        | CallKind::Forward
+        | CallKind::Decide
+        | CallKind::Delegate => false,
         CallKind::ReadFeed => matches!(response, ReplicaResponse::Refused(_)),
         CallKind::List => !Reply::has_lookahead(response),
         _ => true,
@@ -261,6 +265,11 @@ impl<E: NodeEnv> Coordination<E> {
             };
             return self.start_proposer(request, Some(sender));
         }
+        // A delegate waits for other nodes, too.
+        if kind == CallKind::Delegate {
+            self.lanes[lane].finish_request(from, bytes);
+        }
+        let bytes = (kind != CallKind::Delegate).then_some(bytes);
         let purpose = RpcPurpose::Inbound { lane, rpc_id, bytes, deadline };
         request.rpc_id = self.requests.add_rpc(PendingRpc { node: from, purpose, sent_at: now });
         self.send_to_shard(request);
@@ -319,7 +328,7 @@ impl<E: NodeEnv> Coordination<E> {
                 self.lanes[lane]
                     .links_mut()
                     .send(rpc.node, &PeerMessage::Response { rpc_id, response });
-                if is_last {
+                if let Some(bytes) = bytes {
                     self.lanes[lane].finish_request(rpc.node, bytes);
                 }
             }
@@ -375,7 +384,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn abandon_rpc(&mut self, rpc: PendingRpc) {
         match rpc.purpose {
             RpcPurpose::Inbound { lane, bytes, .. } => {
-                self.lanes[lane].finish_request(rpc.node, bytes)
+                bytes.into_iter().for_each(|it| self.lanes[lane].finish_request(rpc.node, it))
             }
             RpcPurpose::Request { id, .. } => self.handle_input(id, Input::NodeFailed(rpc.node)),
             purpose => self.events.push_back(CoordinationEvent::ResponseLost(purpose)),

@@ -42,6 +42,7 @@ use batches::KeyBatches;
 use explain::Explainer;
 use monitor::CoreMonitor;
 use proxies::Proxies;
+pub(super) use proxies::{PROXY_CONN, ProxyReply};
 use table::ConnectionTable;
 
 pub(super) struct Connections<E: NodeEnv> {

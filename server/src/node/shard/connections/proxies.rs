@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
+use coronet_lsm::env::Nanos;
 use coronet_net::codec::PutReply;
-use coronet_net::{FrameWriter, ReplyFrame, ReplyHeader, Status};
-use coronet_ring::Hlc;
+use coronet_net::{FrameWriter, Op, ReplyFrame, ReplyHeader, Status};
+use coronet_ring::{Hlc, PartitionId};
 
 use super::Connections;
 use crate::node::load_shedding::QueuePosition;
@@ -14,7 +15,7 @@ use crate::node::map::{Map, new_map};
 use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress};
 
 /// No shell counts so far. The request id tells the proxies apart.
-const PROXY_CONN: ConnId = ConnId(u64::MAX);
+pub(in crate::node::shard) const PROXY_CONN: ConnId = ConnId(u64::MAX);
 
 #[derive(Default)]
 struct Proxy {
@@ -52,6 +53,10 @@ pub(in crate::node::shard) struct ProxyReply {
 }
 
 impl ProxyReply {
+    pub fn split(&self) -> (&ReplyHeader, &[u8]) {
+        (&self.header, &self.frame[self.body_start..])
+    }
+
     /// The timestamp of a plain write that has succeeded.
     pub fn find_timestamp(&self) -> Option<Hlc> {
         let body = (self.header.status == Status::Ok).then(|| &self.frame[self.body_start..])?;
@@ -70,6 +75,21 @@ impl<E: NodeEnv> Connections<E> {
         let mut proxy = PendingReply { to, is_forwarded: false, ..*model };
         proxy.set_queue_position(QueuePosition::NONE);
         proxy
+    }
+
+    /// A proxy for the request of another node's client.
+    pub fn open_peer_proxy(&self, op: Op, partition: PartitionId, deadline: Nanos) -> PendingReply {
+        let to = ReplyAddress {
+            core: self.context.me(),
+            conn: PROXY_CONN,
+            request_id: 0,
+            op: op.to_u8(),
+            arrived: self.context.env().now(),
+            cost: 0,
+            tag: Default::default(),
+        };
+        let model = self.context.new_reply(to, 0);
+        self.open_proxy(&PendingReply { deadline: Some(deadline), partition, ..model })
     }
 
     /// Like [`Self::send_reply`], but also while a connection is borrowed.

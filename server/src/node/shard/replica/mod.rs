@@ -219,8 +219,11 @@ impl<E: NodeEnv> Replica<E> {
                 }
                 self.context.send_reply(rpc_id, self.compactions.report(&keyspace));
             }
-            // The admission stores a partition hint, and the control core runs an operation.
-            Call::HintPartition { .. } | Call::Forward(_) | Call::Unknown(_) => {
+            // The admission stores a partition hint, and the next two need coordinators.
+            Call::HintPartition { .. }
+            | Call::Forward(_)
+            | Call::Delegate(_)
+            | Call::Unknown(_) => {
                 self.context.refuse_rpc(rpc_id, ReplicaError::Invalid);
             }
         }

@@ -17,14 +17,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::RequestFlags;
 use coronet_net::codec::Request;
+use coronet_net::{ErrorCode, RequestFlags};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::find_leader;
 use coronet_ring::{CausalContext, Conflicts};
 use futures_util::future::{maybe_done, select};
 
 use super::Requests;
+use super::parsed_write::find_repetition;
 use super::router::{HashedKey, RoutedRequest};
 use crate::node::counters::count;
 use crate::node::object_view::resolve_conflict_policy;
@@ -44,6 +45,8 @@ const MAX_WAITING_BYTES: usize = 128 << 20;
 const MIN_OVERDUE_TIME: Duration = Duration::from_millis(250);
 /// An overdue write counts as stuck after this time, or half of its timeout.
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
+/// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
+const MIN_AGING_TIME: Duration = Duration::from_millis(500);
 
 pub(super) struct Backlog(RefCell<WriteQueue<Client>>);
 
@@ -79,6 +82,15 @@ pub(super) fn measure_timeout(reply: &PendingReply) -> Duration {
 /// With less than a quarter of its time, a write would likely end in doubt.
 pub(super) fn has_waited_too_long(reply: &PendingReply, now: Nanos) -> bool {
     now.since(reply.to.arrived) >= measure_timeout(reply) * 3 / 4
+}
+
+/// Whether a write that is "too old" has only waited, and so is "busy". That of a conditional write
+/// can also mean that its result is lost.
+pub(super) fn has_aged_here(reply: &PendingReply, now: Nanos) -> bool {
+    let tag = &reply.to.tag;
+    tag.is_first_attempt
+        && (tag.is_plain || !tag.is_linearizable)
+        && now.since(reply.to.arrived) >= MIN_AGING_TIME
 }
 
 impl<E: NodeEnv> Requests<E> {
@@ -271,6 +283,7 @@ impl<E: NodeEnv> Requests<E> {
                 request.body.key().and_then(|key| self.router.route_key(keyspace, key, proxy));
             let routed = key.map(|key| RoutedRequest { request, keyspace, key });
             proxy.to.tag.is_for_leader = routed.is_some_and(|it| self.is_for_leader(&it, proxy));
+            proxy.to.tag.is_first_attempt = find_repetition(request.header).is_none();
             self.route_request(request, keyspace, proxy, &mut output)
         });
         match state {
@@ -279,6 +292,9 @@ impl<E: NodeEnv> Requests<E> {
                 self.connections.complete_proxy(proxy, |out| out.extend(output))
             }
             Err(error) => {
+                let is_busy = error.code == ErrorCode::TooOld
+                    && has_aged_here(proxy, self.context.env().now());
+                let error = if is_busy { RequestError::overloaded() } else { error };
                 self.connections.complete_proxy(proxy, |out| proxy.write_error(&error, out))
             }
         }

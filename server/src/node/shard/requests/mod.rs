@@ -33,11 +33,11 @@ use std::rc::Rc;
 use coronet_net::front_end::KeyOrder;
 use coronet_ring::KeyspaceId;
 
-use crate::node::NodeEnv;
 use crate::node::message::KeyReads;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
 use crate::node::shard::store::Store;
+use crate::node::{NodeEnv, ShardRequest};
 use backlog::Backlog;
 use checkpoint_files::CheckpointFiles;
 use conditional::Conditionals;
@@ -100,6 +100,10 @@ impl<E: NodeEnv> Requests<E> {
     pub fn are_writes_ordered(&self) -> bool {
         self.context.replica_sets().member_count() == 1
             && !self.store.keyspaces().can_have_linearizable()
+    }
+
+    pub fn execute_delegated(&self, call: ShardRequest) {
+        self.writes.execute_delegated(call);
     }
 
     /// Reads keys of a MULTI_GET that this core owns, for the core of the connection.

@@ -3,12 +3,14 @@
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
 use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
 use coronet_ring::coordinate::preface::strip_note;
 use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;
+use super::backlog::has_aged_here;
 use super::read::{SHARED_CONN, write_reply};
 use super::verdict::{describe_failure, write_verdict};
 use crate::node::NodeEnv;
@@ -94,6 +96,11 @@ impl<E: NodeEnv> Requests<E> {
             }
             RequestOutcome::Failed(error) if client.reply.to.tag.is_agreed => {
                 write_failure(&RequestError::not_spread(), &count_known_acks(error), out);
+            }
+            RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::TooOld))
+                if has_aged_here(&client.reply, now) =>
+            {
+                write_failure(&RequestError::overloaded(), &AckSummary::default(), out);
             }
             RequestOutcome::Failed(error) if is_linearizable => {
                 write_failure(

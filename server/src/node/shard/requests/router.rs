@@ -6,6 +6,7 @@ use coronet_net::codec::{ChangeFormat, Request};
 use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
 use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
 
+use super::parsed_write::find_repetition;
 use crate::node::counters::count;
 use crate::node::message::{
     ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, FastOperation, FastRequest,
@@ -246,8 +247,10 @@ impl DecodedRequest<'_> {
         hash: u64,
         reply: &PendingReply,
     ) -> ClientReply {
+        let mut reply = reply.clone();
+        reply.to.tag.is_first_attempt = find_repetition(self.header).is_none();
         ClientReply {
-            reply: reply.clone(),
+            reply,
             keyspace: keyspace.id,
             hash,
             conflicts: resolve_conflict_policy(self.header, keyspace.conflicts),

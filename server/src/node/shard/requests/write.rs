@@ -3,6 +3,7 @@
 //! If the partition has other replicas, the control core gets the new object and collects the rest
 //! of the quorum.
 
+mod delegated;
 mod groups;
 mod second_pass;
 
@@ -18,7 +19,7 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
 use coronet_ring::collection::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::coordinate::preface::Note;
-use coronet_ring::data_types::MutationError;
+use coronet_ring::data_types::{MutationError, can_apply_together};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
@@ -190,7 +191,12 @@ impl<E: NodeEnv> Writes<E> {
         };
         // If this core has not applied the write, the coordinator chooses the issuing replica.
         let operation = operation.unwrap_or_else(|| write.to_operation(context, value));
-        let client = request.build_client_reply(keyspace, key.hash, reply);
+        let mut client = request.build_client_reply(keyspace, key.hash, reply);
+        client.reply.to.tag.can_delegate = path == WritePath::Remote
+            && write.repetition.is_none()
+            && !reply.to.tag.is_explained
+            && keyspace.can_combine_writes()
+            && can_apply_together(&write.to_change(value));
         self.router.start_coordinator(client.into(), keyspace, key, operation);
         Ok(ReplyState::Pending)
     }

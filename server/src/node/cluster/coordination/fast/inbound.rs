@@ -96,7 +96,8 @@ impl<E: NodeEnv> InboundRecords<E> {
     pub fn remove(&mut self, rpc_id: u64) -> Option<PendingRpc> {
         let InboundSlot { origin, rpc_id, bytes, deadline } = self.remove_slot(rpc_id)?;
         let deadline = Some(deadline);
-        let purpose = RpcPurpose::Inbound { lane: origin.lane, rpc_id, bytes, deadline };
+        let purpose =
+            RpcPurpose::Inbound { lane: origin.lane, rpc_id, bytes: Some(bytes), deadline };
         Some(PendingRpc { node: origin.node, purpose, sent_at: origin.arrived })
     }
 

@@ -23,6 +23,7 @@ use futures_util::future::{maybe_done, select};
 use super::Writes;
 use crate::node::counters::count;
 use crate::node::map::{Map, new_map};
+use crate::node::shard::connections::PROXY_CONN;
 use crate::node::shard::context::WritePath;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition, to_user_key};
 use crate::node::shard::error::RequestError;
@@ -88,7 +89,7 @@ fn gather_kind<E: NodeEnv>(members: &mut VecDeque<QueuedWrite<E>>) {
         let kind = (mutation.is_some_and(|it| it.is_removal()), member.write.context.is_some());
         let conn = (member.reply.to.core.0, member.reply.to.conn);
         let is_ahead = *first_kind.get_or_insert(kind) == kind && !passed.contains(&conn);
-        passed.extend((!is_ahead).then_some(conn));
+        passed.extend((!is_ahead && conn.1 != PROXY_CONN).then_some(conn));
         is_ahead
     });
     ahead.into_iter().chain(behind).rev().for_each(|member| members.push_front(member));
