@@ -104,8 +104,17 @@ pub(super) fn suggest_fix(error: &object_store::Error) -> &'static str {
         StoreFailure::Other if error.to_string().contains("?delete") => {
             "if the service lacks DeleteObjects, set AWS_DISABLE_BULK_DELETE=true"
         }
+        StoreFailure::Other if is_about_checksums(error) => {
+            "set AWS_CHECKSUM_ALGORITHM to sha256 for a bucket with Object Lock, or to none for a \
+             service without checksums"
+        }
         StoreFailure::Other => "check its location, free space and credentials",
     }
+}
+
+fn is_about_checksums(error: &object_store::Error) -> bool {
+    let text = find_root_cause(error).to_ascii_lowercase();
+    ["checksum", "content-md5"].iter().any(|word| text.contains(word))
 }
 
 pub(super) fn mark_in_doubt(error: object_store::Error) -> object_store::Error {

@@ -15,6 +15,10 @@ pub enum Fault {
     /// Omits the last byte of the reply.
     CutReply,
     DelayReply(Duration),
+    /// Refuses the request unless it has a checksum; with `false`, unless it has none.
+    ExpectChecksum(bool),
+    /// Replies with this body, and forwards nothing.
+    Answer(&'static str),
 }
 
 /// Receives a request's method and target, as in `PUT /bucket/key`.
@@ -61,6 +65,17 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
     if let Some(Fault::Refuse(status)) = fault {
         return write!(client, "HTTP/1.1 {status} Fault\r\nconnection: close\r\n\r\n");
     }
+    match fault {
+        Some(Fault::ExpectChecksum(expected)) if head.contains("x-amz-checksum-") != expected => {
+            let error =
+                "<Error><Code>InvalidRequest</Code><Message>x-amz-checksum-</Message></Error>";
+            return write!(client, "HTTP/1.1 400 Fault\r\nconnection: close\r\n\r\n{error}");
+        }
+        Some(Fault::Answer(body)) => {
+            return write!(client, "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
+        }
+        _ => {}
+    }
     let mut server = TcpStream::connect(server)?;
     server.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
     server.write_all(&body)?;
@@ -70,7 +85,7 @@ fn serve_request(mut client: &TcpStream, server: &str, rule: &Mutex<Rule>) -> io
         Some(Fault::LoseReply) => reply.clear(),
         Some(Fault::CutReply) => reply.truncate(reply.len().saturating_sub(1)),
         Some(Fault::DelayReply(delay)) => thread::sleep(delay),
-        Some(Fault::Refuse(_)) | None => {}
+        Some(Fault::Refuse(_) | Fault::ExpectChecksum(_) | Fault::Answer(_)) | None => {}
     }
     client.write_all(&reply)
 }

@@ -120,6 +120,64 @@ fn exit_code_tells_an_outage_from_what_needs_a_person() {
     );
 }
 
+#[test]
+fn uploads_have_the_checksum_that_object_lock_needs_unless_it_is_turned_off() {
+    let Some(s3) = Bucket::open() else { return };
+    let (_scratch, node) = start_node();
+    for is_locked in [true, false] {
+        s3.proxy.set_rule(move |request| {
+            request.starts_with("PUT").then_some(Fault::ExpectChecksum(is_locked))
+        });
+        let line = format!("backup create s3://backups/checksums {is_locked}");
+        let [mut usual, mut without] = [(); 2].map(|()| s3.build_command(&node.addr, &line));
+        without.env("AWS_CHECKSUM_ALGORITHM", "none");
+        let (right, wrong) =
+            if is_locked { (&mut usual, &mut without) } else { (&mut without, &mut usual) };
+        expect_exit(wrong, 8, "set AWS_CHECKSUM_ALGORITHM");
+        expect_exit(right, 0, "");
+    }
+}
+
+/// The proxy stands in for every provider. The relative URI of a task has a fixed host, and is left out.
+#[test]
+fn incomplete_or_unusable_credentials_are_named_at_once() {
+    const KEYS: &str = r#"{"AccessKeyId": "dummy", "SecretAccessKey": "dummy", "Token": "",
+        "Expiration": "2999-01-01T00:00:00Z"}"#;
+    let Some(s3) = Bucket::open() else { return };
+    s3.proxy.set_rule(|request| match request {
+        "GET /keys" => Some(Fault::Answer(KEYS)),
+        _ if request.contains("/backups") => Some(Fault::Refuse(404)),
+        _ => Some(Fault::Refuse(403)),
+    });
+    let [file, line] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&line, "dummy\n").unwrap();
+    std::fs::write(&file, "dummy").unwrap();
+    let url = format!("{}/keys", s3.proxy.url);
+    let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str());
+    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file.path().to_str().unwrap());
+    let identity = ("AWS_WEB_IDENTITY_TOKEN_FILE", "/nonexistent");
+    let role = ("AWS_ROLE_ARN", "dummy");
+    for (variables, code, message) in [
+        (&[uri][..], 2, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE is not"),
+        (&[token], 2, "AWS_CONTAINER_CREDENTIALS_FULL_URI is not"),
+        (&[identity, (role.0, "")], 2, "AWS_ROLE_ARN is not"),
+        (&[role], 2, "AWS_WEB_IDENTITY_TOKEN_FILE is not"),
+        (&[("AWS_ACCESS_KEY_ID", "dummy")], 2, "AWS_SECRET_ACCESS_KEY is not"),
+        (&[uri, (token.0, line.path().to_str().unwrap())], 2, "line end"),
+        (&[(uri.0, url.trim_start_matches("http://")), token], 2, "use a URL"),
+        (&[identity, role], 7, "check AWS_WEB_IDENTITY_TOKEN_FILE"),
+        (&[uri, (token.0, "/nonexistent")], 7, "check AWS_CONTAINER"),
+        (&[(uri.0, s3.proxy.url.as_str()), token], 7, "check AWS_CONTAINER"),
+        (&[("AWS_SKIP_SIGNATURE", "false")], 7, "no keys for S3"),
+        (&[uri, token, role, ("AWS_ACCESS_KEY_ID", "")], 8, "is not a repository"),
+    ] {
+        let mut command = s3.build_command("", "backup ls s3://backups/roles --retry-for 0s");
+        command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
+        command.env("AWS_ENDPOINT_URL_STS", &s3.proxy.url).envs(variables.iter().copied());
+        expect_exit(&mut command, code, message);
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn can_create_repository(s3: &Bucket, prefix: &str) -> bool {
     let store = Arc::new(PrefixStore::new(s3.connect(), prefix));
