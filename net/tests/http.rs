@@ -173,6 +173,52 @@ fn reads_return_one_value_all_siblings_or_none() {
 }
 
 #[test]
+fn weights_of_accept_choose_the_format() {
+    for (accept, is_raw) in [
+        ("*/*", false),
+        ("text/html", false),
+        ("RAW;q=0", false),
+        ("RAW-x", false),
+        ("RAW;q=nan", false),
+        ("JSON, RAW ; Q=0.9", false),
+        ("RAW;q=0.5, */*", false),
+        ("RAW;q=0.5\r\nAccept: JSON", false),
+        (r#"text/plain;a="\",RAW,""#, false),
+        ("JSON, RAW", true),
+        ("Application/Octet-Stream", true),
+        ("RAW;q=0.2, application/*;q=0.1, */*", true),
+        ("JSON;q=0, */*", true),
+        ("text/html\r\nAccept: RAW", true),
+    ] {
+        let types =
+            accept.replace("RAW", "application/octet-stream").replace("JSON", "application/json");
+        let mut conn = Connection::new();
+        // The second request matches the template of the first.
+        for _ in 0..2 {
+            let bytes = conn.send_bytes(format!("GET /kv/k HTTP/1.1\r\nAccept: {types}\r\n\r\n"));
+            let header = parse_frames(&bytes)[0].header;
+            let response =
+                conn.deliver_reply(&header, Status::Ok, |body| write_siblings(body, &[b"a"]));
+            assert_eq!(response.ends_with("\r\n\r\na"), is_raw, "{accept}");
+        }
+    }
+}
+
+#[test]
+fn date_follows_the_clock() {
+    let mut conn = Connection::new();
+    for (now, request, date) in [
+        (784_111_777_999_999, "POST /kv/k", "Sun, 06 Nov 1994 08:49:37"),
+        (784_111_778_000_000, "GET /", "Sun, 06 Nov 1994 08:49:38"),
+        (u64::MAX, "?", "Fri, 31 Dec 9999 23:59:59"),
+    ] {
+        let request = format!("{request} HTTP/1.1\r\n\r\n");
+        conn.front_end.read_requests(request.as_bytes(), ReadContext { now, ..NOW });
+        assert!(conn.take_output().contains(&format!("\r\nDate: {date} GMT\r\n")), "{request}");
+    }
+}
+
+#[test]
 fn head_has_the_length_but_not_the_body() {
     let mut conn = Connection::new();
     let bytes = conn.send_bytes("HEAD /kv/k HTTP/1.0\r\n\r\n");

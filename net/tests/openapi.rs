@@ -308,7 +308,13 @@ fn documented_parameters_are_understood() {
         assert_eq!(ok, "200");
         for parameter in parameters.iter().filter(|p| p["in"] != "path") {
             let name = parameter["name"].as_str().unwrap();
-            let example = parameter["example"].to_string().replace('"', "");
+            // On a real node, these need an earlier response or exclude each other.
+            let example = match name {
+                "Context" | "cursor" | "Last-Event-ID" => "AQ".to_owned(),
+                "If-Match" | "If-None-Match" => "*".to_owned(),
+                "Linearizable" => "true".to_owned(),
+                _ => parameter["example"].to_string().replace('"', ""),
+            };
             let send = |value: &str| match parameter["in"].as_str() {
                 Some("query") => format_request(&method, &format!("{url}?{name}={value}"), ""),
                 _ => format_request(&method, &url, &format!("{name}: {value}\r\n")),
@@ -333,8 +339,9 @@ fn documented_parameters_are_understood() {
 fn documented_mutations_are_understood() {
     let document = load_document();
     let schema = &document["components"]["schemas"]["Mutation"];
-    let examples = schema["examples"].as_array().unwrap();
-    for example in examples {
+    let mut examples = schema["examples"].as_array().unwrap().clone();
+    examples.push(json!({"remove": ["gift"], "context": "AQ"}));
+    for example in &examples {
         check_schema(&document, schema, example);
         let request = format_request_with_body("PATCH", "/kv/k", "", &example.to_string());
         let (status, body, op) = send_request(&request, NodeReply::Values(&[]));

@@ -224,6 +224,7 @@ impl FrontEnd {
         find_order: FindOrder<'_>,
         find_view: FindView<'_>,
     ) -> usize {
+        self.set_time(context.now);
         let node = NodeState { context, find_order, find_view };
         let mut at = 0;
         self.has_partial_request = false;
@@ -248,6 +249,15 @@ impl FrontEnd {
             }
         }
         at
+    }
+
+    /// Dates the next HTTP responses. `now`: microseconds since the Unix epoch.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_time(&mut self, now: u64) {
+        if let Connection::Http(http) = &mut self.connection {
+            http.date.set_time(now);
+        }
     }
 
     /// Whether the input left by [`Self::read_requests`] is the start of a request.
@@ -328,6 +338,7 @@ impl FrontEnd {
     /// Translates whole reply frames and clears them. May add requests, see [`Self::has_frames`].
     /// `now`: microseconds since the Unix epoch.
     pub fn read_replies(&mut self, replies: &mut Vec<u8>, now: u64) {
+        self.set_time(now);
         let mut rest = replies.as_slice();
         while let Some((frame, next)) = ReplyFrame::split_own(rest) {
             let frames = &mut self.frames;

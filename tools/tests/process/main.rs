@@ -32,6 +32,7 @@ mod lab;
 mod legacy;
 mod membership;
 mod network_cut;
+mod openapi;
 mod operations;
 mod ordering;
 mod python;

@@ -9,6 +9,7 @@ use std::mem::MaybeUninit;
 
 use httparse::Status;
 
+use super::accept::AcceptedTypes;
 use super::preconditions::ConditionHeaders;
 use super::refusal::Refusal;
 use super::unsupported::UnsupportedHeaders;
@@ -77,6 +78,7 @@ pub(super) struct Head<'a> {
     /// HTTP/1.1 rather than 1.0.
     is_1_1: bool,
     fields: [Option<&'a str>; FIELDS.len()],
+    pub(super) accepted: AcceptedTypes,
     pub(super) unsupported: UnsupportedHeaders,
     pub(super) conditions: Option<Box<ConditionHeaders>>,
 }
@@ -250,6 +252,7 @@ impl<'a> Head<'a> {
             target: request.path.unwrap_or_default(),
             is_1_1: request.version == Some(1),
             fields: [None; FIELDS.len()],
+            accepted: AcceptedTypes::default(),
             unsupported: UnsupportedHeaders::default(),
             conditions: None,
         };
@@ -267,7 +270,9 @@ impl<'a> Head<'a> {
             };
             let field = &mut head.fields[index];
             match FIELDS[index].1 {
-                Field::Accept if field.is_some() => {}
+                // Only GET, HEAD and DELETE have a choice.
+                Field::Accept if matches!(head.method, "PUT" | "PATCH") => {}
+                Field::Accept => head.accepted.record_header(value),
                 _ if field.is_some() => {
                     return Err(Refusal::fatal(
                         400,

@@ -6,7 +6,9 @@
 //! first two steps. [`watch`] turns a connection into a stream of changes. [`preconditions`]
 //! decodes the headers of conditional requests, and [`conditional`] executes them.
 
+mod accept;
 mod conditional;
+mod date;
 mod framing;
 mod get_template;
 mod host;
@@ -31,6 +33,7 @@ use crate::codec::{ListBody, ListPage, Request};
 use crate::report::ReportKind;
 use crate::{ErrorCode, Limits, Op, ReplyFrame, RequestHeader, Status};
 use conditional::Conditional;
+use date::DateHeader;
 use framing::{Field, Framing, FramingOutcome, Message, MessageLimits};
 use get_template::GetTemplate;
 use keyspace_names::KeyspaceNames;
@@ -72,6 +75,7 @@ pub(super) struct HttpConnection {
     /// The last response of the connection, once a client watches.
     stream: Option<Box<EventStream>>,
     tokens: TokenSource,
+    pub(super) date: DateHeader,
     /// No further requests are read: the client or an error ended the connection.
     pub(super) passes_lifetimes: bool,
     is_closed: bool,
@@ -93,8 +97,8 @@ struct Exchange {
 }
 
 impl Exchange {
-    fn options(&self) -> ResponseOptions<'_> {
-        ResponseOptions { explanation: &self.explanation, ..self.options }
+    fn options<'a>(&'a self, date: &'a DateHeader) -> ResponseOptions<'a> {
+        ResponseOptions { explanation: &self.explanation, date: Some(date), ..self.options }
     }
 }
 
@@ -128,6 +132,7 @@ impl HttpConnection {
             keyspaces: KeyspaceNames::default(),
             stream: None,
             tokens,
+            date: DateHeader::EPOCH,
             passes_lifetimes: false,
             is_closed: false,
             is_next_request_last: false,
@@ -224,6 +229,7 @@ impl HttpConnection {
                 Err(refusal) => self.refuse_request(&refusal, options, output),
             },
             Ok(Some(Resource::Page)) => {
+                let options = options.with_date(&self.date);
                 self.queue.push_reply(output, |out| monitoring::write_page(out, options));
             }
             Ok(Some(Resource::Report(kind))) => {
@@ -353,7 +359,7 @@ impl HttpConnection {
         output: &mut Vec<u8>,
     ) {
         let connection = if refusal.is_fatal { Some("close") } else { options.connection };
-        let options = ResponseOptions { connection, ..options };
+        let options = ResponseOptions { connection, ..options.with_date(&self.date) };
         self.queue.push_reply(output, |out| write_refusal(out, refusal, options));
         self.is_closed |= refusal.is_fatal;
     }
@@ -389,8 +395,9 @@ impl HttpConnection {
         frames: &mut Vec<u8>,
         output: &mut Vec<u8>,
     ) {
+        let date = &self.date;
         if let Some(stream) = &mut self.stream {
-            if stream.write_events(reply, output) && !self.is_next_request_last {
+            if stream.write_events(reply, date, output) && !self.is_next_request_last {
                 stream.request_page(frames);
             }
             return;
@@ -423,11 +430,13 @@ impl HttpConnection {
         let Some((listing, page)) = page else {
             return self.queue.finish(id, output, |exchange, out| match exchange.report {
                 Some(kind) if reply.header.status == Status::Ok => {
-                    monitoring::write_report(out, kind, reply.body, exchange.options);
+                    monitoring::write_report(out, kind, reply.body, exchange.options(date));
                 }
                 _ => match &exchange.conditional {
-                    Some(conditional) => conditional.write_response(out, reply, exchange.options()),
-                    None => write_response(out, reply, exchange.options()),
+                    Some(conditional) => {
+                        conditional.write_response(out, reply, exchange.options(date))
+                    }
+                    None => write_response(out, reply, exchange.options(date)),
                 },
             });
         };
@@ -445,7 +454,7 @@ impl HttpConnection {
         }
         self.queue.finish(id, output, |exchange, out| {
             if let Some(listing) = &exchange.listing {
-                listing.keys.write(out, cursor, exchange.options());
+                listing.keys.write(out, cursor, exchange.options(date));
             }
         });
     }
@@ -469,6 +478,7 @@ impl HttpConnection {
         self.is_next_request_last = connection == Some("close");
         let is_head = input.starts_with(b"HEAD ");
         let options = ResponseOptions { is_head, connection, ..ResponseOptions::default() };
+        let options = options.with_date(&self.date);
         self.queue.push_reply(output, |out| write_node_error(out, ErrorCode::Busy, error, options));
     }
 

@@ -121,13 +121,13 @@ pub(super) fn decode<'a>(
         head.unsupported.check_write(&message.body, has_if_match)?;
     }
     let (action, is_raw) = match (head.method, key) {
-        ("GET" | "HEAD", Some(key)) => (Action::Get { key }, is_raw_accepted(head)),
+        ("GET" | "HEAD", Some(key)) => (Action::Get { key }, head.accepted.is_raw_preferred()),
         ("GET" | "HEAD", None) => (decode_list(query, limits)?, false),
         ("PUT", Some(key)) => decode_put(message, key, limits)?,
         ("PATCH", Some(key)) => (decode_patch(message, key, limits)?, false),
         ("DELETE", Some(key)) => {
             let context = decode_json_context(message)?;
-            (Action::Delete { key, context }, is_raw_accepted(head))
+            (Action::Delete { key, context }, head.accepted.is_raw_preferred())
         }
         (_, Some(_)) => return Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE")),
         (_, None) => return Err(Refusal::method("GET, HEAD")),
@@ -244,10 +244,6 @@ fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal>
         }
     }
     Ok(Action::List { prefix, cursor, limit })
-}
-
-fn is_raw_accepted(head: &Head<'_>) -> bool {
-    head.get(Field::Accept).is_some_and(|types| types.contains(RAW_CONTENT_TYPE))
 }
 
 /// Whether the body is JSON. Form encoding counts, because it is the default of `curl --data`.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use base64::display::Base64Display;
 
 use super::BASE64;
+use super::date::DateHeader;
 use super::preconditions::SIBLINGS_SUFFIX;
 use super::refusal::{Refusal, describe_status, to_http_status};
 use crate::codec::{ErrorReply, GetReply, ListPage, PutReply};
@@ -30,6 +31,14 @@ pub(super) struct ResponseOptions<'a> {
     pub(super) connection: Option<&'static str>,
     /// JSON to add to the object in the body; empty for none.
     pub(super) explanation: &'a [u8],
+    /// Set when the response is written.
+    pub(super) date: Option<&'a DateHeader>,
+}
+
+impl<'a> ResponseOptions<'a> {
+    pub(super) fn with_date(self, date: &'a DateHeader) -> Self {
+        ResponseOptions { date: Some(date), ..self }
+    }
 }
 
 /// Writes a response in place: status line, headers, body, and then the body's length.
@@ -59,12 +68,15 @@ impl<'a> ResponseWriter<'a> {
         let length_at = out.len();
         out.extend_from_slice(&[b' '; LENGTH_DIGITS]);
         let mut writer = ResponseWriter { out, options, length_at };
-        writer.write_connection();
+        writer.write_common_headers();
         writer
     }
 
     #[inline]
-    fn write_connection(&mut self) {
+    fn write_common_headers(&mut self) {
+        if let Some(date) = self.options.date {
+            date.write(self.out);
+        }
         if let Some(connection) = self.options.connection {
             self.start_header("Connection").extend_from_slice(connection.as_bytes());
         }
@@ -115,7 +127,7 @@ pub(super) fn write_refusal(out: &mut Vec<u8>, refusal: &Refusal, options: Respo
     response.finish(|body| write_error_body(body, &refusal.text));
 }
 
-/// A 503 that ends the connection.
+/// A 503 that ends the connection. It is encoded ahead of its use, so it has no date.
 pub(in crate::front_end) fn encode_unavailable(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let options = ResponseOptions { connection: Some("close"), ..ResponseOptions::default() };
@@ -210,7 +222,7 @@ pub(super) fn write_not_modified(
 ) {
     out.extend_from_slice(b"HTTP/1.1 304 Not Modified\r\nCache-Control: no-store");
     let mut response = ResponseWriter { out, options, length_at: 0 };
-    response.write_connection();
+    response.write_common_headers();
     write_headers(&mut response, frame, context, 1);
     out.extend_from_slice(b"\r\n\r\n");
 }

@@ -10,6 +10,7 @@ use coronet_ring::feed::position::{FeedOrigin, MAX_POSITION_BYTES};
 use coronet_ring::feed::repeats::RepeatFilter;
 use coronet_ring::{Conflicts, KeyspaceId, ObjectRef};
 
+use super::date::DateHeader;
 use super::framing::{Field, Head};
 use super::refusal::Refusal;
 use super::request::{Action, Call, decode_key};
@@ -22,7 +23,7 @@ use crate::{Limits, Op, ReplyFrame, RequestHeader, Status};
 
 /// Without `X-Accel-Buffering`, nginx holds events back until its buffer is full.
 const STREAM_HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
-    Cache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n\r\n";
+    Cache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close";
 /// Longest gap between two events while a node is unresponsive.
 const PAGE_TIMEOUT_MICROS: u32 = 2_000_000;
 
@@ -109,15 +110,22 @@ impl EventStream {
     }
 
     /// Encodes the reply to a WATCH. Returns whether the stream continues.
-    pub(super) fn write_events(&mut self, reply: &ReplyFrame<'_>, out: &mut Vec<u8>) -> bool {
+    pub(super) fn write_events(
+        &mut self,
+        reply: &ReplyFrame<'_>,
+        date: &DateHeader,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let page = WatchPage::decode(reply.body).ok();
         let Some(page) = page.filter(|_| reply.header.status == Status::Ok) else {
-            self.write_failure(reply, out);
+            self.write_failure(reply, date, out);
             return false;
         };
         if !self.has_head {
             self.has_head = true;
             out.extend_from_slice(STREAM_HEAD);
+            date.write(out);
+            out.extend_from_slice(b"\r\n\r\n");
         }
         for change in &page.changes {
             if self.repeats.admit_change(change.key, change.object) {
@@ -136,10 +144,10 @@ impl EventStream {
         true
     }
 
-    fn write_failure(&self, reply: &ReplyFrame<'_>, out: &mut Vec<u8>) {
+    fn write_failure(&self, reply: &ReplyFrame<'_>, date: &DateHeader, out: &mut Vec<u8>) {
         if !self.has_head {
             let options = ResponseOptions { connection: Some("close"), ..Default::default() };
-            return write_response(out, reply, options);
+            return write_response(out, reply, options.with_date(date));
         }
         let Status::Error(code) = reply.header.status else { return };
         let error = ErrorReply::decode(reply.body).unwrap_or_default();
