@@ -1,6 +1,7 @@
 """The client and a cluster: which node receives a request, and which one after a failure."""
 
 from coronet import (
+    AccessError,
     ConnectionLostError,
     ErrorCode,
     GetResponse,
@@ -52,6 +53,15 @@ class RoutingTest(ScriptedTest):
         for partition in range(4):
             await client.get(find_key(partition))
         self.assertEqual(self.take_receivers(), [2] * 4)
+
+    async def test_node_that_refuses_the_login_is_passed_over_or_named(self) -> None:
+        nodes = await self.start_cluster(3)
+        nodes[1].greet = refuse_with(ErrorCode.UNAUTHENTICATED)
+        client = await self.connect(nodes[0])
+        await client.get(find_key(1))
+        self.assertEqual(self.take_receivers(), [2])
+        error = await self.expect_error(AccessError, self.connect(nodes[1]))
+        self.assertIn(f"(at {nodes[1].address})", str(error))
 
     async def test_dead_nodes_receive_no_requests(self) -> None:
         nodes = await self.start_cluster(3)

@@ -294,7 +294,9 @@ impl ClientInner {
         };
         let (partition, core) = node.locate_target(call.target, view.partitions());
         let link = node.acquire_link(settings, core, deadline).await.map_err(|error| {
-            let retry = RetryDecision::from_node_failure(error.is_retryable());
+            // Each node has its own copy of the users and authorities.
+            let may_log_in = has_alternative && error.code() == Some(ErrorCode::Unauthenticated);
+            let retry = RetryDecision::from_node_failure(error.is_retryable() || may_log_in);
             AttemptError { error, retry }
         })?;
         let is_linearizable = call.options.is_linearizable;

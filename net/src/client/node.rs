@@ -20,7 +20,7 @@ use super::tls::encrypt_stream;
 use super::topology::Topology;
 use super::{ClientError, lock};
 use crate::codec::{CredentialsBuf, ErrorReply, Hello, Request, TopologyReply};
-use crate::error::Status;
+use crate::error::{ErrorCode, Status};
 use crate::frame::RequestHeader;
 
 /// How long other nodes are preferred after a failure of this one.
@@ -278,6 +278,10 @@ async fn open_link(
         Ok((link, Layout::new(&reply)?, reply.core))
     };
     match timeout_at(deadline, pin!(opening)).await {
+        Ok(Err(ClientError::Server { code: code @ ErrorCode::Unauthenticated, text, .. })) => {
+            let text = format!("{text} (at {}:{port})", address.host);
+            Err(ClientError::Server { code, text, possibly_applied: false })
+        }
         Ok(opened) => opened,
         Err(_) => Err(failed(std::io::ErrorKind::TimedOut.into())),
     }

@@ -176,6 +176,9 @@ class Call:
         return self._classify_refusal(error)
 
     def _classify_refusal(self, error: ServerError) -> Failure:
+        if error.code == ErrorCode.UNAUTHENTICATED and not self._attempt.is_sent:
+            # Each node has its own copy of the users and authorities.
+            return Failure.NODE_FAILED if self._attempt.has_alternative else Failure.PERMANENT
         if not error.is_retryable or (self._is_in_doubt and not self._is_repeatable):
             return Failure.PERMANENT
         match error.code:

@@ -208,6 +208,10 @@ async def open_link(address: Address, core: int, settings: ClientSettings) -> Li
                 raise
     except (OSError, UnicodeError) as error:
         raise ConnectError(f"cannot connect to {address}: {_describe_cause(error)}") from error
+    except CoronetError as error:
+        if error.code == ErrorCode.UNAUTHENTICATED:
+            error.args = (f"{error} (at {address})",)
+        raise
     return link
 
 
