@@ -42,6 +42,12 @@ pub fn escape_controls(output: &[u8]) -> String {
     text
 }
 
+/// Line ends and tabs count; bytes that are not UTF-8 do not.
+#[doc(hidden)]
+pub fn has_controls(bytes: &[u8]) -> bool {
+    bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_control))
+}
+
 fn push_escaped(text: &mut String, bytes: &[u8]) {
     text.extend(bytes.escape_ascii().map(char::from));
 }

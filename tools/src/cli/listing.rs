@@ -4,7 +4,7 @@ use anstream::eprintln;
 use clap::{Arg, ArgAction, ArgMatches};
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
-use coronet_net::text::format_count;
+use coronet_net::text::{format_count, has_controls};
 use serde::Serialize;
 
 use super::key::{escape_key, parse_key};
@@ -207,7 +207,7 @@ impl Output {
             })?;
         } else if self.is_escaped {
             escape_key(&listed.key, &mut self.buffer);
-        } else if listed.key.iter().any(u8::is_ascii_control) && !legacy::switch::is_on() {
+        } else if has_controls(&listed.key) && !legacy::switch::is_on() {
             // Any placeholder for this key could be mistaken for another key.
             self.omitted += 1;
             return Ok(());

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coronet_net::client::Sibling;
+use coronet_net::text::escape_controls;
 use coronet_net::typed_json::TypedJson;
 use serde::Serialize;
 
@@ -27,7 +28,7 @@ impl ValueJson {
     pub fn to_escaped(&self) -> String {
         match self {
             ValueJson::Plain(bytes) => bytes.to_escaped(),
-            ValueJson::Typed(typed) => typed.value.to_string(),
+            ValueJson::Typed(typed) => escape_controls(typed.value.to_string().as_bytes()),
         }
     }
 }

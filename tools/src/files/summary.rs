@@ -1,6 +1,6 @@
 //! The result of a transfer, printed as text or JSON.
 
-use coronet_net::text::{format_bytes, format_count};
+use coronet_net::text::{format_bytes, format_count, has_controls};
 use serde::Serialize;
 
 use super::journal;
@@ -96,7 +96,7 @@ impl Summary {
 /// Shows printable UTF-8 as it is, other keys percent-encoded.
 pub fn format_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        Ok(text) if !has_controls(key) => text.to_owned(),
         _ => String::from_utf8_lossy(&journal::encode(key)).into_owned(),
     }
 }
