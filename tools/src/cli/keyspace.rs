@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use clap::{Arg, ArgMatches, Args, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
 use serde::Serialize;
 
-use super::confirm::require_flag;
+use super::confirm::{confirm_loss, require_flag};
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 
 const LINEARIZABLE: &str = "linearizable";
+const YES: &str = "yes";
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {
@@ -47,6 +48,7 @@ pub struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = define_yes())]
 pub struct SetArgs {
     /// Name of the keyspace.
     pub name: String,
@@ -67,8 +69,35 @@ fn define_linearizable() -> Arg {
         .long(LINEARIZABLE)
         .value_name("yes|no")
         .num_args(0..=1)
+        .value_parser(parse_switch)
         .default_missing_value("yes")
         .help("Give all reads and writes of a key one order; each then needs a majority. Put it after NAME")
+}
+
+/// The flag takes the next word as its value, even if that was meant as the name.
+fn parse_switch(text: &str) -> Result<String, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "yes" | "true" | "on" | "no" | "false" | "off" | "" => Ok(text.to_owned()),
+        _ => Err("use yes or no, and put the name of the keyspace before --linearizable"),
+    }
+}
+
+fn define_yes() -> Arg {
+    let help = "Do not ask before a change to fifo compaction, which drops data";
+    Arg::new(YES).long(YES).action(ArgAction::SetTrue).help(help)
+}
+
+fn confirm_policy(args: &SetArgs, has_yes: bool) -> Result<(), CliError> {
+    let policy = args.settings.compaction.as_deref().unwrap_or_default().trim();
+    if !policy.to_ascii_lowercase().starts_with("fifo") {
+        return Ok(());
+    }
+    let loss = format!(
+        "within seconds, {policy} deletes the stored data of {} that exceeds its limits, on all \
+         nodes; another policy does not bring it back",
+        args.name
+    );
+    confirm_loss(&loss, "Change the policy?", has_yes)
 }
 
 #[derive(Debug, Args)]
@@ -178,6 +207,7 @@ pub(super) async fn run_with_flags(
                     "no setting to change is given: see --help",
                 ));
             }
+            confirm_policy(args, flags.is_some_and(|(_, flags)| flags.get_flag(YES)))?;
             (vec![client.alter_keyspace(&args.name, &settings).await?], args.settings.json)
         }
         KeyspaceCommand::Drop { name, yes } => {
