@@ -2,6 +2,7 @@
 
 use coronet_ring::upgrade::ClusterVersion;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
@@ -45,6 +46,12 @@ impl Client {
     }
 
     async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {
+        self.fetch_status_as().await
+    }
+
+    /// Reads the members that `T` names from the status of the node this client connected to first.
+    #[doc(hidden)]
+    pub async fn fetch_status_as<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
             .map_err(|error| ClientError::Protocol(format!("invalid status report: {error}")))
     }

@@ -8,15 +8,19 @@
 mod clocks;
 mod concern;
 mod explanation;
+mod history;
 mod settings;
 mod status;
 mod storage;
+mod users;
 mod versions;
 mod voters;
 
 pub use clocks::{ClockOffset, ClockStatus};
 pub use concern::Concern;
 pub use explanation::{ExplainedReplica, Explanation, Step};
+#[doc(hidden)]
+pub use history::HistoryPoint;
 pub use settings::SettingStatus;
 pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
@@ -24,6 +28,8 @@ pub use status::{
 };
 #[doc(hidden)]
 pub use storage::{KeyspaceStorage, WriteAmplification};
+#[doc(hidden)]
+pub use users::{PasswordUse, UsersStatus};
 #[doc(hidden)]
 pub use versions::StatusDocument;
 pub use versions::{NodeRelease, VersionStatus};

@@ -3,7 +3,9 @@
 use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
-use super::{ClockStatus, Concern, KeyspaceStorage, NodeStatus, VoterStatus};
+use super::{
+    ClockStatus, Concern, HistoryPoint, KeyspaceStorage, NodeStatus, UsersStatus, VoterStatus,
+};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,6 +40,12 @@ pub struct StatusDocument<'a> {
     pub concerns: &'a [Concern],
     pub voters: &'a VoterStatus,
     pub storage: &'a [KeyspaceStorage],
+    /// `None` if no data core has reported.
+    pub users: Option<&'a UsersStatus>,
+    /// The partitions of which the node has yet to rebuild keys.
+    pub rebuilding: &'a [u16],
+    /// Oldest first.
+    pub history: &'a [HistoryPoint],
 }
 
 impl StatusDocument<'_> {
@@ -65,7 +73,18 @@ impl VersionStatus {
         concerns: &[Concern],
         voters: &VoterStatus,
     ) -> String {
-        StatusDocument { status, versions: self, clocks, concerns, voters, storage: &[] }.encode()
+        StatusDocument {
+            status,
+            versions: self,
+            clocks,
+            concerns,
+            voters,
+            storage: &[],
+            users: None,
+            rebuilding: &[],
+            history: &[],
+        }
+        .encode()
     }
 }
 

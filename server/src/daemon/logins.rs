@@ -3,13 +3,14 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use crate::node::access::{PasswordVerdict, User, UserDirectory, Users};
 use crate::node::{ConnId, CoreMessage};
 use crate::rt::{Mailbox, RtEnv, give_way, spawn_helper};
-use crate::security::password::{check_digest, check_hash};
+use crate::security::password::{check_digests, check_hashes};
 use crate::security::{FairQueue, ReloadCell};
 
 /// After a restart, all clients of a user wait here until the first of them is checked.
@@ -18,7 +19,8 @@ const MAX_WAITING_CHECKS: usize = 4096;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct PasswordCheck {
-    user: Arc<User>,
+    /// One for each password of the user.
+    entries: Vec<Arc<User>>,
     password: Vec<u8>,
     client_ip: Option<IpAddr>,
     queued_at: Instant,
@@ -28,10 +30,10 @@ struct PasswordCheck {
 
 impl PasswordCheck {
     fn compute_verdict(&self) -> PasswordVerdict {
-        match check_digest(&self.user, &self.password) {
+        match check_digests(&self.entries, &self.password) {
             Some(verdict) => verdict,
             None if self.queued_at.elapsed() > QUEUE_TIMEOUT => PasswordVerdict::Busy,
-            None => check_hash(&self.user, &self.password),
+            None => check_hashes(&self.entries, &self.password),
         }
     }
 
@@ -41,13 +43,13 @@ impl PasswordCheck {
 }
 
 /// Pairs of address and user take turns, so that a flood of wrong passwords delays another login
-/// by one hash per pair.
+/// by one check per pair.
 fn run_checks(arrivals: &Receiver<PasswordCheck>) {
     let mut waiting = FairQueue::new(MAX_WAITING_CHECKS);
     loop {
         let first = if waiting.is_empty() { arrivals.recv().ok() } else { None };
         for check in first.into_iter().chain(arrivals.try_iter().take(MAX_WAITING_CHECKS)) {
-            let source = (check.client_ip, check.user.name.clone());
+            let source = (check.client_ip, check.entries.first().map(|user| user.name.clone()));
             if let Some(evicted) = waiting.push(source, check) {
                 evicted.send_verdict(PasswordVerdict::Busy);
             }
@@ -62,6 +64,7 @@ fn run_checks(arrivals: &Receiver<PasswordCheck>) {
 #[derive(Clone)]
 pub(super) struct LoginThread {
     users: Arc<ReloadCell<Users>>,
+    pub(super) is_outdated: Arc<AtomicBool>,
     checks: SyncSender<PasswordCheck>,
 }
 
@@ -69,7 +72,7 @@ impl LoginThread {
     pub(super) fn start(users: Arc<ReloadCell<Users>>, core_cpus: &[usize]) -> io::Result<Self> {
         let (checks, queue) = sync_channel(MAX_WAITING_CHECKS);
         spawn_helper("logins", core_cpus, move || run_checks(&queue))?;
-        Ok(LoginThread { users, checks })
+        Ok(LoginThread { users, is_outdated: Arc::default(), checks })
     }
 
     pub(super) fn open_directory(&self, env: &RtEnv) -> Box<dyn UserDirectory> {
@@ -94,11 +97,25 @@ impl UserDirectory for CoreDirectory {
         user: &Arc<User>,
         password: &[u8],
     ) -> Option<PasswordVerdict> {
-        if let Some(verdict) = check_digest(user, password) {
+        self.check_passwords(conn, client_ip, std::slice::from_ref(user), password)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.thread.is_outdated.load(Ordering::Relaxed)
+    }
+
+    fn check_passwords(
+        &self,
+        conn: ConnId,
+        client_ip: Option<IpAddr>,
+        entries: &[Arc<User>],
+        password: &[u8],
+    ) -> Option<PasswordVerdict> {
+        if let Some(verdict) = check_digests(entries, password) {
             return Some(verdict);
         }
         let check = PasswordCheck {
-            user: Arc::clone(user),
+            entries: entries.to_vec(),
             password: password.to_vec(),
             client_ip,
             queued_at: Instant::now(),

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coronet_net::client::tls::TlsFileError;
@@ -12,7 +13,7 @@ use super::logins::LoginThread;
 use super::requirements::read_stored_identity;
 use crate::config::Config;
 use crate::node::Shard;
-use crate::node::access::NodeName;
+use crate::node::access::{NodeName, Users, find_entries, list_users};
 use crate::rt::executor::available_cpus;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
@@ -127,26 +128,41 @@ fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonErro
     let mut watch = FileWatch::new(&[&path]);
     let users = ReloadCell::new(read_users(&path)?);
     let thread = LoginThread::start(Arc::clone(&users), cpus).map_err(RtError::from)?;
+    let is_outdated = Arc::clone(&thread.is_outdated);
     poll_forever("reload-users", cpus, move || {
-        let Some(mut loaded) = watch.load_changed(|| read_users(&path)) else { return };
-        let before = users.current();
-        for (name, user) in &mut loaded {
-            match before.get(name) {
-                // An unchanged user retains the digest of its password.
-                Some(old)
-                    if old.password_hash == user.password_hash && old.grants == user.grants =>
-                {
-                    *user = Arc::clone(old);
-                }
-                _ => log_user_event("user-changed", name),
-            }
+        if let Some(mut loaded) = watch.load_changed(|| read_users(&path)) {
+            log_changed_users(&users.current(), &loaded);
+            retain_digests(&users.current(), &mut loaded);
+            users.replace(loaded);
         }
-        for name in before.keys().filter(|name| !loaded.contains_key(*name)) {
-            log_user_event("user-removed", name);
-        }
-        users.replace(loaded);
+        is_outdated
+            .store(watch.is_failure_logged && watch.last_seen != watch.loaded, Ordering::Relaxed);
     })?;
     Ok(thread)
+}
+
+/// A password that stays valid needs no second run of Argon2.
+fn retain_digests(before: &Users, loaded: &mut Users) {
+    for user in loaded.values_mut() {
+        let known =
+            find_entries(before, &user.name).find(|it| it.password_hash == user.password_hash);
+        if let Some(digest) = known.map(|known| known.password_digest.clone()) {
+            Arc::make_mut(user).password_digest = digest;
+        }
+    }
+}
+
+fn log_changed_users(before: &Users, loaded: &Users) {
+    for user in list_users(loaded) {
+        let describe =
+            |users| find_entries(users, &user.name).map(|it| (&it.password_hash, &it.grants));
+        if describe(before).ne(describe(loaded)) {
+            log_user_event("user-changed", &user.name);
+        }
+    }
+    for user in list_users(before).filter(|user| !loaded.contains_key(&user.name)) {
+        log_user_event("user-removed", &user.name);
+    }
 }
 
 fn log_user_event(event: &str, name: &str) {

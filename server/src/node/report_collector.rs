@@ -7,7 +7,9 @@ use coronet_net::ErrorCode;
 use coronet_net::report::{ReportKind, SettingStatus, StatusDocument};
 use coronet_ring::CoreId;
 
-use super::monitor::{ClusterReport, CoreReport, Health, NodeUsage, concerns, metrics, status};
+use super::monitor::{
+    ClusterReport, CoreReport, Health, History, NodeUsage, concerns, metrics, status,
+};
 use super::{CoreMessage, NodeEnv, ReplyAddress};
 use crate::config::Config;
 
@@ -90,6 +92,7 @@ impl Collector {
         let status = status::summarize_reports(&cores, cluster, health, &usage);
         let concerns = concerns::list_concerns(&cores, cluster, health, env.certificate_expiry());
         let mut metrics = None;
+        let mut document = None;
         for ReportRequest { reply_to, kind } in self.waiting.drain(..) {
             if kind == ReportKind::Metrics {
                 let render = || {
@@ -99,15 +102,23 @@ impl Collector {
                 };
                 send_text(env, &reply_to, metrics.get_or_insert_with(render));
             } else {
-                let document = StatusDocument {
-                    status: &status,
-                    versions: &cluster.versions,
-                    clocks: &cluster.clocks,
-                    concerns: &concerns,
-                    voters: &cluster.voters,
-                    storage: &usage.list_storage(),
+                let encode = || {
+                    let rebuilding = cores.iter().flat_map(|core| &core.store.rebuilding);
+                    let histories = cores.iter().map(|core| &core.history);
+                    StatusDocument {
+                        status: &status,
+                        versions: &cluster.versions,
+                        clocks: &cluster.clocks,
+                        concerns: &concerns,
+                        voters: &cluster.voters,
+                        storage: &usage.list_storage(),
+                        users: status::sum_users(&cores).as_ref(),
+                        rebuilding: &rebuilding.copied().collect::<Vec<_>>(),
+                        history: &History::sum_cores(histories, cluster.now),
+                    }
+                    .encode()
                 };
-                send_text(env, &reply_to, &document.encode());
+                send_text(env, &reply_to, document.get_or_insert_with(encode));
             }
         }
     }

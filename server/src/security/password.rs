@@ -1,8 +1,10 @@
 //! Passwords: Argon2id in the file of users, SHA-256 in memory after the first login.
 
+use std::sync::Arc;
+
 use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
 
-use crate::node::access::{PasswordVerdict, User, compute_sha256};
+use crate::node::access::{PasswordVerdict, User, compute_digest};
 
 /// Cost limits for hashes that other tools have created. Coronet's own use 19 MiB and 2 passes.
 const MAX_HASH_MEMORY_KIB: u32 = 256 << 10;
@@ -46,7 +48,22 @@ pub fn check_hash(user: &User, password: &[u8]) -> PasswordVerdict {
     PasswordVerdict::Correct
 }
 
-/// Salted with the stored hash.
-fn compute_digest(hash: &str, password: &[u8]) -> Vec<u8> {
-    compute_sha256(&[hash.as_bytes(), password])
+/// [`check_digest`] for all entries of a user.
+pub(crate) fn check_digests(entries: &[Arc<User>], password: &[u8]) -> Option<PasswordVerdict> {
+    let mut verdict = Some(PasswordVerdict::Wrong);
+    for entry in entries {
+        match check_digest(entry, password) {
+            Some(PasswordVerdict::Correct) => return Some(PasswordVerdict::Correct),
+            Some(_) => {}
+            None => verdict = None,
+        }
+    }
+    verdict
+}
+
+/// [`check_hash`] for the entries of a user that have no digest yet.
+pub(crate) fn check_hashes(entries: &[Arc<User>], password: &[u8]) -> PasswordVerdict {
+    let unknown = entries.iter().filter(|entry| entry.password_digest.get().is_none());
+    let mut verdicts = unknown.map(|entry| check_hash(entry, password));
+    verdicts.find(|verdict| *verdict == PasswordVerdict::Correct).unwrap_or(PasswordVerdict::Wrong)
 }

@@ -1,4 +1,5 @@
 //! The file of users: a TOML table per user with `grants`, and `password` or `certificate = true`.
+//! While a password is being replaced, the user also has `old_password`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table};
 
 use super::password::is_valid_hash;
-use crate::node::access::{Grant, User, Users};
+use crate::node::access::{Grant, User, Users, list_users, to_old_key};
 
 /// The longest common name of a certificate.
 const MAX_NAME_BYTES: usize = 64;
@@ -41,9 +42,13 @@ pub fn parse_users(text: &str) -> Result<Users, String> {
     }
     let mut users = Users::new();
     for (name, entry) in table {
-        let user = parse_user(name.get_ref(), &entry).map_err(|(offset, cause)| {
+        let (user, old_hash) = parse_user(name.get_ref(), &entry).map_err(|(offset, cause)| {
             locate(offset, &format!("user {:?}: {cause}", name.get_ref()))
         })?;
+        if old_hash.is_some() {
+            let old = User { password_hash: old_hash, ..user.clone() };
+            users.insert(to_old_key(&user.name), Arc::new(old));
+        }
         users.insert(user.name.clone(), Arc::new(user));
     }
     Ok(users)
@@ -62,9 +67,11 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-@".contains(&byte)
 }
 
-fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<User, Mistake> {
+/// Also returns the hash of the old password.
+fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<(User, Option<String>), Mistake> {
     let name = parse_name(name).map_err(|cause| blame(entry, cause))?;
     let mut user = User { name, ..User::default() };
+    let mut old_hash = None;
     let mut has_certificate = false;
     for (key, value) in entry.get_ref().as_table().ok_or_else(|| blame(entry, "must be a table"))? {
         let key: &str = key.get_ref();
@@ -73,13 +80,16 @@ fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<User, Mistake>
             ("password", DeValue::String(hash)) if is_valid_hash(hash) => {
                 user.password_hash = Some(hash.to_string());
             }
+            ("old_password", DeValue::String(hash)) if is_valid_hash(hash) => {
+                old_hash = Some(hash.to_string());
+            }
             ("grants", DeValue::Array(grants)) => {
                 user.grants = grants.iter().map(parse_grant).collect::<Result<_, _>>()?;
             }
             _ => {
                 let cause = format!(
-                    "{key:?} is invalid: use password (an Argon2id hash), certificate (true) and \
-                     grants (a list)"
+                    "{key:?} is invalid: use password and old_password (Argon2id hashes), \
+                     certificate (true) and grants (a list)"
                 );
                 return Err(blame(value, cause));
             }
@@ -88,7 +98,10 @@ fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<User, Mistake>
     if has_certificate == user.password_hash.is_some() {
         return Err(blame(entry, "needs either a password or certificate = true"));
     }
-    Ok(user)
+    if has_certificate && old_hash.is_some() {
+        return Err(blame(entry, "has an old_password but no password: remove it"));
+    }
+    Ok((user, old_hash))
 }
 
 fn parse_grant(value: &Spanned<DeValue<'_>>) -> Result<Grant, Mistake> {
@@ -103,7 +116,7 @@ fn blame(value: &Spanned<DeValue<'_>>, cause: impl ToString) -> Mistake {
 
 pub fn format_users(users: &Users) -> String {
     let mut table = Table::new();
-    for (name, user) in users {
+    for user in list_users(users) {
         let grants: Vec<String> = user.grants.iter().map(Grant::to_string).collect();
         let mut entry = Table::new();
         entry.insert("grants".to_owned(), grants.into());
@@ -111,7 +124,9 @@ pub fn format_users(users: &Users) -> String {
             Some(hash) => entry.insert("password".to_owned(), hash.as_str().into()),
             None => entry.insert("certificate".to_owned(), true.into()),
         };
-        table.insert(name.clone(), entry.into());
+        let old = users.get(&to_old_key(&user.name)).and_then(|old| old.password_hash.as_deref());
+        entry.extend(old.map(|hash| ("old_password".to_owned(), hash.into())));
+        table.insert(user.name.clone(), entry.into());
     }
     table.to_string()
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use anstream::eprintln;
 use coronet_net::client::{Client, Topology};
 use coronet_net::codec::TopologyNode;
 use coronet_net::report::{ClockStatus, VoterStatus};
@@ -14,12 +15,14 @@ use super::clocks::{format_clocks, is_time_disputed};
 use super::concerns::Concerns;
 use super::health::Health;
 use super::key::parse_key;
+use super::node_reports::fetch_reports;
 use super::options::{RingArgs, StatusArgs};
 use super::region::RegionStatus;
 use super::render::JsonBytes;
 use super::replica_status::ReplicaStatus;
 use super::ring_plan::RingPlan;
 use super::upgrade::Releases;
+use super::users_status::OldPasswords;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
 use crate::legacy;
@@ -42,6 +45,7 @@ struct StatusJson {
     clocks: Option<ClockStatus>,
     voters: Option<VoterStatus>,
     concerns: Concerns,
+    old_passwords: OldPasswords,
     nodes: Vec<MemberJson>,
 }
 
@@ -96,7 +100,13 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     let releases = Releases::fetch(client, &topology).await;
     let clocks = client.clocks().await.ok().flatten();
     let voters = client.voters().await.ok().flatten();
-    let mut concerns = Concerns::fetch(client, &topology).await;
+    let reports = fetch_reports(client, &topology).await;
+    if reports.iter().any(|report| report.is_denied) {
+        eprintln!("warning: without the right monitor, only readiness is checked");
+    }
+    let health = Health::of(&topology, &reports);
+    let old_passwords = OldPasswords::of(&reports);
+    let mut concerns = Concerns::of(client, &topology, &reports);
     if clocks.as_ref().is_some_and(is_time_disputed) {
         concerns.push("clock", "half of the clocks or more are wrong; check NTP on all nodes");
     }
@@ -110,24 +120,27 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             replicas: topology.replicas,
             replicas_configured: configured,
             partitions: count_partitions(client, &topology),
-            health: Health::of(&topology),
+            health,
             replica_status,
             regions,
             cluster_version: releases.cluster_version(),
             clocks,
             voters,
             concerns,
+            old_passwords,
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
         print_json(&legacy::json::extend(legacy::json::STATUS, json))?;
     } else {
-        let mut text = format_status(&topology, &releases, count_partitions(client, &topology));
+        let mut text =
+            format_status(&topology, &releases, &health, count_partitions(client, &topology));
         if topology.replicas > 1 && topology.table.is_some() {
             text.push_str(&replica_status.format_text());
         }
         text.extend(voters.as_ref().map(VoterStatus::format_voters));
         text.extend(clocks.map(|clocks| format_clocks(&clocks, &topology)));
         text.push_str(&releases.format_text(&topology));
+        text.push_str(&old_passwords.format_text(topology.nodes.len()));
         text.extend(regions.as_ref().map(RegionStatus::format_text));
         text.push_str(&format_replica_shortfall(&topology, configured));
         // Without the right to list them, the warning is left out.
@@ -203,7 +216,12 @@ fn count_partitions(client: &Client, topology: &Topology) -> u32 {
     table.map_or_else(|| client.layout().partitions(), |table| table.subpartition_count())
 }
 
-fn format_status(topology: &Topology, releases: &Releases, partitions: u32) -> String {
+fn format_status(
+    topology: &Topology,
+    releases: &Releases,
+    health: &Health,
+    partitions: u32,
+) -> String {
     let alive = topology.nodes.iter().filter(|node| node.alive).count();
     let nodes = topology.nodes.len() + topology.missing.len();
     let placement = match &topology.table {
@@ -240,7 +258,7 @@ fn format_status(topology: &Topology, releases: &Releases, partitions: u32) -> S
         );
     }
     if topology.table.is_some() {
-        text.push_str(&Health::of(topology).format_text());
+        text.push_str(&health.format_text());
     }
     text
 }
@@ -336,7 +354,8 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
         };
         print_json(&legacy::json::extend(legacy::json::RING, json))?;
     } else {
-        let mut text = format_ring(&topology, table.subpartition_count(), &balance);
+        let health = Health::of(&topology, &fetch_reports(client, &topology).await);
+        let mut text = format_ring(&topology, table.subpartition_count(), &balance, &health);
         text.push_str(&format_replica_shortfall(&topology, configured));
         if let Some(key) = &key {
             text.push_str(&format_key(key));
@@ -373,7 +392,7 @@ fn locate_key(topology: &Topology, key: &[u8]) -> KeyJson {
     KeyJson { key: JsonBytes::of(key), partition: partition.0, replicas: replicas.collect() }
 }
 
-fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> String {
+fn format_ring(topology: &Topology, partitions: u32, balance: &Balance, health: &Health) -> String {
     let mut text = format!(
         "{partitions} partitions on {}, {} of each key, {}\n",
         format_count(balance.nodes.len(), "node"),
@@ -419,7 +438,7 @@ fn format_ring(topology: &Topology, partitions: u32, balance: &Balance) -> Strin
              although there are enough racks; see `coronet cluster plan`"
         ),
     };
-    text.push_str(&Health::of(topology).format_text());
+    text.push_str(&health.format_text());
     if balance.under_replicated > 0 {
         let short = balance.under_replicated;
         let _ = writeln!(
@@ -469,7 +488,7 @@ pub(super) mod tests {
 
     #[test]
     fn status_marks_the_node_that_is_down() {
-        let text = format_status(&build_topology(), &Releases::default(), 64);
+        let text = format_status(&build_topology(), &Releases::default(), &Health::default(), 64);
         assert!(text.starts_with("2 of 3 nodes alive, 2 replicas of each key, 64 partitions"));
         assert!(text.contains("placement of epoch 7"), "{text}");
         let down: Vec<_> = text.lines().filter(|line| line.starts_with("DOWN")).collect();
@@ -502,7 +521,7 @@ pub(super) mod tests {
     fn ring_shows_a_bar_per_node_and_the_replicas_of_a_key() {
         let topology = build_topology();
         let balance = topology.table.as_ref().unwrap().measure_balance();
-        let text = format_ring(&topology, 64, &balance);
+        let text = format_ring(&topology, 64, &balance, &Health::default());
         let bars: Vec<_> = text.lines().filter(|line| line.contains("###")).collect();
         assert_eq!(bars.len(), 3, "{text}");
         assert!(text.contains("all replicas of each partition are on different racks"));

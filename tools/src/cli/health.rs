@@ -1,35 +1,45 @@
-//! How many partitions have lost replicas because nodes are down.
+//! How many partitions have lost replicas because nodes are down or rebuild them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use coronet_net::client::Topology;
 use coronet_ring::NodeId;
 use serde::Serialize;
 
-/// Partitions by the number of live replicas, in the default keyspace.
+use super::node_reports::NodeReport;
+
+/// Partitions by the number of replicas that are alive and not being rebuilt, in the default keyspace.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Health {
-    /// All replicas are alive.
+    /// All replicas serve.
     complete: usize,
-    /// A majority of the replicas is alive, and at least one is down.
+    /// A majority of the replicas serves, and at least one does not.
     degraded: usize,
-    /// At most half of the replicas are alive: strict quorum requests fail.
+    /// At most half of the replicas serve: strict quorum requests fail.
     without_majority: usize,
     /// All replicas are down: only fallback replicas accept writes.
     without_replica: usize,
 }
 
 impl Health {
-    pub(super) fn of(topology: &Topology) -> Health {
+    /// `reports` are in the order of `topology.nodes`.
+    pub(super) fn of(topology: &Topology, reports: &[NodeReport]) -> Health {
+        let reports: BTreeMap<_, _> =
+            topology.nodes.iter().map(|node| node.id).zip(reports).collect();
         let mut health = Health::default();
         let Some(table) = &topology.table else { return health };
         for subpartition in table.subpartitions() {
             let replicas = table.preference_list(subpartition, topology.replicas);
-            let alive = replicas.iter().filter(|id| is_alive(topology, **id)).count();
-            match alive {
+            let alive = replicas.iter().filter(|id| is_alive(topology, **id));
+            let is_rebuilding = |id: &NodeId| {
+                reports.get(id).is_some_and(|it| it.is_rebuilding(subpartition.partition))
+            };
+            let serving = alive.clone().filter(|id| !is_rebuilding(id)).count();
+            match alive.count() {
                 0 => health.without_replica += 1,
-                _ if alive == replicas.len() => health.complete += 1,
-                _ if alive > replicas.len() / 2 => health.degraded += 1,
+                _ if serving == replicas.len() => health.complete += 1,
+                _ if serving > replicas.len() / 2 => health.degraded += 1,
                 _ => health.without_majority += 1,
             }
         }
@@ -67,7 +77,22 @@ mod tests {
 
     fn measure_health(topology: &mut Topology, alive: [bool; 3]) -> Health {
         topology.nodes.iter_mut().zip(alive).for_each(|(node, alive)| node.alive = alive);
-        Health::of(topology)
+        Health::of(topology, &[])
+    }
+
+    #[test]
+    fn rebuild_counts_for_its_partitions_or_else_for_all() {
+        let mut topology = build_topology();
+        measure_health(&mut topology, [true; 3]);
+        for (status, without_majority) in [
+            (r#"{"rebuilding": [3, 9]}"#, 2),
+            (r#"{"concerns": [{"kind": "rebuilding", "text": ""}]}"#, 64),
+        ] {
+            let reports = [status; 3].map(|status| serde_json::from_str(status).unwrap());
+            let expected =
+                Health { complete: 64 - without_majority, without_majority, ..Health::default() };
+            assert_eq!(Health::of(&topology, &reports), expected);
+        }
     }
 
     #[test]

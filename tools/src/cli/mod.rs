@@ -26,10 +26,12 @@ mod identity;
 mod key;
 mod key_sort;
 pub mod keyspace;
+mod keyspace_flag;
 mod legacy;
 pub mod listing;
 mod manuals;
 mod mutate;
+mod node_reports;
 pub mod options;
 mod quorum;
 mod region;
@@ -47,6 +49,7 @@ mod top;
 mod truncate;
 mod upgrade;
 mod user;
+mod users_status;
 pub mod verbs;
 mod watch;
 
@@ -168,6 +171,7 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
 
 /// Runs the subcommands that use the client library.
 async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, CliError> {
+    keyspace_flag::warn_if_ignored(&options.command, matches);
     check_consent(&options.command)?;
     let addr = &options.addr;
     let in_keyspace = async |request| {
@@ -220,7 +224,14 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         Command::Backup(command) => backup::run(addr, command).await,
         Command::Restore(args) => backup::restore::run(addr, &options.keyspace, args).await,
         Command::Debug(command) => debug::run(addr, command).await,
-        Command::Repair(args) => repair::repair_replicas(&client::connect(addr).await?, args).await,
+        Command::Repair(args) => {
+            let name = args.name.clone().or_else(|| keyspace_flag::find_selected(options, matches));
+            repair::repair_replicas(
+                &client::connect(addr).await?,
+                &repair::RepairArgs { name, ..*args },
+            )
+            .await
+        }
         Command::Quorum(command) => {
             quorum::run(&client::connect(addr).await?.keyspace(&options.keyspace), command).await
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anstream::{eprint, eprintln};
 use clap::Args;
+use coronet_net::ErrorCode;
 use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::text::{format_bytes, format_count};
@@ -20,7 +21,7 @@ const REPEAT_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct RepairArgs {
-    /// Repair only this keyspace. Defaults to all.
+    /// Repair only this keyspace. Defaults to that of --keyspace, or else to all.
     #[arg(value_name = "KEYSPACE")]
     pub name: Option<String>,
     /// Compare every key, instead of those whose checksums differ. Reads all data. Before
@@ -46,7 +47,18 @@ impl RepairingNode {
         let before = client.stats().await?;
         let keyspace = args.name.as_deref().unwrap_or_default();
         let command = AdminRequest::Repair { keyspace, is_full: args.full };
-        let reply = client.admin(command, &RequestOptions::new()).await?;
+        let reply = client.admin(command, &RequestOptions::new()).await;
+        let reply = reply.map_err(|error| match error.code() {
+            // The client's text would name the keyspace of its connection.
+            Some(ErrorCode::UnknownKeyspace) if args.name.is_some() => {
+                let text = format!(
+                    "unknown keyspace {keyspace:?}, or it has FIFO compaction, whose replicas are \
+                     not compared: see `coronet keyspace ls`"
+                );
+                CliError::new(Exit::Unavailable, text)
+            }
+            _ => error.into(),
+        })?;
         let round = reply.get("repair_round").unwrap_or(0);
         let now = before.clone();
         Ok(RepairingNode { address: address.to_owned(), client, round, before, now })
@@ -139,6 +151,9 @@ fn count_failed_comparisons(sum: impl Fn(&str) -> u64) -> u64 {
 }
 
 pub async fn repair_replicas(client: &Client, args: &RepairArgs) -> Result<Exit, CliError> {
+    if let Some(name) = &args.name {
+        eprintln!("comparing only the keyspace {name}");
+    }
     let summary = repeat_refused_round(|| run_round(client, args), REPEAT_DELAY).await?;
     if args.json {
         print_json(&summary)?;

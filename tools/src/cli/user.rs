@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use coronet_net::codec::MAX_CREDENTIAL_BYTES;
 use coronet_net::text::read_lines;
-use coronet_server::node::access::{Grant, User, Users};
+use coronet_server::node::access::{Grant, User, Users, list_users, to_old_key};
 use coronet_server::security::password::hash_password;
 use coronet_server::security::users_file::{format_users, parse_name, read_users};
 
@@ -49,11 +49,22 @@ enum UserCommand {
         #[command(flatten)]
         source: PasswordSource,
     },
-    /// Give a user a new random password and print it. Nodes close the user's connections.
+    /// Give a user a new random password and print it. Without --keep-old, nodes close the user's
+    /// connections.
     Passwd {
         name: String,
+        /// Let the present password work, too, until `coronet user retire`.
+        #[arg(long)]
+        keep_old: bool,
         #[command(flatten)]
         source: PasswordSource,
+    },
+    /// Remove the old password that `passwd --keep-old` has left. Nodes close its connections.
+    Retire {
+        name: String,
+        /// Remove the new password instead, which undoes the change.
+        #[arg(long)]
+        new: bool,
     },
     /// Give a user further rights.
     #[command(after_help = GRANTS_HELP)]
@@ -110,8 +121,22 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
                 return set_password(find_user(users, name)?, source);
             }
         }
-        UserCommand::Passwd { name, source } => {
+        UserCommand::Passwd { name, keep_old, source } => {
+            if *keep_old {
+                keep_password(users, name)?;
+            } else {
+                users.remove(&to_old_key(name));
+            }
             return set_password(find_user(users, name)?, source);
+        }
+        UserCommand::Retire { name, new } => {
+            find_user(users, name)?;
+            let old = users.remove(&to_old_key(name)).ok_or_else(|| {
+                CliError::usage(format!("user {name} has no old password: see `coronet user ls`"))
+            })?;
+            if *new {
+                users.insert(name.clone(), old);
+            }
         }
         UserCommand::Grant { name, grant } => {
             let grants = &mut find_user(users, name)?.grants;
@@ -129,25 +154,46 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
         }
         UserCommand::Rm { name } => {
             find_user(users, name)?;
-            users.remove(name);
+            users.retain(|_, user| user.name != *name);
             if users.is_empty() {
                 return Err(CliError::usage(
                     "nodes refuse a file without users: add another first",
                 ));
             }
         }
-        UserCommand::Ls => return Ok(users.values().map(|user| format_user(user)).collect()),
+        UserCommand::Ls => {
+            return Ok(list_users(users).map(|user| format_user(users, user)).collect());
+        }
     }
     Ok(String::new())
 }
 
 fn find_user<'a>(users: &'a mut Users, name: &str) -> Result<&'a mut User, CliError> {
     let unknown = || CliError::usage(format!("there is no user {name}: see `coronet user ls`"));
-    users.get_mut(name).map(Arc::make_mut).ok_or_else(unknown)
+    users.get_mut(name).filter(|user| user.name == name).map(Arc::make_mut).ok_or_else(unknown)
 }
 
-fn format_user(user: &User) -> String {
-    let method = if user.password_hash.is_some() { "password" } else { "certificate" };
+fn keep_password(users: &mut Users, name: &str) -> Result<(), CliError> {
+    let old = find_user(users, name)?.clone();
+    if old.password_hash.is_none() {
+        return Err(CliError::usage(format!("user {name} has no password: omit --keep-old")));
+    }
+    if users.contains_key(&to_old_key(name)) {
+        return Err(CliError::usage(format!(
+            "user {name} has two passwords already: remove the old one with `coronet user retire \
+             {name}`, or the new one with its option --new"
+        )));
+    }
+    users.insert(to_old_key(name), Arc::new(old));
+    Ok(())
+}
+
+fn format_user(users: &Users, user: &User) -> String {
+    let method = match user.password_hash {
+        Some(_) if users.contains_key(&to_old_key(&user.name)) => "2-passwords",
+        Some(_) => "password",
+        None => "certificate",
+    };
     let grants: Vec<String> = user.grants.iter().map(Grant::to_string).collect();
     format!("{:<16} {method:<11} {}\n", user.name, grants.join(" "))
 }

@@ -176,6 +176,18 @@ fn replaced_disk_accepts_writes_and_returns_no_wrong_value_during_its_rebuild() 
     assert_all_keys(&cluster, 0, b"old");
     let status = run_coronet(&cluster.addresses()[1], &["status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("REBUILDING"));
+    for command in ["status", "ring"] {
+        cluster::wait_until("one complete replica is no majority", || {
+            let output = run_coronet(&cluster.addresses()[1], &[command]).stdout;
+            String::from_utf8(output).unwrap().contains("WITHOUT a majority")
+        });
+    }
+    crate::expect_failure(
+        &cluster.addresses()[1],
+        "repair --keyspace none",
+        5,
+        "keyspace \"none\"",
+    );
     cluster::wait_until("top shows the rebuild", || {
         let top = run_coronet(&cluster.addresses()[0], &["top", "--once"]).stdout;
         String::from_utf8_lossy(&top).contains("REBUILDING")

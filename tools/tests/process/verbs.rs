@@ -32,11 +32,19 @@ fn put_stores_only_what_was_meant_as_a_value() {
 fn listed_lines_never_name_other_keys() {
     let (_scratch, server) = start_node();
     let addr = &server.addr;
-    for key in ["victim", "p/plain", "p/%0avictim", "p/%00%ff%20%5c%25"] {
+    for key in [
+        "victim",
+        "p/plain",
+        "p/%0avictim",
+        "p/%00%ff%20%5c%25",
+        "p/%c2%85victim",
+        "p/%ff%c2%9b",
+        "p/%e2%80%a8victim",
+    ] {
         run_line(addr, &format!("put --escaped {key} v"));
     }
     assert_eq!(support::run_coronet(addr, &["ls", "p/"]).stdout, b"p/plain\n");
-    expect_failure(addr, "ls p/", 8, "left out 2 keys");
+    expect_failure(addr, "ls p/", 8, "left out 5 keys");
     for key in run_line(addr, "ls -e p%2f").lines() {
         run_line(addr, &format!("del -e {key}"));
     }
@@ -44,6 +52,29 @@ fn listed_lines_never_name_other_keys() {
     expect_failure(addr, "get -e 100%", 2, "%25");
     expect_failure(addr, "ls --cursor abc", 2, "invalid cursor");
     expect_failure(addr, "ls --cursor -bcdabcd", 2, "invalid cursor");
+}
+
+#[test]
+fn watch_escapes_control_characters_of_typed_values() {
+    let (_scratch, server) = start_node();
+    run_line(&server.addr, "keyspace set default --feed 1MiB");
+    run_line(&server.addr, "mutate tags add a\u{85}b");
+    assert_eq!(run_line(&server.addr, "watch --oldest --once"), "put\ttags\t[\"a\\u0085b\"]\n");
+}
+
+#[test]
+fn flag_that_is_misplaced_ignored_or_drops_data_is_explained() {
+    let (_scratch, server) = start_node();
+    for (line, code, message) in [
+        ("keyspace create --linearizable ids", 2, "before --linearizable"),
+        ("keyspace set --linearizable default", 2, "before --linearizable"),
+        ("scrub --now --keyspace default", 0, "--keyspace has no effect"),
+        ("--keyspace carts accept-loss", 2, "--keyspace has no effect"),
+        ("keyspace set default --compaction fifo(max=2GB)", 0, "deletes the stored data"),
+        ("keyspace set default --compaction fifo(ttl=1.5h) --yes", 0, "deletes the stored data"),
+    ] {
+        expect_failure(&server.addr, line, code, message);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use coronet_net::report::ReportKind;
 
 use super::{Grant, NodeName, Right, Scope};
 
-/// Keyed by user name.
+/// Keyed by user name. A user with two passwords has a second entry, `NAME:old`.
 pub type Users = BTreeMap<String, Arc<User>>;
 
 #[derive(Debug, Clone, Default)]

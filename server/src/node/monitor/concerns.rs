@@ -34,6 +34,7 @@ pub(crate) fn list_concerns(
         ("unreachable", check_members(cluster).filter(|_| !health.is_starting())),
         ("clock", check_clock(cluster).filter(|_| uptime >= CLOCK_GRACE_PERIOD)),
         ("certificate", certificate_expiry.and_then(|at| check_certificate(cluster, at))),
+        ("users", check_users(cores)),
         ("region_lag", check_regions(cluster, uptime)),
     ];
     let found = checks.into_iter().filter_map(|(kind, text)| Some(Concern::new(kind, text?)));
@@ -67,6 +68,12 @@ fn check_damage(cores: &[CoreReport]) -> Option<String> {
 fn check_rebuild(cores: &[CoreReport]) -> Option<String> {
     let left: u64 = cores.iter().map(|core| core.node_stats().incomplete_partitions).sum();
     (left > 0).then(|| format!("{left} partitions are not rebuilt yet; stop no other node"))
+}
+
+fn check_users(cores: &[CoreReport]) -> Option<String> {
+    let text = "the file of users cannot be used; the previous users apply, and the node would not \
+                start again; its log says what to correct";
+    cores.iter().any(|core| core.users.is_outdated).then(|| text.to_owned())
 }
 
 fn check_members(cluster: &ClusterReport) -> Option<String> {

@@ -6,10 +6,11 @@ use std::time::Duration;
 use coronet_lsm::CompactionPolicy;
 use coronet_lsm::env::Nanos;
 use coronet_net::report::{
-    ClockStatus, Concern, MemberStatus, RingStatus, VersionStatus, VoterStatus,
+    ClockStatus, Concern, MemberStatus, RingStatus, UsersStatus, VersionStatus, VoterStatus,
 };
 use coronet_ring::{CoreId, KeyspaceId, NodeId};
 
+use super::history::History;
 use super::hot_keys::{CountedKey, LargestValues};
 use super::requests::RequestStats;
 use super::slow_log::SlowLog;
@@ -27,7 +28,16 @@ pub struct CoreReport {
     pub(crate) most_written: Vec<CountedKey>,
     pub(crate) largest: LargestValues,
     pub(crate) slow_log: SlowLog,
+    pub(crate) history: History,
+    pub(crate) users: UsersReport,
     pub(crate) store: StoreReport,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UsersReport {
+    pub status: UsersStatus,
+    /// The present file of users cannot be used.
+    pub is_outdated: bool,
 }
 
 #[derive(Debug)]
@@ -36,6 +46,8 @@ pub(crate) struct StoreReport {
     /// A tree retains its policy while the definition of its keyspace names none.
     pub policies: BTreeMap<KeyspaceId, CompactionPolicy>,
     pub hints: BTreeMap<NodeId, HintBacklog>,
+    /// The partitions with keys that are not rebuilt yet.
+    pub rebuilding: Vec<u16>,
 }
 
 impl CoreReport {

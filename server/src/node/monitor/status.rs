@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use coronet_lsm::histogram::Histogram;
 use coronet_net::report::{
-    HintStatus, HotKey, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest,
+    HintStatus, HotKey, LargeValue, NodeStatus, OpStatus, RepairStatus, SlowRequest, UsersStatus,
 };
 
 use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
@@ -47,6 +47,16 @@ pub(crate) fn summarize_reports(
         largest_values: combine_largest_values(cores, cluster),
         slow_requests: combine_slow_logs(cores, cluster),
     }
+}
+
+/// All cores adopt new users within one tick, so the first stands for the node.
+pub(crate) fn sum_users(cores: &[CoreReport]) -> Option<UsersStatus> {
+    let (first, others) = cores.split_first()?;
+    let mut sum = first.users.status.clone();
+    for (name, usage) in others.iter().flat_map(|core| &core.users.status.old_passwords) {
+        sum.old_passwords.entry(name.clone()).or_default().add(*usage);
+    }
+    Some(sum)
 }
 
 fn sum_requests(cores: &[CoreReport], op: TimedOp) -> OpStatus {

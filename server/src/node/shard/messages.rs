@@ -56,6 +56,7 @@ impl<E: NodeEnv> Shard<E> {
                     clients: inner.live_bytes.collect_client_stats(&stats),
                     policies: store.keyspaces().list_policies(),
                     hints: store.hint_counts().list_backlogs(),
+                    rebuilding: store.incomplete().list_partitions(),
                 };
                 connections.send_report(stats, stored);
             }

@@ -55,6 +55,41 @@ fn status_and_metrics_sum_the_requests_of_all_cores() {
     }
 }
 
+#[test]
+fn first_status_has_the_load_of_a_minute_ago_and_forgets_it_after_five() {
+    let node = TestNode::new(2);
+    let pass_windows = |count| {
+        for _ in 0..5 * count {
+            node.tick_after(Duration::from_secs(1));
+            while node.deliver_messages() {}
+        }
+    };
+    let fetch_history = || {
+        let status = fetch_path(&node.connect_as(0, HTTP), "/status").1;
+        serde_json::from_str::<Value>(&status).unwrap()["history"].as_array().unwrap().clone()
+    };
+    pass_windows(2);
+    for core in 0..2 {
+        let conn = node.connect_as(core, HTTP);
+        conn.send_bytes(format_get("a").repeat(25).as_bytes());
+        // The node refuses this write without waiting for its disk, so no time passes.
+        conn.send_bytes(b"DELETE /ks/none/kv/b HTTP/1.1\r\n\r\n");
+        while node.deliver_messages() || !conn.take().0.is_empty() {}
+    }
+    pass_windows(12);
+    let mut busy = fetch_history();
+    busy.retain(|point| point["reads_per_second"] != 0.0);
+    let [point] = &busy[..] else { panic!("{busy:?}") };
+    let figure = |name: &str| point[name].as_f64().unwrap();
+    assert!((60.0..70.0).contains(&figure("age_seconds")), "{point}");
+    assert_eq!(figure("reads_per_second").round(), 10.0);
+    assert_eq!((figure("writes_per_second") * 5.0).round(), 2.0);
+    pass_windows(50);
+    let history = fetch_history();
+    assert_eq!(history.len(), 60);
+    assert!(history.iter().all(|point| point["reads_per_second"] == 0.0));
+}
+
 /// A word that ends with '_' is only the start of a pattern.
 fn is_metric_name(word: &str) -> bool {
     word.starts_with("coronet_") && !word.ends_with('_')

@@ -8,20 +8,22 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Credentials, OperatorCommand, Request};
 use coronet_net::report::ReportKind;
 use coronet_net::{ErrorCode, Op};
-use coronet_ring::KeyspaceId;
+use coronet_ring::{KeyspaceId, NodeId};
 
 use super::connection::Connection;
+use super::known_users::KnownUsers;
 use super::table::ConnectionTable;
 use crate::node::access::{
-    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Right, Scope, User, UserDirectory, Users,
-    describe_request, format_audit_line, is_audited,
+    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Right, Scope, User, UserDirectory,
+    compute_digest, describe_request, format_audit_line, is_audited,
 };
+use crate::node::monitor::UsersReport;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::store::Keyspaces;
 use crate::node::{ConnId, NodeEnv, PendingReply};
 
-/// A failed login gets its reply 250 ms after it arrived. That exceeds the time to hash a password,
-/// so the time of the reply does not show whether the user exists.
+/// A failed login gets its reply 250 ms after it arrived. That exceeds the time to hash a password
+/// twice, so the time of the reply does not show whether the user exists.
 const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 
 /// The origin of a connection, and its user after the login.
@@ -36,6 +38,10 @@ pub(in crate::node::shard) struct ClientSession {
 impl ClientSession {
     pub(super) fn is_anonymous(&self) -> bool {
         self.user.is_none()
+    }
+
+    pub(super) fn user(&self) -> Option<&User> {
+        self.user.as_deref()
     }
 
     pub fn can_read_stats(&self) -> bool {
@@ -54,29 +60,42 @@ pub(super) struct PendingLogin {
     /// The reply if the login succeeds.
     welcome: Vec<u8>,
     user_name: String,
-    /// The hash that the password is compared with.
-    password_hash: Option<String>,
+    /// The entries of the user that the password is compared with, the newest first.
+    entries: Vec<Arc<User>>,
+    /// The digest that the old entry has if the password is the old one.
+    old_digest: Option<Vec<u8>>,
     /// `None` while the password is hashed.
     failure: Option<RequestError>,
     fails_at: Nanos,
 }
 
+impl PendingLogin {
+    /// The hash that a correct password has matched.
+    fn find_matched_hash(&self) -> Option<&str> {
+        let is_old = |old: &&Arc<User>| old.password_digest.get() == self.old_digest.as_ref();
+        self.entries.get(1).filter(is_old).or(self.entries.first())?.password_hash.as_deref()
+    }
+}
+
 pub(super) struct AccessControl<E> {
     env: E,
+    node: NodeId,
     directory: Box<dyn UserDirectory>,
-    users: RefCell<Arc<Users>>,
+    users: RefCell<KnownUsers>,
     failed_logins: RefCell<RefusalLog>,
     /// Separate from `failed_logins`, so that anonymous clients cannot hide the refusals of a user.
     denials: RefCell<RefusalLog>,
 }
 
 impl<E: NodeEnv> AccessControl<E> {
-    pub(super) fn new(env: E, directory: Box<dyn UserDirectory>) -> Self {
-        let users = RefCell::new(directory.current_users());
+    pub(super) fn new(env: E, node: NodeId, directory: Box<dyn UserDirectory>) -> Self {
+        let mut users = KnownUsers::default();
+        users.adopt_users(directory.current_users());
         AccessControl {
             env,
+            node,
             directory,
-            users,
+            users: RefCell::new(users),
             failed_logins: RefCell::default(),
             denials: RefCell::default(),
         }
@@ -86,7 +105,7 @@ impl<E: NodeEnv> AccessControl<E> {
     pub(super) fn open_session(&self, conn: &mut Connection, origin: ClientOrigin) {
         let user = match &origin.principal {
             Some(Principal::Node(name)) => Some(Arc::new(User::for_node(name))),
-            Some(Principal::User(name)) => self.find_user(name, None),
+            Some(Principal::User(name)) => self.users.borrow().find_user(name, None),
             None => None,
         };
         if let Some(front_end) = &mut conn.front_end {
@@ -111,12 +130,6 @@ impl<E: NodeEnv> AccessControl<E> {
         }
     }
 
-    /// The user, if it still logs in with this hash; with `None`, by certificate.
-    fn find_user(&self, name: &str, password_hash: Option<&str>) -> Option<Arc<User>> {
-        let users = self.users.borrow();
-        users.get(name).filter(|user| user.password_hash.as_deref() == password_hash).cloned()
-    }
-
     /// Replies to a HELLO now or later: with `welcome`, or an error that closes the connection.
     pub(super) fn start_login(
         &self,
@@ -137,22 +150,20 @@ impl<E: NodeEnv> AccessControl<E> {
                 return reply.write_error(&error, &mut conn.output);
             }
         };
-        let user = self.users.borrow().get(credentials.user).cloned();
+        let entries = self.users.borrow().list_entries(credentials.user);
+        let ip = conn.session.as_ref().and_then(|session| Some(session.origin.address?.ip()));
+        let verdict =
+            self.directory.check_passwords(reply.conn(), ip, &entries, credentials.password);
+        let old_hash = entries.get(1).and_then(|old| old.password_hash.as_deref());
         conn.pending_login = Some(Box::new(PendingLogin {
             reply: reply.clone(),
             welcome,
             user_name: credentials.user.to_owned(),
-            password_hash: user.as_ref().and_then(|user| user.password_hash.clone()),
+            old_digest: old_hash.map(|hash| compute_digest(hash, credentials.password)),
+            entries,
             failure: None,
             fails_at: self.env.now().after(FAILED_LOGIN_DELAY),
         }));
-        let ip = conn.session.as_ref().and_then(|session| Some(session.origin.address?.ip()));
-        let verdict = match &user {
-            Some(user) => {
-                self.directory.check_password(reply.conn(), ip, user, credentials.password)
-            }
-            None => Some(PasswordVerdict::Wrong),
-        };
         if let Some(verdict) = verdict {
             self.finish_login(conn, verdict);
         }
@@ -175,9 +186,10 @@ impl<E: NodeEnv> AccessControl<E> {
     fn finish_login(&self, conn: &mut Connection, verdict: PasswordVerdict) {
         let Some(mut login) = conn.pending_login.take() else { return };
         // The users may have changed while the password was hashed.
-        let user = self.find_user(&login.user_name, login.password_hash.as_deref());
+        let user = self.users.borrow().find_user(&login.user_name, login.find_matched_hash());
         let error = match (verdict, user, &mut conn.session) {
             (PasswordVerdict::Correct, Some(user), Some(session)) => {
+                self.users.borrow_mut().record_login(&user, self.env.now());
                 session.user = Some(user);
                 session.is_unexplained.set(false);
                 return conn.accept_hello(&login.welcome);
@@ -256,9 +268,11 @@ impl<E: NodeEnv> AccessControl<E> {
             self.log_event(conn, "denied", &user.name, detail);
         }
         let text = format!(
-            "user {} lacks the right `{}` for this {op}: add it with `coronet user grant`",
+            "user {} lacks the right `{}` for this {op}: add it with `coronet user grant`, \
+             and copy the file to every node (this is {})",
             user.name,
             right.name(),
+            self.node,
         );
         RequestError::new(ErrorCode::Denied, text)
     }
@@ -270,21 +284,24 @@ impl<E: NodeEnv> AccessControl<E> {
                 self.env.log(&line);
             }
         }
-        let current = self.directory.current_users();
-        if !Arc::ptr_eq(&current, &self.users.borrow()) {
-            self.users.replace(current);
+        if self.users.borrow_mut().adopt_users(self.directory.current_users()) {
             connections.for_each(|id, conn| self.refresh_user(connections, id, conn));
         }
     }
 
-    /// Closes the connection if its user was removed or has another password.
+    pub(super) fn build_report(&self, connections: &ConnectionTable) -> UsersReport {
+        let status = self.users.borrow().build_status(connections, self.env.now());
+        UsersReport { status, is_outdated: self.directory.is_outdated() }
+    }
+
+    /// Closes the connection if its user or its password was removed.
     fn refresh_user(&self, connections: &ConnectionTable, id: ConnId, conn: &mut Connection) {
         let Some(session) = &mut conn.session else { return };
         let Some(user) = &session.user else { return };
         if matches!(session.origin.principal, Some(Principal::Node(_))) {
             return;
         }
-        session.user = self.find_user(&user.name, user.password_hash.as_deref());
+        session.user = self.users.borrow().find_user(&user.name, user.password_hash.as_deref());
         if session.is_anonymous() {
             conn.is_closing = true;
             connections.mark_dirty(conn, id);

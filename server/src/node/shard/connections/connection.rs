@@ -507,8 +507,9 @@ impl Connection {
     }
 
     /// Ends the connection of a front end after a timeout; false if it has none.
-    pub(super) fn end_front_end(&mut self, timeout: Timeout) -> bool {
+    pub(super) fn end_front_end(&mut self, timeout: Timeout, wall_micros: u64) -> bool {
         let Some(front_end) = &mut self.front_end else { return false };
+        front_end.set_time(wall_micros);
         match timeout {
             Timeout::PartialFrame => front_end.on_timeout(),
             // The client would mistake an error message for the reply to its next request.

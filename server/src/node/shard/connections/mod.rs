@@ -12,6 +12,7 @@ mod access;
 mod batches;
 mod connection;
 mod explain;
+mod known_users;
 mod monitor;
 mod proxies;
 mod read_ahead;
@@ -85,7 +86,8 @@ impl<E: NodeEnv> Connections<E> {
     }
 
     pub fn require_users(&self, directory: Box<dyn UserDirectory>) {
-        self.access.get_or_init(|| AccessControl::new(self.context.env().clone(), directory));
+        let node = self.context.config().node_id;
+        self.access.get_or_init(|| AccessControl::new(self.context.env().clone(), node, directory));
     }
 
     /// Calls `origin` only if the node has users.
@@ -241,7 +243,7 @@ impl<E: NodeEnv> Connections<E> {
             }
             let Some(timeout) = conn.check_timeouts(self.context.limits(), now) else { return };
             count(&self.context.counters().connections_timed_out);
-            if conn.end_front_end(timeout) {
+            if conn.end_front_end(timeout, self.context.env().wall_micros()) {
                 return self.table.mark_dirty(conn, id);
             }
             let error = RequestError::from_timeout(timeout, self.context.limits());

@@ -12,14 +12,12 @@ use super::Connections;
 use super::connection::Connection;
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
-    CoreReport, CountedKey, HotKeys, KeyStart, LargestValues, ReplyGroup, RequestResult,
-    RequestStats, RequestTag, Sampler, SlowLog, StoreReport,
+    CoreReport, CountedKey, History, HotKeys, KeyStart, LargestValues, ReplyGroup, RequestResult,
+    RequestStats, RequestTag, Sampler, SlowLog, StoreReport, find_window,
 };
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
 
-/// Rates and recent latencies cover the current window and the one before.
-const WINDOW_DURATION: Duration = Duration::from_secs(5);
 /// Smooths the rates of a node that has just started.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 
@@ -30,6 +28,8 @@ pub(super) struct CoreMonitor {
     writes: SampledKeys,
     largest: LargestValues,
     slow_log: SlowLog,
+    history: History,
+    /// Rates and recent latencies cover the current window and the one before.
     window_start: Nanos,
     previous_window_start: Nanos,
 }
@@ -72,7 +72,9 @@ impl CoreMonitor {
     pub(super) fn tick(&mut self, now: Nanos) {
         self.reads.tick();
         self.writes.tick();
-        if now.since(self.window_start) >= WINDOW_DURATION {
+        if find_window(now) > find_window(self.window_start) {
+            let duration = now.since(self.window_start).max(MIN_RATE_WINDOW);
+            self.history.record_window(&self.requests, self.window_start, duration);
             self.previous_window_start = self.window_start;
             self.window_start = now;
             self.requests.start_window();
@@ -210,6 +212,8 @@ impl<E: NodeEnv> Connections<E> {
             most_written: monitor.writes.list_candidates(),
             largest: monitor.largest.clone(),
             slow_log: monitor.slow_log.clone(),
+            history: monitor.history.clone(),
+            users: self.access.get().map(|it| it.build_report(&self.table)).unwrap_or_default(),
             store,
         })));
     }

@@ -154,6 +154,10 @@ impl<E: NodeEnv> IncompletePartitions<E> {
             .collect()
     }
 
+    pub fn list_partitions(&self) -> Vec<u16> {
+        self.losses.borrow().keys().map(|partition| partition.0).collect()
+    }
+
     pub fn len(&self) -> usize {
         self.losses.borrow().len()
     }

@@ -1,0 +1,108 @@
+//! Asks every node what only it knows: its concerns, its users and the partitions that it rebuilds.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coronet_net::ErrorCode;
+use coronet_net::client::{Client, Topology};
+use coronet_net::codec::TopologyNode;
+use coronet_net::report::{Concern, HEALTHY, UsersStatus};
+use coronet_ring::PartitionId;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+
+use super::client::connect_pinned;
+use crate::common::exit::{CliError, Exit};
+
+/// A node with a stuck core replies after 2 s.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_REPORTS: usize = 32;
+
+/// Members of a node's status; `None` if its release lacks them.
+#[derive(Default, Deserialize)]
+pub(super) struct NodeReport {
+    concerns: Option<Vec<Concern>>,
+    rebuilding: Option<BTreeSet<u16>>,
+    pub users: Option<UsersStatus>,
+    /// The user lacks the right `monitor`, so only readiness is known.
+    #[serde(skip)]
+    pub is_denied: bool,
+}
+
+impl NodeReport {
+    fn from_concern(kind: &str, text: &str) -> Self {
+        NodeReport { concerns: Some(vec![Concern::new(kind, text)]), ..NodeReport::default() }
+    }
+
+    fn from_readiness(readiness: &str) -> Self {
+        match readiness == HEALTHY || readiness.starts_with("starting") {
+            true => NodeReport::default(),
+            false => NodeReport::from_concern("not_serving", readiness),
+        }
+    }
+
+    pub(super) fn concerns(&self) -> &[Concern] {
+        self.concerns.as_deref().unwrap_or_default()
+    }
+
+    /// A rebuild of unknown extent counts for all partitions.
+    pub(super) fn is_rebuilding(&self, partition: PartitionId) -> bool {
+        let is_rebuild =
+            |it: &Concern| it.kind == "rebuilding" || it.text.starts_with("rebuilding");
+        match &self.rebuilding {
+            Some(partitions) => partitions.contains(&partition.0),
+            None => self.concerns().iter().any(is_rebuild),
+        }
+    }
+}
+
+/// In the order of `topology.nodes`.
+pub(super) async fn fetch_reports(contact: &Client, topology: &Topology) -> Vec<NodeReport> {
+    let reports = topology.nodes.iter().map(|node| assess_node(contact, node));
+    stream::iter(reports).buffered(MAX_CONCURRENT_REPORTS).collect().await
+}
+
+async fn assess_node(contact: &Client, node: &TopologyNode) -> NodeReport {
+    if !node.alive {
+        return NodeReport::from_concern("down", "the node is down; start, replace or remove it");
+    }
+    let cause = match tokio::time::timeout(REPORT_TIMEOUT, fetch_report(contact, node)).await {
+        Ok(Ok(report)) => return report,
+        Ok(Err(error)) if error.exit == Exit::Denied => {
+            format!("{error}; another node accepts this login, so compare their users and tls.ca")
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no reply in {REPORT_TIMEOUT:?}; check its load and the network"),
+    };
+    NodeReport::from_concern("unknown", &format!("cannot read the status of the node: {cause}"))
+}
+
+async fn fetch_report(contact: &Client, node: &TopologyNode) -> Result<NodeReport, CliError> {
+    let is_connected = |client: &Client| client.layout().node_id() == node.id;
+    let client = match is_connected(contact) {
+        true => contact,
+        false => &connect_pinned(&node.address).await?,
+    };
+    if !is_connected(client) {
+        let text = "another node answers at its address; check cluster.advertise_client_address";
+        return Err(CliError::new(Exit::Unavailable, text));
+    }
+    match client.fetch_status_as::<NodeReport>().await {
+        Ok(report) if report.concerns.is_some() => Ok(report),
+        // Release 0.1.0 reports only its rebuilds and its readiness.
+        Ok(_) => {
+            let status = client.node_status().await?;
+            if status.repair.incomplete_partitions > 0 {
+                let text = "partitions are not rebuilt yet; stop no other node";
+                return Ok(NodeReport::from_concern("rebuilding", text));
+            }
+            Ok(NodeReport::from_readiness(&status.readiness))
+        }
+        // Scripts of earlier releases run the command as any user.
+        Err(error) if error.code() == Some(ErrorCode::Denied) => {
+            let report = NodeReport::from_readiness(&client.readiness().await?);
+            Ok(NodeReport { is_denied: true, ..report })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
