@@ -74,6 +74,12 @@ impl ConnectionHandler for CoreHandler {
         }
     }
 
+    fn on_input_delayed(&self, conn: ConnId) {
+        if let Some(shard) = self.core.shard() {
+            shard.on_input_delayed(conn);
+        }
+    }
+
     fn tick(&self) {
         self.core.tick();
         self.service.record_tick(self.env.core());

@@ -72,6 +72,10 @@ pub trait ConnectionHandler: 'static {
     /// A client has waited in vain for `admit_read_ahead`, and still reads no replies.
     fn refuse_pipeline(&self, _conn: ConnId) {}
 
+    /// The client's input waits for a receive buffer, so its silence is not its own.
+    #[doc(hidden)]
+    fn on_input_delayed(&self, _conn: ConnId) {}
+
     /// Called about every 50 ms, for timeouts.
     fn tick(&self);
 

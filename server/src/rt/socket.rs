@@ -237,6 +237,7 @@ impl Sockets {
             libc::ENOBUFS => {
                 self.stats.buffer_shortages += 1;
                 if kind.is_client() {
+                    self.handler.iter().for_each(|handler| handler.on_input_delayed(id));
                     return self.starved.push(id);
                 }
             }

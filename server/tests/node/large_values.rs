@@ -84,6 +84,20 @@ fn stalled_uploads_give_way() {
     assert_eq!(count_evictions(&node), ROOM as u64);
 }
 
+#[test]
+fn uploads_that_wait_for_the_node_do_not_give_way() {
+    let node = start_node(1);
+    let uploads = start_uploads(&node, ROOM);
+    node.advance_time(Duration::from_millis(900));
+    uploads.iter().for_each(|(conn, _)| conn.core().shard().unwrap().on_input_delayed(conn.id));
+    node.tick_after(Duration::from_millis(900));
+    start_uploads(&node, ROOM);
+    for (conn, last) in uploads {
+        conn.send_bytes(&[last]);
+        assert_eq!(take_statuses(&node, &conn), [Status::Ok]);
+    }
+}
+
 /// Returns the replies of a node without room, and whether it then closes the connection.
 fn send_in_pieces(protocol: FrontEndProtocol, text: &str, piece_bytes: usize) -> (String, bool) {
     let node = start_node(1);

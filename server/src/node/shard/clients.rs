@@ -87,6 +87,16 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.refuse_pipeline(id);
     }
 
+    /// An upload that the shell has had no buffer for does not count as stalled.
+    #[doc(hidden)]
+    pub fn on_input_delayed(&self, id: ConnId) {
+        if let Some(mut conn) = self.inner.connections.table().get(id)
+            && conn.upload_bytes() > 0
+        {
+            conn.record_progress(self.inner.context.env().now());
+        }
+    }
+
     /// Ends the open HTTP connections with their next response.
     pub fn announce_stop(&self) {
         self.inner.intake.announce_stop();
