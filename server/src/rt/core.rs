@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -52,6 +52,8 @@ pub(super) struct ProcessState {
     pub(super) connections: AtomicUsize,
     /// Indexed by the receiving core; see `NodeEnv::transit_bytes`.
     pub(super) transit_bytes: Vec<CachePadded<AtomicUsize>>,
+    /// Until when the cores expect syncs, in nanoseconds of `Env::now`.
+    pub(super) syncs_until: AtomicU64,
     pub(super) stop: AtomicBool,
     /// Wakes every core when the process stops.
     pub(super) doorbells: Vec<Arc<Doorbell>>,
@@ -148,7 +150,7 @@ impl Core {
         self.batch_time.set(Some(time));
         handle_batch();
         self.batch_time.set(None);
-        self.record_step(time.monotonic, self.read_clock());
+        self.finish_step(time.monotonic, self.read_clock());
     }
 
     /// Runs one poll of a task, which is one step unless the task offers to yield.
@@ -164,15 +166,20 @@ impl Core {
     pub(super) fn finish_task_step(&self) {
         let Some(start) = self.task_step_start.get() else { return };
         let now = self.read_clock();
-        self.record_step(start, now);
+        self.finish_step(start, now);
         self.task_step_start.set(Some(now));
         self.park_timer.renew(now);
     }
 
-    /// Counts the step if it was long, even if only because the kernel ran another thread.
-    fn record_step(&self, start: Nanos, end: Nanos) {
+    /// Counts the step if it was long, even if only because the kernel ran another thread. Then
+    /// lets the kernel complete syncs.
+    fn finish_step(&self, start: Nanos, end: Nanos) {
         let is_long = end.since(start) >= LONG_STEP_TIME;
         self.long_steps.update(|steps| steps + u64::from(is_long));
+        if self.ring.syncs.is_yield_due(end) {
+            std::thread::yield_now();
+            self.ring.syncs.record_yield(end, self.read_clock());
+        }
     }
 
     fn read_clock(&self) -> Nanos {

@@ -3,6 +3,7 @@
 //! Between turns the driver blocks in `io_uring_enter` if no task is runnable, parks if tasks are
 //! runnable and the last turn found nothing, and otherwise yields to the other tasks once.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -15,6 +16,7 @@ use io_uring::{opcode, types};
 
 use super::core::{Core, Envelope};
 use super::ring::{Completion, OpKind, encode_tag};
+use super::sync_priority::SLICE;
 
 /// Longest wait while messages wait for room in another core's queue.
 const MESH_RETRY_INTERVAL: Duration = Duration::from_micros(20);
@@ -24,6 +26,11 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Driver {
     core: Rc<Core>,
     completions: Vec<Completion>,
+    /// Input that short turns have left. The receive buffers and the connections bound it.
+    receives: VecDeque<Completion>,
+    /// How many of `receives` come before the next exchange with other cores. Short turns thus
+    /// leave the batches between cores as large as one whole turn makes them.
+    receives_before_mesh: usize,
     inbox: Vec<Envelope>,
     next_tick: Nanos,
 }
@@ -31,7 +38,14 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(core: Rc<Core>) -> Self {
         let next_tick = core.now().after(TICK_INTERVAL);
-        let driver = Self { core, completions: Vec::new(), inbox: Vec::new(), next_tick };
+        let driver = Self {
+            core,
+            completions: Vec::new(),
+            receives: VecDeque::new(),
+            receives_before_mesh: 0,
+            inbox: Vec::new(),
+            next_tick,
+        };
         arm_doorbell(&driver.core);
         driver
     }
@@ -45,7 +59,11 @@ impl Driver {
                 return Ok(());
             }
             if !self.core.runnable.has_tasks() && !self.core.watchdog.has_pending_wake() {
-                self.wait_for_events()?;
+                if self.receives.is_empty() {
+                    self.wait_for_events()?;
+                } else {
+                    self.submit()?;
+                }
                 continue;
             }
             self.submit()?;
@@ -67,11 +85,13 @@ impl Driver {
         core.watchdog.record_turn();
         let mut worked = core.driver_waker.take_notification();
         core.ring.reap(&mut self.completions);
-        worked |= !self.completions.is_empty();
+        worked |= !self.completions.is_empty() || !self.receives.is_empty();
+        let mut has_synced = false;
         let mut sockets = core.sockets.borrow_mut();
         for completion in self.completions.drain(..) {
             match completion.kind() {
-                OpKind::Op => {
+                kind @ (OpKind::Op | OpKind::Sync) => {
+                    has_synced |= kind == OpKind::Sync;
                     let waker = {
                         let mut ops = core.ring.ops.borrow_mut();
                         ops.complete(completion.id(), completion.result)
@@ -80,7 +100,7 @@ impl Driver {
                         waker.wake();
                     }
                 }
-                OpKind::Receive => core.run_batch(|| sockets.on_receive(core, completion)),
+                OpKind::Receive => self.receives.push_back(completion),
                 OpKind::Send => sockets.on_send(core, completion),
                 OpKind::Accept => sockets.on_accept(core, completion),
                 OpKind::Doorbell => {
@@ -90,13 +110,31 @@ impl Driver {
                 OpKind::Ignore => {}
             }
         }
-        if sockets.can_accept_messages() && core.mesh.borrow_mut().receive(&mut self.inbox) > 0 {
+        if self.receives_before_mesh == 0 {
+            self.receives_before_mesh = self.receives.len();
+        }
+        // After a sync, the task that commits runs before further input.
+        let input_time = if has_synced { Duration::ZERO } else { SLICE };
+        let deadline = core.ring.syncs.has_short_turns().then(|| core.now().after(input_time));
+        while self.receives_before_mesh > 0
+            && deadline.is_none_or(|deadline| core.now() < deadline)
+            && let Some(completion) = self.receives.pop_front()
+        {
+            self.receives_before_mesh -= 1;
+            core.run_batch(|| sockets.on_receive(core, completion));
+        }
+        let is_mesh_due = self.receives_before_mesh == 0;
+        if is_mesh_due
+            && sockets.can_accept_messages()
+            && core.mesh.borrow_mut().receive(&mut self.inbox) > 0
+        {
             worked = true;
             core.run_batch(|| {
                 self.inbox.drain(..).for_each(|message| sockets.deliver(core, message))
             });
         }
         let now = core.now();
+        core.ring.syncs.review_if_due(now, &core.process.syncs_until);
         core.timers.wake_expired(now);
         if now >= self.next_tick {
             self.next_tick = now.after(TICK_INTERVAL);
@@ -107,7 +145,9 @@ impl Driver {
         }
         sockets.flush(core);
         drop(sockets);
-        core.mesh.borrow_mut().flush();
+        if is_mesh_due {
+            core.mesh.borrow_mut().flush();
+        }
         worked
     }
 

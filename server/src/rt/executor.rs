@@ -167,6 +167,7 @@ where
         origin: Instant::now(),
         connections: AtomicUsize::new(0),
         transit_bytes: (0..count).map(|_| AtomicUsize::new(0).into()).collect(),
+        syncs_until: 0.into(),
         stop: AtomicBool::new(false),
         mailboxes,
         doorbells: ports.iter().map(|port| Arc::clone(port.doorbell())).collect(),

@@ -116,6 +116,7 @@ impl RtFile {
             .rw_flags(flags)
             .build();
         let resources = OpResources {
+            is_sync: flags & libc::RWF_DSYNC != 0,
             buffer: Some(buf),
             _file: Some(Rc::clone(&self.fd)),
             ..OpResources::default()
@@ -156,7 +157,12 @@ impl RtFile {
     #[allow(unsafe_code)]
     async fn fsync(&self, flags: types::FsyncFlags) -> io::Result<()> {
         let entry = opcode::Fsync::new(self.ring_fd()).flags(flags).build();
-        let resources = OpResources { _file: Some(Rc::clone(&self.fd)), ..OpResources::default() };
+        self.ring.syncs.record_sync(None);
+        let resources = OpResources {
+            is_sync: true,
+            _file: Some(Rc::clone(&self.fd)),
+            ..OpResources::default()
+        };
         // SAFETY: the operation has no pointers.
         unsafe { Op::submit(&self.ring, entry, resources) }.await.0.map(drop)
     }
@@ -213,6 +219,7 @@ impl File for RtFile {
     }
 
     async fn write_synced_at(&self, offset: u64, buf: AlignedBuf) -> (io::Result<()>, AlignedBuf) {
+        self.ring.syncs.record_sync(Some(buf.len()));
         self.write_all(offset, buf, libc::RWF_DSYNC).await
     }
 

@@ -17,6 +17,9 @@
 //! when it yields (`Env::coop`) and after each poll. Work that does not yield delays all requests
 //! of its core; `node.long_steps` counts such steps.
 //!
+//! **Syncs.** While the node syncs, a saturated core offers its CPU to the kernel's threads every
+//! 50 µs, and spreads the input that one turn has found over several short ones.
+//!
 //! **Mesh.** Each ordered pair of cores has a single-producer queue of 1024 messages. Messages that
 //! do not fit wait at the sender, in order. An eventfd wakes a receiver that sleeps.
 //!
@@ -58,6 +61,7 @@ mod ring;
 mod serve;
 mod socket;
 mod stall;
+mod sync_priority;
 mod task_queues;
 mod timers;
 mod tls;

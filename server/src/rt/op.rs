@@ -28,6 +28,7 @@ pub(super) struct OpResources {
     pub(super) _file: Option<Rc<OwnedFd>>,
     /// The result is a new descriptor: close it if the future was dropped.
     pub(super) returns_fd: bool,
+    pub(super) is_sync: bool,
 }
 
 impl OpResources {
@@ -130,10 +131,11 @@ impl Op {
         entry: squeue::Entry,
         resources: OpResources,
     ) -> Self {
+        let kind = if resources.is_sync { OpKind::Sync } else { OpKind::Op };
         let slot = ring.ops.borrow_mut().insert(resources);
         // SAFETY: the slab owns `resources` until the completion is reaped.
-        unsafe { ring.push(entry.user_data(encode_tag(OpKind::Op, u64::from(slot)))) };
-        ring.submit_early();
+        unsafe { ring.push(entry.user_data(encode_tag(kind, u64::from(slot)))) };
+        ring.submit_early(kind);
         Self { ring: Rc::clone(ring), slot: Some(slot) }
     }
 }

@@ -14,6 +14,7 @@ use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use super::driver_waker::DriverWaker;
 use super::op::OpSlab;
+use super::sync_priority::SyncPriority;
 
 /// Submission queue entries. Operations beyond them wait in `backlog`.
 const SQ_ENTRIES: u32 = 512;
@@ -45,6 +46,8 @@ pub(super) enum OpKind {
     /// The id is the listener's index.
     Accept = 4,
     Doorbell = 5,
+    /// An [`Self::Op`] that makes data durable.
+    Sync = 6,
 }
 
 /// The id takes the low 60 bits of a tag, the kind the high 4.
@@ -73,6 +76,7 @@ impl Completion {
             3 => OpKind::Send,
             4 => OpKind::Accept,
             5 => OpKind::Doorbell,
+            6 => OpKind::Sync,
             _ => OpKind::Ignore,
         }
     }
@@ -97,6 +101,7 @@ pub(super) struct Ring {
     uring: RefCell<IoUring>,
     backlog: RefCell<VecDeque<squeue::Entry>>,
     pub(super) ops: RefCell<OpSlab>,
+    pub(super) syncs: SyncPriority,
     driver_waker: Rc<DriverWaker>,
 }
 
@@ -120,6 +125,7 @@ impl Ring {
             uring: RefCell::new(uring),
             backlog: RefCell::new(VecDeque::new()),
             ops: RefCell::new(OpSlab::default()),
+            syncs: SyncPriority::default(),
             driver_waker,
         })
     }
@@ -151,12 +157,14 @@ impl Ring {
         }
     }
 
-    /// Submits if at least [`EARLY_SUBMIT_THRESHOLD`] operations are queued.
+    /// Submits if at least [`EARLY_SUBMIT_THRESHOLD`] operations are queued, or if the last one, of
+    /// this kind, must not wait for another turn.
     #[allow(unsafe_code)]
-    pub(super) fn submit_early(&self) {
+    pub(super) fn submit_early(&self, kind: OpKind) {
         let mut uring = self.uring.borrow_mut();
         let queued = uring.submission().len() as u32;
-        if queued >= EARLY_SUBMIT_THRESHOLD {
+        let is_urgent = kind == OpKind::Sync && self.syncs.has_short_turns();
+        if queued >= EARLY_SUBMIT_THRESHOLD || is_urgent {
             // SAFETY: no argument is passed; the flags are valid for any ring. The submit at the
             // end of the turn reports a persistent error.
             let _ = unsafe { uring.submitter().enter::<libc::sigset_t>(queued, 0, 0, None) };

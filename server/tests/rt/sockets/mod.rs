@@ -4,6 +4,7 @@
 mod messages;
 mod moving;
 mod shortage;
+mod short_turns;
 
 #[path = "../../../examples/support/echo_handler.rs"]
 mod echo_handler;
