@@ -11,6 +11,8 @@ pub mod daemon;
 pub mod data_dir;
 pub mod inspect;
 mod legacy;
+#[doc(hidden)]
+pub mod machine;
 pub mod node;
 pub mod rt;
 pub mod security;

@@ -4,6 +4,7 @@ use toml::Value;
 
 use super::value::MAX_DATA_CORES;
 use super::{Config, ConfigError, ControlCores, DataCores, Resources};
+use crate::machine::{Machine, format_cpus};
 use crate::node::MAX_CONTROL_CORES;
 
 /// A cluster node with fewer CPUs cannot spare one for control.
@@ -13,6 +14,7 @@ const CPUS_PER_CONTROL_CORE: usize = 4;
 
 const DATA: &str = "cores.data";
 const CONTROL: &str = "cores.control";
+const LAYOUT_SOURCE: &str = "layout of the machine";
 
 impl Config {
     /// The defaults of a node that bootstraps a cluster.
@@ -24,17 +26,57 @@ impl Config {
 
     /// Chooses what the operator has left open. A node whose `cores.data` is given stays on those
     /// CPUs: the others may belong to another program.
-    pub(super) fn fit_cores(
+    pub(super) fn fit_layout(
+        &mut self,
+        machine: &Machine,
+        resources: &Resources,
+        stored_cores: Option<u16>,
+    ) -> Result<(), ConfigError> {
+        if !self.is_data_open() {
+            return self.fit_cores(resources, stored_cores);
+        }
+        let mut cpus = resources.cpus.clone();
+        let given_control = self.control_cores.own_cpus().to_vec();
+        cpus.retain(|cpu| !given_control.contains(cpu));
+        let unreserved = resources.cpus.len() - machine.count_reserved_cpus(&cpus);
+        let reduced =
+            Resources { cpu_quota: resources.granted().min(unreserved), ..resources.clone() };
+        // Neither a data directory nor `cores.control` gives up a core for interrupts.
+        let mut new = self.clone();
+        let can_reserve = new.fit_cores(&reduced, None).is_ok()
+            && usize::from(stored_cores.unwrap_or(0)) <= new.count_data_cores(resources);
+        self.fit_cores(if can_reserve { &reduced } else { resources }, stored_cores)?;
+
+        let control = self.control_cores.own_cpus().len() - given_control.len();
+        machine.rank_cpus(&mut cpus, resources.granted() < resources.cpus.len());
+        cpus.truncate(self.count_data_cores(resources) + control);
+        let [data, control] = machine.split_cpus(cpus, control);
+        if !control.is_empty() && control != self.control_cores.own_cpus() {
+            self.set(CONTROL, &Value::String(format_cpus(&control)), LAYOUT_SOURCE)?;
+        }
+        let has_reserved = can_reserve && reduced.granted() < resources.granted();
+        if has_reserved || data != self.data_cores.choose_cpus(&resources.cpus, &self.control_cores)
+        {
+            self.set(DATA, &Value::String(format_data_cpus(&data)), LAYOUT_SOURCE)?;
+        }
+        Ok(())
+    }
+
+    fn is_data_open(&self) -> bool {
+        self.data_cores == DataCores::All && !self.overrides.contains_key(DATA)
+    }
+
+    /// Chooses the numbers of cores, and puts them on the first CPUs.
+    fn fit_cores(
         &mut self,
         resources: &Resources,
         stored_cores: Option<u16>,
     ) -> Result<(), ConfigError> {
-        let is_data_open = self.data_cores == DataCores::All && !self.overrides.contains_key(DATA);
         let is_control_open = self.cluster.is_clustered()
             && self.control_cores == ControlCores::Shared(1)
             && !self.overrides.contains_key(CONTROL);
         let mut spare_cpus: &[usize] = &[];
-        if is_data_open {
+        if self.is_data_open() {
             let wanted = if is_control_open { count_control_cpus(resources.granted()) } else { 0 };
             let (count, source) = self.choose_data_cores(resources, stored_cores, wanted);
             if count != self.count_data_cores(resources) {
@@ -120,15 +162,28 @@ impl Config {
         resources: &Resources,
         stored_cores: Option<u16>,
     ) -> Option<String> {
+        self.suggest_layout(&Machine::default(), resources, stored_cores)
+    }
+
+    pub(super) fn suggest_layout(
+        &self,
+        machine: &Machine,
+        resources: &Resources,
+        stored_cores: Option<u16>,
+    ) -> Option<String> {
         let (mut kept, mut new) = (self.clone(), self.clone());
-        kept.fit_cores(resources, stored_cores).ok()?;
-        new.fit_cores(resources, None).ok()?;
+        kept.fit_layout(machine, resources, stored_cores).ok()?;
+        new.fit_layout(machine, resources, None).ok()?;
         let (kept, data) = (kept.count_data_cores(resources), new.count_data_cores(resources));
         let control = match new.control_cores.own_cpus() {
             [] => String::new(),
             cpus => format!(" and {CONTROL} = \"{}\"", format_cpus(cpus)),
         };
         (kept != data).then(|| {
+            let data = match &new.data_cores {
+                DataCores::Cpus(cpus) => format!("\"{}\"", format_data_cpus(cpus)),
+                DataCores::All | DataCores::Count(_) => data.to_string(),
+            };
             format!(
                 "the data directory keeps {DATA} = {kept}; for the layout of a new node on this \
                  machine, set {DATA} = {data}{control}, which copies no data"
@@ -150,13 +205,12 @@ fn describe_cpus(kind: &str, cpus: &[usize]) -> String {
     format!("{} {kind} core{plural} on CPU{plural} {}", cpus.len(), format_cpus(cpus))
 }
 
-/// Writes CPUs as the settings take them: `0-3,6`.
-fn format_cpus(cpus: &[usize]) -> String {
-    let ranges = cpus.chunk_by(|a, b| a + 1 == *b).map(|range| match range {
-        [first, .., last] => format!("{first}-{last}"),
-        _ => range[0].to_string(),
-    });
-    ranges.collect::<Vec<_>>().join(",")
+/// `cores.data` would take a single number for a count.
+fn format_data_cpus(cpus: &[usize]) -> String {
+    match cpus {
+        [cpu] => format!("{cpu}-{cpu}"),
+        _ => format_cpus(cpus),
+    }
 }
 
 #[cfg(test)]

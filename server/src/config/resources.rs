@@ -3,6 +3,7 @@
 use toml::Value;
 
 use super::{Config, ConfigError};
+use crate::machine::Machine;
 
 const MIB: u64 = 1 << 20;
 /// The block cache gets 1/8 of the memory.
@@ -63,7 +64,19 @@ impl Config {
         resources: &Resources,
         stored_cores: Option<u16>,
     ) -> Result<(), ConfigError> {
-        self.fit_cores(resources, stored_cores)?;
+        self.fit_to_machine(&Machine::default(), resources, stored_cores).map(drop)
+    }
+
+    /// Like [`Self::fit_to_directory`]. Returns the advice of [`Self::suggest_cores`].
+    #[doc(hidden)]
+    pub fn fit_to_machine(
+        &mut self,
+        machine: &Machine,
+        resources: &Resources,
+        stored_cores: Option<u16>,
+    ) -> Result<Option<String>, ConfigError> {
+        let advice = self.suggest_layout(machine, resources, stored_cores);
+        self.fit_layout(machine, resources, stored_cores)?;
         let cores = self.count_data_cores(resources) as u64;
         let memory_mib = resources.memory_bytes / MIB;
         let cache_mib = (memory_mib / CACHE_DIVISOR).clamp(1, MAX_DEFAULT_CACHE_MIB);
@@ -78,7 +91,7 @@ impl Config {
         if (MIN_DEFAULT_CONNECTIONS..self.max_connections).contains(&connections) {
             self.set_default("limits.connections", connections.to_string(), "limit of open files")?;
         }
-        Ok(())
+        Ok(advice)
     }
 
     /// Warning for the operator if cache and memtables alone can exhaust the memory.

@@ -55,8 +55,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("cores.data", |c, v| set_field(&mut c.data_cores, read_data_cores(v)))
         .default("all")
         .help("Number of data cores, or CPUs as in 0-3,6. Unless it is set, a data directory keeps \
-               its data cores, and a new one gets the CPUs that control cores, TLS and a CPU quota \
-               leave."),
+               its data cores, and a new one gets the CPUs that control cores, interrupts, TLS and \
+               a CPU quota leave."),
     Setting::new("cores.control", |c, v| set_field(&mut c.control_cores, read_control_cores(v)))
         .default("shared")
         .help("CPUs of the control cores as in 6-7, or shared:N to run N of them on data cores. \

@@ -16,6 +16,7 @@ mod former_cluster;
 mod handler;
 mod join;
 pub mod legacy;
+mod local_memory;
 mod logins;
 mod prefault;
 mod requirements;
@@ -29,6 +30,8 @@ pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
 use error::ExitCause;
+#[doc(hidden)]
+pub use local_memory::reserve_local_arena;
 pub use requirements::{derive_requirements, detect_resources, fit_config};
 
 use std::io::Write;

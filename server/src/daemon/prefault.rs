@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::allocator::bytes_in_use;
 use crate::config::memory::read_memory_limit;
-use crate::rt::{give_way, spawn_helper};
+use crate::rt::{give_way, spawn_helper_among};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Prefaulting starts at 32 MiB in use, so that tools, tests and empty nodes skip it.
@@ -27,11 +27,13 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The allocator maps arenas of at least 1 GiB; smaller mappings belong to something else.
 const MIN_ARENA_BYTES: usize = 512 << 20;
 
-/// If the thread cannot start, pages are populated on first touch.
-pub(super) fn start_thread(core_cpus: &[usize]) {
+/// `local_cpus` are those of the cores' NUMA node. If the thread cannot start, pages are populated
+/// on first touch.
+pub(super) fn start_thread(core_cpus: &[usize], local_cpus: Vec<usize>) {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
-        let _ = spawn_helper("prefault", core_cpus, || _ = populate_ahead(arenas));
+        let _ =
+            spawn_helper_among("prefault", local_cpus, core_cpus, || _ = populate_ahead(arenas));
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a node needs from the machine, for its own start and for `coronet doctor`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use coronet_net::front_end::FrontEndProtocol;
 
@@ -8,6 +8,7 @@ use crate::config::memory::read_memory_limit;
 use crate::config::{Config, ConfigError, Resources};
 use crate::data_dir::{Identity, identity};
 use crate::inspect::FileKind;
+use crate::machine::Machine;
 use crate::rt::executor::available_cpus;
 use crate::rt::preflight::{
     MIN_FREE_BYTES, Requirements, count_required_files, read_open_files_limit,
@@ -28,8 +29,8 @@ pub fn detect_resources() -> Resources {
 pub fn fit_config(config: &mut Config) -> Result<Vec<String>, ConfigError> {
     let resources = detect_resources();
     let stored_cores = read_stored_identity(config).map(|identity| identity.cores);
-    let better_cores = config.suggest_cores(&resources, stored_cores);
-    config.fit_to_directory(&resources, stored_cores)?;
+    let machine = Machine::read(Path::new("/"), config.data_dir.as_deref());
+    let better_cores = config.fit_to_machine(&machine, &resources, stored_cores)?;
     let old_names = config.describe_old_names().into_iter();
     Ok(old_names.chain(better_cores).chain(config.find_memory_shortfall(&resources)).collect())
 }

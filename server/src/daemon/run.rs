@@ -25,7 +25,7 @@ use super::join::{self, JoinedView};
 use super::security::Security;
 use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
-use super::{DaemonError, derive_requirements, prefault};
+use super::{DaemonError, derive_requirements, local_memory};
 use crate::config::resp;
 use crate::config::{Config, ControlCores, LegacyClients};
 use crate::data_dir::legacy::{Converted, MigrationOptions, migrate};
@@ -108,7 +108,7 @@ pub(super) fn run_node(
         config.cluster.find_unreachable_client_address(config),
     ];
     warnings.iter().flatten().for_each(|warning| log_line(format!("coronetd: {warning}")));
-    prefault::start_thread(&cpus);
+    local_memory::prepare_memory(&cpus);
     let data_cores = u16::try_from(data_cores).unwrap_or(u16::MAX);
     let (data, stored_cluster, converted) =
         open_data_dir(config, data_cores, &cpus, joined_view, security.node_name())?;

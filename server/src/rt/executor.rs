@@ -18,6 +18,7 @@ use super::core::{Core, Envelope, ProcessState, draw_random_seed};
 use super::driver::Driver;
 use super::driver_waker::DriverWaker;
 use super::env::RtEnv;
+use super::helper::run_on;
 use super::mesh::{MeshPort, create_mesh};
 use super::park_timer::ParkTimer;
 use super::ring::Ring;
@@ -185,12 +186,14 @@ where
         };
         let cpu = slot.cpu;
         let main = main(slot.id);
-        let thread = LocalExecutorBuilder::new(Placement::Fixed(cpu))
+        let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu))
             .name(&format!("core-{id}"))
             .preempt_timer(STARTUP_TIME_SLICE)
             .io_memory(EXECUTOR_IO_BYTES)
-            .ring_depth(EXECUTOR_RING_DEPTH)
-            .spawn(move || async move { run_core(slot, port, watchdog, main).await })
+            .ring_depth(EXECUTOR_RING_DEPTH);
+        let run = move || async move { run_core(slot, port, watchdog, main).await };
+        // The allocator notes the NUMA node of a thread before glommio has pinned it.
+        let thread = run_on(cpu, || builder.spawn(run))
             .map_err(|error| RtError::Start { cpu, cause: error.to_string() })?;
         threads.push((cpu, thread));
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::core::{Envelope, ProcessState};
 use super::env::RtEnv;
 use super::executor::available_cpus;
+use crate::machine::Machine;
 use crate::node::{CoreId, CoreMessage};
 
 /// Beside one busy core, a helper that pauses twice as long as it has waited gets 1/4 of the CPU.
@@ -26,21 +27,44 @@ pub fn spawn_helper(
     core_cpus: &[usize],
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<()> {
-    let mut spare_cpus = available_cpus();
-    spare_cpus.retain(|cpu| !core_cpus.contains(cpu));
+    spawn_helper_among(name, available_cpus(), core_cpus, work)
+}
+
+/// Like [`spawn_helper`], on the best of `cpus`.
+pub(crate) fn spawn_helper_among(
+    name: &str,
+    mut cpus: Vec<usize>,
+    core_cpus: &[usize],
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<()> {
+    let available = available_cpus();
+    cpus.retain(|cpu| available.contains(cpu));
+    let machine = Machine::read_cpus();
+    let rank = |cpu: &usize| (core_cpus.contains(cpu), machine.cpu(*cpu).is_isolated);
+    let best = cpus.iter().map(rank).min();
+    cpus.retain(|cpu| Some(rank(cpu)) == best);
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        if !spare_cpus.is_empty() {
-            restrict_to(&spare_cpus);
-        }
+        restrict_to(&cpus);
         work();
     });
     thread.map(drop)
 }
 
-/// If the kernel refuses, the thread's affinity stays unchanged.
+/// A thread that `work` starts runs on `cpu` from its first instruction.
+pub(super) fn run_on<T>(cpu: usize, work: impl FnOnce() -> T) -> T {
+    let available = available_cpus();
+    if !available.is_empty() && cpu < libc::CPU_SETSIZE as usize {
+        restrict_to(&[cpu]);
+    }
+    let result = work();
+    restrict_to(&available);
+    result
+}
+
+/// If the kernel refuses, as it does for no CPUs, the thread's affinity stays unchanged.
 #[allow(unsafe_code)]
 fn restrict_to(cpus: &[usize]) {
-    // SAFETY: all zeros is the empty set, the CPUs come from such a set, and the size is its own.
+    // SAFETY: all zeros is the empty set, the CPUs fit into such a set, and the size is its own.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
