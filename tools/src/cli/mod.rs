@@ -104,7 +104,7 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     match &options.command {
         Command::Certs(command) => certs::run(command).map(ExitCode::from),
         Command::User(args) => user::run(args).map(ExitCode::from),
-        Command::Doctor(args) => doctor::run(args),
+        Command::Doctor(args) => doctor::run_with_flags(args, matches.subcommand_matches("doctor")),
         Command::Shell => shell::run(&options.addr, &options.keyspace),
         Command::Completions { shell } => manuals::print_completions(*shell).map(ExitCode::from),
         Command::Man { dir } => manuals::write_man_pages(dir).map(ExitCode::from),

@@ -144,7 +144,7 @@ pub enum Command {
     /// Measure the round trip to every core of a node.
     Ping,
     /// Check whether this machine can run a server, and print a fix for each problem. Exits with
-    /// the code that `coronetd` would exit with (70 to 79).
+    /// the code that `coronetd` would exit with (70 to 79); warnings do not change it.
     Doctor(DoctorArgs),
     /// Print the completion script for a shell.
     Completions { shell: clap_complete::Shell },
@@ -340,6 +340,7 @@ pub struct RouteArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(arg = super::doctor::define_measure_flag())]
 pub struct DoctorArgs {
     /// Check this settings file. The environment variables `CORONET_*` apply, as they do for the
     /// server.
@@ -352,8 +353,8 @@ pub struct DoctorArgs {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4720")]
     #[arg(value_parser = coronet_server::config::parse_listen_address)]
     pub listen: SocketAddr,
-    /// Check for this many data cores.
-    #[arg(long, default_value_t = 1)]
+    /// Check for this many data cores. Without it, the exit code says whether one can run.
+    #[arg(long, default_value_t = 1, hide_default_value = true)]
     pub cores: usize,
 }
 

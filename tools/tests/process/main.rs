@@ -30,6 +30,7 @@ mod keyspaces;
 mod kill9;
 mod lab;
 mod legacy;
+mod machine;
 mod membership;
 mod network_cut;
 mod openapi;

@@ -1,0 +1,155 @@
+//! The warnings and measurements of `coronet doctor`.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use coronet_tools::cli::doctor::{DiskSpeed, Inspection, estimate_rates};
+
+use super::trees::{CLOCK, HUGE_PAGES, SWAPS, Tree};
+use crate::support::build_command;
+
+fn inspect(tree: &Tree, available_cpus: &[usize], core_cpus: &[usize]) -> Vec<String> {
+    let inspection =
+        Inspection { root: tree.0.path(), machine: &tree.read(), available_cpus, core_cpus };
+    inspection.check_all().iter().map(ToString::to_string).collect()
+}
+
+/// The commands, without their comments, for a node on all CPUs.
+fn list_fixes(tree: &Tree) -> Vec<String> {
+    let cpus: Vec<_> = tree.read().cpus.into_keys().collect();
+    let report = inspect(tree, &cpus, &cpus);
+    let fixes = report.iter().filter_map(|line| line.split_once("fix: ")?.1.split('#').next());
+    fixes.map(|fix| fix.trim().to_owned()).collect()
+}
+
+#[test]
+fn tuned_server_is_checked_completely_and_gets_no_warning() {
+    let cpus: Vec<_> = (0..32).collect();
+    let report = inspect(&Tree::two_sockets(), &cpus, &cpus).join("\n");
+    assert!(!report.contains("WARN") && !report.contains("not checked"), "{report}");
+    for part in ["16 physical cores on 2 NUMA nodes", "nvme0n1 on CPU 0-31", "nvme1n1 on CPU 0-31"]
+    {
+        assert!(report.contains(part), "{report}");
+    }
+}
+
+#[test]
+fn each_bad_setting_adds_its_fix() {
+    let tree = Tree::two_sockets();
+    let settings = [
+        ("proc/swaps", SWAPS, "swapoff -a"),
+        ("proc/sys/kernel/numa_balancing", "1", "sysctl -w kernel.numa_balancing=0"),
+        ("sys/devices/system/cpu/cpu9/cpufreq/scaling_governor", "powersave", "echo performance"),
+        (HUGE_PAGES, "always madvise [never]", "echo madvise"),
+        (&format!("{CLOCK}/current_clocksource"), "hpet", "echo tsc"),
+        ("sys/block/nvme0n1/queue/scheduler", "none [bfq]", "echo none > /sys/block/nvme0n1/"),
+        ("sys/block/nvme0n1/queue/write_cache", "write back", "nvme set-feature /dev/nvme0n1"),
+        ("sys/block/nvme1n1/queue/fua", "1", "echo 'write back' > /sys/block/nvme1n1/"),
+    ];
+    for (count, (path, value, fix)) in (1..).zip(settings) {
+        tree.write(path, value);
+        let fixes = list_fixes(&tree);
+        assert!(fixes.len() == count && fixes.iter().any(|it| it.starts_with(fix)), "{fixes:?}");
+    }
+}
+
+#[test]
+fn each_bad_mount_has_its_fix() {
+    let tree = Tree::two_sockets();
+    for (mount, fix) in [
+        ("rw,noatime - ext4 x rw,nobarrier", "mount -o remount,barrier '/my data'"),
+        ("rw,noatime - xfs x rw,sync", "mount -o remount,async '/my data'"),
+        ("rw - xfs x rw", "mount -o remount,noatime '/my data'"),
+        (
+            "rw,relatime - ext4 x data=journal",
+            "umount '/my data' && mount -o data=ordered '/my data'",
+        ),
+        ("rw,relatime - tmpfs x rw", "findmnt -t ext4,xfs"),
+    ] {
+        tree.mount(mount);
+        assert_eq!(list_fixes(&tree), [fix]);
+    }
+}
+
+#[test]
+fn printed_commands_mend_a_cloud_machine() {
+    let tree = Tree::small_cloud();
+    let report = inspect(&tree, &[0, 1, 2, 3], &[0, 1]).join("\n");
+    assert!(report.contains("echo 2 > /proc/irq/30/smp_affinity_list"), "{report}");
+    let (writes, others): (Vec<_>, Vec<_>) =
+        list_fixes(&tree).into_iter().partition(|it| it.starts_with("echo"));
+    assert_eq!((writes.len(), others.len()), (4, 3), "{writes:?} {others:?}");
+    for command in writes.iter().flat_map(|line| line.split("; ")) {
+        let (value, path) = command.strip_prefix("echo ").unwrap().split_once(" > /").unwrap();
+        tree.write(path, value);
+    }
+    assert_eq!(list_fixes(&tree), others);
+}
+
+#[test]
+fn container_is_told_what_it_cannot_see() {
+    let tree = Tree::container();
+    assert_eq!(list_fixes(&tree), ["findmnt -t ext4,xfs"]);
+    let report = inspect(&tree, &[4, 5], &[4, 5]).join("\n");
+    assert_eq!(report.matches("not checked").count(), 4, "{report}");
+    assert!(report.contains("CPUAffinity=0-5"), "{report}");
+}
+
+#[test]
+fn scarcest_resource_limits_the_writes() {
+    for (cores, written_bytes, random_reads, mbits, expected) in [
+        (64, 1e8, 1e6, None, "4400/s by the disk's bandwidth"),
+        (64, 1e10, 3e3, None, "3000/s by the disk's random reads"),
+        (64, 1e10, 1e6, Some(1000), "35000/s by the network"),
+        (1, 1e10, 1e6, Some(1000), "/s by the CPUs"),
+    ] {
+        let (sync_p50, sync_p99) = Default::default();
+        let disk = DiskSpeed { written_bytes, read_bytes: 1e10, random_reads, sync_p50, sync_p99 };
+        let [writes, _, cached] =
+            estimate_rates(&disk, cores, mbits).unwrap().map(|it| it.to_string());
+        assert!(writes.split(", then").next().unwrap().ends_with(expected), "{writes}");
+        assert!(!cached.contains("disk"), "{cached}");
+    }
+}
+
+fn build_doctor(args: &[&str]) -> Command {
+    let mut command = build_command("127.0.0.1:1", &["doctor", "--listen", "127.0.0.1:0"]);
+    command.args(args);
+    command
+}
+
+fn read_report(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn checked_cores_are_those_of_the_layout() {
+    for args in [&[][..], &["--cores", "1"]] {
+        let report = read_report(&mut build_doctor(args));
+        let number_after = |name| report.split_once(name).unwrap().1.split_whitespace().next();
+        assert_eq!(number_after("ok    cores"), number_after("as standalone"), "{report}");
+    }
+}
+
+#[test]
+fn measurement_leaves_nothing_behind_even_after_ctrl_c() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut short = build_doctor(&["--measure-disk", "100ms", "--data-dir", "new/data"]);
+    let report = read_report(short.current_dir(&scratch));
+    assert_eq!(report.matches("/s by the disk").count(), 2, "{report}");
+
+    let mut long = build_doctor(&["--measure-disk"]);
+    let mut child = long.env("TMPDIR", scratch.path()).stdout(Stdio::null()).spawn().unwrap();
+    let descriptors = format!("/proc/{}/fd", child.id());
+    let is_large = |fd: fs::DirEntry| fs::metadata(fd.path()).is_ok_and(|it| it.len() >= 32 << 20);
+    while !fs::read_dir(&descriptors).unwrap().flatten().any(is_large) {
+        assert_eq!(child.try_wait().unwrap(), None);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    crate::press_ctrl_c(&child);
+    assert!(!child.wait().unwrap().success());
+    assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
+}
