@@ -3,7 +3,7 @@
 
     perf/busy_core/run.py [DIR...]     each DIR (target/dist) has coronetd and coronet; 12 s per CPU, build and round
 
-Exits with code 1 if, with the last build, reads more than double the median commit latency.
+Needs an idle machine. Exits with code 1 if, with the last build, reads more than double the median commit latency.
 Environment variables: ROUNDS (3), CPUS (all, as in 0,1), PORT (16020).
 """
 
@@ -25,7 +25,7 @@ CPUS = [int(cpu) for cpu in os.environ["CPUS"].split(",")] if "CPUS" in os.envir
 MAX_RATIO = 2
 # Few keys, because the node's histogram also counts the commits that store them.
 KEYS = "--keys 200"
-WRITES = f"{KEYS} --prefix written: --read-percent 0 --connections 1 --depth 1 --rate 500 --seconds 2"
+WRITES = f"{KEYS} --prefix written: --read-percent 0 --connections 1 --depth 16 --rate 500 --seconds 2"
 READS = {"none": "", "8 x 8": "--connections 8 --depth 8", "50 x 16": "--connections 50 --depth 16"}
 
 
