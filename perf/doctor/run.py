@@ -19,6 +19,8 @@ from record import record_output
 
 SECONDS = int(os.environ.get("LOAD_SECONDS", 15))
 CPU = min(os.sched_getaffinity(0))
+# Buffers in huge pages, like ours. With small ones, a disk may have to split each large request.
+FIO_ENVIRONMENT = os.environ | {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 # By the line of the report: its unit, and the options of fio.
 LOADS = {
     "disk writes": ("MB/s", "--rw=write --bs=1m --iodepth=8 --end_fsync=1"),
@@ -36,7 +38,7 @@ def main(build: pathlib.Path, directory: str) -> None:
     for name, (unit, options) in LOADS.items():
         common = f"--name=probe --size={size} --direct=1 --ioengine=io_uring --cpus_allowed={CPU}"
         command = f"fio {common} {options} --time_based --runtime={SECONDS} --output-format=json"
-        job = json.loads(subprocess.check_output(command.split(), cwd=directory))["jobs"][0]
+        job = json.loads(subprocess.check_output(command.split(), cwd=directory, env=FIO_ENVIRONMENT))["jobs"][0]
         side = job["write" if "writes" in name else "read"]
         if name == "disk writes":
             size = min(size, side["io_bytes"])
