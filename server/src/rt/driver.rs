@@ -143,6 +143,9 @@ impl Driver {
         if core.process.is_stopping() {
             sockets.stop(core);
         }
+        if is_mesh_due {
+            sockets.restart_starved(core);
+        }
         sockets.flush(core);
         drop(sockets);
         if is_mesh_due {

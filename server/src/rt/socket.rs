@@ -298,11 +298,15 @@ impl Sockets {
         }
     }
 
-    /// Sends the output of all dirty connections, then moves connections to other cores.
-    pub(super) fn flush(&mut self, core: &Core) {
+    /// Call after all receives of a turn.
+    pub(super) fn restart_starved(&mut self, core: &Core) {
         for id in std::mem::take(&mut self.starved) {
             self.reconcile_connection(core, id);
         }
+    }
+
+    /// Sends the output of all dirty connections, then moves connections to other cores.
+    pub(super) fn flush(&mut self, core: &Core) {
         let Some(handler) = self.handler.clone() else { return };
         while let Some(id) = handler.next_dirty() {
             let Some(connection) = find_connection(&mut self.connections, id) else { continue };
