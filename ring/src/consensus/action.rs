@@ -1,12 +1,14 @@
 //! Tests a condition on the current object, and builds the object that an action leaves.
 
 use coronet_probe::{Bug, seeded};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
 use super::operation::{Terms, Write};
 use super::record::RecordValue;
 use super::request::{Action, Condition, ConditionalWrite};
+use super::script::{ScriptCall, ScriptInput};
 use crate::causality::repetition::Repetition;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
@@ -227,6 +229,7 @@ impl<'a> Subject<'a> {
         match action {
             Action::Batch(batch) => self.apply_batch(batch, into),
             Action::Import(record) => self.apply_record(record, self.stamp.to_hlc(), into),
+            Action::Script(_) => Err(MutationError::Malformed.into()),
             Action::Put(part) if self.terms().is_restore => {
                 restore::apply(self.stored(), &Change { value: Some(part), ..change }, into)
             }
@@ -343,18 +346,53 @@ impl<'a> Subject<'a> {
             // The client finds the error of a step by itself.
             let _ = draft.apply_step(step, batch.now);
         }
+        self.check_expiry(draft.find_new_expiry(), batch.now)?;
+        self.apply_draft(&draft, batch.steps.iter().any(|step| step.expiry.is_some()), into)
+    }
+
+    /// Also returns the reply. Appends nothing to `into` if the script has no effect.
+    pub(super) fn apply_script(
+        &self,
+        call: &ScriptCall<'_>,
+        into: &mut Vec<u8>,
+    ) -> Result<(AppliedChange, Vec<u8>), ChangeError> {
+        let interpreter = self.write.interpreter.as_ref().ok_or(MutationError::Malformed)?;
+        let input = ScriptInput {
+            draft: self.start_draft(),
+            now: self.stamp.clock.wall_micros,
+            seed: xxh3_64(&self.write.token),
+            bytes: self.write.body.len() + call.key.map_or(0, |_| self.object.as_bytes().len()),
+        };
+        let result = interpreter.run(call, input);
+        let draft = result.draft.unwrap_or_default();
+        if let Some(DraftWrite::Single(Action::Put(value))) = draft.build_write()?
+            && value.len() > self.write.max_value_bytes
+        {
+            let [bytes, limit] = [value.len(), self.write.max_value_bytes].map(|it| it as u64);
+            return Err(ChangeError::TooLarge { bytes, limit });
+        }
+        let applied = self.apply_draft(&draft, result.has_expiry, into)?;
+        Ok((applied, result.reply))
+    }
+
+    /// `has_expiry`: a step has named one.
+    fn apply_draft(
+        &self,
+        draft: &Draft,
+        has_expiry: bool,
+        into: &mut Vec<u8>,
+    ) -> Result<AppliedChange, ChangeError> {
         let expiry = draft.find_new_expiry();
-        self.check_expiry(expiry, batch.now)?;
         match draft.build_write()? {
             None => Ok(self.skip_write()),
             Some(DraftWrite::Single(action)) => self.apply_action(action, expiry, into),
             Some(DraftWrite::Typed(mut parts)) => {
-                let is_default = batch.steps.iter().all(|step| step.expiry.is_none())
+                let is_default = !has_expiry
                     && self.find_newest().is_some_and(|(number, _)| {
                         has_default_expiry(&self.object, number, self.write.ttl)
                     });
                 let change = self.build_change(expiry.filter(|_| !is_default));
-                let conversion = self.prepare_conversion(&draft, &mut parts)?;
+                let conversion = self.prepare_conversion(draft, &mut parts)?;
                 let parts = (&parts[..], conversion);
                 data_types::apply_parts(self.object, &change, parts, self.describe_issuer(), into)
             }

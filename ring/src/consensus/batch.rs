@@ -20,7 +20,7 @@ pub struct Batch<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BatchStep<'a> {
-    /// Neither a batch, an import, nor with the condition `Unchanged`.
+    /// Neither a batch, an import, a script, nor with the condition `Unchanged`.
     pub write: ConditionalWrite<'a>,
     pub expiry: Option<Expiry>,
     /// The expiry moves with the time of the batch. Needs cluster version 3.
@@ -76,7 +76,7 @@ impl<'a> Batch<'a> {
             let write = ConditionalWrite::decode(reader.take((len & !RELATIVE_BIT) as usize)?)?;
             if batch.steps.len() == Self::MAX_STEPS
                 || write.condition == Condition::Unchanged
-                || matches!(write.action, Action::Batch(_) | Action::Import(_))
+                || matches!(write.action, Action::Batch(_) | Action::Import(_) | Action::Script(_))
             {
                 return None;
             }

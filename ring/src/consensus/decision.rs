@@ -7,6 +7,7 @@ use super::action::{Stamp, Subject};
 use super::operation::{Verdict, Write, Written};
 use super::register::Refusal;
 use super::request::{Action, ConditionalWrite};
+use super::script::{ScriptAccess, ScriptCall};
 use crate::causality::repetition::{Repetition, knows_token, remember_token, toggle_binding};
 use crate::causality::reservation;
 use crate::causality::superseded::{RETRY_HORIZON_MICROS, TOKEN_AGE_MICROS};
@@ -15,6 +16,7 @@ use crate::causality::update::{
     find_earlier_attempt,
 };
 use crate::coordinate::message::ReplicaError;
+use crate::data_types::MutationError;
 use crate::{ObjectRef, Token};
 
 /// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
@@ -56,7 +58,7 @@ impl Write {
             Some(Action::Delete) => (WriteKind::Plain, None),
             Some(Action::Mutate(value)) => (WriteKind::Mutation, Some(value)),
             Some(Action::Touch) => (WriteKind::Mutation, Some(&[][..])),
-            Some(Action::Batch(_) | Action::Import(_)) | None => {
+            Some(Action::Batch(_) | Action::Import(_) | Action::Script(_)) | None => {
                 (WriteKind::Mutation, Some(&self.body[..]))
             }
         };
@@ -85,9 +87,10 @@ pub(super) fn decide_write(
     let write = as_earlier.as_ref().unwrap_or(write);
     let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.clock.wall_micros };
     let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
-    // Below cluster version 3, every leader refuses an import as one of an earlier release does.
-    let request = ConditionalWrite::decode(&write.body)
-        .filter(|it| write.terms.is_some() || !matches!(it.action, Action::Import(_)));
+    // Below cluster version 3, every leader refuses these actions as one of an earlier release does.
+    let request = ConditionalWrite::decode(&write.body).filter(|it| {
+        write.terms.is_some() || !matches!(it.action, Action::Import(_) | Action::Script(_))
+    });
     let Some(request) = request else {
         return Decision::without_change(Err(ReplicaError::Invalid));
     };
@@ -141,6 +144,15 @@ impl Trial<'_> {
     fn run(&self, attempts: Attempts) -> Result<Decision, ChangeError> {
         let Trial { write, request, current, stamp } = self;
         let subject = Subject::new(write, *current, *stamp)?;
+        let script = match request.action {
+            Action::Script(call) => Some(ScriptCall::decode(call).ok_or(MutationError::Malformed)?),
+            _ => None,
+        };
+        // Its other attempts have changed nothing either.
+        if let Some(call) = script.as_ref().filter(|call| call.access != ScriptAccess::Write) {
+            let (nothing, reply) = subject.apply_script(call, &mut Vec::new())?;
+            return Ok(Decision::without_change(Ok(self.build_verdict_with(Some(nothing), reply))));
+        }
         let attempt = stamp.to_attempt(write);
         let change =
             Change { token: Some(&write.token), attempt: Some(attempt), ..Change::default() };
@@ -170,10 +182,14 @@ impl Trial<'_> {
             return Ok(Decision::without_change(Ok(self.build_verdict(Some(nothing)))));
         }
         let mut object = Vec::new();
-        let applied = subject.apply(request, &mut object)?;
+        let (applied, reply) = match &script {
+            Some(call) => subject.apply_script(call, &mut object)?,
+            None => (subject.apply(request, &mut object)?, Vec::new()),
+        };
         if object.is_empty() {
             // Without a trace of this attempt, another one could still take effect.
-            let verdict = write.repetition.is_none().then(|| self.build_verdict(Some(applied)));
+            let verdict =
+                write.repetition.is_none().then(|| self.build_verdict_with(Some(applied), reply));
             return Ok(Decision::without_change(Ok(verdict.ok_or(ChangeError::TooOld)?)));
         }
         let is_reservation = stamp.must_reserve && applied.hlc == reservation::TIMESTAMP;
@@ -181,11 +197,11 @@ impl Trial<'_> {
             let token = (&write.token, applied.hlc);
             remember_token(&mut object, token, write.repetition, stamp.clock)?;
         }
-        let result = Ok(self.build_verdict(Some(applied)));
+        let result = Ok(self.build_verdict_with(Some(applied), reply));
         Ok(Decision { result, object: Some(object), is_reservation })
     }
 
-    /// The object does not remember what an earlier attempt has replaced.
+    /// The object does not remember what an earlier attempt has replaced, or a script has returned.
     fn repeat_verdict(
         &self,
         subject: &Subject<'_>,
@@ -193,6 +209,7 @@ impl Trial<'_> {
     ) -> Result<Decision, ChangeError> {
         let applied = match self.request.action {
             _ if self.request.returns_previous => None,
+            Action::Script(_) => None,
             Action::Put(_) | Action::Delete | Action::Touch | Action::Import(_) => Some(earlier),
             // Only its receipt has the result of a mutation.
             _ => subject.apply(&self.request, &mut Vec::new()).ok().filter(|it| it.is_retry),
@@ -218,12 +235,17 @@ impl Trial<'_> {
     }
 
     fn build_verdict(&self, applied: Option<AppliedChange>) -> Verdict {
+        self.build_verdict_with(applied, Vec::new())
+    }
+
+    fn build_verdict_with(&self, applied: Option<AppliedChange>, script_reply: Vec<u8>) -> Verdict {
         let found = self.current.as_bytes();
         let is_wanted = applied.is_none() || self.request.returns_previous;
         let written = applied.map(|applied| Written {
             hlc: applied.hlc,
             context: applied.context.limit_dots(applied.dot.unwrap_or(self.stamp.last_dot)),
             result: applied.result,
+            script_reply,
         });
         Verdict {
             written,

@@ -101,7 +101,9 @@ impl Draft {
             Action::Delete => self.replace_value(None, None),
             Action::Mutate(bytes) => result = self.apply_mutation(bytes)?,
             Action::Touch => {}
-            Action::Batch(_) | Action::Import(_) => return Err(StepError::WrongType),
+            Action::Batch(_) | Action::Import(_) | Action::Script(_) => {
+                return Err(StepError::WrongType);
+            }
         }
         match step.expiry.filter(|_| self.value.is_some()) {
             Some(expiry) if expiry.has_passed(now) => self.replace_value(None, None),

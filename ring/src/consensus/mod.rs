@@ -42,6 +42,7 @@ mod record;
 pub(crate) mod register;
 mod request;
 mod round;
+mod script;
 mod sequence;
 mod survey;
 mod task;
@@ -65,6 +66,8 @@ pub use record::RecordValue;
 pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::{Ballots, World};
+#[doc(hidden)]
+pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult};
 #[doc(hidden)]
 pub use sequence::Decisions;
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! What a proposer is asked to do, and its answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::codec::{
@@ -7,6 +8,7 @@ use super::codec::{
     write_string_with, write_u64,
 };
 use super::register::Ballot;
+use super::script::Interpreter;
 use crate::bytes::Reader;
 use crate::causality::repetition::Repetition;
 use crate::coordinate::message::ReplicaError;
@@ -48,6 +50,8 @@ pub struct Write {
     /// `None` below cluster version 3.
     #[doc(hidden)]
     pub terms: Option<Terms>,
+    /// For a script. Not sent to other cores or nodes.
+    pub(super) interpreter: Option<Arc<dyn Interpreter>>,
 }
 
 /// What a write asks of its rounds from cluster version 3 on.
@@ -259,6 +263,7 @@ impl Write {
             can_have_imports,
             surroundings,
             terms: None,
+            interpreter: None,
         })
     }
 }
@@ -270,6 +275,9 @@ pub struct Written {
     pub context: CausalContext,
     /// The number that a mutation returns.
     pub result: Option<i64>,
+    /// What a script returns, encoded for its client. Empty for other writes.
+    #[doc(hidden)]
+    pub script_reply: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -302,6 +310,7 @@ impl Verdict {
             write_u64(written.hlc.0, &mut bytes);
             write_context(&written.context, &mut bytes);
             write_optional(written.result.map(i64::cast_unsigned), &mut bytes);
+            bytes.extend_from_slice(&written.script_reply);
         }
         bytes
     }
@@ -317,6 +326,7 @@ impl Verdict {
             hlc: Hlc(reader.u64()?),
             context: read_context(reader)?,
             result: read_optional(reader)?.map(u64::cast_signed),
+            script_reply: reader.rest().to_vec(),
         };
         Some(Verdict { written: Some(written), found, tested_at })
     }

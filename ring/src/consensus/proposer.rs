@@ -316,6 +316,9 @@ impl Proposer {
                 if let Some(write) = &mut self.task.operation.write {
                     self.has_lost_attempt = true;
                     write.repetition.get_or_insert(Repetition::Retry);
+                    if seeded(Bug::ScriptRunsTwice) && write.is_script() {
+                        (write.token[0], write.repetition) = (!write.token[0], None);
+                    }
                 }
             }
         }

@@ -47,6 +47,9 @@ pub enum Action<'a> {
     /// version 3.
     #[doc(hidden)]
     Import(&'a [u8]),
+    /// An encoded [call](super::ScriptCall), only from a Redis client. Needs cluster version 3.
+    #[doc(hidden)]
+    Script(&'a [u8]),
 }
 
 /// Encoded as condition u8, action u8, options u8, the operand of the condition (u32 length,
@@ -76,7 +79,8 @@ impl<'a> ConditionalWrite<'a> {
             Action::Put(value)
             | Action::Mutate(value)
             | Action::Batch(value)
-            | Action::Import(value) => value,
+            | Action::Import(value)
+            | Action::Script(value) => value,
             Action::Delete | Action::Touch => &[],
         }
     }
@@ -102,6 +106,7 @@ impl<'a> ConditionalWrite<'a> {
             Action::Touch => 4,
             Action::Batch(_) => 5,
             Action::Import(_) => 6,
+            Action::Script(_) => 7,
         };
         let options = (u8::from(self.returns_previous) * OPTION_RETURNS_PREVIOUS)
             | (u8::from(self.keeps_expiry) * OPTION_KEEPS_EXPIRY)
@@ -135,6 +140,7 @@ impl<'a> ConditionalWrite<'a> {
             (4, []) => Action::Touch,
             (5, batch) => Action::Batch(batch),
             (6, record) => Action::Import(record),
+            (7, call) => Action::Script(call),
             _ => return None,
         };
         let known = OPTION_RETURNS_PREVIOUS | OPTION_KEEPS_EXPIRY | OPTION_NEEDS_STRING;

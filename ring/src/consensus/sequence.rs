@@ -15,6 +15,8 @@ use crate::{Dot, Hlc, ObjectError, ObjectRef};
 pub(super) const MAX_ROUND_BYTES: usize = 512 << 10;
 /// So a round has at most 512 operations.
 const OPERATION_OVERHEAD_BYTES: usize = 1 << 10;
+/// Or 64 scripts.
+const SCRIPT_OVERHEAD_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
 pub struct Decisions {
@@ -28,7 +30,9 @@ pub struct Decisions {
 
 impl Operation {
     pub(super) fn weigh(&self) -> usize {
-        self.estimate_bytes() + OPERATION_OVERHEAD_BYTES
+        let is_script = self.write.as_ref().is_some_and(|write| write.interpreter.is_some());
+        self.estimate_bytes()
+            + if is_script { SCRIPT_OVERHEAD_BYTES } else { OPERATION_OVERHEAD_BYTES }
     }
 
     /// Each value of a record has a dot of its own.
@@ -78,6 +82,8 @@ pub(super) fn decide_in_turn<'a>(
         if decision.is_reservation && !is_first {
             break;
         }
+        let written = decision.result.as_ref().ok().and_then(|verdict| verdict.written.as_ref());
+        bytes += written.map_or(0, |written| written.script_reply.len());
         all.results.push(decision.result);
         all.object = decision.object.or(all.object);
         all.is_reservation = decision.is_reservation;

@@ -16,6 +16,8 @@ const ALL: &str = "all";
 const ATOMIC: &str = "atomic";
 const CLUSTER: &str = "cluster";
 const NONE: &str = "none";
+const ON: &str = "on";
+const OFF: &str = "off";
 const AS_DEFINED: &str = "as_defined";
 const LINEARIZABLE: &str = "linearizable";
 
@@ -45,6 +47,13 @@ pub(super) const DISCOVERY: Setting =
     })
     .default(CLUSTER)
     .help("How Redis clients find the nodes: by the command cluster, or none, as behind a proxy.");
+
+pub(super) const SCRIPTS: Setting = Setting::new("resp.scripts", |_, value| match value.as_str() {
+    Some(ON | OFF) => Ok(()),
+    _ => Err(format!("must be {ON:?} or {OFF:?}")),
+})
+.default(ON)
+.help("Whether the Redis clients of this node may send scripts: on or off.");
 
 pub(super) const ADVERTISE_ADDRESS: Setting = Setting::new("resp.advertise_address", |_, value| {
     match read_text(value)?.parse::<PeerAddress>()? {
@@ -87,6 +96,10 @@ pub(crate) fn derive_settings(config: &Config) -> RespSettings {
         has_chosen_mode: config.overrides.contains_key("cluster.quorum_mode"),
         has_linearizable_databases: config.find_value(&DATABASES) == LINEARIZABLE,
     }
+}
+
+pub(crate) fn has_scripts(config: &Config) -> bool {
+    config.find_value(&SCRIPTS) == ON
 }
 
 pub(crate) fn needs_atomic_transactions(config: &Config) -> bool {

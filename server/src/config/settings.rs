@@ -205,6 +205,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .help("How long a node behind a load balancer still serves after SIGTERM. Unless you set \
                it, a node with Redis cluster clients takes 70 s."),
     super::resp::DATABASES,
+    super::resp::SCRIPTS,
     super::resp::DISCOVERY,
     super::resp::ADVERTISE_ADDRESS,
     super::resp::TRANSACTIONS,

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use coronet_lsm::env::Env;
 use coronet_lsm::{CompactionPolicy, Options};
 use coronet_net::front_end::FrontEndProtocol;
+use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::NodeView;
 use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
 use coronet_net::text::format_count;
@@ -73,6 +74,7 @@ struct NodeSetup {
     cluster: ClusterConfig,
     security: Security,
     client_policy: ClientPolicy,
+    scripts: Option<Arc<ScriptCache>>,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
     /// A core renewed its incarnation, so the one in the data directory is outdated.
@@ -137,6 +139,7 @@ pub(super) fn run_node(
         peer_listener: Mutex::new(peer_listener),
         security,
         client_policy: LegacyClients::new(config).derive_policy(converted.is_some()),
+        scripts: resp::has_scripts(config).then(Arc::default),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -448,6 +451,7 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
         shard.set_client_policy(setup.client_policy.clone());
         shard.set_atomic_transactions(resp::needs_atomic_transactions(&setup.settings));
+        shard.set_scripts(setup.scripts.clone());
         shard.set_resp_settings(resp::derive_settings(&setup.settings));
         setup.resp_view.iter().for_each(|view| shard.set_resp_view(Arc::clone(view)));
         Some(shard)

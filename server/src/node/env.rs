@@ -75,6 +75,12 @@ pub trait NodeEnv: Env {
         None
     }
 
+    /// [`Self::cpu_micros`] for code that cannot hold the environment.
+    #[doc(hidden)]
+    fn cpu_clock(&self) -> Option<fn() -> u64> {
+        None
+    }
+
     /// Steps so far that kept this core from other work for at least 1 ms.
     fn long_steps(&self) -> u64 {
         0

@@ -38,6 +38,7 @@ mod replica_sets;
 mod reply;
 mod report_collector;
 mod resp_view;
+mod scripts;
 pub mod shard;
 pub(crate) mod state_file;
 mod stats;

@@ -249,10 +249,11 @@ impl NodeEnv for RtEnv {
     }
 
     fn cpu_micros(&self) -> Option<u64> {
-        // The kernel serves this file from memory, so the read does not block the executor.
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        let nanos: u64 = text.split(' ').next()?.parse().ok()?;
-        Some(nanos / 1000)
+        self.cpu_clock().map(|read| read())
+    }
+
+    fn cpu_clock(&self) -> Option<fn() -> u64> {
+        Some(|| super::sync_priority::read_cpu_time().as_micros().try_into().unwrap_or(u64::MAX))
     }
 
     fn long_steps(&self) -> u64 {

@@ -26,6 +26,11 @@ const MAX_YIELD_TIME: Duration = Duration::from_millis(1);
 /// Other programs get at most 1/16 of the time through long yields.
 const PAUSE_PER_LONG_YIELD: u32 = 16;
 
+/// Of the calling thread.
+pub(super) fn read_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 #[derive(Default)]
 pub(super) struct SyncPriority {
     reviewed_at: Cell<Nanos>,
@@ -51,8 +56,7 @@ impl SyncPriority {
     /// All cores share `syncs_until`, because the sync of one may complete on the CPU of another.
     pub(super) fn review_if_due(&self, now: Nanos, syncs_until: &AtomicU64) {
         if now.since(self.reviewed_at.get()) >= REVIEW_INTERVAL {
-            let cpu_time = clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
-            self.review(now, cpu_time, syncs_until);
+            self.review(now, read_cpu_time(), syncs_until);
         }
     }
 

@@ -355,5 +355,9 @@ crate::named_enum! {
         ReaderJoinsLate = "reader-joins-late",
         /// A mutation that its delegate has left in doubt is sent again as a first attempt.
         DelegateDoubtIgnored = "delegate-doubt-ignored",
+        /// A script that is refused retains the writes before its end.
+        StoppedScriptWrites = "stopped-script-writes",
+        /// A second leader runs a script that the first one has applied.
+        ScriptRunsTwice = "script-runs-twice",
     }
 }

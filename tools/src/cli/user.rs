@@ -19,7 +19,7 @@ use crate::common::exit::{CliError, Exit};
 /// An attacker can try one password per connection, thousands per second.
 const MIN_PASSWORD_BYTES: usize = 12;
 const GRANTS_HELP: &str = "\
-A grant is RIGHT,..[:KEYSPACE[/PREFIX]] with the rights read, write, list, monitor, admin or all.
+A grant is RIGHT,..[:KEYSPACE[/PREFIX]] with the rights read, write, list, script, monitor, admin or all.
 Examples: all   monitor   admin:carts   read,write:carts/eu-   'read:*/public/'";
 
 #[derive(Debug, Args)]

@@ -242,34 +242,47 @@ impl BatchTask {
         let end = encoder.out.len() + MAX_COLLECTED_BYTES;
         for step in &self.steps {
             let has_room = encoder.out.len() < end;
-            let string = draft.value().and_then(TypedValue::to_bytes);
-            match step {
-                AtomicStep::Write(write) => {
-                    let needs_old = write.reply == WriteReply::OldValue;
-                    let old = string.filter(|_| needs_old && has_room).map(Cow::into_owned);
-                    let step = write.to_step_at(now).ok_or(StepError::WrongType);
-                    let result = step.and_then(|step| draft.apply_step(&step, now));
-                    match has_room || !needs_old {
-                        true => write.write_result(result, old.as_deref(), encoder),
-                        false => write_overflow(encoder),
-                    }
+            step.run(&mut draft, now, has_room, encoder);
+        }
+    }
+}
+
+impl AtomicStep {
+    /// `now`: milliseconds since the Unix epoch. Without room, the reply has no values.
+    pub(super) fn run(
+        &self,
+        draft: &mut Draft,
+        now: u64,
+        has_room: bool,
+        encoder: &mut Encoder<'_>,
+    ) {
+        let string = draft.value().and_then(TypedValue::to_bytes);
+        match self {
+            AtomicStep::Write(write) => {
+                let needs_old = write.reply == WriteReply::OldValue;
+                let old = string.filter(|_| needs_old && has_room).map(Cow::into_owned);
+                let step = write.to_step_at(now).ok_or(StepError::WrongType);
+                let result = step.and_then(|step| draft.apply_step(&step, now));
+                match has_room || !needs_old {
+                    true => write.write_result(result, old.as_deref(), encoder),
+                    false => write_overflow(encoder),
                 }
-                AtomicStep::Known(reply) => encoder.out.extend_from_slice(reply),
-                AtomicStep::Count(count) => {
-                    encoder.write_integer(draft.value().map_or(0, |_| *count as i64));
-                }
-                _ if !has_room => write_overflow(encoder),
-                AtomicStep::Read(reply) => write_property(*reply, &draft, now, encoder),
-                AtomicStep::Query(query) => query.write_reply(draft.value(), encoder),
-                AtomicStep::Values(count)
-                    if string.as_ref().is_some_and(|it| it.len() * count > MAX_COLLECTED_BYTES) =>
-                {
-                    write_overflow(encoder)
-                }
-                AtomicStep::Values(count) => {
-                    encoder.write_array(*count);
-                    (0..*count).for_each(|_| encoder.write_optional(string.as_deref()));
-                }
+            }
+            AtomicStep::Known(reply) => encoder.out.extend_from_slice(reply),
+            AtomicStep::Count(count) => {
+                encoder.write_integer(draft.value().map_or(0, |_| *count as i64));
+            }
+            _ if !has_room => write_overflow(encoder),
+            AtomicStep::Read(reply) => write_property(*reply, draft, now, encoder),
+            AtomicStep::Query(query) => query.write_reply(draft.value(), encoder),
+            AtomicStep::Values(count)
+                if string.as_ref().is_some_and(|it| it.len() * count > MAX_COLLECTED_BYTES) =>
+            {
+                write_overflow(encoder)
+            }
+            AtomicStep::Values(count) => {
+                encoder.write_array(*count);
+                (0..*count).for_each(|_| encoder.write_optional(string.as_deref()));
             }
         }
     }

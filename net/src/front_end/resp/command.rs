@@ -8,6 +8,7 @@ use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use super::atomic::{AtomicWrite, BatchTask, WriteReply};
 use super::data_types::{Query, SetQuery, TypedCommand, decode_typed};
+use super::script::ScriptCommand;
 use super::select::DATABASES;
 use super::sets::SetOperation;
 use super::table::{COMMANDS, describe_refusal};
@@ -208,6 +209,7 @@ pub(super) enum Command<'a> {
     Watch {
         key: &'a [u8],
     },
+    Script(Box<ScriptCommand<'a>>),
     /// A command that concerns only the connection.
     Session,
 }
@@ -310,6 +312,10 @@ pub(super) fn decode<'a>(args: Arguments<'a>, now: u64) -> Result<Command<'a>, S
         "SINTER" => build_combination(args, SetOperation::Intersection),
         "SUNION" => build_combination(args, SetOperation::Union),
         "SDIFF" => build_combination(args, SetOperation::Difference),
+        "EVAL" | "EVALSHA" | "EVAL_RO" | "EVALSHA_RO" => {
+            Ok(Command::Script(Box::new(ScriptCommand::decode_eval(name, args)?)))
+        }
+        "SCRIPT" => Ok(Command::Script(Box::new(ScriptCommand::decode_script(args)?))),
         "MEMORY" => decode_memory(args),
         "HSET" | "HMSET" if count % 2 == 1 => Err(describe_wrong_count(name)),
         _ => Ok(decode_typed(name, args)?.unwrap_or(Command::Session)),
@@ -355,7 +361,7 @@ pub(super) fn build_conditional<'a>(
     Command::Conditional { key: args.get(1), write }
 }
 
-fn describe_wrong_count(name: &str) -> String {
+pub(super) fn describe_wrong_count(name: &str) -> String {
     format!("ERR wrong number of arguments for '{}' command", name.to_lowercase())
 }
 

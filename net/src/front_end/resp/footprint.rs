@@ -39,6 +39,7 @@ impl Command<'_> {
             | Command::Batch { key, .. }
             | Command::Watch { key }
             | Command::Update { key, .. } => visit(key),
+            Command::Script(script) => script.key.into_iter().for_each(visit),
             Command::Rename { from, to } => [*from, *to].into_iter().for_each(visit),
             Command::Many { keys, .. } | Command::Combine { keys, .. } => {
                 keys.iter().for_each(|key| visit(key))
@@ -71,9 +72,10 @@ impl Command<'_> {
         match self {
             Command::Write { .. } | Command::Put { .. } | Command::WriteMany(_) => KeyUse::Write,
             Command::Update { .. } | Command::Many { kind: ManyKeys::Delete, .. } => KeyUse::Update,
-            Command::Conditional { .. } | Command::Batch { .. } | Command::Rename { .. } => {
-                KeyUse::Update
-            }
+            Command::Conditional { .. }
+            | Command::Batch { .. }
+            | Command::Rename { .. }
+            | Command::Script(_) => KeyUse::Update,
             Command::Typed { command, .. } => match &**command {
                 TypedCommand::Query(_) => KeyUse::Read,
                 TypedCommand::Mutate(mutate) => mutate.key_use,

@@ -22,9 +22,12 @@ mod rename;
 mod reply;
 mod requests;
 mod scan;
+#[doc(hidden)]
+pub mod script;
 mod select;
 mod session;
 mod sets;
+mod start;
 mod table;
 mod task;
 mod transaction;
@@ -33,34 +36,23 @@ mod update;
 pub mod view;
 mod watch;
 
-use coronet_ring::consensus::Condition;
 use coronet_ring::{KeyspaceId, key_hash};
 
 use super::queue::{KeyUse, KeysInUse, ReplyQueue};
 use super::{FindOrder, FrontEndConfig, ReadContext, ReadOutcome, TokenSource, write_login};
-use crate::codec::PutBody;
-use crate::{Limits, Quorum, ReplyFrame, Status};
-use atomic::AtomicWrite;
-use command::{Arguments, Command, ManyKeys};
-use data_types::TypedCommand;
+use crate::{Limits, ReplyFrame, Status};
+use command::{Arguments, Command};
 use explain::Explanations;
-use flush::FlushTask;
 use footprint::KeyHashes;
-use keys::KeysTask;
 use login::{Admission, RespLogin};
 use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser};
-use rename::RenameTask;
 use reply::Encoder;
-use requests::{Requests, WriteOptions};
-use scan::{KeyCount, Scan};
-use select::SelectTask;
+use requests::Requests;
+use script::FindScripts;
 pub use select::{find_database, is_database};
 use session::Session;
-use sets::CombineTask;
-use task::{ManyTask, Task};
-use transaction::Scope;
-use update::UpdateTask;
+use task::Task;
 use view::{CommandCounts, FindView};
 use watch::Watch;
 
@@ -74,6 +66,7 @@ pub(super) struct NodeState<'a> {
     pub context: ReadContext,
     pub find_order: FindOrder<'a>,
     pub find_view: FindView<'a>,
+    pub find_scripts: FindScripts<'a>,
 }
 
 /// The RESP state of one client connection.
@@ -290,7 +283,7 @@ impl RespConnection {
         output: &mut Vec<u8>,
     ) -> bool {
         let Some(mut transaction) = self.session.transaction.take() else { return true };
-        if let Scope::OneKey(key) = transaction.scope() {
+        if let Some(key) = transaction.find_batch_key() {
             if self.keys.has_conflict(key_hash(key), KeyUse::Update, false) {
                 self.session.transaction = Some(transaction);
                 return false;
@@ -397,9 +390,12 @@ impl RespConnection {
         if key_hashes.iter().any(|hash| self.keys.has_conflict(*hash, key_use, is_ordered)) {
             return false;
         }
-        let Some(task) = self.start_task(command, is_explained, node, frames) else {
-            self.refuse_command("ERR invalid cursor", output);
-            return true;
+        let task = match self.start_task(command, is_explained, node, frames) {
+            Ok(task) => task,
+            Err(reply) => {
+                self.queue.push_reply(output, |out| out.extend(reply));
+                return true;
+            }
         };
         key_hashes.iter().for_each(|hash| self.keys.add(*hash, key_use));
         let explanations = is_explained.then(Box::default);
@@ -412,141 +408,6 @@ impl RespConnection {
             explanations,
         });
         true
-    }
-
-    /// Appends the first requests of a command; `None` for a SCAN with an invalid cursor.
-    fn start_task(
-        &mut self,
-        command: Command<'_>,
-        is_explained: bool,
-        node: &NodeState<'_>,
-        frames: &mut Vec<u8>,
-    ) -> Option<Task> {
-        let mut requests = Requests {
-            frames,
-            tokens: &mut self.tokens,
-            now: node.context.now,
-            is_explained,
-            passes_lifetimes: self.passes_lifetimes,
-            keyspace: self.session.keyspace,
-        };
-        let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
-        let find_order = || (node.find_order)(self.session.keyspace);
-        let task = match command {
-            Command::Read { key, reply, r } => {
-                requests.send_get(first_id, key, r);
-                Task::Read(reply)
-            }
-            Command::Write { key, value, expiry } => {
-                let options = WriteOptions { expiry, ..WriteOptions::default() };
-                requests.send_put(first_id, PutBody { key, context: &[], value }, options);
-                Task::Write
-            }
-            Command::Put { key, value, context, w } => {
-                let options = WriteOptions { w, ..WriteOptions::default() };
-                requests.send_put(first_id, PutBody { key, context: &context, value }, options);
-                Task::Put
-            }
-            Command::Update { key, update } => match find_order() {
-                Some(order) => {
-                    let write = AtomicWrite::from_update(&update);
-                    Task::start_conditional(first_id, key, write, order.w, &mut requests)
-                }
-                None => {
-                    requests.send_get(first_id, key, Quorum::DEFAULT);
-                    Task::Update(Box::new(UpdateTask::new(key, update)))
-                }
-            },
-            Command::Typed { key, command } => match *command {
-                TypedCommand::Query(query) => {
-                    requests.send_selective_get(first_id, key, &query.encode_selection());
-                    Task::Query(Box::new(query))
-                }
-                TypedCommand::Mutate(mutate)
-                    if self.session.watch.needs_probe(requests.keyspace, key, &mutate.mutation) =>
-                {
-                    requests.send_linearizable_get(first_id, key);
-                    Task::Probe(Some(Box::new(mutate)))
-                }
-                TypedCommand::Mutate(mut mutate) => {
-                    if find_order().is_some_and(|order| order.is_total) {
-                        mutate.send_without_read(first_id, &mut requests);
-                    } else {
-                        let has_peers = !node.context.writes_are_ordered;
-                        mutate.send_first_request(first_id, has_peers, &mut requests);
-                    }
-                    Task::Mutate(Box::new(mutate))
-                }
-            },
-            Command::Conditional { key, write } => {
-                Task::start_conditional(first_id, key, write, Quorum::DEFAULT, &mut requests)
-            }
-            Command::Batch { key, batch } => Task::start_batch(first_id, key, batch, &mut requests),
-            Command::Watch { key } => {
-                requests.send_linearizable_get(first_id, key);
-                Task::Watch(key.into())
-            }
-            Command::Keys(pattern) => {
-                let keys = KeysTask::new(pattern);
-                keys.request_page(first_id, &[], &mut requests);
-                Task::Keys(Box::new(keys))
-            }
-            Command::Flush => {
-                let flush = FlushTask::new(find_order());
-                flush.request_page(first_id, &mut requests);
-                Task::Flush(Box::new(flush))
-            }
-            Command::Rename { from, to } => {
-                let w = find_order().map_or(Quorum::DEFAULT, |order| order.w);
-                let mut rename = RenameTask::new(from, to, w, self.limits.max_value as usize);
-                rename.read_old_key(first_id, &mut requests);
-                Task::Rename(Box::new(rename))
-            }
-            Command::Combine { keys, operation } => {
-                for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_get(id, key, Quorum::DEFAULT);
-                }
-                Task::Combine(Box::new(CombineTask::new(operation, keys.len())))
-            }
-            Command::Select(database) => {
-                let select = SelectTask::new(database);
-                // Even if it fails: the rest of a pipeline must not reach the previous database.
-                self.session.keyspace = select.keyspace();
-                select.send_request(first_id, &mut requests);
-                Task::Select(Box::new(select))
-            }
-            Command::Many { keys, kind: ManyKeys::Delete } if let Some(order) = find_order() => {
-                for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_delete_if(id, key, Condition::Present, order.w);
-                }
-                Task::Many(Box::new(ManyTask::delete_in_order(&keys, order.w)))
-            }
-            Command::Many { keys, kind } => {
-                for (id, key) in (first_id..).zip(&keys) {
-                    requests.send_get(id, key, Quorum::DEFAULT);
-                }
-                Task::Many(Box::new(ManyTask::read(kind, &keys)))
-            }
-            Command::WriteMany(writes) => {
-                for (id, (key, value)) in (first_id..).zip(&writes) {
-                    let put = PutBody { key, context: &[], value };
-                    requests.send_put(id, put, WriteOptions::default());
-                }
-                Task::Many(Box::new(ManyTask::write(writes.len())))
-            }
-            Command::Scan(options) => {
-                let scan = Scan::new(options, self.partitions)?;
-                scan.request_first_page(first_id, &mut requests);
-                Task::Scan(Box::new(scan))
-            }
-            Command::CountKeys => {
-                let count = KeyCount::new(self.partitions);
-                count.request_page(first_id, &[], &mut requests);
-                Task::CountKeys(count)
-            }
-            Command::Session => return None,
-        };
-        Some(task)
     }
 
     /// Checks key and value sizes early: the node closes a connection after an oversized frame.

@@ -24,6 +24,8 @@ const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
 const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
 const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
 const SUBCOMMAND_KEY: KeyPositions = KeyPositions { first: 2, last: 2, step: 1 };
+/// Clients find the key of a script by themselves, because it may have none.
+const SCRIPT_KEY: KeyPositions = NO_KEYS;
 const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
 const fn define_command(
@@ -92,6 +94,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     define_command("MULTI", 1, false, NO_KEYS),
     define_command("EXEC", 1, true, NO_KEYS),
     define_command("DISCARD", 1, false, NO_KEYS),
+    define_command("EVALSHA", -3, true, SCRIPT_KEY),
+    define_command("EVAL", -3, true, SCRIPT_KEY),
+    define_command("EVALSHA_RO", -3, false, SCRIPT_KEY),
+    define_command("EVAL_RO", -3, false, SCRIPT_KEY),
+    define_command("SCRIPT", -2, false, NO_KEYS),
     define_command("WATCH", -2, false, ALL_KEYS),
     define_command("UNWATCH", 1, false, NO_KEYS),
     define_command("RENAME", 3, true, TWO_KEYS),
@@ -132,10 +139,7 @@ const REFUSED_COMMANDS: &[(&str, &str)] = &[
         "MSETNX RENAMENX COPY MOVE SMOVE SWAPDB",
         "no write is atomic over several keys; write them one by one",
     ),
-    (
-        "EVAL EVAL_RO EVALSHA EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO",
-        "there are no scripts; use SET with NX or IFEQ, DELIFEQ, or MULTI on one key",
-    ),
+    ("FUNCTION FCALL FCALL_RO", "nodes store no functions; use EVAL"),
     (
         "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE PUBLISH SPUBLISH \
          PUBSUB MONITOR",

@@ -16,6 +16,7 @@ use super::rename::RenameTask;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::scan::{KeyCount, Scan};
+use super::script::ScriptTask;
 use super::select::SelectTask;
 use super::sets::CombineTask;
 use super::update::UpdateTask;
@@ -49,6 +50,7 @@ pub(super) enum Task {
     Mutate(Box<MutateTask>),
     Conditional(Box<ConditionalTask>),
     Batch(Box<BatchTask>),
+    Script(Box<ScriptTask>),
     /// WATCH with its key.
     Watch(Box<[u8]>),
     /// Reads the watched key, and starts the mutation only if that would change it.
@@ -297,6 +299,10 @@ impl Task {
                 *self = Task::Mutate(mutate);
                 false
             }
+            (Task::Script(script), _) => {
+                script.on_reply(reply);
+                true
+            }
             (Task::Flush(flush), _) => flush.on_reply(part, reply, requests),
             (Task::Rename(rename), _) => rename.on_reply(reply, requests),
             (Task::Combine(combine), _) => combine.on_reply(part, reply),
@@ -346,6 +352,12 @@ impl Task {
             {
                 encoder.write_error(WRONG_TYPE_ERROR);
             }
+            (
+                Task::Script(_),
+                Status::Error(code @ (ErrorCode::Unsupported | ErrorCode::ValueTooLarge)),
+            ) => {
+                encoder.write_error(&format!("UNSUPPORTED {}", format_error(code, last.body)));
+            }
             (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
                 Ok(found) => write_value(*reply, &found, now, encoder),
@@ -361,6 +373,7 @@ impl Task {
             },
             (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
             (Task::Batch(batch), _) => batch.write_reply(last, now, encoder),
+            (Task::Script(_), _) => encoder.out.extend_from_slice(last.body),
             (Task::Login, _) => {}
             (Task::Write | Task::Watch(_), _) => encoder.write_simple("OK"),
             (Task::Put, _) => {

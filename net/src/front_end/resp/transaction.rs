@@ -17,7 +17,7 @@ use super::watch::{Watch, WatchedKey};
 
 /// Commands that change how the following ones are read, or whose reply or work is out of
 /// proportion to their length.
-const REFUSED_COMMANDS: [&str; 9] =
+pub(super) const REFUSED_COMMANDS: [&str; 9] =
     ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CLUSTER", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
 /// The exact text of Redis, because clients may match on it.
 const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -38,7 +38,7 @@ impl QueuedCommand {
 
 /// The keys that the commands name.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) enum Scope {
+enum Scope {
     #[default]
     NoKey,
     OneKey(Vec<u8>),
@@ -60,6 +60,8 @@ pub(super) struct Transaction {
     commands: VecDeque<QueuedCommand>,
     scope: Scope,
     bytes: usize,
+    /// Its only command is a script, which is atomic by itself.
+    is_lone_script: bool,
     watched: Option<Box<WatchedKey>>,
 }
 
@@ -75,8 +77,12 @@ impl Transaction {
         }
     }
 
-    pub(super) fn scope(&self) -> &Scope {
-        &self.scope
+    /// `None` if the commands run one by one.
+    pub(super) fn find_batch_key(&self) -> Option<&[u8]> {
+        match &self.scope {
+            Scope::OneKey(key) if !self.is_lone_script => Some(key),
+            _ => None,
+        }
     }
 
     /// The memory of the queued commands.
@@ -111,6 +117,9 @@ impl Transaction {
         if self.bytes > max_bytes {
             return Err(format!("ERR the transaction exceeds {max_bytes} bytes: split it"));
         }
+        self.is_lone_script = matches!(command, Some(Command::Script(_)))
+            && self.commands.is_empty()
+            && self.watched.is_none();
         match command {
             Some(command) if command.is_barrier() => self.scope = Scope::SeveralKeys,
             Some(command) => command.for_each_key(|key| match &self.scope {
@@ -175,7 +184,7 @@ impl Transaction {
     }
 }
 
-fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {
+pub(super) fn to_atomic_step(command: Command<'_>) -> Option<AtomicStep> {
     let write = |condition, action, expiry, reply| {
         AtomicStep::Write(AtomicWrite::new(ConditionalWrite::new(condition, action), expiry, reply))
     };

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use coronet_ring::KeyspaceId;
 
+pub(super) const SCRIPT_RIGHT: &str = "script";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
     Read,
@@ -40,7 +42,7 @@ impl Right {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrantError {
     #[error(
-        "unknown right {0:?}: use read, write, list, monitor, admin or all, as in \
+        "unknown right {0:?}: use read, write, list, script, monitor, admin or all, as in \
          read,write:KEYSPACE/PREFIX"
     )]
     UnknownRight(String),
@@ -65,6 +67,8 @@ pub enum Scope<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     rights: Vec<Right>,
+    /// The right `script`, for which [`Right`] has no room.
+    has_scripts: bool,
     /// `None`: all keyspaces, and the node itself.
     keyspace: Option<String>,
     prefix: Vec<u8>,
@@ -75,17 +79,27 @@ impl Grant {
     /// Grants `right` on the node and on all keyspaces.
     pub(super) fn unlimited(right: Right) -> Self {
         let text = right.name().to_owned();
-        Grant { rights: vec![right], keyspace: None, prefix: Vec::new(), text }
+        Grant { rights: vec![right], has_scripts: false, keyspace: None, prefix: Vec::new(), text }
     }
 
     /// Whether the grant gives `right` on all keys of the scope that begin with `key`.
     pub(super) fn has_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> bool {
-        let is_in_scope = self.keyspace.as_deref().is_none_or(|granted| match scope {
+        self.rights.contains(&right) && self.has_scope(scope) && key.starts_with(&self.prefix)
+    }
+
+    /// For a script without a key, any prefix will do.
+    pub(super) fn has_script_right(&self, scope: Scope<'_>, key: Option<&[u8]>) -> bool {
+        self.has_scripts
+            && self.has_scope(scope)
+            && key.is_none_or(|key| key.starts_with(&self.prefix))
+    }
+
+    fn has_scope(&self, scope: Scope<'_>) -> bool {
+        self.keyspace.as_deref().is_none_or(|granted| match scope {
             Scope::Node => false,
             Scope::Keyspace(name) => name == granted,
             Scope::UnknownKeyspace(id) => id == KeyspaceId::of(granted),
-        });
-        self.rights.contains(&right) && is_in_scope && key.starts_with(&self.prefix)
+        })
     }
 }
 
@@ -101,7 +115,8 @@ impl FromStr for Grant {
             name => Some(name),
         };
         let mut rights = Vec::new();
-        for name in names.split(',') {
+        let has_scripts = names.split(',').any(|name| name == SCRIPT_RIGHT || name == "all");
+        for name in names.split(',').filter(|name| *name != SCRIPT_RIGHT) {
             match Right::ALL.into_iter().find(|right| right.name() == name) {
                 Some(right) if right.can_apply_to(keyspace, prefix) => rights.push(right),
                 Some(_) => return Err(GrantError::ScopeTooNarrow),
@@ -112,7 +127,7 @@ impl FromStr for Grant {
             }
         }
         let keyspace = keyspace.map(str::to_owned);
-        Ok(Grant { rights, keyspace, prefix: prefix.into(), text: text.to_owned() })
+        Ok(Grant { rights, has_scripts, keyspace, prefix: prefix.into(), text: text.to_owned() })
     }
 }
 

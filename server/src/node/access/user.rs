@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, OperatorCommand, Request};
 use coronet_net::report::ReportKind;
 
+use super::grant::SCRIPT_RIGHT;
 use super::{Grant, NodeName, Right, Scope};
 
 /// Keyed by user name. A user with two passwords has a second entry, `NAME:old`.
@@ -68,6 +69,20 @@ impl User {
             }
             Request::Admin(_) | Request::Cluster(_) | Request::Trace(_) => on_node(Right::Admin),
         }
+    }
+
+    /// Returns whether the script may write, or else the name of the missing right.
+    pub(crate) fn check_script(
+        &self,
+        scope: Scope<'_>,
+        key: Option<&[u8]>,
+    ) -> Result<bool, &'static str> {
+        if !self.grants.iter().any(|grant| grant.has_script_right(scope, key)) {
+            return Err(SCRIPT_RIGHT);
+        }
+        let Some(key) = key else { return Ok(false) };
+        self.require_right(Right::Read, scope, key).map_err(Right::name)?;
+        Ok(self.require_right(Right::Write, scope, key).is_ok())
     }
 
     pub(crate) fn check_command(&self, command: &OperatorCommand) -> Result<(), Right> {

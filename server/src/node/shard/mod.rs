@@ -67,6 +67,7 @@ use std::sync::Arc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Seq, SyncMode};
+use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::NodeView;
 use coronet_ring::PartitionMapError;
 
@@ -153,6 +154,12 @@ impl<E: NodeEnv> Shard<E> {
     /// Whether new Redis connections refuse transactions on several keys.
     pub fn set_atomic_transactions(&self, is_required: bool) {
         self.inner.intake.set_atomic_transactions(is_required);
+    }
+
+    /// Replaces this core's own cache of scripts by that of the node. `None` turns scripts off.
+    #[doc(hidden)]
+    pub fn set_scripts(&self, cache: Option<Arc<ScriptCache>>) {
+        self.inner.intake.resp().set_scripts(cache);
     }
 
     #[doc(hidden)]

@@ -3,8 +3,8 @@
 
 mod messages;
 mod moving;
-mod shortage;
 mod short_turns;
+mod shortage;
 
 #[path = "../../../examples/support/echo_handler.rs"]
 mod echo_handler;

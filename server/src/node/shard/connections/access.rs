@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::known_users::KnownUsers;
 use super::table::ConnectionTable;
 use crate::node::access::{
-    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Right, Scope, User, UserDirectory,
+    ClientOrigin, PasswordVerdict, Principal, RefusalLog, Scope, User, UserDirectory,
     compute_digest, describe_request, format_audit_line, is_audited,
 };
 use crate::node::monitor::UsersReport;
@@ -230,10 +230,16 @@ impl<E: NodeEnv> AccessControl<E> {
         };
         let describe = || describe_request(&keyspaces.format_name(keyspace), request);
         if let Err(right) = user.check_request(scope, request) {
-            return Err(self.deny_request(conn, user, right, request.op(), &describe()));
+            return Err(self.deny_request(
+                conn.session.as_deref(),
+                user,
+                right.name(),
+                request.op(),
+                &describe(),
+            ));
         }
         if is_audited(request) {
-            self.log_event(conn, "admin", &user.name, &describe());
+            self.log_event(conn.session.as_deref(), "admin", &user.name, &describe());
         }
         Ok(())
     }
@@ -248,31 +254,54 @@ impl<E: NodeEnv> AccessControl<E> {
         let user = user.ok_or(RequestError::new(ErrorCode::Unauthenticated, "log in first"))?;
         let detail = format!("{} {command:?}", Op::Admin);
         if let Err(right) = user.check_command(command) {
-            return Err(self.deny_request(conn, user, right, Op::Admin, &detail));
+            return Err(self.deny_request(
+                conn.session.as_deref(),
+                user,
+                right.name(),
+                Op::Admin,
+                &detail,
+            ));
         }
         if command.action.is_audited() {
-            self.log_event(conn, "admin", &user.name, &detail);
+            self.log_event(conn.session.as_deref(), "admin", &user.name, &detail);
         }
         Ok(())
     }
 
+    /// Returns whether the script may write.
+    pub(super) fn authorize_script(
+        &self,
+        session: Option<&ClientSession>,
+        keyspaces: &Keyspaces<E>,
+        keyspace: KeyspaceId,
+        key: Option<&[u8]>,
+    ) -> Result<bool, RequestError> {
+        let user = session.and_then(ClientSession::user);
+        let user = user.ok_or(RequestError::new(ErrorCode::Unauthenticated, "log in first"))?;
+        let open = keyspaces.get(keyspace);
+        let scope =
+            open.as_ref().map_or(Scope::UnknownKeyspace(keyspace), |it| Scope::Keyspace(&it.name));
+        user.check_script(scope, key).map_err(|right| {
+            let detail = format!("script in {}", keyspaces.format_name(keyspace));
+            self.deny_request(session, user, right, "script", &detail)
+        })
+    }
+
     fn deny_request(
         &self,
-        conn: &Connection,
+        session: Option<&ClientSession>,
         user: &User,
-        right: Right,
-        op: Op,
+        right: &str,
+        op: impl std::fmt::Display,
         detail: &str,
     ) -> RequestError {
         if self.denials.borrow_mut().admit_line() {
-            self.log_event(conn, "denied", &user.name, detail);
+            self.log_event(session, "denied", &user.name, detail);
         }
         let text = format!(
             "user {} lacks the right `{}` for this {op}: add it with `coronet user grant`, \
              and copy the file to every node (this is {})",
-            user.name,
-            right.name(),
-            self.node,
+            user.name, right, self.node,
         );
         RequestError::new(ErrorCode::Denied, text)
     }
@@ -311,12 +340,12 @@ impl<E: NodeEnv> AccessControl<E> {
     fn log_failed_login(&self, conn: &Connection, user: &str, detail: &str) {
         mark_explained(conn);
         if self.failed_logins.borrow_mut().admit_line() {
-            self.log_event(conn, "login-failed", user, detail);
+            self.log_event(conn.session.as_deref(), "login-failed", user, detail);
         }
     }
 
-    fn log_event(&self, conn: &Connection, event: &str, user: &str, detail: &str) {
-        let address = conn.session.as_ref().and_then(|session| session.origin.address);
+    fn log_event(&self, session: Option<&ClientSession>, event: &str, user: &str, detail: &str) {
+        let address = session.and_then(|session| session.origin.address);
         self.env.log(&format_audit_line(self.unix_seconds(), event, address, user, detail));
     }
 

@@ -130,16 +130,32 @@ impl<E: NodeEnv> Connections<E> {
         match request {
             // A failed condition returns the value.
             Request::Put(put) if header.flags.contains(RequestFlags::LINEARIZABLE) => {
+                let write = ConditionalWrite::decode(put.value).filter(|_| conn.is_redis());
+                // The front end has called `authorize_script`.
+                if write.is_some_and(|it| matches!(it.action, Action::Script(_))) {
+                    return Ok(());
+                }
                 authorize(request)?;
                 // FLUSHDB returns nothing of its deletions.
                 let blind = ConditionalWrite::new(Condition::Always, Action::Delete);
-                if conn.is_redis() && ConditionalWrite::decode(put.value) == Some(blind) {
+                if write == Some(blind) {
                     return Ok(());
                 }
                 authorize(&Request::Get { key: put.key })
             }
             _ => authorize(request),
         }
+    }
+
+    /// Returns whether the script may write.
+    pub fn authorize_script(
+        &self,
+        session: Option<&access::ClientSession>,
+        keyspace: coronet_ring::KeyspaceId,
+        key: Option<&[u8]>,
+    ) -> Result<bool, RequestError> {
+        let Some(access) = self.access.get() else { return Ok(true) };
+        access.authorize_script(session, &self.keyspaces, keyspace, key)
     }
 
     pub fn authorize_command(

@@ -1,4 +1,4 @@
-//! What the Redis connections of a core share: the node's view, their counts, and their end.
+//! What the Redis connections of a core share: the node's view and scripts, their counts, and their end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::FrontEnd;
+use coronet_net::front_end::script::ScriptCache;
 use coronet_net::front_end::view::{CommandCounts, Figures, KeySample, NodeView};
 
 use crate::node::NodeEnv;
@@ -24,6 +25,8 @@ pub(in crate::node::shard) struct RespClients<E: NodeEnv> {
     connections: Rc<Connections<E>>,
     /// `None` without a port for Redis clients.
     view: RefCell<Option<Arc<NodeView>>>,
+    /// `None` if scripts are off.
+    scripts: RefCell<Option<Arc<ScriptCache>>>,
     counts: Cell<CommandCounts>,
     next_report: Cell<Nanos>,
     has_cluster_client: Cell<bool>,
@@ -36,6 +39,7 @@ impl<E: NodeEnv> RespClients<E> {
             context: Rc::clone(context),
             connections: Rc::clone(connections),
             view: RefCell::default(),
+            scripts: RefCell::new(Some(Arc::default())),
             counts: Cell::default(),
             next_report: Cell::default(),
             has_cluster_client: Cell::new(false),
@@ -49,6 +53,14 @@ impl<E: NodeEnv> RespClients<E> {
 
     pub(super) fn view(&self) -> Option<Arc<NodeView>> {
         self.view.borrow().clone()
+    }
+
+    pub fn set_scripts(&self, cache: Option<Arc<ScriptCache>>) {
+        self.scripts.replace(cache);
+    }
+
+    pub(super) fn scripts(&self) -> Option<Arc<ScriptCache>> {
+        self.scripts.borrow().clone()
     }
 
     pub(super) fn record_cluster_client(&self) {

@@ -106,15 +106,24 @@ impl<E: NodeEnv> Conditionals<E> {
             return self.reads.execute_get(routed, reply, out);
         }
         let write = Proposal { store: &self.store, routed, reply }.build_write()?;
+        let is_script = write.as_ref().is_some_and(Write::is_script);
+        // Only that front end checks the setting and the rights.
+        if is_script && !reply.to.tag.is_redis {
+            return Err(RequestError::new(
+                ErrorCode::InvalidArgument,
+                "only Redis clients can send scripts",
+            ));
+        }
         let request = build_request(routed, reply, write);
-        let version = match keyspace.is_linearizable(&self.context) {
-            true => ClusterVersion::THIRD,
-            false => ClusterVersion(2),
+        let (version, what) = match keyspace.is_linearizable(&self.context) {
+            _ if is_script => (ClusterVersion::THIRD, "scripts"),
+            true => (ClusterVersion::THIRD, "linearizable keyspaces"),
+            false => (ClusterVersion(2), "conditional writes and linearizable reads"),
         };
         if self.context.cluster_version() >= version {
             self.start_proposer(request);
         } else {
-            let waiting = Rc::clone(self).wait_for_version(version, request, reply.clone());
+            let waiting = Rc::clone(self).wait_for_version((version, what), request, reply.clone());
             self.context.env().spawn(TaskClass::Foreground, waiting);
         }
         Ok(ReplyState::Pending)
@@ -149,7 +158,7 @@ impl<E: NodeEnv> Conditionals<E> {
     /// Requests wait for the first raise of a new cluster.
     async fn wait_for_version(
         self: Rc<Self>,
-        version: ClusterVersion,
+        (version, what): (ClusterVersion, &'static str),
         request: ConsensusRequest,
         reply: PendingReply,
     ) {
@@ -158,10 +167,6 @@ impl<E: NodeEnv> Conditionals<E> {
             if self.context.cluster_version() >= version {
                 return self.start_proposer(request);
             } else if !self.context.expects_first_raise() {
-                let what = match version {
-                    ClusterVersion::THIRD => "linearizable keyspaces",
-                    _ => "conditional writes and linearizable reads",
-                };
                 let text = format!(
                     "{what} need cluster version {version}: run `coronet cluster upgrade` while all \
                      nodes are up"

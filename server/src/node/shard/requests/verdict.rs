@@ -25,6 +25,12 @@ pub(super) fn write_verdict(
     if reply.to.op == Op::Get.to_u8() {
         return write_reply(reply, header, view, found, out).ok();
     }
+    if let Some(written) = written.as_ref().filter(|it| !it.script_reply.is_empty()) {
+        let mut frame = FrameWriter::reply(out, header);
+        frame.body().extend_from_slice(&written.script_reply);
+        frame.finish();
+        return Some(());
+    }
     let mut context = Vec::new();
     if let Some(written) = &written {
         match written.result {

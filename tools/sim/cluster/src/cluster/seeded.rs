@@ -65,7 +65,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::MessageOvertakesBatch,
         Bug::IncompleteReplicaCompares,
     ];
-    let of_conditions = Bug::ReadIgnoresProposal..=Bug::DelegateDoubtIgnored;
+    let of_conditions = Bug::ReadIgnoresProposal..=Bug::ScriptRunsTwice;
     Bug::ALL
         .iter()
         .copied()

@@ -1,0 +1,183 @@
+//! EVAL, EVALSHA and SCRIPT. A script becomes a conditional write that has its whole text, from the
+//! node's `cache`. The replica that decides it runs it, and executes its commands with a `host`.
+
+mod cache;
+mod host;
+
+use std::sync::Arc;
+
+use coronet_ring::KeyspaceId;
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall};
+
+pub use self::cache::ScriptCache;
+use self::cache::Sha;
+pub use self::host::ScriptHost;
+use super::command::{Arguments, describe_wrong_count};
+use super::reply::Encoder;
+use super::requests::Requests;
+use crate::codec::PutBody;
+use crate::{Quorum, ReplyFrame};
+
+/// Compiling can take a time that grows with the square of the length.
+const MAX_SOURCE_BYTES: usize = 16 << 10;
+const COMPILE_ERROR: &[u8] = b"-ERR Error compiling script";
+const SECOND_KEY_REASON: &str = "a script is atomic on one key only, which it names as KEYS[1]";
+
+/// Returns `None` if scripts are off, and the text of the reply if the user lacks a right on the key.
+pub type FindScripts<'a> =
+    &'a dyn Fn(KeyspaceId, Option<&[u8]>) -> Option<Result<ScriptPermit, String>>;
+
+#[derive(Debug)]
+pub struct ScriptPermit {
+    pub cache: Arc<ScriptCache>,
+    pub can_write: bool,
+}
+
+/// phpredis raises no exception at an error that begins with ERR.
+pub fn describe_script_refusal(reason: &str) -> String {
+    format!("UNSUPPORTED ERR the script has changed nothing: {reason}")
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verb<'a> {
+    Run { source: &'a [u8], is_sha: bool, access: ScriptAccess },
+    Exists,
+    Flush,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ScriptCommand<'a> {
+    name: &'static str,
+    verb: Verb<'a>,
+    pub(super) key: Option<&'a [u8]>,
+    arguments: Vec<&'a [u8]>,
+}
+
+/// What a script needs to know of its connection.
+pub(super) struct Caller<'a> {
+    pub(super) find_scripts: FindScripts<'a>,
+    pub(super) is_resp3: bool,
+    pub(super) max_bytes: usize,
+}
+
+/// The errors have the texts of Valkey.
+impl<'a> ScriptCommand<'a> {
+    pub(super) fn decode_eval(name: &'static str, args: Arguments<'a>) -> Result<Self, String> {
+        let keys = usize::try_from(args.decode_number(2)?)
+            .map_err(|_| "ERR Number of keys can't be negative")?;
+        if keys > args.len() - 3 {
+            return Err("ERR Number of keys can't be greater than number of args".to_owned());
+        }
+        if keys > 1 {
+            return Err(describe_script_refusal(SECOND_KEY_REASON));
+        }
+        let can_write = keys == 1 && !name.ends_with("_RO");
+        let access = if can_write { ScriptAccess::Write } else { ScriptAccess::Read };
+        let verb = Verb::Run { source: args.get(1), is_sha: name.starts_with("EVALSHA"), access };
+        let (key, arguments) =
+            ((keys == 1).then(|| args.get(3)), args.iter_from(3 + keys).collect());
+        Ok(ScriptCommand { name, verb, key, arguments })
+    }
+
+    pub(super) fn decode_script(args: Arguments<'a>) -> Result<Self, String> {
+        let word = args.read_keyword(1);
+        let verb = match (word.as_str(), args.len(), args.read_keyword(2).as_str()) {
+            ("LOAD", 3, _) => {
+                Verb::Run { source: args.get(2), is_sha: false, access: ScriptAccess::None }
+            }
+            ("EXISTS", 3.., _) => Verb::Exists,
+            ("LOAD" | "EXISTS", ..) => return Err(describe_wrong_count(&format!("script|{word}"))),
+            ("FLUSH", 2, _) | ("FLUSH", 3, "SYNC" | "ASYNC") => Verb::Flush,
+            ("FLUSH", ..) => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            ("KILL", ..) => return Err("NOTBUSY No scripts in execution right now.".to_owned()),
+            _ => return Err(format!("ERR unknown subcommand '{word}': use LOAD, EXISTS or FLUSH")),
+        };
+        let arguments = args.iter_from(2).filter(|_| verb == Verb::Exists).collect();
+        Ok(ScriptCommand { name: "SCRIPT", verb, key: None, arguments })
+    }
+
+    /// The error is the encoded reply of a command that needs no request.
+    #[inline(never)]
+    pub(super) fn start(
+        self,
+        id: u64,
+        caller: &Caller<'_>,
+        requests: &mut Requests<'_>,
+    ) -> Result<ScriptTask, Vec<u8>> {
+        let mut reply = Vec::new();
+        let mut encoder = Encoder { out: &mut reply, is_resp3: caller.is_resp3 };
+        let started = self.execute(id, caller, requests, &mut encoder);
+        started.inspect_err(|text| encoder.write_error(text)).ok().flatten().ok_or(reply)
+    }
+
+    fn execute(
+        self,
+        id: u64,
+        caller: &Caller<'_>,
+        requests: &mut Requests<'_>,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<Option<ScriptTask>, String> {
+        let ScriptCommand { name, verb, key, arguments } = self;
+        let Some(permit) = (caller.find_scripts)(requests.keyspace, key) else {
+            return Err(format!(
+                "UNSUPPORTED ERR {name} is not supported: there are no scripts; use SET with NX or \
+                 IFEQ, DELIFEQ, or MULTI on one key, or turn on resp.scripts"
+            ));
+        };
+        let ScriptPermit { cache, can_write } = permit?;
+        let (sha, source, access) = match verb {
+            Verb::Run { source: sha, is_sha: true, access } => {
+                let (sha, source) = cache.get(sha).ok_or("NOSCRIPT No matching script.")?;
+                (sha, source, access)
+            }
+            Verb::Run { source, access, .. } => {
+                check_size("text has", source.len(), MAX_SOURCE_BYTES)?;
+                (cache.add(source), source.into(), access)
+            }
+            Verb::Exists => {
+                encoder.write_array(arguments.len());
+                arguments
+                    .iter()
+                    .for_each(|sha| encoder.write_integer(cache.get(sha).is_some().into()));
+                return Ok(None);
+            }
+            Verb::Flush => {
+                cache.clear();
+                encoder.write_simple("OK");
+                return Ok(None);
+            }
+        };
+        let is_denied = access == ScriptAccess::Write && !can_write;
+        let access = if is_denied { ScriptAccess::ReadByRights } else { access };
+        let call =
+            ScriptCall { access, is_resp3: caller.is_resp3, key, source: &source, arguments }
+                .encode();
+        check_size("text and arguments have", call.len(), caller.max_bytes)?;
+        let value = &ConditionalWrite::new(Condition::Always, Action::Script(&call)).encode();
+        // Any limit on keys allows one byte, which is enough to spread the scripts without a key.
+        let put = PutBody { key: key.unwrap_or(&sha[..1]), context: &[], value };
+        requests.send_conditional(id, put, None, Quorum::DEFAULT);
+        Ok(Some(ScriptTask { cache, sha }))
+    }
+}
+
+fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), String> {
+    let refuse =
+        || describe_script_refusal(&format!("its {what} {bytes} bytes, the limit is {limit}"));
+    if bytes <= limit { Ok(()) } else { Err(refuse()) }
+}
+
+#[derive(Debug)]
+pub(super) struct ScriptTask {
+    cache: Arc<ScriptCache>,
+    sha: Sha,
+}
+
+impl ScriptTask {
+    /// A text is cached before it is compiled, so that the next command of a pipeline finds it.
+    pub(super) fn on_reply(&self, reply: &ReplyFrame<'_>) {
+        if reply.body.starts_with(COMPILE_ERROR) {
+            self.cache.remove(&self.sha);
+        }
+    }
+}

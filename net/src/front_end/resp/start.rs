@@ -1,0 +1,165 @@
+//! Turns a decoded command into its task and its first requests.
+
+use coronet_ring::consensus::Condition;
+
+use super::atomic::AtomicWrite;
+use super::command::{Command, ManyKeys};
+use super::data_types::TypedCommand;
+use super::flush::FlushTask;
+use super::keys::KeysTask;
+use super::rename::RenameTask;
+use super::requests::{Requests, WriteOptions};
+use super::scan::{KeyCount, Scan};
+use super::script::Caller;
+use super::select::SelectTask;
+use super::sets::CombineTask;
+use super::task::{ManyTask, Task};
+use super::update::UpdateTask;
+use super::{MAX_COMMAND_REQUESTS, NodeState, RespConnection};
+use crate::Quorum;
+use crate::codec::PutBody;
+
+impl RespConnection {
+    /// Appends the first requests of a command. The error is the encoded reply of one that has none.
+    pub(super) fn start_task(
+        &mut self,
+        command: Command<'_>,
+        is_explained: bool,
+        node: &NodeState<'_>,
+        frames: &mut Vec<u8>,
+    ) -> Result<Task, Vec<u8>> {
+        let mut requests = Requests {
+            frames,
+            tokens: &mut self.tokens,
+            now: node.context.now,
+            is_explained,
+            passes_lifetimes: self.passes_lifetimes,
+            keyspace: self.session.keyspace,
+        };
+        let first_id = self.queue.next_id() * MAX_COMMAND_REQUESTS;
+        let find_order = || (node.find_order)(self.session.keyspace);
+        let task = match command {
+            Command::Read { key, reply, r } => {
+                requests.send_get(first_id, key, r);
+                Task::Read(reply)
+            }
+            Command::Write { key, value, expiry } => {
+                let options = WriteOptions { expiry, ..WriteOptions::default() };
+                requests.send_put(first_id, PutBody { key, context: &[], value }, options);
+                Task::Write
+            }
+            Command::Put { key, value, context, w } => {
+                let options = WriteOptions { w, ..WriteOptions::default() };
+                requests.send_put(first_id, PutBody { key, context: &context, value }, options);
+                Task::Put
+            }
+            Command::Update { key, update } => match find_order() {
+                Some(order) => {
+                    let write = AtomicWrite::from_update(&update);
+                    Task::start_conditional(first_id, key, write, order.w, &mut requests)
+                }
+                None => {
+                    requests.send_get(first_id, key, Quorum::DEFAULT);
+                    Task::Update(Box::new(UpdateTask::new(key, update)))
+                }
+            },
+            Command::Typed { key, command } => match *command {
+                TypedCommand::Query(query) => {
+                    requests.send_selective_get(first_id, key, &query.encode_selection());
+                    Task::Query(Box::new(query))
+                }
+                TypedCommand::Mutate(mutate)
+                    if self.session.watch.needs_probe(requests.keyspace, key, &mutate.mutation) =>
+                {
+                    requests.send_linearizable_get(first_id, key);
+                    Task::Probe(Some(Box::new(mutate)))
+                }
+                TypedCommand::Mutate(mut mutate) => {
+                    if find_order().is_some_and(|order| order.is_total) {
+                        mutate.send_without_read(first_id, &mut requests);
+                    } else {
+                        let has_peers = !node.context.writes_are_ordered;
+                        mutate.send_first_request(first_id, has_peers, &mut requests);
+                    }
+                    Task::Mutate(Box::new(mutate))
+                }
+            },
+            Command::Conditional { key, write } => {
+                Task::start_conditional(first_id, key, write, Quorum::DEFAULT, &mut requests)
+            }
+            Command::Batch { key, batch } => Task::start_batch(first_id, key, batch, &mut requests),
+            Command::Watch { key } => {
+                requests.send_linearizable_get(first_id, key);
+                Task::Watch(key.into())
+            }
+            Command::Keys(pattern) => {
+                let keys = KeysTask::new(pattern);
+                keys.request_page(first_id, &[], &mut requests);
+                Task::Keys(Box::new(keys))
+            }
+            Command::Flush => {
+                let flush = FlushTask::new(find_order());
+                flush.request_page(first_id, &mut requests);
+                Task::Flush(Box::new(flush))
+            }
+            Command::Rename { from, to } => {
+                let w = find_order().map_or(Quorum::DEFAULT, |order| order.w);
+                let mut rename = RenameTask::new(from, to, w, self.limits.max_value as usize);
+                rename.read_old_key(first_id, &mut requests);
+                Task::Rename(Box::new(rename))
+            }
+            Command::Combine { keys, operation } => {
+                for (id, key) in (first_id..).zip(&keys) {
+                    requests.send_get(id, key, Quorum::DEFAULT);
+                }
+                Task::Combine(Box::new(CombineTask::new(operation, keys.len())))
+            }
+            Command::Select(database) => {
+                let select = SelectTask::new(database);
+                // Even if it fails: the rest of a pipeline must not reach the previous database.
+                self.session.keyspace = select.keyspace();
+                select.send_request(first_id, &mut requests);
+                Task::Select(Box::new(select))
+            }
+            Command::Many { keys, kind: ManyKeys::Delete } if let Some(order) = find_order() => {
+                for (id, key) in (first_id..).zip(&keys) {
+                    requests.send_delete_if(id, key, Condition::Present, order.w);
+                }
+                Task::Many(Box::new(ManyTask::delete_in_order(&keys, order.w)))
+            }
+            Command::Many { keys, kind } => {
+                for (id, key) in (first_id..).zip(&keys) {
+                    requests.send_get(id, key, Quorum::DEFAULT);
+                }
+                Task::Many(Box::new(ManyTask::read(kind, &keys)))
+            }
+            Command::WriteMany(writes) => {
+                for (id, (key, value)) in (first_id..).zip(&writes) {
+                    let put = PutBody { key, context: &[], value };
+                    requests.send_put(id, put, WriteOptions::default());
+                }
+                Task::Many(Box::new(ManyTask::write(writes.len())))
+            }
+            Command::Scan(options) => {
+                let scan = Scan::new(options, self.partitions).ok_or(b"-ERR invalid cursor\r\n")?;
+                scan.request_first_page(first_id, &mut requests);
+                Task::Scan(Box::new(scan))
+            }
+            Command::CountKeys => {
+                let count = KeyCount::new(self.partitions);
+                count.request_page(first_id, &[], &mut requests);
+                Task::CountKeys(count)
+            }
+            Command::Script(script) => {
+                let caller = Caller {
+                    find_scripts: node.find_scripts,
+                    is_resp3: self.session.is_resp3,
+                    max_bytes: self.limits.max_value as usize,
+                };
+                Task::Script(Box::new(script.start(first_id, &caller, &mut requests)?))
+            }
+            Command::Session => return Err(b"-ERR no request: report this bug\r\n".into()),
+        };
+        Ok(task)
+    }
+}

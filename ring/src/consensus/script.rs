@@ -1,0 +1,104 @@
+//! A script as an operation: a program chooses the steps on the [`Draft`].
+//!
+//! Unlike a batch it runs only where the round is decided, and its verdict has the client's reply.
+
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+
+use super::codec::{read_string, write_string};
+use super::draft::Draft;
+use super::operation::{Operation, Write};
+use super::request::{Action, ConditionalWrite};
+use crate::bytes::Reader;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScriptAccess {
+    /// The text is only compiled.
+    None,
+    Read,
+    /// The caller has not asked for `Read`, but lacks the right to write.
+    ReadByRights,
+    Write,
+}
+
+/// Encoded as access u8, RESP3 u8, then key, text and arguments up to the end, each as u32 and bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScriptCall<'a> {
+    pub access: ScriptAccess,
+    pub is_resp3: bool,
+    /// Without one, the key of the operation only chooses where the script runs.
+    pub key: Option<&'a [u8]>,
+    pub source: &'a [u8],
+    pub arguments: Vec<&'a [u8]>,
+}
+
+impl<'a> ScriptCall<'a> {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![self.access as u8, self.is_resp3.into()];
+        let first = [self.key.unwrap_or_default(), self.source];
+        first.iter().chain(&self.arguments).for_each(|string| write_string(string, &mut bytes));
+        bytes
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        use ScriptAccess::{Read, ReadByRights, Write};
+        let reader = &mut Reader::new(bytes);
+        let [access, is_resp3] = reader.array()?;
+        let mut call = ScriptCall {
+            access: *[ScriptAccess::None, Read, ReadByRights, Write].get(usize::from(access))?,
+            is_resp3: is_resp3 != 0,
+            key: Some(read_string(reader)?).filter(|key| !key.is_empty()),
+            source: read_string(reader)?,
+            arguments: Vec::new(),
+        };
+        while !reader.is_empty() {
+            call.arguments.push(read_string(reader)?);
+        }
+        Some(call)
+    }
+}
+
+#[derive(Debug)]
+pub struct ScriptInput {
+    pub draft: Draft,
+    /// The time of the round, in microseconds since the Unix epoch.
+    pub now: u64,
+    /// For random numbers; the same in each round.
+    pub seed: u64,
+    /// Of the call and the stored object.
+    pub bytes: usize,
+}
+
+#[derive(Debug)]
+pub struct ScriptResult {
+    /// Encoded for the client; never empty.
+    pub reply: Vec<u8>,
+    /// `None` discards the writes.
+    pub draft: Option<Draft>,
+    /// A command has named an expiry.
+    pub has_expiry: bool,
+}
+
+/// A repeated round runs its scripts again, so a run must have no effect but its result.
+pub trait Interpreter: Debug + Send + Sync + RefUnwindSafe {
+    fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult;
+}
+
+impl Write {
+    #[doc(hidden)]
+    pub fn is_script(&self) -> bool {
+        ConditionalWrite::decode(&self.body)
+            .is_some_and(|it| matches!(it.action, Action::Script(_)))
+    }
+}
+
+impl Operation {
+    /// Call on the core that decides the operation.
+    #[doc(hidden)]
+    pub fn set_interpreter(&mut self, interpreter: &Arc<dyn Interpreter>) {
+        if let Some(write) = self.write.as_mut().filter(|write| write.is_script()) {
+            write.interpreter = Some(Arc::clone(interpreter));
+        }
+    }
+}

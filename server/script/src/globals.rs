@@ -1,0 +1,163 @@
+//! The global names of a script. Each is built at its first use, because most scripts need few.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::{Lua, LuaString, StdLib, Table, Value};
+
+use crate::errors::{describe_error, expose_error, raise_at_caller};
+use crate::{Run, Script, Stop, commands, strings};
+
+/// The functions of the base library that reach nothing outside, and whose work is bounded by memory.
+const PLAIN_NAMES: &str = "_VERSION assert error getmetatable ipairs next pairs rawequal rawget \
+                           rawset select setmetatable tonumber tostring type";
+/// Valkey has these.
+const MISSING_LIBRARIES: &str = "bit cjson cmsgpack coroutine os struct";
+
+// Each chunk gets the functions `spend` and `expose`, and sees the whole interpreter.
+const PCALL: &str = "local _, expose = ...
+    local function finish(is_ok, ...)
+        if is_ok then return true, ... end
+        local error = expose((...))
+        return false, type(error) == 'table' and rawget(error, 'err') or error
+    end
+    return function(...) return finish(pcall(...)) end";
+/// The real one would run the handler of a stop, and without the hook that counts instructions.
+const XPCALL: &str = "local _, expose = ...
+    local function finish(handler, is_ok, ...)
+        if is_ok then return true, ... end
+        return false, (handler(expose((...))))
+    end
+    return function(body, handler) return finish(handler, pcall(body)) end";
+/// Far indexes overflow an integer in the real one.
+const UNPACK: &str = "local spend = ...
+    return function(list, first, last)
+        if type(list) == 'table' then
+            spend((tonumber(first) or 1) / 8)
+            spend((tonumber(last) or #list) / 8)
+        end
+        return unpack(list, first, last)
+    end";
+/// A few elements can make a list seem as long as 2^31.
+const TABLE: &str = "local spend = ...
+    local function pay_shift(list, at)
+        if type(list) == 'table' and tonumber(at) then spend(#list - at) end
+    end
+    return {
+        concat = table.concat, getn = table.getn, maxn = table.maxn,
+        insert = function(list, ...)
+            if select('#', ...) > 1 then pay_shift(list, ...) end
+            table.insert(list, ...)
+        end,
+        remove = function(list, at) pay_shift(list, at) return table.remove(list, at) end,
+        sort = function(list, is_less)
+            table.sort(list, function(a, b)
+                if is_less then return (is_less(a, b)) end
+                return a < b
+            end)
+        end,
+    }";
+
+pub(crate) fn build_globals(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Table> {
+    let globals = lua.create_table_with_capacity(0, 8)?;
+    for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
+        let list = lua.create_table_with_capacity(strings.len(), 0)?;
+        strings.iter().try_for_each(|bytes| list.raw_push(lua.create_string(bytes)?))?;
+        globals.raw_set(name, list)?;
+    }
+    let run = Rc::clone(run);
+    // Also serves the methods of strings, until their library takes over.
+    let index = lua.create_function(move |lua, (owner, name): (Value, LuaString)| match owner {
+        Value::Table(globals) => {
+            let value = build_global(lua, &globals, &name.to_string_lossy(), &run)?;
+            globals.raw_set(name, &value).map(|()| value)
+        }
+        _ => open_strings(lua, &run)?.raw_get(name),
+    })?;
+    let refuse = lua.create_function(|lua, ()| -> mlua::Result<()> {
+        Err(raise_at_caller(lua, "Attempt to modify a readonly table"))
+    })?;
+    let rules = lua.create_table_from([("__index", index), ("__newindex", refuse)])?;
+    rules.raw_set("__metatable", false)?;
+    lua.set_type_metatable::<LuaString>(Some(rules.clone()));
+    globals.set_metatable(Some(rules))?;
+    Ok(globals)
+}
+
+fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::Result<Value> {
+    run.budget.spend_on_bytes(name.len())?;
+    let is_among = |names: &str| names.split(' ').any(|known| known == name);
+    match name {
+        "redis" | "server" => commands::build_library(lua, run).map(Value::Table),
+        "string" => open_strings(lua, run).map(Value::Table),
+        "math" => open_math(lua, run.seed).map(Value::Table),
+        "table" => lua.load_std_libs(StdLib::TABLE).and_then(|()| run_builtin(lua, TABLE, run)),
+        "pcall" => run_builtin(lua, PCALL, run),
+        "xpcall" => run_builtin(lua, XPCALL, run),
+        "unpack" => run_builtin(lua, UNPACK, run),
+        "_G" => Ok(Value::Table(globals.clone())),
+        _ if is_among(PLAIN_NAMES) => lua.globals().raw_get(name),
+        _ if is_among(MISSING_LIBRARIES) => {
+            Err(run.budget.stop(Stop::Refused(format!("scripts have no library {name}"))))
+        }
+        _ => {
+            let text =
+                format!("Script attempted to access nonexistent global variable '{name:.64}'");
+            Err(raise_at_caller(lua, &text))
+        }
+    }
+}
+
+fn run_builtin(lua: &Lua, source: &str, run: &Rc<Run>) -> mlua::Result<Value> {
+    let (payer, catcher) = (Rc::clone(run), Rc::clone(run));
+    // The cast saturates, and `min` turns NaN into the maximum.
+    let spend = move |_: &Lua, steps: f64| payer.budget.spend(steps.abs().min(f64::MAX) as u64);
+    let expose = move |lua: &Lua, error| expose_error(lua, error, &catcher.budget);
+    let helpers = (lua.create_function(spend)?, lua.create_function(expose)?);
+    lua.load(source).set_name("=builtin").call(helpers)
+}
+
+fn open_strings(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
+    if let Some(open) = lua.globals().raw_get("string")? {
+        return Ok(open);
+    }
+    // After a failure halfway, strings could have the unbounded functions as their methods.
+    strings::open_library(lua, run).map_err(|error| {
+        describe_error(&error, &run.budget);
+        run.budget.stop(Stop::Depth)
+    })
+}
+
+/// The real generator has one state for the whole process.
+fn open_math(lua: &Lua, seed: u64) -> mlua::Result<Table> {
+    lua.load_std_libs(StdLib::MATH)?;
+    let math: Table = lua.globals().raw_get("math")?;
+    let state = Rc::new(Cell::new(seed));
+    let seeded = Rc::clone(&state);
+    let set_seed = move |_: &Lua, seed: f64| {
+        seeded.set(seed.to_bits());
+        Ok(())
+    };
+    let random = move |lua: &Lua, bounds: (Option<f64>, Option<f64>)| {
+        let share = draw_share(&state);
+        let (low, high) = match bounds {
+            (None, _) => return Ok(share),
+            (Some(high), None) => (1.0, high.trunc()),
+            (Some(low), Some(high)) => (low.trunc(), high.trunc()),
+        };
+        match low <= high {
+            true => Ok(low + (share * (high - low + 1.0)).floor()),
+            false => Err(raise_at_caller(lua, "bad argument to 'random' (interval is empty)")),
+        }
+    };
+    math.raw_set("randomseed", lua.create_function(set_seed)?)?;
+    math.raw_set("random", lua.create_function(random)?)?;
+    Ok(math)
+}
+
+/// From 0 to below 1.
+fn draw_share(state: &Cell<u64>) -> f64 {
+    let digest = sha1_smol::Sha1::from(state.get().to_le_bytes()).digest().bytes();
+    state.set(u64::from_le_bytes(digest.first_chunk().copied().unwrap_or_default()));
+    (state.get() >> 11) as f64 / (1_u64 << 53) as f64
+}

@@ -1,0 +1,93 @@
+//! Runs one Lua script of a Redis client within limits. Decision 0092 has the reasons.
+//!
+//! Each run has an interpreter of its own, which never collects garbage. The script sees only what
+//! `globals` hands out, and its key only through its [`Host`] (`commands`). It pays for its work from
+//! a `budget`, also for that of `strings` and their `pattern`s. `reply` encodes what it returns.
+//!
+//! Invariant: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
+#![doc(hidden)]
+
+mod budget;
+mod commands;
+mod errors;
+mod globals;
+mod pattern;
+mod reply;
+mod strings;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua, LuaOptions, StdLib, Value};
+
+use budget::Budget;
+pub use budget::{CpuClock, Limits, Stop};
+
+/// The name of the script in errors, as in Valkey.
+const CHUNK_NAME: &str = "@user_script";
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Script<'a> {
+    pub source: &'a [u8],
+    pub keys: &'a [&'a [u8]],
+    pub arguments: &'a [&'a [u8]],
+    /// The protocol of the reply. Commands always reply in RESP2.
+    pub is_resp3: bool,
+    /// Only compile the text, and reply with its SHA-1.
+    pub is_check: bool,
+    /// Of `math.random`.
+    pub seed: u64,
+}
+
+/// Executes a command, and returns its reply in RESP2. An error [stops](Stop::Refused) the script.
+pub type Host = Box<dyn FnMut(&[Vec<u8>]) -> Result<Vec<u8>, String>>;
+
+#[derive(Debug)]
+pub struct Outcome {
+    /// Encoded for the client; may be an error of the script.
+    pub reply: Result<Vec<u8>, Stop>,
+    pub steps: u64,
+    /// 0 without a clock.
+    pub cpu_micros: u64,
+}
+
+/// What the functions of an interpreter share.
+struct Run {
+    budget: Budget,
+    host: RefCell<Host>,
+    seed: u64,
+}
+
+pub fn run_script(script: &Script<'_>, limits: Limits, host: Host) -> Outcome {
+    let run = Rc::new(Run { budget: Budget::new(limits), host: host.into(), seed: script.seed });
+    let reply = evaluate(script, &run).unwrap_or_else(|error| {
+        let text = errors::describe_error(&error, &run.budget);
+        reply::encode_error(format!("ERR {text}").as_bytes())
+    });
+    let (steps, cpu_micros) = (run.budget.steps(), run.budget.measure_cpu());
+    Outcome { reply: run.budget.take_stop().map_or(Ok(reply), Err), steps, cpu_micros }
+}
+
+fn evaluate(script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
+    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default())?;
+    lua.gc_stop();
+    let globals = globals::build_globals(&lua, script, run)?;
+    let (xpcall, handler) = (lua.globals().raw_get("xpcall")?, errors::build_handler(&lua, run)?);
+    budget::enforce_limits(&lua, run)?;
+    let chunk = lua.load(script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
+    let main = chunk.set_environment(globals).into_function()?;
+    if script.is_check {
+        return Ok(format!("$40\r\n{}\r\n", compute_sha(script.source)).into_bytes());
+    }
+    match Function::call::<(bool, Value)>(&xpcall, (main, handler))? {
+        (true, value) => reply::encode_value(&value, script.is_resp3, &run.budget),
+        (false, error) => errors::encode_failure(&error, &run.budget),
+    }
+}
+
+fn compute_sha(bytes: &[u8]) -> String {
+    sha1_smol::Sha1::from(bytes).digest().to_string()
+}

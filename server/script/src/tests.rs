@@ -1,0 +1,157 @@
+use std::cell::Cell;
+
+use super::*;
+
+const LIMITS: Limits = Limits {
+    steps: 1_000_000,
+    memory_bytes: 8 << 20,
+    reply_bytes: 1 << 20,
+    cpu_micros: 100,
+    clock: None,
+};
+
+/// The only command replies with its argument as it is.
+fn run_with(source: &str, limits: Limits) -> Result<String, Stop> {
+    let host = Box::new(|words: &[Vec<u8>]| words.get(1).cloned().ok_or("no reply".to_owned()));
+    let script = Script { source: source.as_bytes(), ..Script::default() };
+    run_script(&script, limits, host).reply.map(|it| String::from_utf8_lossy(&it).into_owned())
+}
+
+fn run(source: &str) -> Result<String, Stop> {
+    run_with(source, LIMITS)
+}
+
+#[test]
+fn replies_of_commands_come_back_as_they_were() {
+    for reply in ["+OK\r\n", ":-7\r\n", "-BAD x\r\n", "*3\r\n$-1\r\n*0\r\n$2\r\n\r\n\r\n"] {
+        assert_eq!(run(&format!("return redis.pcall('x', {reply:?})")).unwrap(), reply);
+    }
+    let raised = run("\nreturn redis.call('x', '-BAD x')");
+    assert_eq!(raised.unwrap(), "-BAD x script: on @user_script:2.\r\n");
+}
+
+#[test]
+fn limits_end_a_script_that_tries_to_catch_them() {
+    let sparse = "local t = {1, 2, 3, 4, ".to_owned()
+        + &String::from_iter((0..28).map(|it| format!("[{}] = 1, ", 5 << it)));
+    for (body, stop) in [
+        ("while true do end", Stop::Steps),
+        ("local function f() return f() end f()", Stop::Steps),
+        ("local function f() f() end f()", Stop::Depth),
+        ("local function f() pcall(f) end f()", Stop::Depth),
+        ("local function f() ('a'):gsub('.', f) end f()", Stop::Depth),
+        ("local t = setmetatable({}, {__tostring = tostring}) tostring(t)", Stop::Depth),
+        ("local s = 'a' while true do s = s .. s end", Stop::Memory),
+        ("local t = {} while true do t = {t, t, t, t} end", Stop::Memory),
+        ("string.rep('ab', 2^62)", Stop::Memory),
+        ("local s = ('a'):rep(1e5) s:gsub('', s)", Stop::Memory),
+        ("local s = ('a'):rep(3e6) redis.call(s, s, s)", Stop::Memory),
+        ("string.find(('a'):rep(99), ('a*'):rep(20) .. 'b')", Stop::Steps),
+        ("for _ in ('a'):rep(99):gmatch(('.-'):rep(20) .. 'b') do end", Stop::Steps),
+        ("string.match(('('):rep(1e5), '%b()')", Stop::Steps),
+        ("string.match('a', ('a?'):rep(9999))", Stop::Depth),
+        ("table.insert({}, -2^31, 1)", Stop::Steps),
+        ("table.insert({}, 2^31, 1)", Stop::Steps),
+        (&format!("{sparse}}} table.remove(t, 1)"), Stop::Steps),
+        (&format!("{sparse}}} table.sort(t, rawequal)"), Stop::Steps),
+        ("unpack({}, -2^31, 2^31 - 1)", Stop::Steps),
+        ("redis.pcall('x')", Stop::Refused("no reply".to_owned())),
+    ] {
+        for frame in ["@", "pcall(function() @ end)", "xpcall(function() @ end, type)"] {
+            let source = frame.replace('@', body);
+            assert_eq!(run(&source), Err(stop.clone()), "{source}");
+        }
+    }
+}
+
+#[test]
+fn reply_is_bounded() {
+    assert_eq!(run("local t = {} t[1] = t return t"), Err(Stop::Depth));
+    assert_eq!(run("local t = {} for _ = 1, 60 do t = {t, t} end return t"), Err(Stop::Steps));
+    assert_eq!(run("local s = ('a'):rep(1e6) return {s, s}"), Err(Stop::Reply));
+    assert_eq!(run("error(('a'):rep(2e6), 0)"), Err(Stop::Reply));
+}
+
+#[test]
+fn few_instructions_on_large_strings_end_by_the_clock() {
+    thread_local!(static READINGS: Cell<u64> = const { Cell::new(0) });
+    let limits = Limits { clock: Some(|| READINGS.replace(READINGS.get() + 1)), ..LIMITS };
+    let source = "local s = ('a'):rep(@) for _ = 1, 1000 do local _ = s .. s end";
+    assert!(run_with(&source.replace('@', "9"), limits).is_ok());
+    assert_eq!(run_with(&source.replace('@', "1e5"), limits), Err(Stop::Time));
+}
+
+/// Every allocation fails once, among them those of the libraries and of the handling of errors.
+#[test]
+fn lack_of_memory_at_any_point_is_a_stop() {
+    let source = "local _, e = pcall(redis.call, 'x', '-E e') local t = {math.floor(1.5)}
+        pcall(function() for w in e:gmatch('%a') do table.insert(t, (w:gsub('e', 'f'))) end end)
+        error(table.concat({unpack(t)}), 0)";
+    let mut results =
+        (1..).step_by(24).map(|it| run_with(source, Limits { memory_bytes: it, ..LIMITS }));
+    let first = results.find(|result| *result != Err(Stop::Memory)).unwrap();
+    assert_eq!(first.unwrap(), "-ERR 1Ef script: on @user_script:3.\r\n");
+}
+
+#[test]
+fn more_arguments_than_the_interpreter_has_room_for_are_an_error() {
+    for count in 7980..8005 {
+        let source = format!(
+            "local t = {{}} for i = 1, {count} do t[i] = ':1\\r\\n' end return redis.call(unpack(t))"
+        );
+        assert!(run(&source).is_ok_and(|it| it == ":1\r\n" || it.starts_with("-ERR")), "{count}");
+    }
+}
+
+#[test]
+fn script_reaches_nothing_outside_and_leaves_nothing() {
+    let names = "io debug package require module load loadstring loadfile dofile getfenv setfenv \
+                 newproxy collectgarbage print";
+    for name in names.split(' ') {
+        assert!(run(&format!("return {name}")).unwrap().contains("nonexistent global"), "{name}");
+    }
+    assert!(matches!(run("return os.clock()"), Err(Stop::Refused(_))));
+    assert_eq!(run("return ('').dump or string.gfind or table.foreach").unwrap(), "$-1\r\n");
+    assert!(run("\x1bLuaQ").unwrap().contains("binary chunk"));
+    let count = "rawset(_G, 'n', (rawget(_G, 'n') or 0) + 1) return {n, math.random(1e9)}";
+    assert_eq!(run(count), run(count));
+}
+
+/// The same text runs here and with the interpreter's own library.
+#[test]
+fn patterns_match_as_those_of_lua() {
+    let source = "local seed, out = @, {}
+        local function draw(list, max)
+            local text = ''
+            seed = seed * 16807 % 2147483647
+            for _ = 1, seed % (max + 1) do
+                seed = seed * 16807 % 2147483647
+                text = text .. list[seed % #list + 1]
+            end
+            return text
+        end
+        local function note(...)
+            for at = 1, select('#', ...) do out[#out + 1] = tostring((select(at, ...))) end
+        end
+        for _ = 1, 100 do
+            local text = draw({'a', 'b', 'A', '1', ' ', '(', ')', '-', ']', '^', '\\0'}, 9)
+            local pattern = draw({'a', 'b', '.', '%a', '%D', '%s', '%p', '%z', '[a-b1]', '[^%l ]', '[]a]',
+                '[a-]', '*', '+', '-', '?', '.-', '^', '$', '()', '(.)%1', '(a*(.?))', '%b()', '%baa',
+                '%f[%w]', '%('}, 4)
+            note('\\n', text, pattern, text:find(pattern, seed % 23 - 11))
+            note(text:find(pattern, 1, true), text:rep(seed % 4 - 1), text:match(pattern))
+            note(text:gsub(pattern, '<%1%%%0>'))
+            note(text:gsub(pattern, {a = 1.5, b = false}, seed % 3))
+            note(text:gsub(pattern, note))
+            for first, second in text:gmatch(pattern) do note(first, second) end
+        end
+        return table.concat(out, ',')";
+    for seed in 1..=100 {
+        let source = source.replace('@', &(seed * 7919).to_string());
+        let expected: String = Lua::new().load(&source).eval().unwrap();
+        let reply = run(&source).unwrap();
+        let own = reply.split_once("\r\n").unwrap().1;
+        own.lines().zip(expected.lines()).for_each(|(own, expected)| assert_eq!(own, expected));
+        assert_eq!(own.len(), expected.len() + 2, "{reply}");
+    }
+}

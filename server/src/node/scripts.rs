@@ -1,0 +1,131 @@
+//! The interpreter of one core: the limits of each script, and the share of all long ones.
+//!
+//! A script cannot be paused, so long ones could keep a core from its other work. They therefore add
+//! to a *debt*, which time pays off. While it is too high, a script that turns out long is "busy".
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use coronet_net::ErrorCode;
+use coronet_net::front_end::script::{ScriptHost, describe_script_refusal};
+use coronet_probe::{Bug, seeded};
+use coronet_ring::consensus::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult};
+use coronet_script::{CpuClock, Limits, Outcome, Script, Stop, run_script};
+
+use crate::node::NodeEnv;
+
+/// Both grow with the bytes of the call and its key's object: see [`CoreInterpreter::extend_limits`].
+const LONG: Limits = Limits {
+    steps: 1_000_000,
+    memory_bytes: 8 << 20,
+    reply_bytes: 1 << 20,
+    cpu_micros: 50_000,
+    clock: None,
+};
+const SHORT: Limits = Limits { steps: 10_000, memory_bytes: 128 << 10, cpu_micros: 1000, ..LONG };
+const MAX_SHORT_SOURCE_BYTES: usize = 4 << 10;
+/// Stands in for the clock in a simulation.
+const STEPS_PER_MICRO: u64 = 100;
+/// Long scripts get a quarter of the time, and 50 ms at once.
+const DEBT_PER_MICRO: u64 = 4;
+const MAX_DEBT_MICROS: u64 = 200_000;
+/// A higher debt comes from a clock that was set back.
+const IMPOSSIBLE_DEBT_MICROS: u64 = 10_000_000;
+
+#[derive(Debug)]
+struct CoreInterpreter {
+    clock: Option<CpuClock>,
+    /// Microseconds since the Unix epoch. Atomic only because operations are `Send`.
+    paid_off_at: AtomicU64,
+}
+
+pub(super) fn new_interpreter(env: &impl NodeEnv) -> Arc<dyn Interpreter> {
+    Arc::new(CoreInterpreter { clock: env.cpu_clock(), paid_off_at: AtomicU64::new(0) })
+}
+
+impl Interpreter for CoreInterpreter {
+    fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult {
+        let debt = self.paid_off_at.load(Ordering::Relaxed).saturating_sub(input.now);
+        let debt = if debt < IMPOSSIBLE_DEBT_MICROS { debt } else { 0 };
+        let is_busy = debt > MAX_DEBT_MICROS;
+        if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
+            return refuse(&describe_busy());
+        }
+        let limits = self.extend_limits(if is_busy { SHORT } else { LONG }, input.bytes);
+        let host = ScriptHost::new(call, input.draft, input.now, limits.reply_bytes);
+        let host = Rc::new(RefCell::new(host));
+        let Outcome { reply, steps, cpu_micros } =
+            run_call(call, limits, input.seed, Rc::clone(&host));
+        if !is_busy {
+            let excess = cpu_micros.max(steps / STEPS_PER_MICRO).saturating_sub(SHORT.cpu_micros);
+            self.paid_off_at.store(input.now + debt + excess * DEBT_PER_MICRO, Ordering::Relaxed);
+        }
+        let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
+        let draft = Some(std::mem::take(draft));
+        match reply {
+            Ok(reply) => ScriptResult { reply, draft, has_expiry: *has_expiry },
+            Err(Stop::Steps | Stop::Memory | Stop::Time) if is_busy => refuse(&describe_busy()),
+            Err(stop) => ScriptResult {
+                draft: draft.filter(|_| seeded(Bug::StoppedScriptWrites)),
+                ..refuse(&describe_script_refusal(&describe_stop(stop, &limits)))
+            },
+        }
+    }
+}
+
+impl CoreInterpreter {
+    /// Any value that can be stored can also be read, compared and returned.
+    fn extend_limits(&self, limits: Limits, bytes: usize) -> Limits {
+        Limits {
+            steps: limits.steps + bytes as u64 / 2,
+            memory_bytes: limits.memory_bytes + 4 * bytes,
+            reply_bytes: limits.reply_bytes + bytes,
+            cpu_micros: limits.cpu_micros + bytes as u64 / 100,
+            clock: self.clock,
+        }
+    }
+}
+
+fn run_call(
+    call: &ScriptCall<'_>,
+    limits: Limits,
+    seed: u64,
+    host: Rc<RefCell<ScriptHost>>,
+) -> Outcome {
+    let script = Script {
+        source: call.source,
+        keys: call.key.as_slice(),
+        arguments: &call.arguments,
+        is_resp3: call.is_resp3,
+        is_check: call.access == ScriptAccess::None,
+        seed,
+    };
+    run_script(&script, limits, Box::new(move |words| host.borrow_mut().execute_command(words)))
+}
+
+fn refuse(text: &str) -> ScriptResult {
+    let reply = format!("-{}\r\n", text.replace(char::is_control, " ")).into_bytes();
+    ScriptResult { reply, draft: None, has_expiry: false }
+}
+
+fn describe_busy() -> String {
+    format!(
+        "ERR {}: long scripts have used up their share of the core: retry later",
+        ErrorCode::Busy
+    )
+}
+
+fn describe_stop(stop: Stop, limits: &Limits) -> String {
+    match stop {
+        Stop::Steps => format!("it exceeds the limit of {} instructions", limits.steps),
+        Stop::Memory => format!("it exceeds the limit of {} bytes of memory", limits.memory_bytes),
+        Stop::Time => {
+            format!("it exceeds the limit of {} ms of CPU time", limits.cpu_micros / 1000)
+        }
+        Stop::Reply => format!("it exceeds the limit of {} bytes of reply", limits.reply_bytes),
+        Stop::Depth => "it exceeds the limit on the depth of calls, patterns or tables".to_owned(),
+        Stop::Refused(reason) => reason,
+    }
+}
