@@ -360,17 +360,12 @@ impl<'a> Subject<'a> {
         let input = ScriptInput {
             draft: self.start_draft(),
             now: self.stamp.clock.wall_micros,
+            max_value_bytes: self.write.max_value_bytes,
             seed: xxh3_64(&self.write.token),
             bytes: self.write.body.len() + call.key.map_or(0, |_| self.object.as_bytes().len()),
         };
         let result = interpreter.run(call, input);
         let draft = result.draft.unwrap_or_default();
-        if let Some(DraftWrite::Single(Action::Put(value))) = draft.build_write()?
-            && value.len() > self.write.max_value_bytes
-        {
-            let [bytes, limit] = [value.len(), self.write.max_value_bytes].map(|it| it as u64);
-            return Err(ChangeError::TooLarge { bytes, limit });
-        }
         let applied = self.apply_draft(&draft, result.has_expiry, into)?;
         Ok((applied, result.reply))
     }

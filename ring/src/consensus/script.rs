@@ -68,6 +68,7 @@ pub struct ScriptInput {
     pub seed: u64,
     /// Of the call and the stored object.
     pub bytes: usize,
+    pub max_value_bytes: usize,
 }
 
 #[derive(Debug)]

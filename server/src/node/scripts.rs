@@ -47,20 +47,20 @@ pub(super) fn new_interpreter(env: &impl NodeEnv) -> Arc<dyn Interpreter> {
 
 impl Interpreter for CoreInterpreter {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult {
-        let debt = self.paid_off_at.load(Ordering::Relaxed).saturating_sub(input.now);
+        let ScriptInput { now, seed, .. } = input;
+        let debt = self.paid_off_at.load(Ordering::Relaxed).saturating_sub(now);
         let debt = if debt < IMPOSSIBLE_DEBT_MICROS { debt } else { 0 };
         let is_busy = debt > MAX_DEBT_MICROS;
         if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
             return refuse(&describe_busy());
         }
         let limits = self.extend_limits(if is_busy { SHORT } else { LONG }, input.bytes);
-        let host = ScriptHost::new(call, input.draft, input.now, limits.reply_bytes);
+        let host = ScriptHost::new(call, input, limits.reply_bytes);
         let host = Rc::new(RefCell::new(host));
-        let Outcome { reply, steps, cpu_micros } =
-            run_call(call, limits, input.seed, Rc::clone(&host));
-        if !is_busy {
-            let excess = cpu_micros.max(steps / STEPS_PER_MICRO).saturating_sub(SHORT.cpu_micros);
-            self.paid_off_at.store(input.now + debt + excess * DEBT_PER_MICRO, Ordering::Relaxed);
+        let Outcome { reply, steps, cpu_micros } = run_call(call, limits, seed, Rc::clone(&host));
+        let excess = cpu_micros.max(steps / STEPS_PER_MICRO).saturating_sub(SHORT.cpu_micros);
+        if excess > 0 && !is_busy {
+            self.paid_off_at.store(now + debt + excess * DEBT_PER_MICRO, Ordering::Relaxed);
         }
         let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
         let draft = Some(std::mem::take(draft));

@@ -1,6 +1,6 @@
 //! Executes the commands of a running script on its draft, as a transaction does.
 
-use coronet_ring::consensus::{Draft, ScriptAccess, ScriptCall};
+use coronet_ring::consensus::{Draft, ScriptAccess, ScriptCall, ScriptInput};
 
 use super::SECOND_KEY_REASON;
 use crate::TypedValue;
@@ -26,12 +26,22 @@ pub struct ScriptHost {
     /// Microseconds since the Unix epoch.
     now: u64,
     max_reply_bytes: usize,
+    max_value_bytes: usize,
 }
 
 impl ScriptHost {
-    pub fn new(call: &ScriptCall<'_>, draft: Draft, now: u64, max_reply_bytes: usize) -> Self {
+    pub fn new(call: &ScriptCall<'_>, input: ScriptInput, max_reply_bytes: usize) -> Self {
+        let ScriptInput { draft, now, max_value_bytes, .. } = input;
         let key = call.key.map(<[u8]>::to_vec);
-        ScriptHost { draft, has_expiry: false, key, access: call.access, now, max_reply_bytes }
+        ScriptHost {
+            draft,
+            has_expiry: false,
+            key,
+            access: call.access,
+            now,
+            max_reply_bytes,
+            max_value_bytes,
+        }
     }
 
     /// Returns the reply in RESP2, or the reason for which the whole script is refused.
@@ -70,6 +80,9 @@ impl ScriptHost {
         command.for_each_key(|key| has_other_key |= Some(key) != self.key.as_deref());
         if has_other_key {
             return Err(SECOND_KEY_REASON.to_owned());
+        }
+        if command.measure_largest_value() > self.max_value_bytes {
+            return Err(format!("a value exceeds the limit of {} bytes", self.max_value_bytes));
         }
         // These two can repeat a large value for each argument.
         let bytes = match self.draft.value() {
