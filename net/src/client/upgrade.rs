@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::{Client, ClientError};
 use crate::codec::ClusterRequest;
 use crate::report::{
-    ClockStatus, Concern, KeyspaceStorage, ReportKind, VersionStatus, VoterStatus,
+    ClockStatus, Concern, KeyspaceStorage, MachineStatus, ReportKind, VersionStatus, VoterStatus,
 };
 
 #[derive(Deserialize)]
@@ -16,6 +16,7 @@ struct StatusDocument {
     clocks: Option<ClockStatus>,
     voters: Option<VoterStatus>,
     storage: Option<Vec<KeyspaceStorage>>,
+    machine: Option<MachineStatus>,
     concerns: Option<Vec<Concern>>,
 }
 
@@ -43,6 +44,13 @@ impl Client {
     #[doc(hidden)]
     pub async fn keyspace_storage(&self) -> Result<Vec<KeyspaceStorage>, ClientError> {
         Ok(self.fetch_status_document().await?.storage.unwrap_or_default())
+    }
+
+    /// Reads the hardware of the node that this client connected to first. `None` if the release of
+    /// that node does not report it.
+    #[doc(hidden)]
+    pub async fn machine(&self) -> Result<Option<MachineStatus>, ClientError> {
+        Ok(self.fetch_status_document().await?.machine)
     }
 
     async fn fetch_status_document(&self) -> Result<StatusDocument, ClientError> {

@@ -9,6 +9,7 @@ mod clocks;
 mod concern;
 mod explanation;
 mod history;
+mod machine;
 mod settings;
 mod status;
 mod storage;
@@ -21,6 +22,8 @@ pub use concern::Concern;
 pub use explanation::{ExplainedReplica, Explanation, Step};
 #[doc(hidden)]
 pub use history::HistoryPoint;
+#[doc(hidden)]
+pub use machine::MachineStatus;
 pub use settings::SettingStatus;
 pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,

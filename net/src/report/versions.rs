@@ -4,7 +4,8 @@ use coronet_ring::upgrade::{Announcement, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClockStatus, Concern, HistoryPoint, KeyspaceStorage, NodeStatus, UsersStatus, VoterStatus,
+    ClockStatus, Concern, HistoryPoint, KeyspaceStorage, MachineStatus, NodeStatus, UsersStatus,
+    VoterStatus,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +47,8 @@ pub struct StatusDocument<'a> {
     pub rebuilding: &'a [u16],
     /// Oldest first.
     pub history: &'a [HistoryPoint],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineStatus>,
 }
 
 impl StatusDocument<'_> {
@@ -83,6 +86,7 @@ impl VersionStatus {
             users: None,
             rebuilding: &[],
             history: &[],
+            machine: None,
         }
         .encode()
     }

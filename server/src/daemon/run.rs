@@ -100,6 +100,7 @@ pub(super) fn run_node(
         prepare_start(&derive_requirements(&config, dir.clone()))?;
     check_cpus_exist(&cpus)?;
     let security = Security::start(&config, &cpus)?;
+    crate::rt::inventory::take_inventory(&dir);
     let joined_view = join::fetch_view(&config, &dir)?;
     if let Some(view) = &joined_view {
         config.partitions = view.partitions;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::front_end::FrontEndProtocol;
+use coronet_net::report::MachineStatus;
 use coronet_ring::CoreId;
 use coronet_ring::upgrade::Release;
 
@@ -93,6 +94,12 @@ pub trait NodeEnv: Env {
 
     /// Free space on the disk of `dir`, if the shell measures it.
     fn free_bytes(&self, _dir: &std::path::Path) -> Option<u64> {
+        None
+    }
+
+    /// The hardware, if the shell knows it.
+    #[doc(hidden)]
+    fn machine(&self) -> Option<MachineStatus> {
         None
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::report::{ReportKind, SettingStatus, StatusDocument};
+use coronet_net::report::{MachineStatus, ReportKind, SettingStatus, StatusDocument};
 use coronet_ring::CoreId;
 
 use super::monitor::{
@@ -115,6 +115,9 @@ impl Collector {
                         users: status::sum_users(&cores).as_ref(),
                         rebuilding: &rebuilding.copied().collect::<Vec<_>>(),
                         history: &History::sum_cores(histories, cluster.now),
+                        machine: env
+                            .machine()
+                            .map(|it| MachineStatus { free_bytes: cluster.free_bytes, ..it }),
                     }
                     .encode()
                 };

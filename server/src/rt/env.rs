@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos, OpenMode, TaskClass};
+use coronet_net::report::MachineStatus;
 use io_uring::{opcode, squeue, types};
 
 use super::coop::{coop, track_runnable};
@@ -246,6 +247,10 @@ impl NodeEnv for RtEnv {
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
         // A local file system answers from memory.
         super::preflight::read_free_bytes(dir).ok()
+    }
+
+    fn machine(&self) -> Option<MachineStatus> {
+        super::inventory::get_inventory()
     }
 
     fn cpu_micros(&self) -> Option<u64> {

@@ -51,6 +51,7 @@ mod driver_waker;
 mod env;
 mod file;
 mod helper;
+pub(crate) mod inventory;
 mod listener;
 mod log;
 mod log_file;
