@@ -11,6 +11,7 @@ pub mod fuzz;
 pub mod lab;
 mod legacy;
 pub mod offline;
+mod prove;
 mod records;
 pub mod sim_load;
 

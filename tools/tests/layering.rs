@@ -19,7 +19,7 @@ const LIBRARIES: [&str; 10] =
     ["probe", "crc", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
 
 /// Each module of `tools/src` except `cli`, and the other modules that it may import.
-const TOOL_IMPORTS: [(&str, &[&str]); 9] = [
+const TOOL_IMPORTS: [(&str, &[&str]); 10] = [
     ("common", &[]),
     ("legacy", &["common", "bench"]),
     ("bench", &["common", "legacy"]),
@@ -28,6 +28,7 @@ const TOOL_IMPORTS: [(&str, &[&str]); 9] = [
     ("offline", &["common", "legacy"]),
     ("lab", &["common", "bench", "fixed_bytes"]),
     ("sim_load", &["bench"]),
+    ("prove", &["common", "bench", "sim_load"]),
     ("fuzz", &["bench", "files"]),
 ];
 

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::{Args, FromArgMatches};
 use coronet_net::Quorum;
 
 use super::cassandra;
 use super::coronet::RequestSettings;
 use super::driver::Quorums;
 use super::generator::Setup;
+use super::hosts::HostArgs;
 use super::keys::Distribution;
 use super::memcached;
 use super::phase::{Part, Plan};
@@ -72,10 +74,13 @@ pub(crate) struct AddedArgs {
     cassandra: Option<String>,
     /// With `--steady`, how long the write amplification may take to settle.
     pub settle_limit: Option<Duration>,
+    pub hosts: HostArgs,
+    /// With `worker`: ssh has started this process, and the login arrives on standard input.
+    pub is_remote: bool,
 }
 
 impl AddedArgs {
-    fn define() -> [clap::Arg; 3] {
+    fn define() -> Vec<clap::Arg> {
         let cassandra = clap::Arg::new("cassandra")
             .long("cassandra")
             .value_name("HOST:PORT,..")
@@ -94,7 +99,11 @@ impl AddedArgs {
             .default_value("1h")
             .help("Wait at most this long for the write amplification to settle")
             .requires("steady");
-        [steady, settle_limit, cassandra]
+        let remote =
+            clap::Arg::new("remote").long("remote").action(clap::ArgAction::SetTrue).hide(true);
+        let hosts = HostArgs::augment_args(clap::Command::new("hosts").next_display_order(None));
+        let added = [steady, settle_limit, cassandra, remote].into_iter();
+        added.chain(hosts.get_arguments().cloned()).collect()
     }
 
     /// `matches` are those of the command that contains [`RunArgs`].
@@ -103,6 +112,8 @@ impl AddedArgs {
         AddedArgs {
             cassandra: matches.get_one("cassandra").cloned(),
             settle_limit: limit.copied().map(Duration::from_secs_f64),
+            hosts: HostArgs::from_arg_matches(matches).unwrap_or_default(),
+            is_remote: matches.get_flag("remote"),
         }
     }
 
@@ -122,6 +133,25 @@ impl AddedArgs {
         job.setup.is_cassandra = true;
         Ok(job)
     }
+}
+
+/// Gives each host the processes of `job`.
+pub(crate) fn spread_job(mut job: Job, hosts: &HostArgs) -> Result<Job, CliError> {
+    hosts.check_target(&job.addr)?;
+    job.setup.part.count *= hosts.hosts.len().max(1) as u64;
+    check_connections(&job.setup)?;
+    Ok(job)
+}
+
+fn check_connections(setup: &Setup) -> Result<(), CliError> {
+    let (connections, processes) = (setup.connections as u64, setup.process_count());
+    if connections < processes {
+        return Err(CliError::usage(format!(
+            "--connections is {connections}, but each process needs a connection: use at least \
+             {processes}"
+        )));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -270,12 +300,6 @@ impl RunArgs {
         let workload = self.resolve_workload()?;
         let (addr, protocol) = self.select_target(addr, keyspace);
         self.check_support(&protocol, &workload).map_err(CliError::usage)?;
-        if self.connections < self.processes {
-            return Err(CliError::usage(format!(
-                "--connections is {}, but each process needs a connection: use at least {}",
-                self.connections, self.processes
-            )));
-        }
         let setup = Setup {
             part: Part { index: 0, count: self.processes.into() },
             connections: self.connections as usize,
@@ -287,6 +311,7 @@ impl RunArgs {
             is_cassandra: false,
             timeout: Duration::from_secs_f64(self.timeout),
         };
+        check_connections(&setup)?;
         Ok(Job { addr: addr.to_owned(), protocol, setup, cpu: None })
     }
 
@@ -419,7 +444,7 @@ fn parse_quorums(text: &str) -> Result<Quorums, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, FromArgMatches, Parser};
+    use clap::{CommandFactory, Parser};
 
     use super::*;
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::amplification::Amplification;
 use super::environment::Environment;
 use super::histogram::format_micros;
+use super::hosts::{self, HostWork};
 use super::report::Report;
 
 /// CPU load per process from which an open loop leaves the kernel little time on its CPU.
@@ -26,6 +27,9 @@ pub struct Details {
     pub steady: Option<bool>,
     /// Time per request in which the generator was ready to run and had no CPU.
     pub cpu_wait_us: f64,
+    /// Empty without `--hosts`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hosts: Vec<HostWork>,
 }
 
 /// One line of `--json`.
@@ -48,6 +52,7 @@ impl Details {
     /// Reasons to distrust the figures.
     pub fn collect_warnings(&self, report: &Report) -> Vec<String> {
         let mut warnings = report.collect_warnings();
+        warnings.extend(hosts::collect_warnings(&self.hosts, report));
         if self.steady == Some(false) && report.ended_early.is_none() {
             warnings
                 .push("the servers have not reached the steady state: raise --settle-limit".into());
@@ -86,6 +91,16 @@ impl Details {
         notes
     }
 
+    /// The environment, in which the hosts replace the machine of the command.
+    pub fn list_facts(&self) -> Vec<(&'static str, String)> {
+        let Some(mut environment) = self.environment.clone() else { return Vec::new() };
+        if !self.hosts.is_empty() {
+            let hosts = self.hosts.iter().map(|work| format!("{} ({})", work.host, work.machine));
+            environment.machine = hosts.collect::<Vec<_>>().join(", ");
+        }
+        environment.list_facts()
+    }
+
     /// The amplification to quote: that of the measurement, or else that of the overwrites before it.
     pub fn find_settled(&self) -> Option<&Amplification> {
         self.amplification.iter().chain(&self.overwrites).find(|it| it.write.is_some())
@@ -110,6 +125,9 @@ impl Details {
                 measured.space.is_none().then_some(&self.overwrites).and_then(Option::as_ref);
             let Amplification { space, peak_space, .. } = *space.unwrap_or(measured);
             Amplification { space, peak_space, ..measured.clone() }.write_reads_and_space(out)?;
+        }
+        if !self.hosts.is_empty() {
+            out.push_str(&hosts::build_table(&self.hosts).format_text());
         }
         for note in self.collect_notes(report) {
             writeln!(out, "note        {note}")?;

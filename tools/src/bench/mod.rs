@@ -8,6 +8,9 @@
 //! [`report::Report`], from which text, JSON, the `page` and the verdict of `compare` are derived.
 //! Its `details` add the `environment`, and the `amplification` if `settling` finds that it holds.
 //!
+//! With `hosts`, the `link` to a process is ssh, and `remote` adds a greeting, the login and
+//! heartbeats to its messages. The loss of a process fails the measurement.
+//!
 //! In an open loop latency is measured from the scheduled send time, so a stalled server is charged
 //! for all requests that were due while it stood still (no coordinated omission). The generator
 //! sleeps until its `alarm` rings, because a spinning thread delays the kernel's work on its CPU.
@@ -29,7 +32,9 @@ mod environment;
 mod etcd;
 mod generator;
 pub mod histogram;
+pub(crate) mod hosts;
 pub mod keys;
+mod link;
 mod memcached;
 pub mod page;
 mod phase;
@@ -38,11 +43,12 @@ pub mod process;
 pub mod random;
 mod raw;
 pub mod record;
+pub(crate) mod remote;
 pub mod report;
 pub mod resp;
 mod resp_wait;
 mod sampler;
-mod search;
+pub(crate) mod search;
 mod series;
 pub mod server_side;
 pub mod session;
@@ -52,6 +58,6 @@ mod statistics;
 mod stream;
 mod text;
 pub mod worker;
-mod workers;
+pub(crate) mod workers;
 pub mod workload;
 mod ycsb_file;

@@ -9,8 +9,8 @@ use coronet_net::text::format_count;
 use super::compare::{Comparison, list_distinct_quorums};
 use super::details::Details;
 use super::driver::Op;
-use super::environment::Environment;
 use super::histogram::format_micros;
+use super::hosts;
 use super::report::Report;
 use super::sampler::NodeSample;
 use super::series::Sample;
@@ -18,6 +18,8 @@ use crate::common::html::{Axis, Chart, Page, Series, Table, format_number};
 
 /// A point that interrupts the line of a chart.
 const GAP: (f64, f64) = (f64::NAN, f64::NAN);
+/// The legend of more cores would be larger than their chart.
+const MAX_DRAWN_CORES: usize = 24;
 
 /// Runs whose histograms are added up, under one name.
 type Group<'a> = (String, Vec<&'a Report>);
@@ -46,16 +48,23 @@ pub(crate) fn render_detailed_runs(runs: &[Report], details: &[Details]) -> Stri
     for note in BTreeSet::from_iter(pairs().flat_map(|(run, its)| its.collect_notes(run))) {
         page.add_paragraph(&format!("Note: {note}."));
     }
-    add_searches(&mut page, runs);
-    page.add_heading("Latency").add_table(&build_latency_table(runs));
-    add_distributions(&mut page, &group_by_quorums("", runs));
-    add_client_series(&mut page, runs);
-    add_failures(&mut page, runs);
-    amplification::add_section(&mut page, name_runs(runs).map(|(name, _)| name).zip(details));
-    add_servers(&mut page, runs);
-    add_overhead(&mut page, runs);
-    add_environments(&mut page, "Environment", details);
+    add_measurements(&mut page, runs, details);
     page.render()
+}
+
+pub(crate) fn add_measurements(page: &mut Page, runs: &[Report], details: &[Details]) {
+    add_searches(page, runs);
+    page.add_heading("Latency").add_table(&build_latency_table(runs));
+    add_distributions(page, &group_by_quorums("", runs));
+    add_client_series(page, runs);
+    add_failures(page, runs);
+    amplification::add_section(page, name_runs(runs).map(|(name, _)| name).zip(details));
+    add_servers(page, runs);
+    add_overhead(page, runs);
+    for ((name, _), its) in name_runs(runs).zip(details).filter(|(_, its)| !its.hosts.is_empty()) {
+        page.add_heading(&format!("Hosts of {name}")).add_table(&hosts::build_table(&its.hosts));
+    }
+    add_environments(page, "Environment", details);
 }
 
 pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
@@ -93,8 +102,7 @@ pub(crate) fn render_detailed_comparison(
 /// Each fact is listed with all values that the runs have.
 fn add_environments(page: &mut Page, title: &str, details: &[Details]) {
     let mut facts: Vec<(&str, Vec<String>)> = Vec::new();
-    let environments = details.iter().flat_map(|details| &details.environment);
-    for (name, value) in environments.flat_map(Environment::list_facts) {
+    for (name, value) in details.iter().flat_map(Details::list_facts) {
         match facts.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) if values.contains(&value) => {}
             Some((_, values)) => values.push(value),
@@ -327,13 +335,6 @@ fn add_servers(page: &mut Page, runs: &[Report]) {
     if nodes().next().is_none() {
         return;
     }
-    let mut cpu = build_time_chart("CPU per core", Axis::linear("%"), runs);
-    let cores = nodes().flat_map(|node| node.cpu_percent.keys().map(|core| (&node.addr, core)));
-    for (addr, core) in BTreeSet::from_iter(cores) {
-        let points =
-            collect_node_points(runs, addr, |sample| sample.cpu_percent.get(core).copied());
-        cpu.add(Series::line(&format!("{addr} core {core}"), points));
-    }
     let mut disk = build_time_chart("Disk writes, and reads (dashed)", Axis::linear("MiB/s"), runs);
     let mut debt = build_time_chart("Compaction debt", Axis::linear("MiB"), runs);
     for (color, addr) in BTreeSet::from_iter(nodes().map(|node| &node.addr)).iter().enumerate() {
@@ -346,7 +347,28 @@ fn add_servers(page: &mut Page, runs: &[Report]) {
             collect_node_points(runs, addr, |s| Some(s.compaction_debt_mib)),
         ));
     }
-    page.add_chart(&cpu).add_chart(&disk).add_chart(&debt);
+    page.add_chart(&build_cpu_chart(runs)).add_chart(&disk).add_chart(&debt);
+}
+
+fn build_cpu_chart(runs: &[Report]) -> Chart {
+    let nodes = runs.iter().flat_map(|run| &run.nodes);
+    let cores = nodes.flat_map(|node| node.cpu_percent.keys().map(|core| (&node.addr, core)));
+    let cores = BTreeSet::from_iter(cores);
+    if cores.len() > MAX_DRAWN_CORES {
+        let mut chart = build_time_chart("CPU of the busiest core", Axis::linear("%"), runs);
+        let busiest = |sample: &NodeSample| sample.cpu_percent.values().copied().reduce(f64::max);
+        for addr in BTreeSet::from_iter(cores.into_iter().map(|(addr, _)| addr)) {
+            chart.add(Series::line(addr, collect_node_points(runs, addr, busiest)));
+        }
+        return chart;
+    }
+    let mut chart = build_time_chart("CPU per core", Axis::linear("%"), runs);
+    for (addr, core) in cores {
+        let points =
+            collect_node_points(runs, addr, |sample| sample.cpu_percent.get(core).copied());
+        chart.add(Series::line(&format!("{addr} core {core}"), points));
+    }
+    chart
 }
 
 fn add_overhead(page: &mut Page, runs: &[Report]) {

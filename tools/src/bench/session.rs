@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use anstream::eprintln;
 use coronet_net::client::ClientError;
 
 use super::amplification::Meter;
@@ -11,6 +10,7 @@ use super::args::RunArgs;
 use super::details::Details;
 use super::driver::{BenchError, Op};
 use super::environment::Environment;
+use super::hosts::HostArgs;
 use super::phase::{PhaseResult, Plan};
 use super::process::read_cpu_micros;
 use super::record::OpFigures;
@@ -21,7 +21,7 @@ use super::series::{MAX_SAMPLES, Sample, compute_median_p99};
 use super::server_side::{Counters, Storage};
 use super::worker::{Job, Protocol};
 use super::workers::Workers;
-use crate::common::{format_command_line, format_time, interrupt};
+use crate::common::{format_command_line, format_time, interrupt, print_progress};
 
 pub struct Session<'a> {
     args: &'a RunArgs,
@@ -32,6 +32,7 @@ pub struct Session<'a> {
     settle_limit: Option<Duration>,
     needs_aging: bool,
     agings: usize,
+    wrong_reads: u64,
     /// What all measurements have in common.
     shared: Details,
 }
@@ -54,15 +55,25 @@ enum End {
 
 impl Session<'_> {
     pub fn open(job: Job, args: &RunArgs) -> Result<Session<'_>, BenchError> {
+        Session::open_on(job, args, &HostArgs::default())
+    }
+
+    /// `job` counts the processes of all hosts.
+    pub(crate) fn open_on<'a>(
+        job: Job,
+        args: &'a RunArgs,
+        hosts: &HostArgs,
+    ) -> Result<Session<'a>, BenchError> {
         args.server_pid.iter().try_for_each(|&pid| read_cpu_micros(pid).map(drop))?;
         Ok(Session {
             args,
-            workers: Workers::start(&job, &args.pin)?,
+            workers: Workers::start(&job, &args.pin, hosts)?,
             job,
             needs_fill: args.load,
             settle_limit: None,
             needs_aging: true,
             agings: 0,
+            wrong_reads: 0,
             shared: Details::default(),
         })
     }
@@ -115,6 +126,11 @@ impl Session<'_> {
         Ok((Report { fill, ..report }, details))
     }
 
+    /// Includes warm-ups, and the trials that a search has not reported.
+    pub(crate) fn count_wrong_reads(&self) -> u64 {
+        self.wrong_reads
+    }
+
     /// Inserts let a tree grow, so its amplification never settles.
     fn measures_until_settled(&self) -> bool {
         let mix = &self.job.setup.workload.mix;
@@ -152,9 +168,12 @@ impl Session<'_> {
 
     /// The backlog of overwrites at full speed is no part of the steady state at a fixed rate.
     fn wait_for_compactions(&self, next: Plan) {
-        if next.rate.is_none() {
-            return;
+        if next.rate.is_some() {
+            self.wait_until_compacted();
         }
+    }
+
+    pub(crate) fn wait_until_compacted(&self) {
         for _ in 0..MAX_DEBT_POLLS {
             let (_, window) = Sampler::finish_all(self.start_samplers(DEBT_POLL_INTERVAL));
             if window.start.get("engine.compaction_debt_bytes") == 0 || interrupt::is_requested() {
@@ -215,7 +234,7 @@ impl Session<'_> {
         let mut series = Vec::new();
         let mut is_complete = false;
         let can_age = self.agings < MAX_AGINGS;
-        let result = self.workers.run(plan, |interval| {
+        let (result, hosts) = self.workers.run(plan, |interval| {
             let sample = Sample::new(progress.at + interval.seconds, interval);
             progress.advance(&sample);
             if !is_complete {
@@ -230,7 +249,7 @@ impl Session<'_> {
                 };
             }
             if !self.args.quiet {
-                eprintln!("{}", progress.format_line(&sample, end, &meter));
+                print_progress(&progress.format_line(&sample, end, &meter));
             }
             if series.len() < MAX_SAMPLES {
                 series.push(sample);
@@ -259,6 +278,7 @@ impl Session<'_> {
             nodes,
             ..add_results(self.describe_settings(plan), result, series)
         };
+        self.wrong_reads += report.count_wrong_reads();
         if name != "measure" && !self.args.load_only {
             let explain = |why| format!("{why}, in the phase \"{name}\" before the measurement");
             report.ended_early = report.ended_early.take().map(explain);
@@ -267,7 +287,7 @@ impl Session<'_> {
         let amplification = meter.finish(&window, &report).filter(|_| !plan.is_fill);
         let is_settled = amplification.as_ref().is_some_and(|it| it.write.is_some());
         let steady = if end == End::Settled { Some(is_settled) } else { self.shared.steady };
-        Ok((report, Details { amplification, steady, cpu_wait_us, ..self.shared.clone() }))
+        Ok((report, Details { amplification, steady, cpu_wait_us, hosts, ..self.shared.clone() }))
     }
 
     /// `None` without `--server-pid`, and if one of the processes has ended.

@@ -17,6 +17,7 @@ use super::phase::{PhaseResult, Plan};
 use super::process::{read_cpu_micros, read_cpu_wait_micros};
 use super::raw::RawDriver;
 use super::record::Interval;
+use super::remote::{Lifeline, Notice, Terms, send_notice};
 use super::resp::RespDriver;
 use super::resp_wait::RespWaitDriver;
 
@@ -65,6 +66,8 @@ pub enum Update {
 pub(super) enum Input {
     /// Ends the current phase as its time limit would.
     CompletePhase,
+    Terms(Box<Terms>),
+    Heartbeat,
     #[serde(untagged)]
     Command(WorkerCommand),
 }
@@ -73,8 +76,16 @@ static SIGNALS: Signals =
     Signals { is_interrupted: AtomicBool::new(false), is_phase_complete: AtomicBool::new(false) };
 
 pub fn serve_commands() {
+    serve_parent(None);
+}
+
+pub(crate) fn serve_remote_parent() {
+    serve_parent(Some(Lifeline::greet_parent()));
+}
+
+fn serve_parent(lifeline: Option<Lifeline>) {
     let (sender, commands) = channel();
-    std::thread::spawn(move || read_commands(&sender));
+    std::thread::spawn(move || read_commands(&sender, lifeline));
     if let Ok(WorkerCommand::Open(job)) = commands.recv()
         && let Err(error) = run_job(*job, &commands)
     {
@@ -84,19 +95,33 @@ pub fn serve_commands() {
 }
 
 /// Ends the process at the end of the input, so that no load outlives a killed parent.
-fn read_commands(sender: &Sender<WorkerCommand>) {
+fn read_commands(sender: &Sender<WorkerCommand>, mut lifeline: Option<Lifeline>) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line) {
+            Ok(Input::Heartbeat) => {}
+            Ok(Input::Terms(terms)) => {
+                lifeline.iter_mut().for_each(|lifeline| lifeline.max_silence = terms.max_silence);
+                if let Err(error) = terms.login.install() {
+                    let message = format!("cannot use the certificates: {error}");
+                    send_update(&Update::Failed { message, is_unavailable: false });
+                    break;
+                }
+            }
             Ok(Input::CompletePhase) => SIGNALS.is_phase_complete.store(true, Ordering::Relaxed),
             Ok(Input::Command(WorkerCommand::Stop)) => {
                 SIGNALS.is_interrupted.store(true, Ordering::Relaxed);
             }
             Ok(Input::Command(command)) => {
                 SIGNALS.is_phase_complete.store(false, Ordering::Relaxed);
+                let is_start = matches!(command, WorkerCommand::Run(_));
                 drop(sender.send(command));
+                if is_start && lifeline.is_some() {
+                    send_notice(&Notice::Started);
+                }
             }
             Err(_) => break,
         }
+        lifeline.iter().for_each(Lifeline::extend);
     }
     std::process::exit(0);
 }

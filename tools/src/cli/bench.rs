@@ -6,7 +6,7 @@ use coronet_net::text::read_text;
 use serde::Deserialize;
 
 use super::{print, print_json};
-use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs};
+use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs, spread_job};
 use crate::bench::compare::{Verdict, compare_runs};
 use crate::bench::details::Details;
 use crate::bench::driver::BenchError;
@@ -26,20 +26,21 @@ pub fn run(
     match &args.command {
         None => {
             let job = added.apply_to(args.run.build_job(addr, keyspace)?)?;
-            return run_measurements(job, &args.run, added);
+            return run_measurements(spread_job(job, &added.hosts)?, &args.run, added);
         }
         Some(BenchCommand::Compare(args)) => return compare_files(args),
         Some(BenchCommand::Page { runs }) => {
             let (runs, details) = read_runs(runs)?;
             print(page::render_detailed_runs(&runs, &details).as_bytes())?
         }
+        Some(BenchCommand::Worker) if added.is_remote => worker::serve_remote_parent(),
         Some(BenchCommand::Worker) => worker::serve_commands(),
     }
     Ok(Exit::Ok)
 }
 
 fn run_measurements(job: worker::Job, args: &RunArgs, added: &AddedArgs) -> Result<Exit, CliError> {
-    let mut session = Session::open(job, args)?;
+    let mut session = Session::open_on(job, args, &added.hosts)?;
     // The exit code is that of a run in which nothing succeeds.
     if let Err(refusal) = session.inspect_environment()
         && !legacy::switch::is_on()

@@ -33,6 +33,7 @@ mod manuals;
 mod mutate;
 mod node_reports;
 pub mod options;
+mod prove;
 mod quorum;
 mod region;
 pub mod render;
@@ -97,8 +98,10 @@ pub fn main() -> ExitCode {
 }
 
 fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
+    let bench_args =
+        matches.subcommand_matches("bench").map(AddedArgs::from_matches).unwrap_or_default();
     // `certs` and `user` create the login files, which the environment may already name.
-    if !matches!(options.command, Command::Certs(_) | Command::User(_)) {
+    if !matches!(options.command, Command::Certs(_) | Command::User(_)) && !bench_args.is_remote {
         options.login.install()?;
     }
     match &options.command {
@@ -123,9 +126,7 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             identity::run(command).map(ExitCode::from)
         }
         Command::Bench(args) => {
-            let added = matches.subcommand_matches("bench").map(AddedArgs::from_matches);
-            bench::run(&options.addr, &options.keyspace, args, &added.unwrap_or_default())
-                .map(ExitCode::from)
+            bench::run(&options.addr, &options.keyspace, args, &bench_args).map(ExitCode::from)
         }
         _ => tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -1,6 +1,5 @@
 //! `coronet sim load`: prints latency and traffic of a simulated cluster under load.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -152,7 +151,14 @@ impl LoadArgs {
         let aging = Duration::from_millis(self.aging_millis.into());
         Ok((
             options,
-            Layout { is_control_shared, joining, partitions: self.partitions, storage, aging },
+            Layout {
+                is_control_shared,
+                joining,
+                partitions: self.partitions,
+                replicas: None,
+                storage,
+                aging,
+            },
         ))
     }
 
@@ -185,24 +191,14 @@ fn parse_partitions(text: &str) -> Result<u32, String> {
     count.ok_or_else(|| "use a power of two from 256 to 32768".to_owned())
 }
 
-/// The prices of the disk are optional.
 fn read_costs(path: &Path) -> Result<(ServiceTimes, DiskTimes), CliError> {
     let name = path.display();
     let text = read_text(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
-    let refuse = |reason: &dyn std::fmt::Display| {
+    sim_load::parse_costs(&text).map_err(|reason| {
         CliError::usage(format!(
             "{name} is no cost model: {reason}; fit one with perf/model/run.py"
         ))
-    };
-    let mut prices: BTreeMap<String, f64> =
-        serde_json::from_str(&text).map_err(|it| refuse(&it))?;
-    if !prices.values().all(|micros| (0.0..=1e6).contains(micros)) {
-        return Err(refuse(&"a time is outside 0 to 1e6 µs"));
-    }
-    let mut take = |name| prices.remove(name).unwrap_or(0.0);
-    let disk_times = DiskTimes { disk_read: take("disk_read"), table_kib: take("table_kib") };
-    let times = serde_json::from_value(serde_json::json!(prices)).map_err(|it| refuse(&it))?;
-    Ok((times, disk_times))
+    })
 }
 
 pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {

@@ -1,16 +1,21 @@
 //! How this process connects to nodes: with TLS or without, and as which user.
 
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use clap::Args;
-use coronet_net::client::tls::{TlsFileError, load_config, load_mutual_config};
+use coronet_net::client::tls::{
+    TlsFileError, load_config, load_mutual_config, read_certificates, read_key,
+};
 use coronet_net::client::{Client, ClientBuilder};
 use coronet_net::codec::CredentialsBuf;
 use coronet_net::text::read_text;
-use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ClientConfig, RootCertStore};
+use serde::{Deserialize, Serialize};
 
 use super::exit::{CliError, Exit};
 
@@ -49,16 +54,18 @@ impl LoginArgs {
         Ok(())
     }
 
+    /// The files of the certificate and its key, unless a user overrides them.
+    fn find_certificate(&self) -> Option<(&Path, PathBuf)> {
+        let cert = self.cert.as_deref().filter(|_| self.user.is_none())?;
+        Some((cert, self.cert_key.clone().unwrap_or_else(|| cert.with_extension("key"))))
+    }
+
     fn load_tls(&self) -> Result<Option<Arc<ClientConfig>>, CliError> {
-        let cert = self.cert.as_ref().filter(|_| self.user.is_none());
-        Ok(match (&self.ca, cert) {
+        Ok(match (&self.ca, self.find_certificate()) {
             (None, None) => None,
             (None, Some(_)) => return Err(CliError::usage("--cert needs TLS: add --ca FILE")),
             (Some(ca), None) => Some(load_config(ca)?),
-            (Some(ca), Some(cert)) => {
-                let key = self.cert_key.clone().unwrap_or_else(|| cert.with_extension("key"));
-                Some(load_mutual_config(ca, cert, &key)?)
-            }
+            (Some(ca), Some((cert, key))) => Some(load_mutual_config(ca, cert, &key)?),
         })
     }
 
@@ -125,6 +132,59 @@ impl Login {
         }
         child
     }
+
+    pub(crate) fn to_portable(&self) -> Result<PortableLogin, CliError> {
+        let read = |path: &Path| {
+            Ok::<Vec<Der>, CliError>(
+                read_certificates(path)?.iter().map(|it| it.to_vec()).collect(),
+            )
+        };
+        let certificate = match self.args.find_certificate() {
+            Some((cert, key)) => Some((read(cert)?, read_key(&key)?.secret_der().to_vec())),
+            None => None,
+        };
+        Ok(PortableLogin {
+            authorities: self.args.ca.as_deref().map(read).transpose()?,
+            certificate,
+            credentials: self.credentials.as_ref().map(|it| (it.user.clone(), it.password.clone())),
+        })
+    }
+}
+
+type Der = Vec<u8>;
+
+/// A login with the contents of its files, for a process on another machine.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PortableLogin {
+    authorities: Option<Vec<Der>>,
+    /// Chain and key.
+    certificate: Option<(Vec<Der>, Der)>,
+    credentials: Option<(String, Vec<u8>)>,
+}
+
+impl PortableLogin {
+    /// Takes the place of [`LoginArgs::install`], and writes no file.
+    pub fn install(self) -> Result<(), rustls::Error> {
+        let tls = self.authorities.map(|it| build_tls(it, self.certificate)).transpose()?;
+        let credentials =
+            self.credentials.map(|(user, password)| CredentialsBuf { user, password });
+        LOGIN.get_or_init(|| Login { args: LoginArgs::default(), tls, credentials });
+        Ok(())
+    }
+}
+
+fn build_tls(
+    authorities: Vec<Der>,
+    certificate: Option<(Vec<Der>, Der)>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let mut roots = RootCertStore::empty();
+    authorities.into_iter().try_for_each(|authority| roots.add(authority.into()))?;
+    let config = ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
+    let Some((chain, key)) = certificate else { return Ok(Arc::new(config.with_no_client_auth())) };
+    let key = PrivateKeyDer::try_from(key).map_err(|why| rustls::Error::General(why.to_owned()))?;
+    config.with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key).map(Arc::new)
 }
 
 impl From<TlsFileError> for CliError {

@@ -10,3 +10,9 @@ pub mod login;
 mod wording;
 
 pub(crate) use wording::{describe_hardware, format_command_line, format_time, quote_word};
+
+/// Unlike `eprintln!`, does not panic after the terminal has closed.
+pub(crate) fn print_progress(line: &str) {
+    use std::io::Write;
+    let _ = writeln!(anstream::stderr(), "{line}");
+}

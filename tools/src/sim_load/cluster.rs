@@ -67,13 +67,7 @@ impl Cluster {
             PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
         let hosts = (0..addresses.len()).map(|host| Host {
             env: sim.node_env(&format!("node-{}", host + 1)),
-            membership: build_membership(
-                options,
-                layout.is_control_shared,
-                &peer_network,
-                &addresses,
-                host,
-            ),
+            membership: build_membership(options, &layout, &peer_network, &addresses, host),
             node: None,
         });
         let hosts = hosts.collect();
@@ -201,7 +195,7 @@ impl Drop for Cluster {
 
 fn build_membership(
     options: &Options,
-    is_control_shared: bool,
+    layout: &Layout,
     peer_network: &Rc<PeerNetwork>,
     addresses: &[SocketAddr],
     host: usize,
@@ -212,6 +206,7 @@ fn build_membership(
         settings: ClusterSettings {
             initial_nodes: addresses[..options.nodes].iter().copied().map(Into::into).collect(),
             rack: format!("rack-{}", host % options.racks),
+            replicas: layout.replicas.unwrap_or(ClusterSettings::default().replicas),
             ..ClusterSettings::default()
         },
         address: addresses[host],
@@ -221,7 +216,7 @@ fn build_membership(
         control_cores: options.control_cores.max(1),
         cpu_model: Some(CpuModel {
             service_times: options.service_times,
-            is_control_shared: is_control_shared || options.control_cores == 0,
+            is_control_shared: layout.is_control_shared || options.control_cores == 0,
         }),
     }
 }

@@ -15,6 +15,7 @@
 
 mod clients;
 mod cluster;
+mod costs;
 mod storage;
 mod window;
 
@@ -24,6 +25,7 @@ use std::time::Duration;
 use clients::Clients;
 use cluster::Cluster;
 use coronet_net::Quorum;
+pub(crate) use costs::parse_costs;
 pub(crate) use storage::Storage;
 pub(crate) use window::Report;
 pub use window::Window;
@@ -39,6 +41,8 @@ const DETECTION_TIME: Duration = Duration::from_secs(20);
 /// Covers one round of anti-entropy at the default `cluster.repair_interval`.
 const REPAIR_TIME: Duration = Duration::from_secs(70);
 const MAX_GROWTH_TIME: Duration = Duration::from_secs(600);
+/// Queues and compactions work off an overloaded trial within this time.
+const RECOVERY_TIME: Duration = Duration::from_millis(300);
 const QUIET_RATE_DIVISOR: f64 = 500.0;
 
 #[derive(Debug, Clone)]
@@ -88,9 +92,40 @@ pub(crate) struct Layout {
     /// Further nodes, which join after the first window.
     pub joining: usize,
     pub partitions: Option<u32>,
+    pub replicas: Option<u8>,
     pub storage: Storage,
     /// The load runs this much longer before the first window, so that the trees age.
     pub aging: Duration,
+}
+
+/// A filled cluster, on which one pace after the other can be tried.
+pub(crate) struct Trials {
+    clients: Rc<Clients>,
+    cluster: Cluster,
+}
+
+impl Trials {
+    pub fn start(options: &Options, layout: Layout) -> Result<Trials, String> {
+        let cluster = Cluster::start(options, layout)?;
+        let clients = Clients::connect(&cluster, options)?;
+        if options.has_fill {
+            clients.fill(&cluster.sim)?;
+            if layout.storage.memtable_bytes.is_some() {
+                cluster.sim.run_for(COMPACTION_TIME);
+            }
+        }
+        Ok(Trials { clients, cluster })
+    }
+
+    pub fn measure(&self, pace: Pace, time: Duration) -> Window {
+        self.clients.set_pace(pace);
+        self.cluster.sim.run_for(time / 2);
+        let report = measure_window(&self.cluster, &self.clients, "trial", time);
+        self.clients.set_pace(Pace::Depth(0));
+        self.cluster.sim.run_for(RECOVERY_TIME);
+        self.clients.take_results();
+        report.window
+    }
 }
 
 pub(crate) fn run_with_layout(
@@ -98,14 +133,7 @@ pub(crate) fn run_with_layout(
     layout: Layout,
     mut report: impl FnMut(Report),
 ) -> Result<(), String> {
-    let mut cluster = Cluster::start(options, layout)?;
-    let clients = Clients::connect(&cluster, options)?;
-    if options.has_fill {
-        clients.fill(&cluster.sim)?;
-        if layout.storage.memtable_bytes.is_some() {
-            cluster.sim.run_for(COMPACTION_TIME);
-        }
-    }
+    let Trials { mut cluster, clients } = Trials::start(options, layout)?;
     clients.set_pace(options.pace);
     cluster.sim.run_for(WARM_UP_TIME + layout.aging);
     let calm = measure_window(&cluster, &clients, "calm", options.window);

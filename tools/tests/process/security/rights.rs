@@ -179,3 +179,16 @@ fn grant_does_not_cover_another_keyspace_with_the_same_id() {
         site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
     }
 }
+
+#[test]
+fn generators_on_hosts_get_the_login_without_files_or_arguments() {
+    let site = Site::create();
+    let _node = site.start_node(&site.addr, &[]);
+    let hosts = crate::bench_hosts::Hosts::create();
+    for login in [ADMIN, SHOP] {
+        let load = "--keys 8 --connections 2 --load-only --prefix shop/";
+        let report = site.expect_success(&format!("bench {load} {} {login}", hosts.options));
+        assert!(report.contains("(8 requests") && !report.contains("errors"), "{report}");
+        assert!(!hosts.read_arguments().contains(&site.password));
+    }
+}
