@@ -18,8 +18,8 @@ use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
     Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, LoneRound,
-    Operation, PlainRules, Promise, RecordValue, Register, RegisterPage, Step, Terms, Verdict,
-    Write,
+    Operation, PlainRules, Promise, RecordValue, Register, RegisterPage, ScriptAccess, ScriptCall,
+    Step, Terms, Verdict, Write,
 };
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
@@ -369,6 +369,21 @@ fn numbered_messages_have_fixed_bytes() {
     let envelope = Envelope { number: 0xfffe, body: "body".into() };
     pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
     pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));
+}
+
+#[test]
+fn script_has_fixed_bytes() {
+    let call = ScriptCall {
+        access: ScriptAccess::Write,
+        is_resp3: true,
+        key: Some(b"k"),
+        source: b"s",
+        arguments: vec![b"", b"a"],
+    };
+    let bytes = call.encode();
+    assert_eq!(ScriptCall::decode(&bytes), Some(call));
+    let write = ConditionalWrite::new(Condition::Always, Action::Script(&bytes));
+    assert_eq!(ConditionalWrite::decode(&pin_bytes("action.script", &write.encode())), Some(write));
 }
 
 #[test]

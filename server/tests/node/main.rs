@@ -23,5 +23,6 @@ mod records;
 mod relay;
 mod replicas;
 mod resp;
+mod scripts;
 mod support;
 mod wear;

@@ -106,6 +106,47 @@ fn rename_combined_sets_and_figures_need_their_rights() {
     assert!(run(None, "CLUSTER NODES").starts_with("-NOAUTH"));
 }
 
+/// The connections alternate between two cores.
+#[test]
+fn scripts_need_their_right_and_act_with_those_of_their_caller() {
+    let site = Site::create();
+    site.expect_success("user grant shop script:default/shop/lock");
+    site.expect_success("user grant shop script,read:default/public/");
+    site.expect_success("user grant shop script,write:default/inbox/");
+    let [resp] = find_free_addresses();
+    let node = site.start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp)]);
+    let as_admin = |line: &str| {
+        site.exchange_bytes(&resp, Some("user-admin.crt"), format!("{line}\r\nQUIT\r\n"))
+    };
+    let loaded = as_admin("SCRIPT LOAD return(redis.call(ARGV[1],KEYS[1]))");
+    let sha = loaded.lines().nth(1).unwrap();
+    for (call, expected) in [
+        ("shop/lock INCR", ":1"),
+        ("shop/a INCR", "lacks the right `script`"),
+        ("public/a EXISTS", ":0"),
+        ("public/a INCR", "lacks the right `write`"),
+        ("inbox/a INCR", "lacks the right `read`"),
+    ] {
+        let lines = format!("AUTH shop {}\r\nEVALSHA {sha} 1 {call}\r\nQUIT\r\n", site.password);
+        let replies = site.exchange_bytes(&resp, None, lines);
+        assert!(replies.contains(expected), "{call}: {replies}");
+        assert_eq!(replies.contains("-NOPERM"), expected.contains("lacks"), "{replies}");
+    }
+    assert!(as_admin("DBSIZE").starts_with(":1\r\n"));
+    wait_for_log(&node, "script in default");
+}
+
+#[test]
+fn setting_turns_scripts_off() {
+    let site = Site::create();
+    let [resp] = find_free_addresses();
+    let _node = site
+        .start_node(&site.addr, &[("CORONET_LISTEN_RESP", &resp), ("CORONET_RESP_SCRIPTS", "off")]);
+    let lines = "EVAL return(1) 1 k\r\nSCRIPT LOAD return(1)\r\nQUIT\r\n";
+    let replies = site.exchange_bytes(&resp, Some("user-admin.crt"), lines);
+    assert_eq!(replies.matches("-UNSUPPORTED").count(), 2, "{replies}");
+}
+
 #[test]
 fn benchmark_logs_in_over_resp() {
     let site = Site::create();
