@@ -23,7 +23,7 @@ fn import(stored: Option<&[u8]>) -> Decisions {
     operation.write = Some(write);
     let round = LoneRound { actor: Actor(1), ballot: 1, operations: vec![operation] };
     let clock = TokenClock::new(NOW_MICROS, Reading::default(), false);
-    round.decide(stored, clock, Hlc(0), &mut Register::default()).unwrap()
+    round.decide(stored, clock, Hlc(0), None, &mut Register::default()).unwrap()
 }
 
 #[test]

@@ -32,6 +32,10 @@ impl<T> ReplyQueue<T> {
         self.entries.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Bytes of replies that wait for earlier ones.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes

@@ -8,7 +8,7 @@ use super::draft::{Draft, DraftWrite};
 use super::operation::{Terms, Write};
 use super::record::RecordValue;
 use super::request::{Action, Condition, ConditionalWrite};
-use super::script::{ScriptCall, ScriptInput};
+use super::script::{Interpreter, ScriptCall, ScriptInput};
 use crate::causality::repetition::Repetition;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
@@ -25,16 +25,18 @@ use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
 
 /// The proposer as the issuer of a dot.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stamp {
+pub(super) struct Stamp<'a> {
     /// The write gets the next dot.
     pub last_dot: Dot,
     pub clock: TokenClock,
     pub stable_point: Hlc,
     /// An extension needs a [reservation](crate::causality::reservation) first.
     pub must_reserve: bool,
+    /// Without one, scripts are refused.
+    pub interpreter: Option<&'a dyn Interpreter>,
 }
 
-impl Stamp {
+impl Stamp<'_> {
     pub(super) fn to_attempt(self, write: &Write) -> Attempt {
         let (now, stable_point) = (self.clock.wall_micros, self.stable_point.micros());
         Attempt { first: write.first_attempt, now, stable_point }
@@ -56,7 +58,7 @@ impl Stamp {
 /// A key as one write finds it.
 pub(super) struct Subject<'a> {
     write: &'a Write,
-    stamp: Stamp,
+    stamp: Stamp<'a>,
     object: ObjectRef<'a>,
     /// What a read would return.
     values: Vec<(SiblingRef<'a>, Option<TypedValue>)>,
@@ -66,7 +68,7 @@ impl<'a> Subject<'a> {
     pub(super) fn new(
         write: &'a Write,
         object: ObjectRef<'a>,
-        stamp: Stamp,
+        stamp: Stamp<'a>,
     ) -> Result<Self, ObjectError> {
         let values =
             data_types::read_siblings(&object, write.conflicts, stamp.clock.wall_micros / 1000)?;
@@ -356,7 +358,7 @@ impl<'a> Subject<'a> {
         call: &ScriptCall<'_>,
         into: &mut Vec<u8>,
     ) -> Result<(AppliedChange, Vec<u8>), ChangeError> {
-        let interpreter = self.write.interpreter.as_ref().ok_or(MutationError::Malformed)?;
+        let interpreter = self.stamp.interpreter.ok_or(MutationError::Malformed)?;
         let input = ScriptInput {
             draft: self.start_draft(),
             now: self.stamp.clock.wall_micros,

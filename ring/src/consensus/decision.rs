@@ -80,7 +80,7 @@ enum Attempts {
 pub(super) fn decide_write(
     write: &Write,
     current: ObjectRef<'_>,
-    stamp: Stamp,
+    stamp: Stamp<'_>,
     refusals: &mut Vec<Refusal>,
 ) -> Decision {
     let as_earlier = adopt_other_form(write, &current, refusals);
@@ -137,7 +137,7 @@ struct Trial<'a> {
     write: &'a Write,
     request: ConditionalWrite<'a>,
     current: ObjectRef<'a>,
-    stamp: Stamp,
+    stamp: Stamp<'a>,
 }
 
 impl Trial<'_> {

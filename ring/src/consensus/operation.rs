@@ -1,6 +1,5 @@
 //! What a proposer is asked to do, and its answer.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::codec::{
@@ -8,7 +7,6 @@ use super::codec::{
     write_string_with, write_u64,
 };
 use super::register::Ballot;
-use super::script::Interpreter;
 use crate::bytes::Reader;
 use crate::causality::repetition::Repetition;
 use crate::coordinate::message::ReplicaError;
@@ -50,8 +48,6 @@ pub struct Write {
     /// `None` below cluster version 3.
     #[doc(hidden)]
     pub terms: Option<Terms>,
-    /// For a script. Not sent to other cores or nodes.
-    pub(super) interpreter: Option<Arc<dyn Interpreter>>,
 }
 
 /// What a write asks of its rounds from cluster version 3 on.
@@ -263,7 +259,6 @@ impl Write {
             can_have_imports,
             surroundings,
             terms: None,
-            interpreter: None,
         })
     }
 }

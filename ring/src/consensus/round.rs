@@ -1,5 +1,7 @@
 //! One round with one ballot: prepare, accept, commit.
 
+use std::sync::Arc;
+
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
@@ -7,6 +9,7 @@ use super::message::Step;
 use super::operation::Results;
 use super::recent_keys::RecentKeys;
 use super::register::{Ballot, Content, Register};
+use super::script::Interpreter;
 use super::survey::Survey;
 use super::task::Task;
 use super::votes::{Vote, Votes};
@@ -38,12 +41,25 @@ pub struct Ballots {
     clock: Option<ClockId>,
     pub(super) recent_keys: RecentKeys,
     advances_until: Micros,
+    interpreter: Option<Arc<dyn Interpreter>>,
 }
 
 impl Ballots {
     /// The actor must be new.
     pub fn new(actor: Actor) -> Self {
-        Ballots { actor, last: 0, clock: None, recent_keys: RecentKeys::new(), advances_until: 0 }
+        Ballots {
+            actor,
+            last: 0,
+            clock: None,
+            recent_keys: RecentKeys::new(),
+            advances_until: 0,
+            interpreter: None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn with_interpreter(self, interpreter: Arc<dyn Interpreter>) -> Self {
+        Ballots { interpreter: Some(interpreter), ..self }
     }
 
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.
@@ -331,6 +347,7 @@ impl Round {
             clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
             stable_point: survey.stable_point(),
             must_reserve: !self.is_alone(),
+            interpreter: world.ballots.interpreter.as_deref(),
         };
         let mut changed = None;
         self.result = Progress::Next(None);

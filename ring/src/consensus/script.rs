@@ -4,11 +4,10 @@
 
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
-use std::sync::Arc;
 
 use super::codec::{read_string, write_string};
 use super::draft::Draft;
-use super::operation::{Operation, Write};
+use super::operation::Write;
 use super::request::{Action, ConditionalWrite};
 use crate::bytes::Reader;
 
@@ -91,15 +90,5 @@ impl Write {
     pub fn is_script(&self) -> bool {
         ConditionalWrite::decode(&self.body)
             .is_some_and(|it| matches!(it.action, Action::Script(_)))
-    }
-}
-
-impl Operation {
-    /// Call on the core that decides the operation.
-    #[doc(hidden)]
-    pub fn set_interpreter(&mut self, interpreter: &Arc<dyn Interpreter>) {
-        if let Some(write) = self.write.as_mut().filter(|write| write.is_script()) {
-            write.interpreter = Some(Arc::clone(interpreter));
-        }
     }
 }

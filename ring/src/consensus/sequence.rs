@@ -4,9 +4,10 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
-use super::operation::{LoneRound, Operation, Results, Verdict};
+use super::operation::{LoneRound, Operation, Results, Verdict, Write};
 use super::register::{Refusal, Register};
 use super::request::{Action, ConditionalWrite};
+use super::script::Interpreter;
 use crate::causality::token_clock::TokenClock;
 use crate::{Dot, Hlc, ObjectError, ObjectRef};
 
@@ -30,7 +31,7 @@ pub struct Decisions {
 
 impl Operation {
     pub(super) fn weigh(&self) -> usize {
-        let is_script = self.write.as_ref().is_some_and(|write| write.interpreter.is_some());
+        let is_script = self.write.as_ref().is_some_and(Write::is_script);
         self.estimate_bytes()
             + if is_script { SCRIPT_OVERHEAD_BYTES } else { OPERATION_OVERHEAD_BYTES }
     }
@@ -52,10 +53,11 @@ impl LoneRound {
         current: Option<&[u8]>,
         clock: TokenClock,
         stable_point: Hlc,
+        interpreter: Option<&dyn Interpreter>,
         register: &mut Register,
     ) -> Result<Decisions, ObjectError> {
         let last_dot = Dot::new(self.actor, self.ballot - 1);
-        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false };
+        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false, interpreter };
         let operations = self.operations.iter().map(|operation| (operation, false));
         decide_in_turn(operations, current, stamp, &mut register.refusals)
     }
@@ -66,7 +68,7 @@ impl LoneRound {
 pub(super) fn decide_in_turn<'a>(
     operations: impl Iterator<Item = (&'a Operation, bool)>,
     current: Option<&[u8]>,
-    mut stamp: Stamp,
+    mut stamp: Stamp<'_>,
     refusals: &mut Vec<Refusal>,
 ) -> Result<Decisions, ObjectError> {
     let mut all = Decisions { results: Vec::new(), object: None, is_reservation: false };
@@ -98,7 +100,7 @@ pub(super) fn decide_in_turn<'a>(
 fn decide(
     operation: &Operation,
     found: Option<&[u8]>,
-    stamp: Stamp,
+    stamp: Stamp<'_>,
     refusals: &mut Vec<Refusal>,
 ) -> Result<Decision, ObjectError> {
     let Some(write) = &operation.write else {

@@ -119,7 +119,7 @@ impl Task {
     pub(super) fn decide(
         &mut self,
         current: Option<&[u8]>,
-        stamp: Stamp,
+        stamp: Stamp<'_>,
         register: &mut Register,
     ) -> Result<Decisions, ObjectError> {
         let actor = stamp.last_dot.actor;

@@ -4,6 +4,8 @@
 //! The coordinator passes contexts and tokens on without decoding them. The issuing replica
 //! validates them, because a forged context could make it drop siblings.
 
+pub(crate) mod put;
+
 use std::collections::BTreeSet;
 
 use thiserror::Error;

@@ -3,8 +3,8 @@
 use crate::bytes::Reader;
 use crate::causality::update::WriteKind;
 use crate::consensus::codec::{read_optional, read_string, write_optional, write_string};
+use crate::coordinate::message::put::{PutOptions, PutRequest};
 use crate::coordinate::message::{ClientWrite, Durability};
-use crate::coordinate::put::{PutOptions, PutRequest};
 use crate::coordinate::quorum::{AckSummary, QuorumMode, QuorumSize};
 use crate::{Hlc, Token};
 

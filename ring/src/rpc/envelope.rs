@@ -6,7 +6,7 @@ use crate::bytes::Reader;
 use crate::consensus::operation::{
     LoneRound, Operation, Results, Terms, read_results, write_results,
 };
-use crate::coordinate::put::PutRequest;
+use crate::coordinate::message::put::PutRequest;
 use crate::gossip::codec::{read_text, write_text};
 
 const CALL_COMPACT: u16 = 1;

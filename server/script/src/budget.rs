@@ -7,11 +7,12 @@ use mlua::{HookTriggers, Lua, VmState};
 
 use crate::Run;
 
-const INSTRUCTIONS_PER_HOOK: u32 = 32;
+const INSTRUCTIONS_PER_HOOK: u32 = 8;
 /// Reading the clock is a system call.
 const STEPS_PER_READING: u64 = 512;
-/// From here on one instruction can take long, as to join or compare strings.
-const LARGE_MEMORY_BYTES: usize = 128 << 10;
+/// One instruction can pass over all memory, as to join or compare strings. The clock is also read
+/// once they could have passed over so much.
+const BYTES_PER_READING: usize = 16 << 20;
 /// Copying so many bytes is a step.
 const BYTES_PER_STEP: usize = 16;
 
@@ -114,8 +115,11 @@ impl Budget {
 pub(crate) fn enforce_limits(lua: &Lua, run: &Rc<Run>) -> mlua::Result<()> {
     let (max_bytes, run) = (run.budget.limits.memory_bytes, Rc::clone(run));
     let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_HOOK);
+    let passed = Cell::new(0);
     lua.set_global_hook(triggers, move |lua, _| {
-        if lua.used_memory() >= LARGE_MEMORY_BYTES {
+        passed.update(|bytes| bytes + lua.used_memory() * INSTRUCTIONS_PER_HOOK as usize);
+        if passed.get() >= BYTES_PER_READING {
+            passed.set(0);
             run.budget.next_reading.set(0);
         }
         run.budget.spend(INSTRUCTIONS_PER_HOOK.into()).map(|()| VmState::Continue)

@@ -50,6 +50,7 @@ pub struct Outcome {
     /// Encoded for the client; may be an error of the script.
     pub reply: Result<Vec<u8>, Stop>,
     pub steps: u64,
+    pub memory_bytes: usize,
     /// 0 without a clock.
     pub cpu_micros: u64,
 }
@@ -63,20 +64,26 @@ struct Run {
 
 pub fn run_script(script: &Script<'_>, limits: Limits, host: Host) -> Outcome {
     let run = Rc::new(Run { budget: Budget::new(limits), host: host.into(), seed: script.seed });
-    let reply = evaluate(script, &run).unwrap_or_else(|error| {
+    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default());
+    let reply = lua.clone().and_then(|lua| evaluate(&lua, script, &run)).unwrap_or_else(|error| {
         let text = errors::describe_error(&error, &run.budget);
         reply::encode_error(format!("ERR {text}").as_bytes())
     });
+    let memory_bytes = lua.map_or(0, |lua| lua.used_memory());
     let (steps, cpu_micros) = (run.budget.steps(), run.budget.measure_cpu());
-    Outcome { reply: run.budget.take_stop().map_or(Ok(reply), Err), steps, cpu_micros }
+    Outcome {
+        reply: run.budget.take_stop().map_or(Ok(reply), Err),
+        steps,
+        memory_bytes,
+        cpu_micros,
+    }
 }
 
-fn evaluate(script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default())?;
+fn evaluate(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
     lua.gc_stop();
-    let globals = globals::build_globals(&lua, script, run)?;
-    let (xpcall, handler) = (lua.globals().raw_get("xpcall")?, errors::build_handler(&lua, run)?);
-    budget::enforce_limits(&lua, run)?;
+    let globals = globals::build_globals(lua, script, run)?;
+    let (xpcall, handler) = (lua.globals().raw_get("xpcall")?, errors::build_handler(lua, run)?);
+    budget::enforce_limits(lua, run)?;
     let chunk = lua.load(script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
     let main = chunk.set_environment(globals).into_function()?;
     if script.is_check {

@@ -78,7 +78,7 @@ fn few_instructions_on_large_strings_end_by_the_clock() {
     let limits = Limits { clock: Some(|| READINGS.replace(READINGS.get() + 1)), ..LIMITS };
     let source = "local s = ('a'):rep(@) for _ = 1, 1000 do local _ = s .. s end";
     assert!(run_with(&source.replace('@', "9"), limits).is_ok());
-    assert_eq!(run_with(&source.replace('@', "1e5"), limits), Err(Stop::Time));
+    assert_eq!(run_with(&source.replace('@', "1e6"), limits), Err(Stop::Time));
 }
 
 /// Every allocation fails once, among them those of the libraries and of the handling of errors.

@@ -24,10 +24,18 @@ const LONG: Limits = Limits {
     cpu_micros: 50_000,
     clock: None,
 };
-const SHORT: Limits = Limits { steps: 10_000, memory_bytes: 128 << 10, cpu_micros: 1000, ..LONG };
+const SHORT: Limits = Limits {
+    steps: 10_000,
+    memory_bytes: 128 << 10,
+    reply_bytes: 32 << 10,
+    cpu_micros: 1000,
+    clock: None,
+};
 const MAX_SHORT_SOURCE_BYTES: usize = 4 << 10;
 /// Stands in for the clock in a simulation.
 const STEPS_PER_MICRO: u64 = 100;
+/// What a script has built is then stored or sent, and no admission has expected it.
+const BYTES_PER_MICRO: usize = 50;
 /// Long scripts get a quarter of the time, and 50 ms at once.
 const DEBT_PER_MICRO: u64 = 4;
 const MAX_DEBT_MICROS: u64 = 200_000;
@@ -37,7 +45,7 @@ const IMPOSSIBLE_DEBT_MICROS: u64 = 10_000_000;
 #[derive(Debug)]
 struct CoreInterpreter {
     clock: Option<CpuClock>,
-    /// Microseconds since the Unix epoch. Atomic only because operations are `Send`.
+    /// Microseconds since the Unix epoch. Atomic only because `Ballots` is `Send`.
     paid_off_at: AtomicU64,
 }
 
@@ -54,19 +62,21 @@ impl Interpreter for CoreInterpreter {
         if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
             return refuse(&describe_busy());
         }
-        let limits = self.extend_limits(if is_busy { SHORT } else { LONG }, input.bytes);
-        let host = ScriptHost::new(call, input, limits.reply_bytes);
+        let [short, long] = [SHORT, LONG].map(|it| self.extend_limits(it, input.bytes));
+        let limits = if is_busy { short } else { long };
+        let host = ScriptHost::new(call, input, long.reply_bytes);
         let host = Rc::new(RefCell::new(host));
-        let Outcome { reply, steps, cpu_micros } = run_call(call, limits, seed, Rc::clone(&host));
-        let excess = cpu_micros.max(steps / STEPS_PER_MICRO).saturating_sub(SHORT.cpu_micros);
-        if excess > 0 && !is_busy {
-            self.paid_off_at.store(now + debt + excess * DEBT_PER_MICRO, Ordering::Relaxed);
+        let outcome = run_call(call, limits, seed, Rc::clone(&host));
+        if let Some(cost) = estimate_cost(&outcome, &short).filter(|_| !is_busy) {
+            self.paid_off_at.store(now + debt + cost * DEBT_PER_MICRO, Ordering::Relaxed);
         }
         let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
         let draft = Some(std::mem::take(draft));
-        match reply {
+        match outcome.reply {
             Ok(reply) => ScriptResult { reply, draft, has_expiry: *has_expiry },
-            Err(Stop::Steps | Stop::Memory | Stop::Time) if is_busy => refuse(&describe_busy()),
+            Err(Stop::Steps | Stop::Memory | Stop::Time | Stop::Reply) if is_busy => {
+                refuse(&describe_busy())
+            }
             Err(stop) => ScriptResult {
                 draft: draft.filter(|_| seeded(Bug::StoppedScriptWrites)),
                 ..refuse(&describe_script_refusal(&describe_stop(stop, &limits)))
@@ -103,6 +113,15 @@ fn run_call(
         seed,
     };
     run_script(&script, limits, Box::new(move |words| host.borrow_mut().execute_command(words)))
+}
+
+/// In microseconds; `None` for a short script.
+fn estimate_cost(outcome: &Outcome, short: &Limits) -> Option<u64> {
+    let bytes = outcome.memory_bytes.saturating_sub(short.memory_bytes)
+        + outcome.reply.as_ref().map_or(0, Vec::len).saturating_sub(short.reply_bytes);
+    let is_long = bytes > 0 || outcome.steps > short.steps || outcome.cpu_micros > short.cpu_micros;
+    let micros = outcome.cpu_micros.max(outcome.steps / STEPS_PER_MICRO);
+    is_long.then_some(micros + (bytes / BYTES_PER_MICRO) as u64)
 }
 
 fn refuse(text: &str) -> ScriptResult {

@@ -46,6 +46,7 @@ fn refused_script_changes_nothing_and_a_failed_one_retains_its_writes() {
     ] {
         let reply = eval(&conn, &format!("redis.call('incr', 'k') {rest}"));
         assert!(reply.starts_with(REFUSAL) && reply.contains(reason), "{rest}: {reply}");
+        node.tick_after(Duration::from_secs(1));
     }
     assert_eq!(conn.exchange_text("EXISTS k\r\n"), ":0\r\n");
     assert!(eval(&conn, "redis.call('incr', 'k') error('x')").starts_with("-ERR user_script:1: x"));
@@ -64,6 +65,15 @@ fn long_scripts_get_a_share_of_the_core_and_short_ones_go_on() {
     assert_eq!(eval(&conn, "return redis.call('incr', 'k')"), ":1\r\n");
     node.tick_after(Duration::from_secs(1));
     assert_eq!(eval(&conn, "for _ = 1, 500000 do end return 2"), ":2\r\n");
+}
+
+#[test]
+fn short_texts_cannot_fill_the_memory_with_replies() {
+    let node = TestNode::new(1);
+    let pipeline =
+        String::from_iter((0..40).map(|it| format!("EVAL return(ARGV[1]:rep(1e6)) 1 {it} x\r\n")));
+    let replies = connect(&node).exchange_text(pipeline);
+    assert!((30..40).contains(&replies.matches("-ERR busy").count()));
 }
 
 #[test]

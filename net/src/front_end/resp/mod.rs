@@ -60,6 +60,8 @@ use watch::Watch;
 const MAX_COMMAND_REQUESTS: u64 = 1 << 16;
 /// Bytes that a command may have besides its values: names, lengths and options.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
+/// Even a short script takes as long as dozens of other commands.
+const MAX_PIPELINED_SCRIPTS: usize = 32;
 
 /// What a command needs to know of the node.
 pub(super) struct NodeState<'a> {
@@ -371,6 +373,9 @@ impl RespConnection {
     ) -> bool {
         let is_barrier = command.is_barrier();
         if is_barrier && !self.queue.is_empty() {
+            return false;
+        }
+        if matches!(command, Command::Script(_)) && self.queue.len() >= MAX_PIPELINED_SCRIPTS {
             return false;
         }
         if let Err(error) = self.check_sizes(&command) {

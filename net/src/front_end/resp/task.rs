@@ -352,12 +352,7 @@ impl Task {
             {
                 encoder.write_error(WRONG_TYPE_ERROR);
             }
-            (
-                Task::Script(_),
-                Status::Error(code @ (ErrorCode::Unsupported | ErrorCode::ValueTooLarge)),
-            ) => {
-                encoder.write_error(&format!("UNSUPPORTED {}", format_error(code, last.body)));
-            }
+            (Task::Script(script), _) => script.write_reply(last, encoder),
             (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
                 Ok(found) => write_value(*reply, &found, now, encoder),
@@ -373,7 +368,6 @@ impl Task {
             },
             (Task::Mutate(mutate), _) => mutate.write_reply(last, encoder),
             (Task::Batch(batch), _) => batch.write_reply(last, now, encoder),
-            (Task::Script(_), _) => encoder.out.extend_from_slice(last.body),
             (Task::Login, _) => {}
             (Task::Write | Task::Watch(_), _) => encoder.write_simple("OK"),
             (Task::Put, _) => {

@@ -4,10 +4,9 @@
 
 use coronet_probe::{Bug, seeded};
 
-use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::SlotState;
-use super::start::PutRequest;
+use super::{PutCoordinator, PutRequest};
 use crate::coordinate::message::{ReplicaError, ReplicaRequest};
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::CoordinationError;

@@ -25,7 +25,8 @@ mod rounds;
 mod slots;
 mod start;
 
-pub use start::{IssuerResponse, PutOptions, PutRequest};
+pub use super::message::put::{PutOptions, PutRequest};
+pub use start::IssuerResponse;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 

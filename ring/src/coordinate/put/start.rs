@@ -1,36 +1,13 @@
-//! The parameters of a client write, and the start of its coordinator.
+//! The start of the coordinator of a write.
 
-use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::{SlotState, WriteSlots};
-use crate::coordinate::message::{ClientWrite, Durability, ReplicaResponse};
-use crate::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use super::{PutCoordinator, PutOptions, PutRequest};
+use crate::coordinate::message::{ClientWrite, ReplicaResponse};
+use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros, Phase};
 use crate::ids::NodeId;
 use crate::rpc::OwnedPreface;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PutRequest {
-    pub write: ClientWrite,
-    pub options: PutOptions,
-}
-
-/// How a write is acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PutOptions {
-    /// Acknowledgments required for the reply (W).
-    pub quorum: QuorumSize,
-    /// Distinct racks that the acknowledgments must come from; 0 and 1 require nothing.
-    pub min_racks: u8,
-    pub mode: QuorumMode,
-    pub durability: Durability,
-    /// At this time the client gets "in doubt" and silent replicas get hints. After an earlier
-    /// reply, the hints follow within 2 s.
-    pub deadline: Micros,
-    /// A write with a token is sent to another replica if the first has not applied it after this
-    /// time.
-    pub apply_timeout: Micros,
-}
 
 /// The result of a write that the issuing replica applied before its coordinator started.
 #[derive(Debug)]

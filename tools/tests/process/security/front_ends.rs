@@ -133,7 +133,7 @@ fn scripts_need_their_right_and_act_with_those_of_their_caller() {
         assert_eq!(replies.contains("-NOPERM"), expected.contains("lacks"), "{replies}");
     }
     assert!(as_admin("DBSIZE").starts_with(":1\r\n"));
-    wait_for_log(&node, "script in default");
+    super::wait_for_log(&node, "script in default");
 }
 
 #[test]

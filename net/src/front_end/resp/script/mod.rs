@@ -15,12 +15,16 @@ pub use self::host::ScriptHost;
 use super::command::{Arguments, describe_wrong_count};
 use super::reply::Encoder;
 use super::requests::Requests;
+use super::task::format_error;
 use crate::codec::PutBody;
-use crate::{Quorum, ReplyFrame};
+use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
 /// Compiling can take a time that grows with the square of the length.
 const MAX_SOURCE_BYTES: usize = 16 << 10;
 const COMPILE_ERROR: &[u8] = b"-ERR Error compiling script";
+/// The two scripts of its `incr`, with each line trimmed.
+const DJANGO_REDIS_SHAS: [&str; 2] =
+    ["4d5728fca47840f6bc3ceb037b90ecedbbd12c9e", "1567a35c89b2e6403233513ce868d9c80938dbd2"];
 const SECOND_KEY_REASON: &str = "a script is atomic on one key only, which it names as KEYS[1]";
 
 /// Returns `None` if scripts are off, and the text of the reply if the user lacks a right on the key.
@@ -132,6 +136,9 @@ impl<'a> ScriptCommand<'a> {
             }
             Verb::Run { source, access, .. } => {
                 check_size("text has", source.len(), MAX_SOURCE_BYTES)?;
+                if source.starts_with(b"#!") {
+                    return Err(describe_script_refusal("scripts have no line `#!`: remove it"));
+                }
                 (cache.add(source), source.into(), access)
             }
             Verb::Exists => {
@@ -157,7 +164,7 @@ impl<'a> ScriptCommand<'a> {
         // Any limit on keys allows one byte, which is enough to spread the scripts without a key.
         let put = PutBody { key: key.unwrap_or(&sha[..1]), context: &[], value };
         requests.send_conditional(id, put, None, Quorum::DEFAULT);
-        Ok(Some(ScriptTask { cache, sha }))
+        Ok(Some(ScriptTask { cache, sha, source }))
     }
 }
 
@@ -171,6 +178,7 @@ fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), String> {
 pub(super) struct ScriptTask {
     cache: Arc<ScriptCache>,
     sha: Sha,
+    source: Arc<[u8]>,
 }
 
 impl ScriptTask {
@@ -180,4 +188,25 @@ impl ScriptTask {
             self.cache.remove(&self.sha);
         }
     }
+
+    pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, encoder: &mut Encoder<'_>) {
+        let Status::Error(code) = last.header.status else {
+            return encoder.out.extend_from_slice(last.body);
+        };
+        let prefix = match code {
+            ErrorCode::Unsupported | ErrorCode::ValueTooLarge => "UNSUPPORTED ",
+            // At any other error that library increments by GET and SET, which loses increments. All other
+            // scripts retain their error, because some clients would send them again after this one.
+            _ if is_of_django_redis(&self.source) => "LOADING ",
+            _ => "",
+        };
+        encoder.write_error(&format!("{prefix}{}", format_error(code, last.body)));
+    }
+}
+
+/// Its versions differ in their indentation.
+fn is_of_django_redis(source: &[u8]) -> bool {
+    let lines = source.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let sha = sha1_smol::Sha1::from(Vec::from_iter(lines).join(&b'\n')).digest();
+    DJANGO_REDIS_SHAS.contains(&sha.to_string().as_str())
 }

@@ -83,8 +83,7 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     fn run_proposer(&mut self, request: ConsensusRequest, forwarder: Option<Forwarder>) {
-        let ConsensusRequest { client, keyspace, leaf, key, deadline, mut operation } = request;
-        operation.set_interpreter(&self.interpreter);
+        let ConsensusRequest { client, keyspace, leaf, key, deadline, operation } = request;
         let bytes = key.len() + operation.estimate_bytes();
         let has_room = self.requests.has_room_for(bytes);
         let id = self.requests.next_request_id();

@@ -33,12 +33,10 @@ mod secondaries;
 mod turns;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{PeerHandshake, PeerMessage};
-use coronet_ring::consensus::Interpreter;
 use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::{Cycle, NodeId, PartitionMap};
@@ -49,7 +47,6 @@ use crate::node::counters::CoordinationCounters;
 use crate::node::message::{ControlBatch, LinkPlan};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
-use crate::node::scripts::new_interpreter;
 use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
 use crowds::Crowds;
@@ -103,7 +100,6 @@ pub(super) struct Coordination<E: NodeEnv> {
     requests: Coordinators,
     turns: Turns,
     crowds: Crowds,
-    interpreter: Arc<dyn Interpreter>,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
     outbox: Outbox<ControlBatch>,
@@ -127,7 +123,6 @@ impl<E: NodeEnv> Coordination<E> {
             fast_requests: OwnRequests::new(env.clone(), partition_map.cores()),
             inbound_records: InboundRecords::new(env.clone(), control, partition_map),
             outbox: Outbox::new(partition_map.cores().into()),
-            interpreter: new_interpreter(&env),
             env,
             me: config.node_id(),
             partition_map,

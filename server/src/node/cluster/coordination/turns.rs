@@ -8,6 +8,7 @@ use coronet_ring::{Actor, KeyspaceId, NodeId, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::cluster::peers::LaneId;
+use crate::node::scripts::new_interpreter;
 
 /// Further rounds would only wait for the replicas, where their timers would start them again.
 const MAX_RUNNING: usize = 256;
@@ -64,7 +65,9 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn ballots(&mut self, env: &impl NodeEnv) -> &mut Ballots {
-        self.ballots.get_or_insert_with(|| Ballots::new(Actor(env.random())))
+        self.ballots.get_or_insert_with(|| {
+            Ballots::new(Actor(env.random())).with_interpreter(new_interpreter(env))
+        })
     }
 
     pub(super) fn join(&mut self, leaf: Leaf, id: u64) {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::OperatorCommand;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::consensus::Interpreter;
 use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::rpc::Reply;
@@ -37,6 +38,7 @@ use crate::node::counters::Counters;
 use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews, SecondaryMessage};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
+use crate::node::scripts::new_interpreter;
 use crate::node::shard::config::{Limits, ShardConfig};
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
 use contention::Contention;
@@ -58,6 +60,7 @@ pub(super) struct Context<E: NodeEnv> {
     placed_at: Cell<Nanos>,
     counters: Counters,
     contention: Contention,
+    interpreter: Arc<dyn Interpreter>,
     outbox: RefCell<Outbox<DataBatch>>,
     /// Requests sent on the fast path, by control core.
     fast_requests: Vec<Cell<u64>>,
@@ -69,6 +72,7 @@ impl<E: NodeEnv> Context<E> {
         let limits = &config.limits;
         let control_cores = usize::from(config.control_layout().control_cores);
         Ok(Context {
+            interpreter: new_interpreter(&env),
             me: env.core(),
             live: Cell::new(config.live),
             resp: Cell::default(),
@@ -107,6 +111,10 @@ impl<E: NodeEnv> Context<E> {
 
     pub fn apply_settings(&self, settings: LiveSettings) {
         self.live.set(settings);
+    }
+
+    pub fn interpreter(&self) -> &dyn Interpreter {
+        &*self.interpreter
     }
 
     pub fn resp_settings(&self) -> RespSettings {

@@ -265,7 +265,13 @@ impl<E: NodeEnv> Acceptor<E> {
         let (clock, stable_point) =
             (store.dots().read_token_clock(), store.garbage().stable_point());
         let before = register.clone();
-        let decisions = round.decide(stored, clock, stable_point, &mut register);
+        let decisions = round.decide(
+            stored,
+            clock,
+            stable_point,
+            Some(store.context().interpreter()),
+            &mut register,
+        );
         let decisions = decisions.map_err(|_| ReplicaError::Corrupt)?;
         let object = match decisions.object {
             Some(object) => writer.merge_object(key, stored, object)?,

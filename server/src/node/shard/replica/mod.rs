@@ -29,18 +29,15 @@ mod write;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_ring::causality::replacement::Replacement;
-use coronet_ring::consensus::Interpreter;
 use coronet_ring::coordinate::message::{Durability, ReplicaError};
 use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, Reply};
 
 use crate::node::keyspaces::LINEARIZABLE;
 use crate::node::message::RespNews;
-use crate::node::scripts::new_interpreter;
 use crate::node::shard::context::Context;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, write_engine_key};
 use crate::node::shard::store::{
@@ -68,7 +65,6 @@ pub(super) struct Replica<E: NodeEnv> {
     inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
     compactions: Compactions,
-    interpreter: Arc<dyn Interpreter>,
     next_overflow_log: Cell<Nanos>,
     /// Reused, so that a record does not allocate.
     engine_key: RefCell<Vec<u8>>,
@@ -84,7 +80,6 @@ impl<E: NodeEnv> Replica<E> {
             inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
             compactions: Compactions::default(),
-            interpreter: new_interpreter(context.env()),
             next_overflow_log: Cell::default(),
             engine_key: RefCell::default(),
         }
@@ -169,8 +164,7 @@ impl<E: NodeEnv> Replica<E> {
                 Acceptor::new(&self.store, keyspace, &request).hand_over(handover);
             }
             Call::Step(step) => self.admit_step(&request, step),
-            Call::Decide(mut round) => {
-                round.operations.iter_mut().for_each(|it| it.set_interpreter(&self.interpreter));
+            Call::Decide(round) => {
                 Acceptor::new(&self.store, keyspace, &request).decide_alone(request.key, *round);
             }
             Call::DescribeKeyspace => {
