@@ -21,6 +21,7 @@ mod large_sets;
 mod linear_peer;
 mod links;
 mod losses;
+mod lua;
 mod node;
 mod operator;
 mod order;

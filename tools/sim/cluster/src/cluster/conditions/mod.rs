@@ -9,10 +9,12 @@ mod crowds;
 
 use std::time::Duration;
 
+use coronet_lsm::env::Env;
 use coronet_probe::Bug;
 use coronet_server::node::RespSettings;
 use coronet_sim::Rng;
 
+use super::availability::FaultScope;
 use super::fault::{DISK_LOSSES, Fault, MEMBERSHIP, draw_swarm};
 use super::order::OrderedClients;
 use super::world::World;
@@ -22,6 +24,9 @@ use crowds::Crowds;
 
 const CHAOS_TIME: Duration = Duration::from_secs(15);
 const CROWD_TIME: Duration = Duration::from_secs(5);
+const SCRIPT_TIME: Duration = Duration::from_secs(5);
+/// Each client sends a few commands in this time.
+const CUT_TIME: Duration = Duration::from_millis(200);
 /// Enough for the last retries and for a rebuild.
 const QUIESCE_TIME: Duration = Duration::from_secs(20);
 
@@ -30,7 +35,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     world.bootstrap();
     membership::start_operator(&world);
     let contenders = Contenders::start(&mut world);
-    let ordered = OrderedClients::start(&world);
+    let ordered = OrderedClients::start(&world, false);
     inject_faults(&mut world, CHAOS_TIME);
     contenders.stop();
     ordered.stop();
@@ -44,11 +49,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
 /// A shorter run, in which many clients rush for the same keys.
 #[doc(hidden)]
 pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
-    let nodes = Some([3, 3, 3, 1, 4][seed as usize % 5]);
-    let mut world = build_world(seed, CROWD_TIME, Options { bug, nodes, ..Options::default() });
-    world.resp_settings = RespSettings::default();
-    world.bootstrap();
-    membership::start_operator(&world);
+    let mut world = start_small_world(seed, CROWD_TIME, bug);
     let crowds = Crowds::start(&mut world);
     inject_faults(&mut world, CROWD_TIME);
     world.sim.block_on(crowds.stop());
@@ -57,6 +58,47 @@ pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
     membership::wait_until_settled(&mut world);
     world.sim.block_on(crowds.check_results());
     world.build_report()
+}
+
+/// A shorter run, in which the clients of `order` also send Lua scripts. Returns how many have written.
+#[doc(hidden)]
+pub fn run_scripts(seed: u64, bug: Option<Bug>) -> (Report, u64) {
+    let mut world = start_small_world(seed, SCRIPT_TIME, bug);
+    let ordered = OrderedClients::start(&world, true);
+    if seed % 4 < 3 {
+        lose_replies(&mut world);
+    }
+    inject_faults(&mut world, SCRIPT_TIME);
+    ordered.wait_for_end(&mut world);
+    world.run_for(SCRIPT_TIME);
+    membership::wait_until_settled(&mut world);
+    ordered.check_results(&world);
+    (world.build_report(), ordered.applied_scripts())
+}
+
+/// Each host in turn gets the requests of the next one, but its replies are lost. Random faults seldom
+/// leave an applied script to a second leader.
+fn lose_replies(world: &mut World) {
+    let hosts = world.hosts.len();
+    for (from, to) in (0..hosts).map(|from| (from, (from + 1) % hosts)).filter(|_| hosts > 1) {
+        world.run_for(CUT_TIME);
+        let now = world.hosts[from].env.now();
+        let end = Some(now.after(CUT_TIME));
+        world.history.borrow_mut().disturbances.begin(FaultScope::Network, now, end);
+        world.peer_network.cut(from, to);
+        world.run_for(CUT_TIME);
+        world.peer_network.reset_between(from, to);
+        world.peer_network.heal_links(&[(from, to)]);
+    }
+}
+
+fn start_small_world(seed: u64, chaos_time: Duration, bug: Option<Bug>) -> World {
+    let nodes = Some([3, 3, 3, 1, 4][seed as usize % 5]);
+    let mut world = build_world(seed, chaos_time, Options { bug, nodes, ..Options::default() });
+    world.resp_settings = RespSettings::default();
+    world.bootstrap();
+    membership::start_operator(&world);
+    world
 }
 
 fn build_world(seed: u64, chaos_time: Duration, options: Options) -> World {

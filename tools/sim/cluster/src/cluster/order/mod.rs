@@ -2,11 +2,13 @@
 //!
 //! They send plain and conditional commands, transactions, lifetimes and typed values. Each key has
 //! a `Subject`: a reason for its order, and a type. Its history must be linearizable. A key is given
-//! up after some calls, or a few in doubt, which bounds the search.
+//! up after some calls, or a few in doubt, which bounds the search. In runs with scripts, 2 of 3
+//! commands are sent as `lua`.
 //!
 //! The clients have random generators of their own. Nothing excuses a violation, so a run with them
 //! must lose fewer disks than a majority.
 
+mod lua;
 mod subject;
 mod wire;
 
@@ -28,6 +30,7 @@ use super::pace::Pace;
 use super::requests::connect;
 use super::world::World;
 use crate::checkers::commands::{Call, Command, MAX_CALLS, find_violation};
+use lua::LuaScript;
 use subject::{Order, Subject, ValueType};
 use wire::{Failure, Protocol, Wire};
 
@@ -51,15 +54,19 @@ pub(super) struct OrderedClients {
     pace: Rc<Pace>,
     subjects: Vec<Subject>,
     has_exact_time: bool,
+    has_scripts: bool,
+    /// Scripts whose replies say that they have written.
+    applied_scripts: Cell<u64>,
     keys: RefCell<BTreeMap<String, KeyHistory>>,
     /// The key that all clients use.
     current_key: RefCell<String>,
     last_value: Cell<i64>,
     is_stopped: Cell<bool>,
+    ended_clients: Cell<usize>,
 }
 
 impl OrderedClients {
-    pub(super) fn start(world: &World) -> Rc<Self> {
+    pub(super) fn start(world: &World, has_scripts: bool) -> Rc<Self> {
         let env = world.sim.node_env("ordered");
         let history = world.history.borrow();
         let mut orders = vec![Order::Keyspace, Order::Keyspace];
@@ -77,10 +84,13 @@ impl OrderedClients {
             subjects: orders.iter().flat_map(|order| types.map(|it| Subject(*order, it))).collect(),
             has_exact_time: history.has_exact_clocks
                 && !world.nemesis.has_any(&[Fault::ClockSpike]),
+            has_scripts,
+            applied_scripts: Cell::new(0),
             keys: RefCell::default(),
             current_key: RefCell::default(),
             last_value: Cell::new(0),
             is_stopped: Cell::new(false),
+            ended_clients: Cell::new(0),
         });
         drop(history);
         orders.dedup();
@@ -106,6 +116,22 @@ impl OrderedClients {
         self.is_stopped.set(true);
     }
 
+    /// Stops the clients, and runs the world until their last calls have ended.
+    pub(super) fn wait_for_end(&self, world: &mut World) {
+        self.stop();
+        let deadline = self.env.now().after(SERVE_TIMEOUT);
+        while self.ended_clients.get() < CLIENTS {
+            if self.env.now() > deadline {
+                return self.report("", "liveness: a client waits forever");
+            }
+            world.run_for(TICK);
+        }
+    }
+
+    pub(super) fn applied_scripts(&self) -> u64 {
+        self.applied_scripts.get()
+    }
+
     fn report(&self, key: &str, what: &str) {
         self.history.borrow_mut().report_violation(key.as_bytes(), what);
     }
@@ -117,7 +143,11 @@ impl OrderedClients {
             let (key, subject) = self.choose_key(&mut rng);
             self.last_value.update(|value| value + 1000);
             let values = (known, self.last_value.get());
-            let (command, protocol) = subject.draw_command(&mut rng, values, self.has_exact_time);
+            let (mut command, mut protocol) =
+                subject.draw_command(&mut rng, values, self.has_exact_time);
+            if self.has_scripts && rng.below(3) > 0 {
+                (command, protocol) = subject.draw_script(&mut rng, command, known);
+            }
             if let Some(found) = self.send(&mut wire, &key, command, protocol).await {
                 known = match command {
                     Command::Set(value, ..) => value,
@@ -130,6 +160,7 @@ impl OrderedClients {
             let pause = Duration::from_nanos(tick - now.0 % tick + rng.below(3_000_000));
             self.env.sleep(self.pace.stretch_pause(now, pause, TICK)).await;
         }
+        self.ended_clients.update(|count| count + 1);
     }
 
     fn choose_key(&self, rng: &mut Rng) -> (String, Subject) {
@@ -164,13 +195,18 @@ impl OrderedClients {
         let response = wire.send(key, subject, command, protocol).await;
         let end = self.env.now();
         let mut call = Call { command, start: start.0, end: None, result: None };
+        let script = if let Protocol::Lua(script) = protocol { Some(script) } else { None };
+        let refusal = script.and_then(LuaScript::expected_refusal);
         match &response {
             Ok(result) => {
                 (call.end, call.result) = (Some(end.0), *result);
                 let history = &mut *self.history.borrow_mut();
                 let is_read = command == Command::Get;
                 *if is_read { &mut history.reads } else { &mut history.acknowledged } += 1;
+                let is_applied = script.is_some() && !is_read && result.flatten() > Some(0);
+                self.applied_scripts.update(|count| count + u64::from(is_applied));
             }
+            Err(failure) if refusal.is_some_and(|it| failure.text.contains(it)) => return None,
             Err(Failure { is_in_doubt, text, code, .. }) => {
                 let history = self.history.borrow();
                 let culprits = history.disturbances.find_culprits(start, end);
@@ -185,7 +221,7 @@ impl OrderedClients {
                     let what = format!("{command:?} by {protocol:?} at {start:?}: {text}");
                     self.report(key, &format!("availability: a healthy cluster fails {what}"));
                 }
-                if !is_in_doubt || command == Command::Get {
+                if !is_in_doubt || command == Command::Get || refusal.is_some() {
                     return None;
                 }
             }

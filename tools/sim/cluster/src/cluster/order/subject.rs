@@ -2,6 +2,7 @@
 
 use coronet_sim::Rng;
 
+use super::lua::LuaScript;
 use super::wire::Protocol;
 use crate::checkers::commands::{Command, Condition};
 
@@ -81,5 +82,12 @@ impl Subject {
         };
         let protocols = [Protocol::Resp, Protocol::Http, Protocol::Library];
         (command, protocols[if has_all_protocols { rng.index(3) } else { 0 }])
+    }
+
+    /// Turns a command into a script. Some writes of text become the release of the lock `known`.
+    pub fn draw_script(self, rng: &mut Rng, command: Command, known: i64) -> (Command, Protocol) {
+        let is_release = self.1 == ValueType::Text && command != Command::Get && rng.below(6) == 0;
+        let command = if is_release { Command::Delete(Condition::Equal(known)) } else { command };
+        (command, Protocol::Lua(LuaScript::draw(rng, command)))
     }
 }

@@ -12,6 +12,7 @@ use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 use coronet_server::node::ConnKind;
 use serde_json::Value;
 
+use super::lua::LuaScript;
 use super::subject::{Order, Subject, ValueType};
 use crate::checkers::commands::{Command, Condition};
 pub(super) use crate::cluster::applications::Failure;
@@ -20,17 +21,18 @@ use crate::cluster::requests::{RESPONSE_TIMEOUT, exchange_text, with_timeout};
 use crate::cluster::setup::build_address;
 
 /// Stands for several siblings, and for what is no number. No key ever has it.
-const INVALID_VALUE: i64 = -1;
+pub(super) const INVALID_VALUE: i64 = -1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Resp,
     Http,
     Library,
+    Lua(LuaScript),
 }
 
 /// The result of [`Command`], or `None` if the reply does not have it.
-type Response = Result<Option<Option<i64>>, Failure>;
+pub(super) type Response = Result<Option<Option<i64>>, Failure>;
 
 pub(super) struct Wire {
     machine: Rc<Machine>,
@@ -57,16 +59,20 @@ impl Wire {
             Protocol::Resp => {
                 let lines = format_redis(key, subject, command);
                 let is_transaction = lines.contains("MULTI");
-                let lines =
-                    format!("SELECT {}\n{lines}", keyspace.strip_prefix("db").unwrap_or("0"));
-                let request = resp::encode_lines(&lines);
-                let count = lines.lines().count();
-                let decode = |input: &str| resp::find_last_reply(input, count).map(str::to_owned);
-                let reply = self.exchange(host, FrontEndProtocol::Resp, &request, decode).await?;
+                let reply = self.exchange_redis(host, keyspace, &lines).await?;
                 // The result is that of the first command.
                 let first =
                     reply.split_once("\r\n").filter(|_| is_transaction && reply.starts_with('*'));
                 decode_redis(first.map_or(&reply, |(_, rest)| rest), command)
+            }
+            Protocol::Lua(script) => {
+                let [by_sha, by_text] = &script.format_lines(key, subject.1, command);
+                let first = if script.tries_sha { by_sha } else { by_text };
+                let mut reply = self.exchange_redis(host, keyspace, first).await?;
+                if reply.starts_with("-NOSCRIPT") {
+                    reply = self.exchange_redis(host, keyspace, by_text).await?;
+                }
+                script.decode_reply(&reply, command)
             }
             Protocol::Http => {
                 let request = format_http(&format!("/ks/{keyspace}/kv/{key}"), subject, command);
@@ -91,6 +97,20 @@ impl Wire {
         }
     }
 
+    /// Returns the reply to the last line.
+    async fn exchange_redis(
+        &self,
+        host: usize,
+        keyspace: &str,
+        lines: &str,
+    ) -> Result<String, Failure> {
+        let lines = format!("SELECT {}\n{lines}", keyspace.strip_prefix("db").unwrap_or("0"));
+        let request = resp::encode_lines(&lines);
+        let count = lines.lines().count();
+        let decode = |input: &str| resp::find_last_reply(input, count).map(str::to_owned);
+        self.exchange(host, FrontEndProtocol::Resp, &request, decode).await
+    }
+
     async fn exchange<T>(
         &self,
         host: usize,
@@ -106,11 +126,11 @@ impl Wire {
     }
 }
 
-fn to_millis(nanos: u64) -> u128 {
+pub(super) fn to_millis(nanos: u64) -> u128 {
     Duration::from_nanos(nanos).as_millis()
 }
 
-fn parse_number(text: &str) -> i64 {
+pub(super) fn parse_number(text: &str) -> i64 {
     text.parse().unwrap_or(INVALID_VALUE)
 }
 
@@ -143,7 +163,7 @@ fn format_redis(key: &str, Subject(order, value_type): Subject, command: Command
     if is_ordered || order != Order::Conditions { line } else { format!("MULTI\n{line}\nEXEC") }
 }
 
-fn decode_redis(reply: &str, command: Command) -> Response {
+pub(super) fn decode_redis(reply: &str, command: Command) -> Response {
     let mut lines = reply.lines();
     let result = match lines.next().unwrap_or_default().split_at_checked(1) {
         Some(("-", text)) => return Err(Failure::from_text(text)),

@@ -84,7 +84,7 @@ pub(super) fn run(world: &mut World, options: &Options) {
     let items = world.has_stable_disks().then(|| Items::start(world, interval, false));
     // These count on the default for writes without a context, as the applications do.
     let is_exact = world.has_stable_disks() && world.has_applications;
-    let ordered = is_exact.then(|| OrderedClients::start(world));
+    let ordered = is_exact.then(|| OrderedClients::start(world, false));
     let quotas = (world.has_stable_disks() && options.has_regions).then(|| Quotas::start(world));
     for burst in 0..count_bursts(world.chaos_time) {
         run_episode(world, &workloads.clients, relays.as_mut(), BURST_TIME * burst);

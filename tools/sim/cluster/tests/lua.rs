@@ -1,0 +1,65 @@
+//! The Lua scripts of Redis clients.
+//! `CORONET_SIM_SEED=7` or `0..1000` selects the seeds of the random runs.
+
+use coronet_net::codec::{ClusterRequest, Request};
+use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_sim_cluster::cluster::conditions::run_scripts;
+
+use crate::parallel::map_seeds;
+use crate::script::{START_TIME, Script};
+
+#[test]
+fn scripts_get_one_order() {
+    let reports = map_seeds(0..16, |seed| {
+        let (report, scripts) = run_scripts(seed, None);
+        if let Some(first) = report.violations.first() {
+            println!("seed {seed} FAILED: {}: {first}", report.setting);
+        }
+        [report.acknowledged, scripts, report.reads, report.faults, report.violations.len() as u64]
+    });
+    let [writes, scripts, reads, faults, violations] =
+        [0, 1, 2, 3, 4].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
+    let seeds = reports.len();
+    println!(
+        "{seeds} seeds, {writes} writes, {scripts} applied scripts, {reads} reads, {faults} faults"
+    );
+    assert_eq!(violations, 0);
+    assert!(scripts > writes / 8);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn scripts_find_seeded_bugs() {
+    use coronet_probe::Bug;
+
+    for (bug, first) in [(Bug::StoppedScriptWrites, 0), (Bug::ScriptRunsTwice, 5)] {
+        let finds = |seed: &u64| {
+            let (report, _) = run_scripts(*seed, Some(bug));
+            report.violations.iter().any(|it| it.contains("not linearizable"))
+        };
+        let seed = (first..300).chain(0..first).find(finds);
+        let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
+        println!("{bug}: seed {seed}");
+        assert_eq!(run_scripts(seed, None).0.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+#[test]
+fn script_below_cluster_version_3_is_refused_and_changes_nothing() {
+    let mut script =
+        Script::start_configured("N=3", 3600, None, |host| host.set_release(Release::first()));
+    script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
+    script.while_stopped(&[0, 1, 2], |_| {});
+    let increment = "EVAL return(redis.call('INCR',KEYS[1])) 1 n";
+    for next in [ClusterVersion(2), ClusterVersion::THIRD] {
+        for host in 0..3 {
+            let reply = script.world.sim.block_on(script.exchange_redis(host, increment));
+            assert!(reply.contains("scripts need cluster version 3"), "below {next}: {reply}");
+        }
+        script.operate(0, &Request::Cluster(ClusterRequest::Change(&next.encode_request())));
+        script.world.run_for(START_TIME);
+        assert_eq!(script.fetch_topology(0).cluster_version(), next);
+        assert!(!script.has_value(b"n"));
+    }
+    assert_eq!(script.redis(1, increment), "1");
+}
