@@ -1,4 +1,4 @@
-"""Sends random sequences of the documented commands to Valkey and to Coronet, and compares the replies.
+"""Sends scripts and random sequences of the documented commands to Valkey and to Coronet, and compares the replies.
 
 Each difference that it allows quotes docs/using/REDIS.md. VALKEY_SERVER names the program.
 """
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from nodes import PORT, Connection, Nodes, ask, wait_until
+from script_examples import list_script_examples
 
 MANUAL = " ".join((Path(__file__).parents[3] / "docs/using/REDIS.md").read_text().split())
 MAX = 2**63 - 1
@@ -170,6 +171,10 @@ def main() -> None:
     args = parser.parse_args()
     with Nodes(args.nodes) as nodes, start_valkey(nodes.directory.name) as valkey, Connection(nodes.ports[0]) as ours:
         results = [compare("example", example, valkey, ours) for example in list_examples()]
+        for version in (2, 3):
+            for connection in (valkey, ours):
+                connection.run(f"HELLO {version}")
+            results += [compare(f"RESP{version}", example, valkey, ours) for example in list_script_examples()]
         for seed in range(args.first_seed, args.first_seed + args.seeds):
             for connection in (valkey, ours):
                 connection.run(f"HELLO {2 + seed % 2}")

@@ -6,16 +6,20 @@ const { Cluster } = require("ioredis");
 
 const [prefix, ...ports] = process.argv.slice(2);
 const client = new Cluster(ports.map((port) => ({ host: "127.0.0.1", port: Number(port) })));
+const lua = "return redis.call('INCR', KEYS[1])";
+client.defineCommand("incrBySha", { numberOfKeys: 1, lua });
+const increments = [(key) => client.incr(key), (key) => client.eval(lua, 1, key), (key) => client.incrBySha(key)];
 
-async function useKey(key, value) {
+async function useKey(number, value) {
+  const key = prefix + number;
   await client.set(key, value);
   if ((await client.get(key)) !== value) throw new Error("wrong value");
-  await client.incr(`${key}:count`);
+  await increments[number % increments.length](`${key}:count`);
 }
 
 createInterface(process.stdin)
   .on("line", async (line) => {
-    const uses = await Promise.allSettled(Array.from({ length: 12 }, (_, key) => useKey(prefix + key, line)));
+    const uses = await Promise.allSettled(Array.from({ length: 12 }, (_, number) => useKey(number, line)));
     console.log(uses.find((use) => use.reason)?.reason.message ?? "ok");
   })
   .on("close", () => client.disconnect());

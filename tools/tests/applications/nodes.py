@@ -30,7 +30,7 @@ def wait_until(what: str, is_done: Callable[[], object]) -> None:
 
 
 class Connection(AbstractContextManager["Connection"]):
-    """Statuses and errors retain their first character; so do the two nulls of RESP2."""
+    """Statuses, errors, nulls and the scalars of RESP3 retain their first character."""
 
     def __init__(self, port: int) -> None:
         with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as connection:
@@ -56,10 +56,12 @@ class Connection(AbstractContextManager["Connection"]):
                 raise ConnectionError("the server has closed the connection")
             case ":", number:
                 return int(number)
-            case ("+" | "-" | "_", _) | (_, "-1"):
+            case ("+" | "-" | "_" | "," | "(" | "#", _) | (_, "-1"):
                 return line
             case "$", length:
                 return self.stream.read(int(length) + 2)[:-2]
+            case "=", length:
+                return "=" + self.stream.read(int(length) + 2)[:-2].decode()
             case "%", length:
                 return {self.read(): self.read() for _ in range(int(length))}
             case kind, length:

@@ -1,4 +1,4 @@
-// connect-redis, ioredis and node-redis with default settings. REDIS_URLS names one URL per node.
+// connect-redis, rate-limiter-flexible, ioredis and node-redis with default settings. REDIS_URLS names one URL per node.
 
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
@@ -8,6 +8,7 @@ const { RedisStore } = require("connect-redis");
 const express = require("express");
 const session = require("express-session");
 const Redis = require("ioredis");
+const { RateLimiterRedis } = require("rate-limiter-flexible");
 const { createClient } = require("redis");
 
 const urls = process.env.REDIS_URLS.split(" ");
@@ -61,5 +62,19 @@ test("node-redis writes and reads hashes in pipelines and transactions", async (
     assert.deepEqual(await batch.set("node2", "v")[execute](), [2, 3, ["3", "x"], "OK"]);
     assert.deepEqual({ ...(await client.hGetAll("node")) }, { a: "3", b: "x" });
     assert.equal(await client.del(["node", "node2"]), 2);
+  }
+});
+
+test("rate-limiter-flexible consumes, rewards, blocks and deletes with either client", async (t) => {
+  const ioredis = new Redis(urls.at(-1));
+  t.after(() => ioredis.disconnect());
+  for (const store of [{ storeClient: ioredis }, { storeClient: await connect(t, urls[0]), useRedisPackage: true }]) {
+    const limiter = new RateLimiterRedis({ ...store, points: 5, duration: 9000 });
+    assert.equal((await limiter.consume("ip", 4)).remainingPoints, 1);
+    await assert.rejects(limiter.consume("ip", 2), { consumedPoints: 6 });
+    assert.equal((await limiter.reward("ip", 3)).remainingPoints, 2);
+    await limiter.block("ip", 90000);
+    assert.ok((await limiter.get("ip")).msBeforeNext > 9000 * 1000);
+    assert.equal(await limiter.delete("ip"), true);
   }
 });

@@ -1,4 +1,4 @@
-"""Django, Flask-Session and redis-py with default settings. REDIS_URLS names one URL per node."""
+"""Django, django-redis, Flask-Session, limits and redis-py with default settings. REDIS_URLS names one URL per node."""
 
 import os
 import unittest
@@ -9,11 +9,12 @@ from typing import Any
 import django
 import flask
 import flask_session
+import limits
 import redis
 from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError
 from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import cache
+from django.core.cache import cache, caches
 
 URLS = os.environ["REDIS_URLS"].split()
 CLIENTS = 16
@@ -22,7 +23,10 @@ CLIENTS = 16
 LOCATIONS = [f"{url}/1" for url in URLS]
 settings.configure(
     SECRET_KEY="test",
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": LOCATIONS}},
+    CACHES={
+        "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": LOCATIONS},
+        "django-redis": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URLS},
+    },
 )
 django.setup()
 
@@ -66,6 +70,26 @@ class Django(unittest.TestCase):
         self.assertEqual(cache.get_or_set("a", 2), 2)
         cache.clear()
         self.assertEqual(cache.get_many("abcn"), {})
+
+    def test_django_redis_counts_existing_keys_and_locks(self) -> None:
+        store = caches["django-redis"]
+        self.assertRaises(ValueError, store.incr, "visits")
+        store.set("visits", 0, 9000)
+        self.assertEqual(sorted(race(lambda _: store.incr("visits"))), list(range(1, CLIENTS + 1)))
+        self.assertGreater(store.ttl("visits"), 0)
+        with store.lock("job"):
+            self.assertFalse(store.lock("job").acquire(blocking=False))
+        self.assertEqual([store.has_key("job"), store.delete_pattern("visit*")], [False, 1])
+
+
+class Limits(unittest.TestCase):
+    def test_fixed_window_fills_and_is_cleared(self) -> None:
+        limiter = limits.strategies.FixedWindowRateLimiter(limits.storage.storage_from_string(URLS[-1]))
+        limit = limits.parse("5/hour")
+        self.assertEqual([limiter.hit(limit, cost=2) for _ in range(3)], [True, True, False])
+        self.assertEqual(limiter.get_window_stats(limit).remaining, 0)
+        limiter.clear(limit)
+        self.assertTrue(limiter.test(limit, cost=5))
 
 
 class Flask(unittest.TestCase):
@@ -113,6 +137,24 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(int(self.client.get("count")), 100 + 6 * CLIENTS)
         self.assertEqual(int(self.client.hget("counts", "n")), 100 + 3 * CLIENTS)
         self.assertGreater(self.client.ttl("count"), 0)
+
+    def test_only_the_holder_extends_and_releases_a_lock(self) -> None:
+        lock, rival = self.client.lock("lock", 9000), self.enterContext(connect(-1)).lock("lock", 9000)
+        with lock:
+            self.assertFalse(rival.acquire(blocking=False))
+            self.assertRaises(redis.exceptions.LockNotOwnedError, rival.do_release, "another token")
+            lock.extend(9000)
+            self.assertGreater(self.client.ttl("lock"), 9000)
+            lock.reacquire()
+            self.assertIn(self.client.ttl("lock"), range(1, 9001))
+        self.assertTrue(rival.acquire(blocking=False))
+
+    def test_refused_script_raises_and_changes_nothing(self) -> None:
+        endings = ["redis.call('get', 'other')", "redis.pcall('lpush', KEYS[1], 1)", "cjson.encode(1)"]
+        for ending in [*endings, "redis.setresp(3)", "while true do end"]:
+            with self.subTest(ending), self.assertRaisesRegex(redis.ResponseError, "^UNSUPPORTED"):
+                self.client.eval(f"redis.call('set', KEYS[1], 1) {ending}", 1, "refused")
+        self.assertIsNone(self.client.get("refused"))
 
     def test_watched_key_loses_no_update(self) -> None:
         def append(pipeline: redis.client.Pipeline) -> None:

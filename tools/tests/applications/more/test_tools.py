@@ -1,5 +1,6 @@
-"""Spring, phpredis, redis_exporter, valkey-cli and the sample for haproxy, on three nodes. WORK has the built Java."""
+"""Spring, Laravel, phpredis, redis_exporter, valkey-cli and the sample for haproxy. WORK has the built Java."""
 
+import json
 import os
 import re
 import signal
@@ -64,10 +65,11 @@ class Tools(unittest.TestCase):
         for name in ("up", "memory_used_bytes", "commands_processed_total", "connected_clients"):
             self.assertRegex(metrics, rf"\nredis_{name} [1-9]")
 
-    def test_phpredis_raises_at_a_refused_script(self) -> None:
+    def test_phpredis_raises_at_a_script_on_two_keys(self) -> None:
         code = f"""$client = new Redis(); $client->connect("127.0.0.1", {self.port});
-            try {{ $client->eval("return 1"); }} catch (RedisException $error) {{ echo $error->getMessage(); }}"""
-        self.assertIn("there are no scripts", subprocess.check_output(["php", "-r", code], text=True))
+            try {{ $client->eval("return 1", ["a", "b"], 2); }}
+            catch (RedisException $error) {{ echo $error->getMessage(); }}"""
+        self.assertIn("one key only", subprocess.check_output(["php", "-r", code], text=True))
 
     def test_haproxy_leads_past_a_dead_node(self) -> None:
         ports = {4700: TOOL_PORT + 1, 4701: TOOL_PORT}
@@ -80,6 +82,21 @@ class Tools(unittest.TestCase):
         wait_until("haproxy serves", lambda: ask(TOOL_PORT, "SET k v") == "+OK")
         self.nodes.stop(self.port, signal.SIGKILL)
         self.assertEqual([ask(TOOL_PORT, "GET k") for _ in range(9)], [b"v"] * 9)
+
+
+class Laravel(unittest.TestCase):
+    def test_cache_limiter_and_lock_are_shared_by_the_nodes(self) -> None:
+        expected = {
+            "add": [True, False, 2],
+            "many": {"a": [1], "b": "x", "c": None},
+            "tags": ["v", True, None],
+            "limiter": [True] * 5 + [False] * 3,
+            "lock": [True, False, False, True, True],
+        }
+        for count in (1, 3):
+            with self.subTest(nodes=count), Nodes(count) as nodes:
+                command = ["php", Path(__file__).parent / "laravel/features.php", *map(str, nodes.ports)]
+                self.assertEqual(json.loads(subprocess.check_output(command)), expected)
 
 
 if __name__ == "__main__":
