@@ -2,7 +2,7 @@
 //!
 //! In a cluster, such a write waits on the core of its key, as a frame, and runs through a proxy.
 //! The running ones share a *window* of bytes (`queue`), which shrinks when they take too long. A
-//! write is refused as "busy" at its arrival if it is expected to wait for half of its timeout, or
+//! write is refused as "busy" at its arrival if it is expected to wait for 2/3 of its timeout, or
 //! if the waiting ones have no room. The blind writes of one key run one at a time, and of those that
 //! wait together only the last is stored: it *absorbs* the others.
 //!

@@ -117,9 +117,10 @@ impl<R> WriteQueue<R> {
         timeout - (3 * self.running_time).clamp(timeout / 4, timeout * 3 / 4)
     }
 
-    /// Leaves a margin, so that few writes are refused only after their wait.
+    /// Leaves a margin, so that few writes are refused only after their wait. A slow write already
+    /// raises the expected wait and lowers its limit, so it takes no further one.
     pub(super) fn limit_expected_wait(&self, timeout: Duration) -> Duration {
-        self.limit_wait(timeout) * 2 / 3
+        self.limit_wait(timeout).min(timeout * 2 / 3)
     }
 
     /// Whether a write is expected to start within `max_wait`. One that absorbs another adds no work.
