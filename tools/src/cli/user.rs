@@ -93,10 +93,13 @@ pub fn run(args: &UserArgs) -> Result<Exit, CliError> {
         _ => read_users(&args.file).map_err(|e| CliError::new(Exit::Data, e.to_string()))?,
     };
     let output = apply_command(&args.command, &mut users)?;
-    if !matches!(args.command, UserCommand::Ls) {
-        replace_file(&args.file, &format_users(&users), SECRET_MODE)?;
+    if matches!(args.command, UserCommand::Ls) {
+        return print(output.as_bytes()).map(|()| Exit::Ok);
     }
+    // A password that nobody has seen would lock its user out.
+    super::EXIT_ON_CLOSED_OUTPUT.get_or_init(|| Exit::Data as u8);
     print(output.as_bytes())?;
+    replace_file(&args.file, &format_users(&users), SECRET_MODE)?;
     Ok(Exit::Ok)
 }
 

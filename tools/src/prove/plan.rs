@@ -157,7 +157,7 @@ impl<'a> Plan<'a> {
              keyspace    {}, removed at the end\n\
              data        {}\n\
              space       up to {} per node\n\
-             writes      about {} with the trials; with compactions, about {} to each disk\n\
+             writes      about {} with the trials; with compactions, about {} per node\n\
              time        about {}: {} to load if the cluster takes {rate:.0} writes/s, {} of \
              trials; then a few minutes for the model\n",
             format_count(nodes.len(), "node"),

@@ -13,7 +13,8 @@ fn plan_outgrows_the_memory_and_nothing_starts_without_consent_or_room() {
     let output = support::run_coronet(&server.addr, &["prove"]);
     let plan = String::from_utf8_lossy(&output.stdout);
     assert!(!output.status.success() && !plan.contains("warning"), "{output:?}");
-    for text in ["stores 2.0 times its memory", "to each disk", "25 min 40 s of trials"] {
+    for text in ["stores 2.0 times its memory", "with compactions, about", "25 min 40 s of trials"]
+    {
         assert!(plan.contains(text), "{plan}");
     }
     for (options, code, message) in [

@@ -67,6 +67,7 @@ pub(super) fn run_with_flags(
     let temporary = create_temporary_dir()
         .map_err(|e| CliError::local("cannot create a temporary directory", &e))?;
     let mut config = build_config(args)?;
+    let missing_dir = config.data_dir.as_deref().and_then(find_missing_dir);
     let data_dir = config.data_dir.get_or_insert_with(|| temporary.path().to_owned()).clone();
     let advice = fit_config(&mut config).map_err(CliError::usage)?;
     let mut findings = check_all(&derive_requirements(&config, data_dir.clone()));
@@ -97,6 +98,7 @@ pub(super) fn run_with_flags(
     let machine = &Machine::read(root, Some(&data_dir));
     let mut remarks =
         Inspection { root, machine, available_cpus, core_cpus: &core_cpus }.check_all();
+    remarks.extend(missing_dir);
     remarks.extend(find_file_shortfall(&config).filter(|_| failure.is_none()));
     super::print((format_findings(&findings) + &format_findings(&remarks)).as_bytes())?;
     match flags.and_then(|it| it.get_one(MEASURE_FLAG)).copied().map(Duration::from_secs_f64) {
@@ -129,6 +131,14 @@ fn print_rates(
     let heading = "estimated peak per node of a cluster, for values of 1 KiB, N = 3, R = W = 2:";
     let speed = format_findings(&rates::describe_speed(&speed));
     super::print(format!("{speed}\n{heading}\n{}", format_findings(&rates)).as_bytes())
+}
+
+/// Its volume may not be mounted.
+fn find_missing_dir(dir: &Path) -> Option<Remark> {
+    let found =
+        format!("{} does not exist: the checks concern the disk of its parent", dir.display());
+    let fix = "# check the path, and mount its volume; a node creates the directory";
+    (!dir.exists()).then(|| Remark::warn("data directory", found, fix))
 }
 
 /// The checks may have been for one core only.

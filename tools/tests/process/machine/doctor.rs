@@ -140,6 +140,7 @@ fn measurement_leaves_nothing_behind_even_after_ctrl_c() {
     let mut short = build_doctor(&["--measure-disk", "100ms", "--data-dir", "new/data"]);
     let report = read_report(short.current_dir(&scratch));
     assert_eq!(report.matches("/s by the disk").count(), 2, "{report}");
+    assert!(report.contains("WARN  data directory new/data does not exist"), "{report}");
 
     let mut long = build_doctor(&["--measure-disk"]);
     let mut child = long.env("TMPDIR", scratch.path()).stdout(Stdio::null()).spawn().unwrap();

@@ -233,3 +233,14 @@ fn status_depends_on_no_password_and_reports_an_unusable_file() {
     wait_until("a grant changes the fingerprint", || fetch_users() != before);
     wait_for_status(&site, 0, "1 of 1");
 }
+
+#[test]
+fn password_that_cannot_be_printed_is_not_set() {
+    let site = Site::create();
+    let read_users = || std::fs::read(site.path("users.toml")).unwrap();
+    let before = read_users();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let mut command = crate::support::build_command(&site.addr, &["user", "passwd", "shop"]);
+    let output = command.current_dir(&site.dir).stdout(full).output().unwrap();
+    assert_eq!((output.status.code(), read_users()), (Some(8), before));
+}
