@@ -81,7 +81,7 @@ def measure_harm(source: str) -> str:
     for run in runs:
         run.result()
     alone, median, longest = (1000 * seconds for seconds in (alone, statistics.median(waits), max(waits)))
-    return f"ends after {alone:.0f} ms; beside {CLIENTS} such clients a GET takes {median:.0f} ms, at most {longest:.0f}"
+    return f"ends after {alone:.0f} ms; beside {CLIENTS} such, a GET takes {median:.0f} ms, at most {longest:.0f}"
 
 
 def measure(build: pathlib.Path, count: int) -> bool:

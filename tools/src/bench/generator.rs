@@ -138,7 +138,8 @@ impl<D: Driver> Generator<D> {
                 }
             }
             if !phase.is_stopping {
-                phase.end_interval(now).into_iter().for_each(&mut on_interval);
+                // After a pause, the intervals that it has spanned stay empty.
+                std::iter::from_fn(|| phase.end_interval(now)).for_each(&mut on_interval);
                 if self.is_window_over(now, &phase)
                     || signals.is_phase_complete.load(Ordering::Relaxed)
                 {

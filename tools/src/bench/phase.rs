@@ -179,7 +179,7 @@ impl Phase {
     /// Returns the current interval if it is over.
     pub fn end_interval(&mut self, now: u64) -> Option<Interval> {
         let end = self.interval_start + self.plan.interval.as_nanos() as u64;
-        (now >= end).then(|| {
+        (now >= end && end > self.interval_start).then(|| {
             self.interval_start = end;
             self.result.recorder.take_interval(self.plan.interval.as_secs_f64())
         })

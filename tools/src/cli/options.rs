@@ -353,8 +353,8 @@ pub struct DoctorArgs {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4720")]
     #[arg(value_parser = coronet_server::config::parse_listen_address)]
     pub listen: SocketAddr,
-    /// Check for this many data cores. Without it, the exit code says whether one can run.
-    #[arg(long, default_value_t = 1, hide_default_value = true)]
+    /// Check for this many data cores. Without it, the layouts are those of a new node.
+    #[arg(long, default_value_t = 1)]
     pub cores: usize,
 }
 
