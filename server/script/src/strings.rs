@@ -61,7 +61,8 @@ impl Strings {
     ) -> mlua::Result<LuaString> {
         let text = text.as_bytes();
         let bytes = text.len().saturating_mul(count as usize);
-        self.run.budget.check_size(bytes).and(self.run.budget.spend_on_bytes(bytes))?;
+        self.run.budget.check_size(bytes)?;
+        self.run.budget.spend_on_bytes(bytes)?;
         lua.create_string(text.repeat(bytes.min(count as usize)))
     }
 
