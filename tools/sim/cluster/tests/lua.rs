@@ -12,8 +12,8 @@ use crate::script::{START_TIME, Script};
 fn scripts_get_one_order() {
     let reports = map_seeds(0..16, |seed| {
         let (report, scripts) = run_scripts(seed, None);
-        if let Some(first) = report.violations.first() {
-            println!("seed {seed} FAILED: {}: {first}", report.setting);
+        for violation in &report.violations {
+            println!("seed {seed} FAILED: {}: {violation}", report.setting);
         }
         [report.acknowledged, scripts, report.reads, report.faults, report.violations.len() as u64]
     });
