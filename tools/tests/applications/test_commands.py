@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 
 import redis
+from django.conf import settings
+from django_redis.cache import RedisCache
 from nodes import Connection, Nodes, ask, wait_until
 
 
@@ -98,6 +100,24 @@ class Commands(unittest.TestCase):
 
     def test_memory_usage_counts_key_and_content(self) -> None:
         self.assertEqual(self.clients[1].run("HSET hash field value; HINCRBY hash n 10; MEMORY USAGE hash"), 17)
+
+
+class DjangoRedis(unittest.TestCase):
+    def test_increments_need_no_scripts_and_raise_without_a_majority(self) -> None:
+        settings.configure()
+        with Nodes(3, resp_scripts="off") as nodes, ThreadPoolExecutor(12) as pool:
+            stores = [RedisCache(f"redis://127.0.0.1:{port}", {}) for port in nodes.ports]
+            self.assertRaises(ValueError, stores[0].incr, "visits")
+            stores[0].set("visits", 0, 9000)
+            sums = pool.map(lambda turn: stores[turn % 3].incr("visits"), range(60))
+            self.assertEqual(sorted(sums), list(range(1, 61)))
+            self.assertEqual([stores[1].decr("visits", 60), stores[1].incr("new", 7, ignore_key_check=True)], [0, 7])
+            self.assertGreater(stores[2].ttl("visits"), 0)
+            # The library adds what is no integer by itself.
+            self.assertEqual([stores[1].incr("new", 0.5), stores[1].incr("new")], [7.5, 8.5])
+            for port in nodes.ports[1:]:
+                nodes.stop(port, signal.SIGKILL)
+            self.assertRaises(redis.BusyLoadingError, stores[0].incr, "visits")
 
 
 if __name__ == "__main__":

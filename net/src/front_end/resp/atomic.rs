@@ -26,6 +26,7 @@ pub(super) enum WriteReply {
     Ok,
     /// The result of a mutation, or else 1; 0 if the condition failed.
     Number,
+    NumberOrNull,
     OldValue,
 }
 
@@ -131,8 +132,12 @@ impl AtomicWrite {
                 encoder.write_optional(old);
             }
             (Ok(_), WriteReply::Ok) => encoder.write_simple("OK"),
-            (Ok(number), WriteReply::Number) => encoder.write_integer(number),
-            (Err(StepError::ConditionFailed), WriteReply::Ok) => encoder.write_null(),
+            (Ok(number), WriteReply::Number | WriteReply::NumberOrNull) => {
+                encoder.write_integer(number)
+            }
+            (Err(StepError::ConditionFailed), WriteReply::Ok | WriteReply::NumberOrNull) => {
+                encoder.write_null()
+            }
             (Err(StepError::ConditionFailed), WriteReply::Number) => encoder.write_integer(0),
             (Err(StepError::NotInteger), _) => encoder.write_error(INTEGER_ERROR),
             (Err(StepError::Overflow), _) => encoder.write_error(OVERFLOW_ERROR),
@@ -172,6 +177,8 @@ pub(super) struct BatchTask {
     pub(super) is_transaction: bool,
     /// Until the batch has been sent again.
     pub(super) key: Option<Vec<u8>>,
+    /// A word before the errors of the node, but not before those of the commands.
+    pub(super) error_prefix: Option<&'static str>,
 }
 
 impl BatchTask {
@@ -180,7 +187,7 @@ impl BatchTask {
         watched: Option<Box<WatchedKey>>,
         now: u64,
     ) -> Self {
-        BatchTask { steps, watched, now, is_transaction: true, key: None }
+        BatchTask { steps, watched, now, is_transaction: true, key: None, error_prefix: None }
     }
 
     pub(super) fn from_write(write: AtomicWrite, now: u64) -> Self {
@@ -190,6 +197,7 @@ impl BatchTask {
             now,
             is_transaction: false,
             key: None,
+            error_prefix: None,
         }
     }
 

@@ -156,7 +156,7 @@ impl RespConnection {
                     is_resp3: self.session.is_resp3,
                     max_bytes: self.limits.max_value as usize,
                 };
-                Task::Script(Box::new(script.start(first_id, &caller, &mut requests)?))
+                script.start(first_id, &caller, &mut requests)?
             }
             Command::Session => return Err(b"-ERR no request: report this bug\r\n".into()),
         };

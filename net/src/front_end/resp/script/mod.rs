@@ -2,6 +2,7 @@
 //! node's `cache`. The replica that decides it runs it, and executes its commands with a `host`.
 
 mod cache;
+mod django;
 mod host;
 
 use std::sync::Arc;
@@ -15,16 +16,13 @@ pub use self::host::ScriptHost;
 use super::command::{Arguments, describe_wrong_count};
 use super::reply::Encoder;
 use super::requests::Requests;
-use super::task::format_error;
+use super::task::{Task, format_error};
 use crate::codec::PutBody;
 use crate::{ErrorCode, Quorum, ReplyFrame, Status};
 
 /// Compiling can take a time that grows with the square of the length.
 const MAX_SOURCE_BYTES: usize = 16 << 10;
 const COMPILE_ERROR: &[u8] = b"-ERR Error compiling script";
-/// The two scripts of its `incr`, with each line trimmed.
-const DJANGO_REDIS_SHAS: [&str; 2] =
-    ["4d5728fca47840f6bc3ceb037b90ecedbbd12c9e", "1567a35c89b2e6403233513ce868d9c80938dbd2"];
 const SECOND_KEY_REASON: &str = "a script is atomic on one key only, which it names as KEYS[1]";
 
 /// Returns `None` if scripts are off, and the text of the reply if the user lacks a right on the key.
@@ -107,7 +105,7 @@ impl<'a> ScriptCommand<'a> {
         id: u64,
         caller: &Caller<'_>,
         requests: &mut Requests<'_>,
-    ) -> Result<ScriptTask, Vec<u8>> {
+    ) -> Result<Task, Vec<u8>> {
         let mut reply = Vec::new();
         let mut encoder = Encoder { out: &mut reply, is_resp3: caller.is_resp3 };
         let started = self.execute(id, caller, requests, &mut encoder);
@@ -120,8 +118,15 @@ impl<'a> ScriptCommand<'a> {
         caller: &Caller<'_>,
         requests: &mut Requests<'_>,
         encoder: &mut Encoder<'_>,
-    ) -> Result<Option<ScriptTask>, String> {
+    ) -> Result<Option<Task>, String> {
         let ScriptCommand { name, verb, key, arguments } = self;
+        if let (Verb::Run { source, is_sha: false, access: ScriptAccess::Write }, Some(key)) =
+            (&verb, key)
+            && let Some(batch) =
+                django::translate_increment(source, &arguments, requests.now / 1000)
+        {
+            return Ok(Some(Task::start_batch(id, key, Box::new(batch), requests)));
+        }
         let Some(permit) = (caller.find_scripts)(requests.keyspace, key) else {
             return Err(format!(
                 "UNSUPPORTED ERR {name} is not supported: there are no scripts; use SET with NX or \
@@ -164,7 +169,7 @@ impl<'a> ScriptCommand<'a> {
         // Any limit on keys allows one byte, which is enough to spread the scripts without a key.
         let put = PutBody { key: key.unwrap_or(&sha[..1]), context: &[], value };
         requests.send_conditional(id, put, None, Quorum::DEFAULT);
-        Ok(Some(ScriptTask { cache, sha, source }))
+        Ok(Some(Task::Script(Box::new(ScriptTask { cache, sha }))))
     }
 }
 
@@ -178,7 +183,6 @@ fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), String> {
 pub(super) struct ScriptTask {
     cache: Arc<ScriptCache>,
     sha: Sha,
-    source: Arc<[u8]>,
 }
 
 impl ScriptTask {
@@ -195,18 +199,8 @@ impl ScriptTask {
         };
         let prefix = match code {
             ErrorCode::Unsupported | ErrorCode::ValueTooLarge => "UNSUPPORTED ",
-            // At any other error that library increments by GET and SET, which loses increments. All other
-            // scripts retain their error, because some clients would send them again after this one.
-            _ if is_of_django_redis(&self.source) => "LOADING ",
             _ => "",
         };
         encoder.write_error(&format!("{prefix}{}", format_error(code, last.body)));
     }
-}
-
-/// Its versions differ in their indentation.
-fn is_of_django_redis(source: &[u8]) -> bool {
-    let lines = source.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let sha = sha1_smol::Sha1::from(Vec::from_iter(lines).join(&b'\n')).digest();
-    DJANGO_REDIS_SHAS.contains(&sha.to_string().as_str())
 }
