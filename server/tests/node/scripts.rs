@@ -69,6 +69,15 @@ fn long_scripts_get_a_share_of_the_core_and_short_ones_go_on() {
 }
 
 #[test]
+fn string_that_is_refused_unbuilt_takes_nothing_from_the_share_of_long_scripts() {
+    let node = TestNode::new(1);
+    let pipeline =
+        String::from_iter((0..32).map(|it| format!("EVAL return(ARGV[1]:rep(1e9)) 1 {it} x\r\n")));
+    let replies = connect(&node).exchange_text(pipeline);
+    assert_eq!(replies.matches(REFUSAL).count(), 32, "{replies}");
+}
+
+#[test]
 fn short_texts_cannot_fill_the_memory_with_replies() {
     let node = TestNode::new(1);
     let pipeline =
