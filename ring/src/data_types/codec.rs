@@ -11,7 +11,7 @@
 
 use super::notes::{list_notes, read_notes};
 use super::receipts::{Receipt, Receipts};
-use super::state::{ChosenExpiry, Content, EntryKey, Removal, TypedState};
+use super::state::{ChosenExpiry, Content, Entry, EntryKey, Removal, TypedState};
 use crate::bytes::Reader;
 use crate::causality::dot::DOT_BYTES;
 use crate::{Actor, Dot, Expiry, Hlc, ObjectError, VersionVector};
@@ -20,6 +20,8 @@ const VERSION: u8 = 1;
 
 /// Length of the path, dot and kind.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 4 + DOT_BYTES + 1;
+/// With its dot.
+const RECEIPT_BYTES: usize = DOT_BYTES + 4 * 8 + 1;
 
 const KIND_MEMBER: u8 = 1;
 const KIND_REGISTER: u8 = 2;
@@ -28,7 +30,9 @@ const KIND_CANCELED: u8 = 4;
 const KIND_SHARE: u8 = 5;
 
 pub(super) fn encode_state(state: &TypedState<'_>) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
+    // Enough for a counter, whose entries are shorter than its receipts.
+    let mut bytes = Vec::with_capacity((2 * state.receipts.by_dot.len() + 4) * RECEIPT_BYTES);
+    bytes.push(VERSION);
     write_vector(&state.seen, &mut bytes);
     write_list(state.entries.iter(), &mut bytes, |(key, content), into| {
         write_bytes(key.path, into);
@@ -101,11 +105,7 @@ fn read_state<'a>(
         evicted_until: reader.u64()?,
         retries_evicted_until: reader.u64()?,
     };
-    let expiry = match reader.u32()? {
-        0 => None,
-        1 => Some(ChosenExpiry { chosen_at: Hlc(reader.u64()?), expiry: Expiry(reader.u64()?) }),
-        _ => return None,
-    };
+    let expiry = read_expiry(reader)?;
     let notes =
         removals.extract_if(.., |(dot, _)| dot.counter == 0).map(|(_, note)| note).collect();
     let removals = removals.into_iter().collect();
@@ -114,11 +114,48 @@ fn read_state<'a>(
     Some(state)
 }
 
+fn read_expiry(reader: &mut Reader<'_>) -> Option<Option<ChosenExpiry>> {
+    match reader.u32()? {
+        0 => Some(None),
+        1 => Some(Some(ChosenExpiry {
+            chosen_at: Hlc(reader.u64()?),
+            expiry: Expiry(reader.u64()?),
+        })),
+        _ => None,
+    }
+}
+
+/// The entries that count, and the expiry. Only merges and writes need the rest of a state.
+pub(super) fn read_visible(state: &[u8]) -> Option<(Vec<Entry<'_>>, Option<ChosenExpiry>)> {
+    let (count, mut reader) = skip_to_entries(state)?;
+    let reader = &mut reader;
+    let mut entries = Vec::with_capacity((count as usize).min(reader.len() / ENTRY_OVERHEAD_BYTES));
+    for _ in 0..count {
+        let key = EntryKey { path: read_bytes(reader)?, dot: Dot::read(reader)? };
+        entries.push((key, read_content(reader)?));
+    }
+    for _ in 0..reader.u32()? {
+        reader.take(DOT_BYTES + size_of::<Hlc>())?;
+        skip_list(reader, DOT_BYTES)?;
+        read_list::<_, ()>(reader, |reader| read_bytes(reader).map(drop))?;
+    }
+    skip_list(reader, RECEIPT_BYTES)?;
+    reader.take(2 * size_of::<u64>())?;
+    let expiry = read_expiry(reader)?;
+    let is_valid = reader.is_empty() && entries.is_sorted_by(|(a, _), (b, _)| a < b);
+    entries.retain(|(_, content)| *content != Content::Canceled);
+    is_valid.then_some((entries, expiry))
+}
+
+fn skip_list(reader: &mut Reader<'_>, item_bytes: usize) -> Option<()> {
+    let count = reader.u32()? as usize;
+    reader.take(count.checked_mul(item_bytes)?).map(drop)
+}
+
 /// The number of entries in a state, and a reader at the first one.
 pub(super) fn skip_to_entries(state: &[u8]) -> Option<(u32, Reader<'_>)> {
     let mut reader = Reader::new(state.strip_prefix(&[VERSION])?);
-    let seen = reader.u32()? as usize;
-    reader.take(seen.checked_mul(DOT_BYTES)?)?;
+    skip_list(&mut reader, DOT_BYTES)?;
     Some((reader.u32()?, reader))
 }
 

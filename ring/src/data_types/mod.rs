@@ -72,7 +72,10 @@ use state::TypedState;
 
 /// The merged value of the typed siblings, if any. `now`: milliseconds since the Unix epoch.
 pub fn read_value(object: &ObjectRef<'_>, now: u64) -> Result<Option<TypedValue>, ObjectError> {
-    Ok(TypedState::load(object, now)?.build_value())
+    let merge_states = || Ok(TypedState::load(object, now)?.build_value());
+    let value @ Some(_) = state::read_single_state(object, now) else { return merge_states() };
+    debug_assert!(merge_states().ok().is_none_or(|merged| merged == value));
+    Ok(value)
 }
 
 /// The expiry that a client has set, if concurrent siblings may not have it yet.

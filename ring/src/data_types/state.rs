@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
 
-use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state};
+use super::codec::{ENTRY_OVERHEAD_BYTES, decode_state, read_visible};
 use super::consolidation::Consolidation;
 use super::conversion::{Origin, remove_ended_starts};
 use super::joined::JoinedIncrement;
@@ -323,6 +323,15 @@ impl<'a> TypedState<'a> {
     pub fn build_value(&self) -> Option<TypedValue> {
         build_value(&self.list_visible(&[]).collect::<Vec<_>>(), 0, MAX_PATH_FIELDS + 1)
     }
+}
+
+/// The value of an object with one live state, without the maps of [`TypedState::load`]: they were
+/// a sixth of a transaction on a hot counter.
+pub(super) fn read_single_state(object: &ObjectRef<'_>, now: u64) -> Option<TypedValue> {
+    let only = object.find_only_sibling().filter(|only| only.typed && !only.tombstone)?;
+    let (entries, chosen) = read_visible(only.value)?;
+    let is_live = !chosen.map_or(only.expiry, |chosen| chosen.expiry).has_passed(now);
+    is_live.then(|| build_value(&entries, 0, MAX_PATH_FIELDS + 1))?
 }
 
 /// The path of a counter without its last step, which a register of the same field shares.
