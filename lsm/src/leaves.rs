@@ -6,6 +6,7 @@ use crate::key_hash;
 const PARTITION_BYTES: usize = 2;
 
 /// The lowest byte of the hash of a key without its partition. Part of the SSTable format.
+#[inline]
 pub fn leaf_of_key(key: &[u8]) -> u8 {
     key_hash(key.get(PARTITION_BYTES..).unwrap_or_default()) as u8
 }

@@ -28,9 +28,12 @@ impl Signal {
     #[inline]
     pub fn notify(&self) {
         self.epoch.set(self.epoch.get() + 1);
-        if self.wakers.borrow().is_empty() {
-            return;
+        if !self.wakers.borrow().is_empty() {
+            self.wake_all();
         }
+    }
+
+    fn wake_all(&self) {
         let mut wakers = self.wakers.take();
         wakers.drain(..).for_each(Waker::wake);
         // The list retains its memory, and a task that has begun to wait meanwhile.

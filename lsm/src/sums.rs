@@ -50,10 +50,15 @@ fn to_index(group: u16) -> usize {
 impl Sums {
     #[inline]
     pub fn add(&mut self, addition: Addition) {
-        let sum = &mut self.group_mut(addition.group)[usize::from(addition.slot)];
+        let sums = match self.groups.get_mut(to_index(addition.group)) {
+            Some(Some(sums)) => sums,
+            _ => self.group_mut(addition.group),
+        };
+        let sum = &mut sums[usize::from(addition.slot)];
         *sum = sum.wrapping_add(addition.delta);
     }
 
+    #[inline]
     pub fn prefetch(&self, group: u16, slot: u8) {
         if let Some(Some(sums)) = self.groups.get(to_index(group)) {
             prefetch(&sums[usize::from(slot)]);

@@ -85,6 +85,7 @@ impl ExpiryClock {
     }
 
     /// Microseconds since the Unix epoch.
+    #[inline]
     pub fn now(&self, monotonic: Nanos, wall_micros: u64) -> u64 {
         if let Some(given) = self.given.get() {
             return given.read(monotonic);

@@ -29,6 +29,7 @@ impl Health {
         if self.failures.get() > since { self.error.borrow().clone() } else { None }
     }
 
+    #[inline]
     pub fn is_disk_full(&self) -> bool {
         self.error.borrow().as_ref().is_some_and(Error::is_disk_full)
     }

@@ -134,6 +134,7 @@ impl<E: Env> KeyspaceTree<E> {
 
     /// Fails unless the keyspace accepts writes now. A write that `frees_space` is accepted even on
     /// a full disk.
+    #[inline]
     pub fn admit_write(&self, frees_space: bool) -> Result<()> {
         if self.closing.get() {
             return Err(Error::Closed);

@@ -92,6 +92,7 @@ impl MemtableSet {
 
     /// Inserts an entry with a higher sequence number than all before. `hash` is the [`key_hash`]
     /// of its key; `wall_micros` reads the wall clock.
+    #[inline]
     pub fn insert(&mut self, entry: &EntryRef<'_>, hash: u64, wall_micros: impl FnOnce() -> u64) {
         self.active.borrow_mut().insert(*entry, hash);
         self.extend_span(entry.seq, wall_micros);
@@ -113,11 +114,13 @@ impl MemtableSet {
     }
 
     /// Changes a sum. `seq` is higher than all before; `wall_micros` reads the wall clock.
+    #[inline]
     pub fn add(&mut self, seq: Seq, addition: Addition, wall_micros: impl FnOnce() -> u64) {
         self.apply_addition(addition);
         self.extend_span(seq, wall_micros);
     }
 
+    #[inline]
     fn apply_addition(&mut self, addition: Addition) {
         self.sums.add(addition);
         self.active_deltas.add(addition);
@@ -134,6 +137,7 @@ impl MemtableSet {
     }
 
     /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
+    #[inline]
     pub fn prefetch_sums(&self, key: &[u8]) {
         let Some(partition) = key.first_chunk() else { return };
         let group = u16::from_be_bytes(*partition);
@@ -147,6 +151,7 @@ impl MemtableSet {
         self.sums.get(group)
     }
 
+    #[inline]
     fn extend_span(&mut self, seq: Seq, wall_micros: impl FnOnce() -> u64) {
         self.changes += 1;
         let span = self.active_span.get_or_insert_with(|| {
@@ -273,6 +278,7 @@ impl MemtableSet {
         self.immutable.pop_front();
     }
 
+    #[inline]
     pub fn active_bytes(&self) -> usize {
         self.active.borrow().bytes()
     }
@@ -283,6 +289,7 @@ impl MemtableSet {
         immutable.sum::<usize>() + self.active_bytes()
     }
 
+    #[inline]
     pub fn newest_first(&self) -> impl Iterator<Item = &Rc<RefCell<Memtable>>> {
         let immutable = self.immutable.iter().rev().map(|memtable| &memtable.table);
         std::iter::once(&self.active).chain(immutable)

@@ -154,19 +154,24 @@ impl AlignedBuf {
     }
 
     /// Makes room for `additional` bytes beyond the current length. Their contents are arbitrary.
+    #[inline]
     pub fn reserve(&mut self, additional: usize) {
         let pages = (self.len + additional).div_ceil(PAGE_BYTES);
         if pages > self.pages.len() {
-            let pages = pages.max(self.pages.len() * 2);
-            // Zeroed memory from the allocator is cheaper than filling it here.
-            let bigger = take_pooled(pages).or_else(|| Page::new_vec_zeroed(pages).ok());
-            match bigger {
-                Some(mut bigger) => {
-                    bigger[..self.pages.len()].copy_from_slice(&self.pages);
-                    self.pages = bigger;
-                }
-                None => self.pages.resize(pages, Page([0; PAGE_BYTES])),
+            self.grow(pages.max(self.pages.len() * 2));
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, pages: usize) {
+        // Zeroed memory from the allocator is cheaper than filling it here.
+        let bigger = take_pooled(pages).or_else(|| Page::new_vec_zeroed(pages).ok());
+        match bigger {
+            Some(mut bigger) => {
+                bigger[..self.pages.len()].copy_from_slice(&self.pages);
+                self.pages = bigger;
             }
+            None => self.pages.resize(pages, Page([0; PAGE_BYTES])),
         }
     }
 
@@ -192,6 +197,7 @@ impl AlignedBuf {
     ///
     /// # Panics
     /// Panics if `len` exceeds the capacity.
+    #[inline]
     pub fn set_len(&mut self, len: usize) {
         assert!(len <= self.capacity(), "length {len} beyond capacity {}", self.capacity());
         self.len = len;
@@ -224,12 +230,14 @@ impl Drop for AlignedBuf {
 impl Deref for AlignedBuf {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.pages.as_bytes()[..self.len]
     }
 }
 
 impl DerefMut for AlignedBuf {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.pages.as_mut_bytes()[..self.len]
     }

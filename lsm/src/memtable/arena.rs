@@ -81,6 +81,7 @@ impl Arena {
     }
 
     /// Stores `head` and `tail` next to each other.
+    #[inline(always)] // an overwrite has no head
     pub fn push(&mut self, head: &[u8], tail: &[u8]) -> (Span, Span) {
         let len = head.len() + tail.len();
         assert!(len <= u32::MAX as usize, "an entry of {len} bytes exceeds the limit of 4 GiB");
@@ -111,12 +112,18 @@ impl Arena {
         span.len = 0;
     }
 
+    #[inline]
     fn find_chunk(&mut self, len: usize) -> usize {
         if let Some(open) = self.open
             && self.chunks[open].capacity() - self.chunks[open].len() >= len
         {
             return open;
         }
+        self.add_chunk(len)
+    }
+
+    #[cold]
+    fn add_chunk(&mut self, len: usize) -> usize {
         // Chunks of large strings count toward the growth, or an arena that gets only such strings
         // would never open a chunk.
         let size = MIN_CHUNK_BYTES << self.chunks.len().min(MAX_DOUBLINGS);
@@ -135,6 +142,7 @@ impl Arena {
         self.chunks.len() - 1
     }
 
+    #[inline]
     pub fn get(&self, span: Span) -> &[u8] {
         let at = span.at as usize;
         &self.chunks[span.chunk as usize][at..at + span.len as usize]
@@ -161,8 +169,20 @@ impl<T, const N: usize> Default for Segments<T, N> {
 }
 
 impl<T, const N: usize> Segments<T, N> {
+    #[inline(always)]
     pub fn push(&mut self, record: T) -> u32 {
         assert!(self.len < u32::MAX - 1, "a memtable cannot hold 2^32 records");
+        match self.segments.last_mut() {
+            Some(last) if last.len() < last.capacity().min(N) => last.push(record),
+            _ => self.grow().push(record),
+        }
+        self.len += 1;
+        self.len - 1
+    }
+
+    /// Returns the segment with room for the next record.
+    #[cold]
+    fn grow(&mut self) -> &mut Vec<T> {
         let at = self.len as usize / N;
         if at == self.segments.len() {
             let capacity = if at == 0 { N.min(4) } else { N };
@@ -175,9 +195,7 @@ impl<T, const N: usize> Segments<T, N> {
             segment.reserve_exact(before.min(N - before));
             self.allocated += (segment.capacity() - before) * size_of::<T>();
         }
-        segment.push(record);
-        self.len += 1;
-        self.len - 1
+        segment
     }
 
     pub fn len(&self) -> usize {
@@ -192,12 +210,14 @@ impl<T, const N: usize> Segments<T, N> {
 impl<T, const N: usize> Index<u32> for Segments<T, N> {
     type Output = T;
 
+    #[inline]
     fn index(&self, at: u32) -> &T {
         &self.segments[at as usize / N][at as usize % N]
     }
 }
 
 impl<T, const N: usize> IndexMut<u32> for Segments<T, N> {
+    #[inline]
     fn index_mut(&mut self, at: u32) -> &mut T {
         &mut self.segments[at as usize / N][at as usize % N]
     }

@@ -35,7 +35,7 @@ fn select_part(hash: u64) -> usize {
 
 impl HashIndex {
     /// The index stored under `hash` for which `is_match` holds.
-    #[inline]
+    #[inline(always)]
     pub fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
         let slots = &self.parts[select_part(hash)].slots;
         let mask = slots.len().checked_sub(1)?;
@@ -54,6 +54,7 @@ impl HashIndex {
     }
 
     /// Prefetches the first slot of [`HashIndex::find`].
+    #[inline]
     pub fn prefetch(&self, hash: u64) {
         let slots = &self.parts[select_part(hash)].slots;
         if let Some(mask) = slots.len().checked_sub(1) {

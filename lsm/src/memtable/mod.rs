@@ -128,11 +128,12 @@ impl Memtable {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn find_key(&self, key: &[u8], hash: u64) -> Option<u32> {
         self.hash.find(hash, |id| self.arena.get(self.keys[id].bytes) == key)
     }
 
+    #[inline(never)]
     fn add_key(&mut self, entry: EntryRef<'_>, hash: u64) {
         let key = entry.key;
         let (bytes, value) = self.arena.push(key, entry.value);
@@ -175,22 +176,27 @@ impl Memtable {
     /// the key.
     #[inline]
     pub fn get(&self, key: &[u8], hash: u64, at: Seq) -> Option<EntryRef<'_>> {
-        let mut version = self.keys[self.find_key(key, hash)?].newest;
-        while version != NO_RECORD {
-            if self.versions[version].seq <= at {
-                return Some(self.entry(Pos(version)));
+        let key = &self.keys[self.find_key(key, hash)?];
+        let mut id = key.newest;
+        while id != NO_RECORD {
+            let Version { seq, kind, value, older, .. } = self.versions[id];
+            if seq <= at {
+                let (key, value) = (self.arena.get(key.bytes), self.arena.get(value));
+                return Some(EntryRef { key, seq, kind, value });
             }
-            version = self.versions[version].older;
+            id = older;
         }
         None
     }
 
     /// First step of a prefetch for [`Memtable::get`]: the slot of the hash index.
+    #[inline]
     pub(crate) fn prefetch_slot(&self, hash: u64) {
         self.hash.prefetch(hash);
     }
 
     /// Prefetch step 2: the record of a key with this hash. Returns its index for the next steps.
+    #[inline]
     pub(crate) fn prefetch_key(&self, hash: u64) -> Option<u32> {
         let id = self.hash.find(hash, |_| true)?;
         prefetch(&self.keys[id]);
@@ -198,6 +204,7 @@ impl Memtable {
     }
 
     /// Prefetch step 3: the key and its newest version.
+    #[inline]
     pub(crate) fn prefetch_version(&self, id: u32) {
         let key = &self.keys[id];
         prefetch_bytes(self.arena.get(key.bytes));
@@ -205,6 +212,7 @@ impl Memtable {
     }
 
     /// Prefetch step 4: the value.
+    #[inline]
     pub(crate) fn prefetch_value(&self, id: u32) {
         prefetch_bytes(self.arena.get(self.versions[self.keys[id].newest].value));
     }

@@ -105,9 +105,17 @@ impl<E: Env> KeyspaceTree<E> {
         self.for_each_memtable(|_, memtable| {
             chains.iter().flatten().for_each(|chain| memtable.prefetch_slot(chain.hash));
         });
+        self.for_each_memtable(|n, memtable| {
+            for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
+                chain.record = memtable.prefetch_key(chain.hash).map(|record| (n, record));
+            }
+        });
+        // The search of the runs is the longest step, and a key in a memtable needs none.
         let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
         let mut ranges = [const { 0..0 }; MAX_GROUP_READS];
-        for (chain, range) in chains.iter().flatten().zip(&mut ranges) {
+        for (chain, range) in
+            chains.iter().flatten().zip(&mut ranges).filter(|(it, _)| it.record.is_none())
+        {
             let start = candidates.len();
             for candidate in find_candidates_from(0, version, chain.key) {
                 candidate.live.file().prefetch_filter(chain.hash);
@@ -115,11 +123,6 @@ impl<E: Env> KeyspaceTree<E> {
             }
             *range = start..candidates.len();
         }
-        self.for_each_memtable(|n, memtable| {
-            for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
-                chain.record = memtable.prefetch_key(chain.hash).map(|record| (n, record));
-            }
-        });
         let mut in_tables = SmallVec::<[TableChain<'_, E>; MAX_GROUP_READS]>::new();
         for (chain, range) in chains.iter().flatten().zip(ranges) {
             if chain.record.is_none()

@@ -104,7 +104,7 @@ impl Unwritten<'_> {
         self.put(&[value as u8]);
     }
 
-    #[inline]
+    #[inline(always)]
     fn put_kind(&mut self, kind: u8, keyspace: KeyspaceId) {
         if keyspace == KeyspaceId::DEFAULT {
             return self.put(&[kind]);

@@ -7,7 +7,13 @@ use super::message::MessageError;
 
 pub(super) type DecodeResult<T> = Result<T, MessageError>;
 
+const MIN_LARGE_BYTES: usize = 32 << 10;
+
 pub(super) fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {
+    if bytes.len() >= MIN_LARGE_BYTES {
+        // Without room for the next fields and messages, the buffer would grow and copy it again.
+        into.reserve(bytes.len() + bytes.len() / 32);
+    }
     into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // values are far below 4 GiB
     into.extend_from_slice(bytes);
 }

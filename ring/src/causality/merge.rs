@@ -10,6 +10,9 @@
 //! would lose acknowledged writes. Once a token has been forgotten, a repeated write may be marked
 //! in one order of merges and not in another; the next merge of the results marks it.
 
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingList, SiblingRef};
@@ -78,17 +81,20 @@ pub fn merge_decoded(
 pub fn merge_all<'a>(
     copies: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Option<Vec<u8>>, ObjectError> {
-    let mut merged: Option<Vec<u8>> = None;
+    let mut merged: Option<Cow<'a, [u8]>> = None;
     for copy in copies {
         if merged.as_deref() == Some(copy) {
             continue;
         }
-        let mut next = Vec::new();
-        if merge(merged.as_deref(), copy, &mut next)? != MergeOutcome::Unchanged {
-            merged = Some(next);
+        let ours = merged.as_deref().map(ObjectRef::skim).transpose()?;
+        let mut combined = Vec::new();
+        match merge_decoded(ours.as_ref(), &ObjectRef::decode(copy)?, &mut combined)? {
+            MergeOutcome::Unchanged => {}
+            MergeOutcome::Replaced => merged = Some(copy.into()),
+            MergeOutcome::Combined => merged = Some(combined.into()),
         }
     }
-    Ok(merged)
+    Ok(merged.map(Cow::into_owned))
 }
 
 /// Whether `theirs` is one new write that knows all of `ours`, so that a merge would only encode it
@@ -128,18 +134,23 @@ fn merge_objects(
     let their_context = theirs.context();
     let mut superseded = ours.superseded();
     superseded.merge(&theirs.superseded());
-    let mut siblings = SiblingList::with_capacity(ours.len() + theirs.len());
-    let mut theirs = theirs.siblings().peekable();
-    let mut ours = ours.siblings().peekable();
-    while let Some(dot) = ours.peek().into_iter().chain(theirs.peek()).map(|next| next.dot).min() {
-        match (ours.next_if(|next| next.dot == dot), theirs.next_if(|next| next.dot == dot)) {
+    let mut siblings = SiblingList::new();
+    let (mut ours, mut theirs) = (ours.siblings(), theirs.siblings());
+    loop {
+        let pair = match ours.peek_dot().zip(theirs.peek_dot()).map(|(own, other)| own.cmp(&other))
+        {
+            Some(Ordering::Less) => (ours.next(), None),
+            Some(Ordering::Greater) => (None, theirs.next()),
+            Some(Ordering::Equal) | None => (ours.next(), theirs.next()),
+        };
+        match pair {
             (Some(own), Some(other)) => {
                 superseded.outlast(own.expiry.max(other.expiry));
                 siblings.push(resolve_same_dot(own, other));
             }
-            (Some(own), None) if !their_context.contains(dot) => siblings.push(own),
+            (Some(own), None) if !their_context.contains(own.dot) => siblings.push(own),
             (Some(own), None) if seeded(Bug::MergeKeepsReplaced) => siblings.push(own),
-            (None, Some(other)) if !our_context.contains(dot) => siblings.push(other),
+            (None, Some(other)) if !our_context.contains(other.dot) => siblings.push(other),
             (Some(old), None) | (None, Some(old)) => superseded.add_dropped(&old),
             (None, None) => break,
         }

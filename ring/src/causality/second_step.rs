@@ -72,14 +72,17 @@ impl<'a> FirstStep<'a> {
 pub fn is_overtaken(written: &ObjectRef<'_>, merged: &ObjectRef<'_>) -> bool {
     let Some(own) = written.find_only_sibling() else { return false };
     let actor = own.dot.actor;
-    let mut known = written.context();
-    known.observe_through(Dot { actor, counter: merged.highest(actor) });
-    // A reservation has no dot, so any later expiry may be one. An earlier timestamp is that of a
-    // twin, or of a write that the issuing replica has lost.
-    written.expiry().max(merged.expiry()) <= own.expiry
-        && merged.siblings().all(|it| it.dot.actor == actor && it.hlc >= own.hlc)
+    let knows_all = || {
+        let mut known = written.context();
+        known.observe_through(Dot { actor, counter: merged.highest(actor) });
+        known.covers(&merged.context())
+    };
+    // An earlier timestamp is that of a twin, or of a write that the issuing replica has lost. A
+    // reservation has no dot, so any later expiry may be one.
+    merged.siblings().all(|it| it.dot.actor == actor && it.hlc >= own.hlc)
+        && written.expiry().max(merged.expiry()) <= own.expiry
         && merged.highest(actor) > own.dot.counter
-        && known.covers(&merged.context())
+        && knows_all()
 }
 
 #[derive(Debug)]
@@ -89,12 +92,9 @@ pub struct SecondStep<'a> {
     own: Option<SiblingRef<'a>>,
     /// The object of the first step, then the copies that replicas made of it.
     copies: Vec<ObjectRef<'a>>,
-    /// All copies, merged.
-    merged: Vec<u8>,
-    /// The context of all copies.
-    seen: CausalContext,
-    /// Whether the write removes from a typed value, or deletes one.
-    is_typed: bool,
+    /// All copies, merged, and their context; only if the write removes from a typed value, or
+    /// deletes one.
+    typed: Option<(Vec<u8>, CausalContext)>,
     /// The wall clock in microseconds.
     now: u64,
 }
@@ -102,14 +102,20 @@ pub struct SecondStep<'a> {
 impl<'a> SecondStep<'a> {
     /// `copies` begins with the object of the first step.
     pub fn new(first: FirstStep<'a>, copies: &[&'a [u8]], now: u64) -> Result<Self, ObjectError> {
-        let merged = merge_all(copies.iter().copied())?.ok_or(ObjectError::Length)?;
-        let is_typed = !first.removal.is_empty()
-            || (first.is_deletion && data_types::is_typed_write(Some(&merged), &Change::default()));
-        let seen = ObjectRef::decode(&merged)?.context();
+        let is_removal = !first.removal.is_empty();
+        let mut typed = None;
+        if (is_removal || first.is_deletion)
+            && let Some(merged) = merge_all(copies.iter().copied())?
+            && (is_removal || data_types::is_typed_write(Some(&merged), &Change::default()))
+        {
+            let seen = ObjectRef::skim(&merged)?.context();
+            typed = Some((merged, seen));
+        }
         let copies = copies.iter().map(|copy| ObjectRef::decode(copy));
         let copies = copies.collect::<Result<Vec<_>, _>>()?;
-        let own = copies[0].siblings().find(|sibling| sibling.dot == first.dot);
-        Ok(SecondStep { first, own, copies, merged, seen, is_typed, now })
+        let written = copies.first().ok_or(ObjectError::Length)?;
+        let own = written.siblings().find(|sibling| sibling.dot == first.dot);
+        Ok(SecondStep { first, own, copies, typed, now })
     }
 
     pub fn token(&self) -> Option<&'a Token> {
@@ -122,20 +128,18 @@ impl<'a> SecondStep<'a> {
     /// [`ChangeError::TooOld`] if the value has later mutations, and the write is late or its earlier
     /// attempt has missed something.
     pub fn to_typed_change(&self) -> Result<Option<Change<'_>>, ChangeError> {
-        if !self.is_typed {
-            return Ok(None);
-        }
+        let Some((merged, seen)) = &self.typed else { return Ok(None) };
         let earlier = self.find_earlier_attempt();
         let mut others = self.list_siblings().filter(|sibling| !self.is_own(sibling));
         if others.any(|other| self.is_later(&other, earlier)) {
             let applied = earlier.ok_or(ChangeError::TooOld)?;
-            let merged = ObjectRef::decode(&self.merged)?;
+            let merged = ObjectRef::decode(merged)?;
             let has_missed = has_earlier_targets(&merged, self.first.removal, applied, self.now)?;
             return if has_missed { Err(ChangeError::TooOld) } else { Ok(None) };
         }
         let value = Some(self.first.removal).filter(|removal| !removal.is_empty());
         let kind = if value.is_some() { WriteKind::Mutation } else { WriteKind::Plain };
-        Ok(Some(Change { kind, value, context: Some(&self.seen), ..Change::default() }))
+        Ok(Some(Change { kind, value, context: Some(seen), ..Change::default() }))
     }
 
     /// Appends the new object to `into`. `merged`: this replica's copy, merged with all others.
@@ -150,23 +154,23 @@ impl<'a> SecondStep<'a> {
         into: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let stored = ObjectRef::decode(merged)?;
-        let targets = self.list_targets(&stored);
+        // The value may have a new expiry by now.
+        let current = self.find_current(&stored);
+        let targets = self.list_targets(&stored, current.is_some());
         let derived_token = self.first.dot.to_token();
         let (replaced, mut siblings): (SiblingList<'_>, SiblingList<'_>) =
             stored.siblings().partition(|sibling| targets.contains(&sibling.dot));
         let newest = replaced.iter().map(|old| old.hlc).max();
         if self.own.is_none()
-            && !self.is_typed
+            && self.typed.is_none()
             && replaced.iter().any(|old| !old.tombstone && !old.repeated)
         {
             return Err(ChangeError::TooOld);
         }
-        let (Some(own), Some(newest), false) = (self.own, newest, self.is_typed) else {
+        let (Some(own), Some(newest), None) = (self.own, newest, &self.typed) else {
             into.extend_from_slice(merged);
             return Ok(self.describe_result(&stored, None));
         };
-        // The value may have a new expiry by now.
-        let current = self.find_current(&stored);
         let mut superseded = stored.superseded();
         for old in &replaced {
             superseded.add(old, current.is_some() && old.hlc.micros() <= self.first.first_attempt);
@@ -190,7 +194,7 @@ impl<'a> SecondStep<'a> {
         superseded.prune_tokens(&siblings);
         let start = into.len();
         object::encode(&context, &siblings, &superseded, into)?;
-        Ok(self.describe_result(&ObjectRef::decode(&into[start..])?, Some(twin)))
+        Ok(self.describe_result(&ObjectRef::skim(&into[start..])?, Some(twin)))
     }
 
     fn list_siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> {
@@ -224,20 +228,22 @@ impl<'a> SecondStep<'a> {
     }
 
     /// The siblings to supersede.
-    fn list_targets(&self, stored: &ObjectRef<'_>) -> Vec<Dot> {
+    fn list_targets(&self, stored: &ObjectRef<'_>, is_current: bool) -> Vec<Dot> {
         let mut targets = Vec::new();
         self.copies.iter().for_each(|copy| self.add_targets(copy, &mut targets));
         // The successor of the write would hide the twin, and so win over a newer target.
         let others = stored.current().filter(|sibling| !self.is_own(sibling));
         let newest = others.max_by_key(|sibling| sibling.hlc);
-        if self.find_current(stored).is_none() && newest.is_some_and(|it| targets.contains(&it.dot))
-        {
+        if !is_current && newest.is_some_and(|it| targets.contains(&it.dot)) {
             self.add_targets(stored, &mut targets);
         }
         targets
     }
 
     fn add_targets(&self, copy: &ObjectRef<'_>, targets: &mut Vec<Dot>) {
+        if copy.siblings().all(|sibling| self.is_own(&sibling)) {
+            return;
+        }
         let earlier = self.find_earlier_attempt();
         let bound = self.find_bound(copy, earlier);
         let others = copy.siblings().filter(|sibling| !self.is_own(sibling));

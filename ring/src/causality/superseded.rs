@@ -269,7 +269,9 @@ impl SupersededWrites {
     pub(super) fn merge(&mut self, other: &SupersededWrites) {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.keep_until = self.keep_until.max(other.keep_until);
-        other.tokens.iter().for_each(|token| self.insert(*token));
+        if self.tokens != other.tokens {
+            other.tokens.iter().for_each(|token| self.insert(*token));
+        }
         other.twins.iter().for_each(|[twin, first]| self.link_twin(*twin, *first));
         self.ancestry.merge(&other.ancestry);
         self.touches.merge(&other.touches);
@@ -332,7 +334,9 @@ impl SupersededWrites {
             self.forgotten = self.forgotten.max(self.tokens[excess].written);
         }
         let oldest = self.forgotten.max(too_old);
-        self.tokens.retain(|token| token.written > oldest);
+        if self.tokens.first().is_some_and(|first| first.written <= oldest) {
+            self.tokens.retain(|token| token.written > oldest);
+        }
         if self.forgotten <= too_old {
             self.forgotten = Hlc(0);
         }
@@ -346,8 +350,7 @@ impl SupersededWrites {
                 let (entries, rest) = body.as_chunks::<ENTRY_BYTES>();
                 rest.is_empty()
                     && (1..=MAX_TOKENS).contains(&entries.len())
-                    && entries.iter().all(|[.., flags]| *flags <= FLAG_LATER)
-                    && entries.windows(2).all(|pair| is_before(&pair[0], &pair[1]))
+                    && are_valid_tokens(entries)
             }
             EXTENSION_FORGOTTEN | EXTENSION_KEEP_UNTIL => body.len() == 8 && body != [0; 8],
             EXTENSION_PINNED => PinnedTokens::is_valid(body),
@@ -437,6 +440,19 @@ impl SupersededWrites {
             extensions.push(EXTENSION_READINGS, |into| pinned.write_readings(into));
         }
     }
+}
+
+#[inline]
+fn are_valid_tokens(mut entries: &[[u8; ENTRY_BYTES]]) -> bool {
+    while let [first, rest @ ..] = entries {
+        if first[ENTRY_BYTES - 1] > FLAG_LATER
+            || rest.first().is_some_and(|it| !is_before(first, it))
+        {
+            return false;
+        }
+        entries = rest;
+    }
+    true
 }
 
 #[inline(always)] // the timestamps nearly always decide

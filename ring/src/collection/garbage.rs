@@ -30,7 +30,7 @@ pub fn has_garbage(object: &ObjectRef<'_>) -> bool {
 
 #[inline]
 fn has_retired_actors(object: &ObjectRef<'_>) -> bool {
-    list_context_entries(object).count() > MAX_IDLE_ENTRIES && has_idle_entries(object)
+    object.count_context_entries() > MAX_IDLE_ENTRIES && has_idle_entries(object)
 }
 
 fn has_idle_entries(object: &ObjectRef<'_>) -> bool {

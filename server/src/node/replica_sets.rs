@@ -111,10 +111,12 @@ impl ReplicaSets {
         self.me
     }
 
+    #[inline]
     pub fn topology(&self) -> Option<&Topology> {
         self.view.topology.as_deref()
     }
 
+    #[inline]
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
         self.topology().map_or(ClusterVersion::FIRST, Topology::cluster_version)
     }
@@ -155,6 +157,7 @@ impl ReplicaSets {
     }
 
     /// The version of the topology; 0 before there is one.
+    #[inline]
     pub fn version(&self) -> u64 {
         self.topology().map_or(0, Topology::version)
     }
@@ -167,6 +170,7 @@ impl ReplicaSets {
         self.placement_table().map_or(0, PlacementTable::partitions)
     }
 
+    #[inline]
     pub fn splits(&self) -> u8 {
         self.topology().map_or(0, Topology::splits)
     }

@@ -4,5 +4,6 @@ fn main() -> std::process::ExitCode {
     coronet_tools::cli::main()
 }
 
+/// Simulated nodes allocate like real ones.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: coronet_server::daemon::Allocator = coronet_server::daemon::Allocator;

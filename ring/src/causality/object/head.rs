@@ -3,19 +3,18 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::sibling::measure_head;
 use super::{ObjectRef, SiblingRef};
 
 impl ObjectRef<'_> {
     /// An object with several siblings is hashed whole, except for typed values.
     #[inline]
     pub fn hash_head(&self) -> u64 {
-        match self.find_only_sibling() {
-            Some(only) => {
-                let before = self.bytes.len() - self.extensions.len() - only.value.len();
-                xxh3_64_with_seed(self.extensions, xxh3_64(&self.bytes[..before]))
-            }
-            None => self.hash_without_states(),
+        if self.count != 1 {
+            return self.hash_without_states();
         }
+        let before = self.bytes.len() - self.siblings.len() + measure_head(self.siblings);
+        xxh3_64_with_seed(self.extensions, xxh3_64(&self.bytes[..before]))
     }
 
     /// The encoded object with an empty value; `None` unless it has one sibling.

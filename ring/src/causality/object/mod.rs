@@ -28,13 +28,15 @@ mod head;
 mod overwrite;
 mod owned;
 mod read_context;
+mod sibling;
 
 pub use head::hash_head;
 pub(super) use overwrite::overwrite;
 pub use owned::{Object, Sibling};
+pub(super) use sibling::SiblingList;
+pub use sibling::SiblingRef;
 
 use coronet_probe::{Bug, seeded};
-use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::context::{CausalContext, EntryCounts, MAX_DOTS, MAX_VECTOR_ENTRIES, encode_entries};
@@ -47,19 +49,12 @@ use crate::bytes::Reader;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::ids::Actor;
 use crate::legacy::describe_version;
+use sibling::{SIBLING_HEADER_BYTES, skip_sibling};
 
 const VERSION: u8 = 3;
 const HEADER_BYTES: usize = 8;
 /// Offset of the number of extensions.
 const EXTENSIONS_AT: usize = 1;
-const SIBLING_HEADER_BYTES: usize = DOT_BYTES + 8 + 1 + 4;
-/// Offset of the flags in a sibling.
-const FLAGS_AT: usize = DOT_BYTES + 8;
-const FLAG_TOMBSTONE: u8 = 1;
-const FLAG_TOKEN: u8 = 2;
-const FLAG_EXPIRY: u8 = 4;
-const FLAG_REPEATED: u8 = 8;
-const FLAG_TYPED: u8 = 16;
 
 /// Most siblings of a stored object. Far above the 64 that client writes may create, so that merges
 /// between replicas do not fail.
@@ -105,102 +100,6 @@ pub enum ObjectError {
     },
 }
 
-/// A sibling, borrowed from an encoded object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SiblingRef<'a> {
-    pub dot: Dot,
-    pub hlc: Hlc,
-    pub tombstone: bool,
-    /// A later write superseded this one under another dot, see [`ObjectRef::current`].
-    pub repeated: bool,
-    /// The value is the state of a [data type](crate::data_types).
-    pub typed: bool,
-    pub token: Option<&'a Token>,
-    pub expiry: Expiry,
-    /// Empty for a tombstone, unless it is typed or names a number that may have become a counter.
-    pub value: &'a [u8],
-}
-
-/// The siblings of a new object, inline up to 2.
-pub(super) type SiblingList<'a> = SmallVec<[SiblingRef<'a>; 2]>;
-
-impl<'a> SiblingRef<'a> {
-    // Most callers use two or three fields.
-    #[inline(always)]
-    fn read(reader: &mut Reader<'a>) -> Option<Self> {
-        let mut header = Reader::new(reader.take(SIBLING_HEADER_BYTES)?);
-        let dot = Dot::read(&mut header)?;
-        let hlc = Hlc(header.u64()?);
-        let flags = header.u8()?;
-        let len = usize::try_from(header.u32()?).ok()?;
-        let token = match flags & FLAG_TOKEN {
-            0 => None,
-            _ => reader.take(16)?.first_chunk::<16>(),
-        };
-        let expiry = match flags & FLAG_EXPIRY {
-            0 => Expiry::NEVER,
-            _ => Some(Expiry(reader.u64()?)).filter(|expiry| *expiry != Expiry::NEVER)?,
-        };
-        let value = reader.take(len)?;
-        let tombstone = flags & FLAG_TOMBSTONE != 0;
-        let repeated = flags & FLAG_REPEATED != 0;
-        let typed = flags & FLAG_TYPED != 0;
-        let known = FLAG_TOMBSTONE | FLAG_TOKEN | FLAG_EXPIRY | FLAG_REPEATED | FLAG_TYPED;
-        let is_valid = flags & !known == 0 && dot.counter > 0;
-        is_valid.then_some(Self { dot, hlc, tombstone, repeated, typed, token, expiry, value })
-    }
-
-    /// Whether the sibling never expires.
-    pub(crate) fn is_lasting(&self) -> bool {
-        self.expiry == Expiry::NEVER
-    }
-
-    /// A tombstone without a time only records a [touch](super::touch).
-    pub fn is_touch_marker(&self) -> bool {
-        self.tombstone && !self.typed && self.hlc == Hlc(0)
-    }
-
-    /// Includes 24 bytes for token and expiry.
-    fn max_encoded_len(&self) -> usize {
-        SIBLING_HEADER_BYTES + 24 + self.value.len()
-    }
-
-    #[inline]
-    fn write(&self, into: &mut Vec<u8>) {
-        self.dot.write(into);
-        into.extend_from_slice(&self.hlc.0.to_le_bytes());
-        let expires = self.expiry != Expiry::NEVER;
-        let mut flags = 0;
-        flags |= if self.tombstone { FLAG_TOMBSTONE } else { 0 };
-        flags |= if self.token.is_some() { FLAG_TOKEN } else { 0 };
-        flags |= if expires { FLAG_EXPIRY } else { 0 };
-        flags |= if self.repeated { FLAG_REPEATED } else { 0 };
-        flags |= if self.typed { FLAG_TYPED } else { 0 };
-        into.push(flags);
-        into.extend_from_slice(&(self.value.len() as u32).to_le_bytes()); // bounded by `encode`
-        if let Some(token) = self.token {
-            into.extend_from_slice(token);
-        }
-        if expires {
-            into.extend_from_slice(&self.expiry.0.to_le_bytes());
-        }
-        into.extend_from_slice(self.value);
-    }
-
-    pub fn to_owned(&self) -> Sibling {
-        Sibling {
-            dot: self.dot,
-            hlc: self.hlc,
-            tombstone: self.tombstone,
-            repeated: self.repeated,
-            typed: self.typed,
-            token: self.token.copied(),
-            expiry: self.expiry,
-            value: self.value.to_vec(),
-        }
-    }
-}
-
 /// A stored object, borrowed from its encoded bytes. The default is the object of a key that was
 /// never written.
 #[derive(Debug, Clone, Copy, Default)]
@@ -244,13 +143,13 @@ impl<'a> ObjectRef<'a> {
         let vector = reader.take(entries * DOT_BYTES).ok_or(ObjectError::Length)?;
         let dots = reader.take(single * DOT_BYTES).ok_or(ObjectError::Length)?;
         let siblings = reader.rest();
+        let mut extensions = siblings;
         for _ in 0..count {
-            if reader.len() < SIBLING_HEADER_BYTES {
+            if extensions.len() < SIBLING_HEADER_BYTES {
                 return Err(ObjectError::Length);
             }
-            SiblingRef::read(&mut reader).ok_or(ObjectError::Malformed)?;
+            extensions = skip_sibling(extensions).ok_or(ObjectError::Malformed)?;
         }
-        let extensions = reader.rest();
         Ok(Self { bytes, vector, dots, siblings, count, extensions, extension_count })
     }
 
@@ -282,9 +181,7 @@ impl<'a> ObjectRef<'a> {
     /// and what depends on their siblings then needs no loop.
     #[inline]
     pub fn find_lasting_dot(&self) -> Option<Dot> {
-        let header = self.siblings.first_chunk::<SIBLING_HEADER_BYTES>()?;
-        let is_lasting_value = header[FLAGS_AT] & (FLAG_TOMBSTONE | FLAG_EXPIRY) == 0;
-        header.first_chunk().filter(|_| self.count == 1 && is_lasting_value).map(Dot::from_bytes)
+        sibling::find_lasting_dot(self.siblings).filter(|_| self.count == 1)
     }
 
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
@@ -321,11 +218,18 @@ impl<'a> ObjectRef<'a> {
         self.dots.as_chunks().0.iter().map(Dot::from_bytes)
     }
 
+    #[inline]
+    pub(crate) fn count_context_entries(&self) -> usize {
+        (self.vector.len() + self.dots.len()) / DOT_BYTES
+    }
+
     /// Like [`CausalContext::highest`], without building the context.
     #[inline]
     pub fn highest(&self, actor: Actor) -> u64 {
-        let dots = self.vector_entries().chain(self.dot_entries());
-        dots.filter(|dot| dot.actor == actor).fold(0, |highest, dot| highest.max(dot.counter))
+        let find = |entries: &[u8]| {
+            entries.as_chunks().0.iter().map(Dot::from_bytes).rfind(|dot| dot.actor == actor)
+        };
+        find(self.dots).or_else(|| find(self.vector)).map_or(0, |dot| dot.counter)
     }
 
     /// All writes that the object has seen, including those of its siblings.
@@ -362,8 +266,9 @@ impl<'a> ObjectRef<'a> {
         });
     }
 
+    #[inline]
     pub fn vector(&self) -> VersionVector {
-        VersionVector::from_sorted(self.vector_entries())
+        VersionVector::from_encoded(self.vector.as_chunks().0)
     }
 
     /// The newest timestamp of any sibling.
@@ -398,6 +303,10 @@ impl<'a> ObjectRef<'a> {
         if self.find_lasting_dot().is_some() {
             return Expiry::NEVER;
         }
+        self.find_last_expiry()
+    }
+
+    fn find_last_expiry(&self) -> Expiry {
         match self.siblings().map(|sibling| sibling.expiry).max() {
             None | Some(Expiry::NEVER) => Expiry::NEVER,
             Some(last) => last.max(self.superseded().keep_until()),
@@ -423,9 +332,8 @@ pub fn count_actors(object: &[u8]) -> usize {
 /// Allocates nothing for an object without single dots, the common case.
 #[inline]
 fn validate_context(vector: &[u8], dots: &[u8]) -> Result<(), ObjectError> {
-    let mut reader = Reader::new(vector);
     let mut last = None;
-    while let Some(entry) = Dot::read(&mut reader) {
+    for entry in vector.as_chunks().0.iter().map(Dot::from_bytes) {
         if entry.counter == 0 || last >= Some(entry.actor) {
             return Err(ObjectError::Malformed);
         }
@@ -448,6 +356,13 @@ fn validate_single_dots(vector: &[u8], dots: &[u8]) -> Result<(), ObjectError> {
 pub struct Siblings<'a> {
     reader: Reader<'a>,
     left: usize,
+}
+
+impl Siblings<'_> {
+    #[inline]
+    pub(super) fn peek_dot(&self) -> Option<Dot> {
+        self.reader.rest().first_chunk().filter(|_| self.left > 0).map(Dot::from_bytes)
+    }
 }
 
 impl<'a> Iterator for Siblings<'a> {

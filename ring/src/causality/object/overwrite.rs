@@ -3,7 +3,7 @@
 //! It copies and patches the stored bytes. [`update`](crate::causality::update) is the definition,
 //! and builds with assertions compare the two results.
 
-use super::{DOT_BYTES, EXTENSIONS_AT, HEADER_BYTES, ObjectRef, validate_context};
+use super::{DOT_BYTES, EXTENSIONS_AT, HEADER_BYTES, ObjectRef, VERSION, validate_context};
 use crate::causality::context::MAX_VECTOR_ENTRIES;
 use crate::causality::superseded::RecentTokens;
 use crate::causality::update::{AppliedChange, Change, WriteTime};
@@ -21,13 +21,17 @@ pub(in crate::causality) fn overwrite(
 ) -> Option<AppliedChange> {
     let object = ObjectRef::skim(stored).ok()?;
     let old = object.find_only_sibling().filter(|old| !old.repeated)?;
-    if !object.dots.is_empty() || object.vector.len() > MAX_VECTOR_ENTRIES * DOT_BYTES {
+    if !object.dots.is_empty() || object.vector.len() >= MAX_VECTOR_ENTRIES * DOT_BYTES {
         return None;
     }
     validate_context(object.vector, &[]).ok()?;
-    let mut entries = object.vector_entries().enumerate();
-    let (position, own) = entries.find(|(_, entry)| entry.actor == last_dot.actor)?;
-    let dot = Dot { counter: own.counter.max(last_dot.counter).checked_add(1)?, ..own };
+    let actor = last_dot.actor;
+    let position = object.vector_entries().take_while(|entry| entry.actor < actor).count();
+    let (before, rest) = object.vector.split_at(position * DOT_BYTES);
+    let own = rest.first_chunk().map(Dot::from_bytes).filter(|entry| entry.actor == actor);
+    let after = if own.is_some() { &rest[DOT_BYTES..] } else { rest };
+    let highest = own.map_or(0, |own| own.counter).max(last_dot.counter);
+    let dot = Dot { actor, counter: highest.checked_add(1)? };
     let new = change.build_sibling(dot, old.hlc, time);
     if new.expiry < old.expiry || u32::try_from(new.value.len()).is_err() {
         return None;
@@ -35,11 +39,13 @@ pub(in crate::causality) fn overwrite(
     let extensions = (object.extension_count, object.extensions);
     let tokens = RecentTokens::after_write(extensions, [&old, &new], change.is_later_than(&old))?;
     let start = into.len();
-    into.reserve(stored.len() - old.value.len() + new.max_encoded_len());
-    into.extend_from_slice(&stored[..HEADER_BYTES + object.vector.len()]);
-    into[start + EXTENSIONS_AT] = 0;
-    let vector = &mut into[start + HEADER_BYTES..];
-    vector[position * DOT_BYTES + 8..][..8].copy_from_slice(&dot.counter.to_le_bytes());
+    into.reserve(stored.len() - old.value.len() + DOT_BYTES + new.max_encoded_len());
+    let entries = (position + 1 + after.len() / DOT_BYTES) as u16; // at most `MAX_VECTOR_ENTRIES`
+    into.extend_from_slice([VERSION.into(), 1, entries, 0].map(u16::to_le_bytes).as_flattened());
+    into.extend_from_slice(before);
+    dot.write(into);
+    into.extend_from_slice(after);
+    let vector = &into[start + HEADER_BYTES..];
     let context = CausalContext::new(ObjectRef { vector, ..object }.vector());
     new.write(into);
     tokens.write(ExtensionWriter::new(into, start + EXTENSIONS_AT));

@@ -9,18 +9,20 @@ pub(super) struct StoredEntry<'a> {
     pub stored: Option<&'a [u8]>,
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn write_engine_key(partition: PartitionId, key: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(&partition.0.to_be_bytes());
     into.extend_from_slice(key);
 }
 
 /// The partition of an engine key; 0 for a bound of a range that is shorter than 2 bytes.
+#[inline]
 pub(super) fn to_partition(engine_key: &[u8]) -> PartitionId {
     PartitionId(engine_key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)))
 }
 
 /// The part of an engine key after the partition.
+#[inline]
 pub(super) fn to_user_key(engine_key: &[u8]) -> &[u8] {
     &engine_key[2..]
 }

@@ -88,16 +88,16 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         &self,
         key: &[u8],
         incoming: &ObjectRef<'_>,
-        merged: &[u8],
+        copy: &ObjectRef<'_>,
     ) -> Result<(), ReplicaError> {
         let seen = incoming.context();
-        let copy = ObjectRef::decode(merged).map_err(|_| ReplicaError::Corrupt)?;
+        let merged = copy.as_bytes();
         // A removal from a typed value would spread the ghosts that it leaves.
         let can_spread_ghosts = incoming.siblings().any(|sibling| sibling.typed)
             && self.store.is_incomplete(to_partition(key), &self.options.keyspace);
         let is_covered = copy.siblings().all(|sibling| seen.contains(sibling.dot))
             && copy.expiry() <= incoming.expiry();
-        if can_spread_ghosts || is_covered || is_overtaken(incoming, &copy) {
+        if can_spread_ghosts || is_covered || is_overtaken(incoming, copy) {
             return Ok(());
         }
         if incoming.find_only_sibling().is_some_and(|sibling| !sibling.typed) {
@@ -160,14 +160,15 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         if bytes.len() > max_value_bytes && seeded(Bug::LargeMergeRefused) {
             return Err(ReplicaError::Invalid);
         }
+        let copy = ObjectRef::skim(bytes).map_err(|_| ReplicaError::Corrupt)?;
         if merged != MergeOutcome::Replaced && self.options.is_reported {
-            self.report_copy(key, &incoming_object, bytes)?;
+            self.report_copy(key, &incoming_object, &copy)?;
         }
         let is_forgotten = seeded(Bug::SumsIgnoreMerges);
-        let replaced = if is_forgotten { ObjectRef::decode(bytes).ok() } else { own };
+        let replaced = if is_forgotten { Some(copy) } else { own };
         let mut write =
             ObjectWrite::replace_decoded(self.store.engine(), key, bytes, replaced.as_ref());
-        write.decoded = object.is_empty().then_some(&incoming_object);
+        write.decoded = Some(&copy);
         let logging = match merged == MergeOutcome::Unchanged {
             true => Logging::Skipped,
             // Nothing tells the time of a touch.

@@ -69,16 +69,16 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    /// For the coordinator of the write whose object and context are in the buffers.
+    /// For the coordinator of the write whose context is in the buffer.
     pub(super) fn to_operation(
         &self,
         applied: &AppliedChange,
-        delta: Option<Vec<u8>>,
+        (object, delta): (Vec<u8>, Option<Vec<u8>>),
         options: &PutOptions,
         rpc_id: u64,
     ) -> Operation {
         let applied = ReplicaResponse::Applied {
-            object: self.object.clone(),
+            object,
             delta,
             context: self.context.clone(),
             hlc: applied.hlc,

@@ -351,7 +351,8 @@ impl<E: NodeEnv> Writes<E> {
             return Ok(Issued::OnFastPath);
         }
         let rpc_id = self.queue_commit(written, target.key.leaf.partition);
-        Ok(Issued::ForCoordinator(scratch.to_operation(&applied, delta, options, rpc_id)))
+        let object = std::mem::take(&mut scratch.object);
+        Ok(Issued::ForCoordinator(scratch.to_operation(&applied, (object, delta), options, rpc_id)))
     }
 
     /// Returns the id under which the control core learns of the commit.

@@ -70,6 +70,7 @@ impl<T, C> Default for CommitQueue<T, C> {
 
 impl<T, C: Future<Output = Result<Seq>> + Unpin> CommitQueue<T, C> {
     /// Callers push writes in the order in which the engine applied them.
+    #[inline(always)]
     pub(super) fn push(&self, commit: C, deadline: Nanos, waiter: T) {
         let waiter = Some(waiter);
         self.pending.borrow_mut().push_back(PendingCommit { commit, deadline, waiter });

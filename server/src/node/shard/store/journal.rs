@@ -47,6 +47,7 @@ impl JournalEntry {
 
 impl Journal {
     /// Call just before the object is written.
+    #[inline(always)]
     pub(super) fn record_write<E: NodeEnv>(
         &self,
         engine: &Engine<E>,

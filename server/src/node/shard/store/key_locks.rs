@@ -74,6 +74,7 @@ impl<E: NodeEnv> KeyLocks<E> {
         }
     }
 
+    #[inline]
     fn is_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         let queues = self.queues.borrow();
         !queues.is_empty() && queues.contains_key(&(keyspace, key.to_vec()))
@@ -145,9 +146,10 @@ impl<E: NodeEnv> KeyLocks<E> {
 }
 
 impl<E: NodeEnv> Store<E> {
+    #[inline]
     pub fn is_key_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         self.key_locks.is_locked(keyspace, key)
-            || self.ingestions.find_owner(keyspace, key).is_some()
+            || (!self.ingestions.is_empty() && self.ingestions.find_owner(keyspace, key).is_some())
     }
 
     /// The newest update in the queue of a key.

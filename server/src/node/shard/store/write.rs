@@ -173,7 +173,8 @@ impl<E: NodeEnv> Store<E> {
     /// Whether [`Self::stage_object`] would add only the entry and its sums, and mark nothing.
     #[inline]
     fn is_plain_entry(&self, keyspace: &OpenKeyspace<E>, object: &ObjectRef<'_>) -> bool {
-        object.find_only_sibling().is_some_and(|only| !only.typed)
+        !object.is_empty()
+            && object.siblings().all(|sibling| !sibling.typed)
             && !has_garbage(object)
             && !self.needs_expiry_marker(keyspace, object)
     }
@@ -185,6 +186,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// A value that expires is in no lasting sum, even if its object lasts.
+    #[inline]
     pub(super) fn needs_expiry_marker(
         &self,
         keyspace: &OpenKeyspace<E>,
@@ -198,6 +200,7 @@ impl<E: NodeEnv> Store<E> {
 
     /// Decides whether a merge that changes this node's copy appears in the feed. `written` is the
     /// newest write of the incoming copy.
+    #[inline]
     pub fn choose_logging(
         &self,
         keyspace: &OpenKeyspace<E>,
@@ -308,6 +311,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Called for every object that is written.
+    #[inline]
     pub(super) fn record_fallback_copy(&self, keyspace: &OpenKeyspace<E>, engine_key: &[u8]) {
         if self.context.replica_sets().splits() == 0 {
             return;

@@ -267,7 +267,9 @@ impl<E: NodeEnv> Writes<E> {
                 let rpc_id =
                     self.queue_commit(local.store_object(scratch)?, to_partition(entry.key));
                 let delta = build_delta(write.kind, entry.stored, &scratch.object);
-                let operation = scratch.to_operation(&group.last, delta, &write.options, rpc_id);
+                let object = scratch.object.clone();
+                let operation =
+                    scratch.to_operation(&group.last, (object, delta), &write.options, rpc_id);
                 self.coordinate_member(last, proxy.clone(), entry.key, operation);
                 Ok(())
             }),

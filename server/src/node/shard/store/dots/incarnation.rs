@@ -23,6 +23,7 @@ use crate::node::{CoreMessage, NodeEnv};
 
 impl<E: NodeEnv> Dots<E> {
     /// [`Self::detect_lost_writes`] for a merge, which has decoded both copies.
+    #[inline]
     pub fn compare_own_dots(
         &self,
         keyspace: &OpenKeyspace<E>,

@@ -19,7 +19,7 @@ use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
 use super::Dots;
-use super::wear::WornKey;
+use super::wear::{WornKey, is_worn};
 use crate::node::NodeEnv;
 use crate::node::shard::engine_key::{StoredEntry, to_partition, to_user_key};
 use crate::node::shard::store::key_locks::is_slow_to_update;
@@ -189,11 +189,13 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         if copies.is_empty() {
             return Ok(None);
         }
+        let StoredEntry { key, stored } = self.entry;
+        let own = stored.and_then(|it| ObjectRef::skim(it).ok());
         for copy in copies {
             let copy = ObjectRef::decode(copy).map_err(|_| ReplicaError::Invalid)?;
-            self.dots.detect_lost_writes(self.keyspace, self.entry, &copy.context(), Some(&copy));
+            self.dots.compare_own_dots(self.keyspace, key, own.as_ref(), &copy);
         }
-        let all = self.entry.stored.into_iter().chain(copies.iter().copied());
+        let all = stored.into_iter().chain(copies.iter().copied());
         merge_all(all).map_err(|_| ReplicaError::Corrupt)
     }
 
@@ -211,8 +213,10 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         }
         let last_dot = self.dots.last_dot(to_partition(key));
         let mut applied = step.apply(stored.unwrap_or_default(), last_dot, object)?;
-        WornKey { dots: self.dots, keyspace: self.keyspace.id, key }
-            .trim_write(object, &mut applied)?;
+        if is_worn(object) {
+            WornKey { dots: self.dots, keyspace: self.keyspace.id, key }
+                .trim_write(object, &mut applied)?;
+        }
         if let Some(repetition) = preface.repetition {
             let change = Change { token: step.token(), ..Change::default() };
             repetition.guard_write(

@@ -72,6 +72,11 @@ impl<E: NodeEnv> Ingestions<E> {
         Ingestions(RefCell::default())
     }
 
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+
     /// The ingestion that has locked an engine key.
     pub(super) fn find_owner(
         &self,
