@@ -13,9 +13,9 @@ use mimalloc::MiMalloc;
 const PURGE_DELAY_OPTION: mi_option_t = 15;
 /// `mi_option_allow_thp`, which the bindings lack: whether new arenas ask for huge pages.
 const HUGE_PAGES_OPTION: mi_option_t = 43;
-/// Allocations below 4 KiB are not counted: memory grows through blocks, memtable chunks and
-/// buffers.
-const MIN_COUNTED_BYTES: usize = 4096;
+/// Memory grows through blocks, memtable chunks and buffers. A block ends before the entry that
+/// would exceed its size, so it can have as little as half of that.
+const MIN_COUNTED_BYTES: usize = 2048;
 /// Like `malloc`, `mi_malloc` aligns a block to 16 bytes unless it is smaller.
 const MALLOC_ALIGNMENT_BYTES: usize = 16;
 /// Threads beyond the first 64 share counters.
@@ -56,7 +56,7 @@ pub(super) fn disable_huge_pages() {
     unsafe { mi_option_set_default(HUGE_PAGES_OPTION, 0) };
 }
 
-/// Bytes in allocations of at least 4 KiB.
+/// Bytes in allocations of at least 2 KiB.
 pub(super) fn bytes_in_use() -> usize {
     // One thread may free a block that another allocated: single counters wrap below zero, their
     // sum does not.
@@ -175,11 +175,11 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn memory_freed_by_another_thread_is_subtracted() {
+    fn half_full_block_counts_until_another_thread_frees_it() {
         let before = bytes_in_use();
         let layout = |size| Layout::from_size_align(size, 8).unwrap();
         let small = 100;
-        let large = 1 << 20;
+        let large = coronet_lsm::Options::default().block_bytes / 2;
         // SAFETY: layouts are not empty, and every block is freed once with the layout it has.
         let blocks: Vec<usize> = unsafe {
             let grown = Allocator.alloc(layout(small));
