@@ -285,7 +285,6 @@ impl<E: Env> TableFlush<E> {
     fn push_slice(&mut self, memtable: &Memtable) -> Result<Pause> {
         let mut bytes = 0;
         while let Some(pos) = self.next {
-            memtable.prefetch_after(pos);
             let entry = memtable.entry(pos);
             // The versions of a key are sorted from new to old.
             let newer =
@@ -295,6 +294,7 @@ impl<E: Env> TableFlush<E> {
             self.previous = Some(pos);
             self.next = memtable.next(pos);
             if !is_shadowed {
+                memtable.prefetch_after(pos);
                 let entry = entry.expired_as_delete(self.now);
                 if self.output.is_large(&entry) {
                     return Ok(Pause::LargeValue(pos));
