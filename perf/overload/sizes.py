@@ -5,7 +5,7 @@
 
 The writes are plain ones, or rounds in a linearizable keyspace, of one key or many. The nodes share one CPU, and the
 generator has another. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes
-about 140 s per size.
+about 200 s per size.
 """
 
 import itertools
@@ -28,6 +28,10 @@ PEAK_BYTES = 8 << 20
 # Under overload the generator may have so many in flight, and at most 1,024 requests per connection.
 OVERLOAD_BYTES = 768 << 20
 DEADLINE = "4s"
+# The default cache is a share of the machine, and its first touches of memory would go on through the whole run.
+SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB"}
+# Each run of the generator begins with empty queues, which take seconds to fill with large values.
+OVERLOAD_SECONDS = 20
 MIN_SHARE = 0.8
 
 
@@ -46,7 +50,7 @@ def read_peak_mib(pid: str) -> int:
 def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, keys: int) -> float:
     """Prints one row, and returns its share."""
     os.sched_setaffinity(0, cpus[:1])
-    with start_empty_nodes(build, 3) as nodes:
+    with start_empty_nodes(build, 3, settings=SETTINGS) as nodes:
         os.sched_setaffinity(0, cpus[1:])
         while nodes.run_command(f"keyspace create load {'--linearizable' * is_ordered}", check=False).returncode:
             time.sleep(0.5)
@@ -57,8 +61,8 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, k
         flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
         # New nodes spend most of their time on first touches of memory, and have nothing to compact.
         run_bench(nodes, f"{flood} --seconds 8")
-        peak = run_bench(nodes, f"{closed} --warmup 2 --seconds 6")["throughput"]
-        run = run_bench(nodes, f"{flood} --rate {10 * peak:.0f} --warmup 4 --seconds 6")
+        peak = run_bench(nodes, f"{closed} --warmup 2 --seconds 10")["throughput"]
+        run = run_bench(nodes, f"{flood} --rate {10 * peak:.0f} --seconds {OVERLOAD_SECONDS}")
         memory = max(map(read_peak_mib, nodes.pids))
     share: float = run["throughput"] / peak
     errors = "; ".join(f"{kind}: {count:,}" for kind, count in run["errors"].items())
