@@ -212,7 +212,7 @@ impl FrontEnd {
         context: ReadContext,
         find_order: FindOrder<'_>,
     ) -> usize {
-        self.read_node_requests(input, context, find_order, &|_| None, &|_, _| None)
+        self.read_node_requests(input, context, find_order, &|_| None, script::NodeScripts::OFF)
     }
 
     /// Like [`Self::read_ordered_requests`]. Calls `find_view` only for INFO and CLUSTER.
@@ -223,10 +223,10 @@ impl FrontEnd {
         context: ReadContext,
         find_order: FindOrder<'_>,
         find_view: FindView<'_>,
-        find_scripts: script::FindScripts<'_>,
+        scripts: script::NodeScripts<'_>,
     ) -> usize {
         self.set_time(context.now);
-        let node = NodeState { context, find_order, find_view, find_scripts };
+        let node = NodeState { context, find_order, find_view, scripts };
         let mut at = 0;
         self.has_partial_request = false;
         for _ in 0..MAX_GROUP_REQUESTS {

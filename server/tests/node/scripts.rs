@@ -78,6 +78,17 @@ fn string_that_is_refused_unbuilt_takes_nothing_from_the_share_of_long_scripts()
 }
 
 #[test]
+fn script_of_django_redis_is_cached_like_any_other() {
+    let node = TestNode::new(1);
+    let conn = connect(&node);
+    let source = "\nreturn redis.call('INCRBY', KEYS[1], ARGV[1])\n";
+    let words = ["EVAL", source, "1", "k", "2"].map(|it| format!("${}\r\n{it}\r\n", it.len()));
+    assert_eq!(conn.exchange_text(format!("*5\r\n{}", words.concat())), ":2\r\n");
+    let again = "EVALSHA 1567a35c89b2e6403233513ce868d9c80938dbd2 1 k 3\r\n";
+    assert_eq!(conn.exchange_text(again), ":5\r\n");
+}
+
+#[test]
 fn short_texts_cannot_fill_the_memory_with_replies() {
     let node = TestNode::new(1);
     let pipeline =

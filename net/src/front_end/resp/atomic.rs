@@ -177,7 +177,7 @@ pub(super) struct BatchTask {
     pub(super) is_transaction: bool,
     /// Until the batch has been sent again.
     pub(super) key: Option<Vec<u8>>,
-    /// A word before the errors of the node, but not before those of the commands.
+    /// A word before the errors of the node, except for a missing right.
     pub(super) error_prefix: Option<&'static str>,
 }
 

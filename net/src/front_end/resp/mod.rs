@@ -49,7 +49,7 @@ use mutate::BatchQueue;
 use parse::{CommandLimits, CommandParser};
 use reply::Encoder;
 use requests::Requests;
-use script::FindScripts;
+use script::NodeScripts;
 pub use select::{find_database, is_database};
 use session::Session;
 use task::Task;
@@ -68,7 +68,7 @@ pub(super) struct NodeState<'a> {
     pub context: ReadContext,
     pub find_order: FindOrder<'a>,
     pub find_view: FindView<'a>,
-    pub find_scripts: FindScripts<'a>,
+    pub scripts: NodeScripts<'a>,
 }
 
 /// The RESP state of one client connection.

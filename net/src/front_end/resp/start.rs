@@ -152,7 +152,7 @@ impl RespConnection {
             }
             Command::Script(script) => {
                 let caller = Caller {
-                    find_scripts: node.find_scripts,
+                    scripts: node.scripts,
                     is_resp3: self.session.is_resp3,
                     max_bytes: self.limits.max_value as usize,
                 };

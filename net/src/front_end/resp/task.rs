@@ -346,7 +346,10 @@ impl Task {
             (Task::Combine(combine), _) => combine.write_reply(encoder),
             (Task::Keys(keys), _) => keys.write_reply(encoder),
             (Task::Select(select), _) => select.write_reply(last, encoder),
-            (Task::Batch(batch), Status::Error(code)) if let Some(prefix) = batch.error_prefix => {
+            (Task::Batch(batch), Status::Error(code))
+                if let Some(prefix) = batch.error_prefix
+                    && code != ErrorCode::Denied =>
+            {
                 encoder.write_error(&format!("{prefix} {}", format_error(code, last.body)));
             }
             // Under cluster version 1 no type changes.

@@ -25,14 +25,19 @@ const MAX_SOURCE_BYTES: usize = 16 << 10;
 const COMPILE_ERROR: &[u8] = b"-ERR Error compiling script";
 const SECOND_KEY_REASON: &str = "a script is atomic on one key only, which it names as KEYS[1]";
 
-/// Returns `None` if scripts are off, and the text of the reply if the user lacks a right on the key.
-pub type FindScripts<'a> =
-    &'a dyn Fn(KeyspaceId, Option<&[u8]>) -> Option<Result<ScriptPermit, String>>;
+/// Returns whether the user may write the key, or the text of the reply if it may run no script there.
+type Authorize<'a> = &'a dyn Fn(KeyspaceId, Option<&[u8]>) -> Result<bool, String>;
 
-#[derive(Debug)]
-pub struct ScriptPermit {
-    pub cache: Arc<ScriptCache>,
-    pub can_write: bool,
+/// What scripts ask of their node.
+#[derive(Clone, Copy)]
+pub struct NodeScripts<'a> {
+    /// Returns `None` if scripts are off.
+    pub find_cache: &'a dyn Fn() -> Option<Arc<ScriptCache>>,
+    pub authorize: Authorize<'a>,
+}
+
+impl NodeScripts<'_> {
+    pub(crate) const OFF: Self = NodeScripts { find_cache: &|| None, authorize: &|_, _| Ok(false) };
 }
 
 /// phpredis raises no exception at an error that begins with ERR.
@@ -57,7 +62,7 @@ pub(super) struct ScriptCommand<'a> {
 
 /// What a script needs to know of its connection.
 pub(super) struct Caller<'a> {
-    pub(super) find_scripts: FindScripts<'a>,
+    pub(super) scripts: NodeScripts<'a>,
     pub(super) is_resp3: bool,
     pub(super) max_bytes: usize,
 }
@@ -120,20 +125,24 @@ impl<'a> ScriptCommand<'a> {
         encoder: &mut Encoder<'_>,
     ) -> Result<Option<Task>, String> {
         let ScriptCommand { name, verb, key, arguments } = self;
+        let cache = (caller.scripts.find_cache)();
         if let (Verb::Run { source, is_sha: false, access: ScriptAccess::Write }, Some(key)) =
             (&verb, key)
             && let Some(batch) =
                 django::translate_increment(source, &arguments, requests.now / 1000)
         {
+            if let Some(cache) = cache {
+                cache.add(source);
+            }
             return Ok(Some(Task::start_batch(id, key, Box::new(batch), requests)));
         }
-        let Some(permit) = (caller.find_scripts)(requests.keyspace, key) else {
+        let Some(cache) = cache else {
             return Err(format!(
                 "UNSUPPORTED ERR {name} is not supported: there are no scripts; use SET with NX or \
                  IFEQ, DELIFEQ, or MULTI on one key, or turn on resp.scripts"
             ));
         };
-        let ScriptPermit { cache, can_write } = permit?;
+        let can_write = (caller.scripts.authorize)(requests.keyspace, key)?;
         let (sha, source, access) = match verb {
             Verb::Run { source: sha, is_sha: true, access } => {
                 let (sha, source) = cache.get(sha).ok_or("NOSCRIPT No matching script.")?;

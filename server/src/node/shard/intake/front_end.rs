@@ -1,7 +1,7 @@
 //! Connections of HTTP and Redis clients, which a [`FrontEnd`] translates to the binary protocol.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::front_end::script::ScriptPermit;
+use coronet_net::front_end::script::NodeScripts;
 use coronet_net::front_end::view::Topic;
 use coronet_net::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 
@@ -58,25 +58,17 @@ impl<E: NodeEnv> Intake<E> {
                         .filter(|_| conn.session.as_ref().is_none_or(|it| it.can_read_stats())),
                     Topic::Nodes => self.resp.view().inspect(|_| self.resp.record_cluster_client()),
                 };
-                let find_scripts = |keyspace, key: Option<&[u8]>| {
-                    let cache = self.resp.scripts()?;
-                    Some(
-                        match self.connections.authorize_script(
-                            conn.session.as_deref(),
-                            keyspace,
-                            key,
-                        ) {
-                            Ok(can_write) => Ok(ScriptPermit { cache, can_write }),
-                            Err(error) => Err(format!("NOPERM {}: {}", error.code, error.text)),
-                        },
-                    )
+                let authorize = |keyspace, key: Option<&[u8]>| {
+                    self.connections
+                        .authorize_script(conn.session.as_deref(), keyspace, key)
+                        .map_err(|error| format!("NOPERM {}: {}", error.code, error.text))
                 };
                 let used = front_end.read_node_requests(
                     &bytes[at..],
                     context,
                     &find_order,
                     &find_view,
-                    &find_scripts,
+                    NodeScripts { find_cache: &|| self.resp.scripts(), authorize: &authorize },
                 );
                 at += used;
                 if used == 0 && !front_end.has_frames() {
