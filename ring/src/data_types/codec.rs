@@ -9,8 +9,10 @@
 //! | receipts | list of dot and the fields of a [`Receipt`]; the two times of evicted ones, u64 |
 //! | expiry | list of at most one: timestamp u64, expiry u64 |
 
+use std::collections::BTreeMap;
+
 use super::notes::{list_notes, read_notes};
-use super::receipts::{Receipt, Receipts};
+use super::receipts::{MAX_RECEIPTS, Receipt, Receipts};
 use super::state::{ChosenExpiry, Content, Entry, EntryKey, Removal, TypedState};
 use crate::bytes::Reader;
 use crate::causality::dot::DOT_BYTES;
@@ -90,7 +92,7 @@ fn read_state<'a>(
     read_dot: impl Fn(&mut Reader<'a>) -> Option<Dot>,
 ) -> Option<TypedState<'a>> {
     let seen = read_list(reader, &read_dot)?;
-    let entries = read_list(reader, |reader| {
+    let entries = read_map(reader, |reader| {
         let key = EntryKey { path: read_bytes(reader)?, dot: read_dot(reader)? };
         Some((key, read_content(reader)?))
     })?;
@@ -101,7 +103,7 @@ fn read_state<'a>(
         Some((dot, Removal { hlc, seen, prefixes: read_list(reader, read_bytes)? }))
     })?;
     let receipts = Receipts {
-        by_dot: read_list(reader, |reader| Some((read_dot(reader)?, read_receipt(reader)?)))?,
+        by_dot: read_map(reader, |reader| Some((read_dot(reader)?, read_receipt(reader)?)))?,
         evicted_until: reader.u64()?,
         retries_evicted_until: reader.u64()?,
     };
@@ -249,6 +251,19 @@ pub(super) fn write_list<T>(
 ) {
     into.extend_from_slice(&(items.len() as u32).to_le_bytes()); // a frame is below 4 GiB
     items.for_each(|item| write_item(item, into));
+}
+
+/// [`read_list`] with room for the items of a busy counter.
+fn read_map<'a, K: Ord, V>(
+    reader: &mut Reader<'a>,
+    read_item: impl Fn(&mut Reader<'a>) -> Option<(K, V)>,
+) -> Option<BTreeMap<K, V>> {
+    let count = reader.u32()? as usize;
+    let mut items = Vec::with_capacity(count.min(4 * MAX_RECEIPTS));
+    for _ in 0..count {
+        items.push(read_item(reader)?);
+    }
+    Some(items.into_iter().collect())
 }
 
 /// Allocates per item that it has read, so a forged count reserves no memory.
