@@ -8,7 +8,7 @@ use super::draft::{Draft, DraftWrite};
 use super::operation::{Terms, Write};
 use super::record::RecordValue;
 use super::request::{Action, Condition, ConditionalWrite};
-use super::script::{Interpreter, ScriptCall, ScriptInput};
+use super::script::{ScriptCall, ScriptInput, ScriptRunner};
 use crate::causality::repetition::Repetition;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
@@ -33,7 +33,7 @@ pub(super) struct Stamp<'a> {
     /// An extension needs a [reservation](crate::causality::reservation) first.
     pub must_reserve: bool,
     /// Without one, scripts are refused.
-    pub interpreter: Option<&'a dyn Interpreter>,
+    pub runner: Option<&'a dyn ScriptRunner>,
 }
 
 impl Stamp<'_> {
@@ -358,7 +358,7 @@ impl<'a> Subject<'a> {
         call: &ScriptCall<'_>,
         into: &mut Vec<u8>,
     ) -> Result<(AppliedChange, Vec<u8>), ChangeError> {
-        let interpreter = self.stamp.interpreter.ok_or(MutationError::Malformed)?;
+        let runner = self.stamp.runner.ok_or(MutationError::Malformed)?;
         let input = ScriptInput {
             draft: self.start_draft(),
             now: self.stamp.clock.wall_micros,
@@ -366,7 +366,7 @@ impl<'a> Subject<'a> {
             seed: xxh3_64(&self.write.token),
             bytes: self.write.body.len() + call.key.map_or(0, |_| self.object.as_bytes().len()),
         };
-        let result = interpreter.run(call, input);
+        let result = runner.run(call, input);
         let draft = result.draft.unwrap_or_default();
         let applied = self.apply_draft(&draft, result.has_expiry, into)?;
         Ok((applied, result.reply))

@@ -67,7 +67,7 @@ pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::{Ballots, World};
 #[doc(hidden)]
-pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult};
+pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner};
 #[doc(hidden)]
 pub use sequence::Decisions;
 #[doc(hidden)]

@@ -342,12 +342,14 @@ impl Round {
         let (current, cycle) = survey.find_current(self.cycle)?;
         self.register.refusals.clone_from(&survey.latest().refusals);
         let reading = world.ballots.clock.map(|clock| clock.read(world.now)).unwrap_or_default();
+        let interpreter = world.ballots.interpreter.clone();
+        let runner = interpreter.as_deref().map(Interpreter::start_round);
         let stamp = Stamp {
             last_dot: Dot::new(world.ballots.actor, self.register.ballot - 1),
             clock: TokenClock::new(survey.wall_micros(), reading, survey.is_time_unsteady()),
             stable_point: survey.stable_point(),
             must_reserve: !self.is_alone(),
-            interpreter: world.ballots.interpreter.as_deref(),
+            runner: runner.as_deref(),
         };
         let mut changed = None;
         self.result = Progress::Next(None);

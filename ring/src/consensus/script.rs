@@ -80,8 +80,13 @@ pub struct ScriptResult {
     pub has_expiry: bool,
 }
 
-/// A repeated round runs its scripts again, so a run must have no effect but its result.
 pub trait Interpreter: Debug + Send + Sync + RefUnwindSafe {
+    fn start_round(&self) -> Box<dyn ScriptRunner + '_>;
+}
+
+/// Runs the scripts of one round. A repeated round runs them again, so a run must have no effect but
+/// its result.
+pub trait ScriptRunner: Debug {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult;
 }
 

@@ -57,7 +57,9 @@ impl LoneRound {
         register: &mut Register,
     ) -> Result<Decisions, ObjectError> {
         let last_dot = Dot::new(self.actor, self.ballot - 1);
-        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false, interpreter };
+        let runner = interpreter.map(Interpreter::start_round);
+        let runner = runner.as_deref();
+        let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false, runner };
         let operations = self.operations.iter().map(|operation| (operation, false));
         decide_in_turn(operations, current, stamp, &mut register.refusals)
     }

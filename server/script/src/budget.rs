@@ -112,8 +112,8 @@ impl Budget {
     }
 }
 
-pub(crate) fn enforce_limits(lua: &Lua, run: &Rc<Run>) -> mlua::Result<()> {
-    let (max_bytes, run) = (run.budget.limits.memory_bytes, Rc::clone(run));
+pub(crate) fn enforce_limits(lua: &Lua, run: &Rc<Run>, earlier_bytes: usize) -> mlua::Result<()> {
+    let (max_bytes, run) = (earlier_bytes + run.budget.limits.memory_bytes, Rc::clone(run));
     let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_HOOK);
     let passed = Cell::new(0);
     lua.set_global_hook(triggers, move |lua, _| {

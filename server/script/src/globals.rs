@@ -90,7 +90,7 @@ fn build_global(lua: &Lua, globals: &Table, name: &str, run: &Rc<Run>) -> mlua::
     match name {
         "redis" | "server" => commands::build_library(lua, run).map(Value::Table),
         "string" => open_strings(lua, run).map(Value::Table),
-        "math" => open_math(lua, run.seed).map(Value::Table),
+        "math" => open_math(lua, run).map(Value::Table),
         "table" => lua.load_std_libs(StdLib::TABLE).and_then(|()| run_builtin(lua, TABLE, run)),
         "pcall" => run_builtin(lua, PCALL, run),
         "xpcall" => run_builtin(lua, XPCALL, run),
@@ -118,6 +118,7 @@ fn run_builtin(lua: &Lua, source: &str, run: &Rc<Run>) -> mlua::Result<Value> {
 }
 
 fn open_strings(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
+    run.has_shared_table.set(true);
     if let Some(open) = lua.globals().raw_get("string")? {
         return Ok(open);
     }
@@ -129,10 +130,11 @@ fn open_strings(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
 }
 
 /// The real generator has one state for the whole process.
-fn open_math(lua: &Lua, seed: u64) -> mlua::Result<Table> {
+fn open_math(lua: &Lua, run: &Run) -> mlua::Result<Table> {
+    run.has_shared_table.set(true);
     lua.load_std_libs(StdLib::MATH)?;
     let math: Table = lua.globals().raw_get("math")?;
-    let state = Rc::new(Cell::new(seed));
+    let state = Rc::new(Cell::new(run.seed));
     let seeded = Rc::clone(&state);
     let set_seed = move |_: &Lua, seed: f64| {
         seeded.set(seed.to_bits());

@@ -1,10 +1,11 @@
 //! Runs one Lua script of a Redis client within limits. Decision 0092 has the reasons.
 //!
-//! Each run has an interpreter of its own, which never collects garbage. The script sees only what
-//! `globals` hands out, and its key only through its [`Host`] (`commands`). It pays for its work from
-//! a `budget`, also for that of `strings` and their `pattern`s. `reply` encodes what it returns.
+//! The runs of a [`Sandbox`] share an interpreter, which never collects garbage. A script sees only
+//! what `globals` builds for it, and its key only through its [`Host`] (`commands`). It pays for its work
+//! from a `budget`, also for that of `strings` and their `pattern`s. `reply` encodes what it returns.
 //!
-//! Invariant: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
+//! Invariants: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
+//! No table that one script can reach is reachable for another.
 #![doc(hidden)]
 
 mod budget;
@@ -17,7 +18,7 @@ mod strings;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use mlua::chunk::ChunkMode;
@@ -28,6 +29,8 @@ pub use budget::{CpuClock, Limits, Stop};
 
 /// The name of the script in errors, as in Valkey.
 const CHUNK_NAME: &str = "@user_script";
+/// An interpreter with more memory, most of it garbage, runs no further script.
+const MAX_REUSED_BYTES: usize = 128 << 10;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Script<'a> {
@@ -55,35 +58,59 @@ pub struct Outcome {
     pub cpu_micros: u64,
 }
 
-/// What the functions of an interpreter share.
+/// What the functions of one run share.
 struct Run {
     budget: Budget,
     host: RefCell<Host>,
     seed: u64,
+    /// The script has got a table of which the interpreter has only one.
+    has_shared_table: Cell<bool>,
 }
 
-pub fn run_script(script: &Script<'_>, limits: Limits, host: Host) -> Outcome {
-    let run = Rc::new(Run { budget: Budget::new(limits), host: host.into(), seed: script.seed });
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default());
-    let reply = lua.clone().and_then(|lua| evaluate(&lua, script, &run)).unwrap_or_else(|error| {
-        let text = errors::describe_error(&error, &run.budget);
-        reply::encode_error(format!("ERR {text}").as_bytes())
-    });
-    let memory_bytes = lua.map_or(0, |lua| lua.used_memory());
-    let (steps, cpu_micros) = (run.budget.steps(), run.budget.measure_cpu());
-    Outcome {
-        reply: run.budget.take_stop().map_or(Ok(reply), Err),
-        steps,
-        memory_bytes,
-        cpu_micros,
+/// Runs scripts one after the other. A new interpreter for each would double the time of a short one.
+#[derive(Debug, Default)]
+pub struct Sandbox {
+    spare: RefCell<Option<Lua>>,
+}
+
+impl Sandbox {
+    pub fn run_script(&self, script: &Script<'_>, limits: Limits, host: Host) -> Outcome {
+        let (budget, has_shared_table) = (Budget::new(limits), Cell::new(false));
+        let run = Rc::new(Run { budget, host: host.into(), seed: script.seed, has_shared_table });
+        let lua = self
+            .spare
+            .take()
+            .map_or_else(|| Lua::new_with(StdLib::NONE, LuaOptions::default()), Ok);
+        let measure_memory = || lua.as_ref().map_or(0, Lua::used_memory);
+        let before = measure_memory();
+        let reply = lua.clone().and_then(|lua| evaluate(&lua, script, &run));
+        let after = measure_memory();
+        let is_reusable = reply.is_ok()
+            && run.budget.check_running().is_ok()
+            && !run.has_shared_table.get()
+            && after <= MAX_REUSED_BYTES;
+        let reply = reply.unwrap_or_else(|error| {
+            let text = errors::describe_error(&error, &run.budget);
+            reply::encode_error(format!("ERR {text}").as_bytes())
+        });
+        self.spare.replace(lua.ok().filter(|_| is_reusable));
+        Outcome {
+            reply: run.budget.take_stop().map_or(Ok(reply), Err),
+            steps: run.budget.steps(),
+            memory_bytes: after.saturating_sub(before),
+            cpu_micros: run.budget.measure_cpu(),
+        }
     }
 }
 
 fn evaluate(lua: &Lua, script: &Script<'_>, run: &Rc<Run>) -> mlua::Result<Vec<u8>> {
     lua.gc_stop();
+    // The memory and the limit of earlier runs do not count.
+    let earlier_bytes = lua.used_memory();
+    lua.set_memory_limit(0)?;
     let globals = globals::build_globals(lua, script, run)?;
     let (xpcall, handler) = (lua.globals().raw_get("xpcall")?, errors::build_handler(lua, run)?);
-    budget::enforce_limits(lua, run)?;
+    budget::enforce_limits(lua, run, earlier_bytes)?;
     let chunk = lua.load(script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
     let main = chunk.set_environment(globals).into_function()?;
     if script.is_check {

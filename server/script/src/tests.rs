@@ -11,10 +11,21 @@ const LIMITS: Limits = Limits {
 };
 
 /// The only command replies with its argument as it is.
-fn run_with(source: &str, limits: Limits) -> Result<String, Stop> {
+fn run_in(sandbox: &Sandbox, source: &str, limits: Limits) -> Result<String, Stop> {
     let host = Box::new(|words: &[Vec<u8>]| words.get(1).cloned().ok_or("no reply".to_owned()));
     let script = Script { source: source.as_bytes(), ..Script::default() };
-    run_script(&script, limits, host).reply.map(|it| String::from_utf8_lossy(&it).into_owned())
+    sandbox
+        .run_script(&script, limits, host)
+        .reply
+        .map(|it| String::from_utf8_lossy(&it).into_owned())
+}
+
+/// Another script has used the interpreter before.
+fn run_with(source: &str, limits: Limits) -> Result<String, Stop> {
+    let sandbox = Sandbox::default();
+    run_in(&sandbox, "return redis.call('x', '+OK\\r\\n')", LIMITS).unwrap();
+    assert!(sandbox.spare.borrow().is_some());
+    run_in(&sandbox, source, limits)
 }
 
 fn run(source: &str) -> Result<String, Stop> {
@@ -28,6 +39,32 @@ fn replies_of_commands_come_back_as_they_were() {
     }
     let raised = run("\nreturn redis.call('x', '-BAD x')");
     assert_eq!(raised.unwrap(), "-BAD x script: on @user_script:2.\r\n");
+}
+
+#[test]
+fn script_leaves_nothing_in_any_table_for_the_next_one() {
+    let sandbox = Sandbox::default();
+    let names = ["_G", "KEYS", "ARGV", "redis", "server", "string", "math", "table"];
+    let indirect = ["getmetatable(redis)", "(''):len() and getmetatable('').__index"];
+    for table in names.into_iter().chain(indirect) {
+        let source =
+            format!("local t = {table} local old = rawget(t, 'x') rawset(t, 'x', 1) return old");
+        for _ in 0..2 {
+            assert_eq!(run_in(&sandbox, &source, LIMITS).unwrap(), "$-1\r\n", "{table}");
+        }
+    }
+}
+
+#[test]
+fn garbage_of_earlier_scripts_is_bounded_and_takes_nothing_from_the_limit() {
+    let sandbox = Sandbox::default();
+    let limits = Limits { memory_bytes: 32 << 10, ..LIMITS };
+    for _ in 0..50 {
+        let reply = run_in(&sandbox, "for _ = 1, 200 do local _ = {} end return 1", limits);
+        assert_eq!(reply.unwrap(), ":1\r\n");
+        assert!(sandbox.spare.borrow().iter().all(|lua| lua.used_memory() <= MAX_REUSED_BYTES));
+    }
+    assert_eq!(run_in(&sandbox, "for _ = 1, 999 do local _ = {} end", limits), Err(Stop::Memory));
 }
 
 #[test]

@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use coronet_net::ErrorCode;
 use coronet_net::front_end::script::{ScriptHost, describe_script_refusal};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult};
-use coronet_script::{CpuClock, Limits, Outcome, Script, Stop, run_script};
+use coronet_ring::consensus::{
+    Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner,
+};
+use coronet_script::{CpuClock, Limits, Outcome, Sandbox, Script, Stop};
 
 use crate::node::NodeEnv;
 
@@ -54,21 +56,33 @@ pub(super) fn new_interpreter(env: &impl NodeEnv) -> Arc<dyn Interpreter> {
 }
 
 impl Interpreter for CoreInterpreter {
+    fn start_round(&self) -> Box<dyn ScriptRunner + '_> {
+        Box::new(RoundRunner { core: self, sandbox: Sandbox::default() })
+    }
+}
+
+#[derive(Debug)]
+struct RoundRunner<'a> {
+    core: &'a CoreInterpreter,
+    sandbox: Sandbox,
+}
+
+impl ScriptRunner for RoundRunner<'_> {
     fn run(&self, call: &ScriptCall<'_>, input: ScriptInput) -> ScriptResult {
         let ScriptInput { now, seed, .. } = input;
-        let debt = self.paid_off_at.load(Ordering::Relaxed).saturating_sub(now);
+        let debt = self.core.paid_off_at.load(Ordering::Relaxed).saturating_sub(now);
         let debt = if debt < IMPOSSIBLE_DEBT_MICROS { debt } else { 0 };
         let is_busy = debt > MAX_DEBT_MICROS;
         if is_busy && call.source.len() > MAX_SHORT_SOURCE_BYTES {
             return refuse(&describe_busy());
         }
-        let [short, long] = [SHORT, LONG].map(|it| self.extend_limits(it, input.bytes));
+        let [short, long] = [SHORT, LONG].map(|it| self.core.extend_limits(it, input.bytes));
         let limits = if is_busy { short } else { long };
         let host = ScriptHost::new(call, input, long.reply_bytes);
         let host = Rc::new(RefCell::new(host));
-        let outcome = run_call(call, limits, seed, Rc::clone(&host));
+        let outcome = run_call(&self.sandbox, call, limits, seed, Rc::clone(&host));
         if let Some(cost) = estimate_cost(&outcome, &short).filter(|_| !is_busy) {
-            self.paid_off_at.store(now + debt + cost * DEBT_PER_MICRO, Ordering::Relaxed);
+            self.core.paid_off_at.store(now + debt + cost * DEBT_PER_MICRO, Ordering::Relaxed);
         }
         let ScriptHost { draft, has_expiry, .. } = &mut *host.borrow_mut();
         let draft = Some(std::mem::take(draft));
@@ -99,6 +113,7 @@ impl CoreInterpreter {
 }
 
 fn run_call(
+    sandbox: &Sandbox,
     call: &ScriptCall<'_>,
     limits: Limits,
     seed: u64,
@@ -112,7 +127,11 @@ fn run_call(
         is_check: call.access == ScriptAccess::None,
         seed,
     };
-    run_script(&script, limits, Box::new(move |words| host.borrow_mut().execute_command(words)))
+    sandbox.run_script(
+        &script,
+        limits,
+        Box::new(move |words| host.borrow_mut().execute_command(words)),
+    )
 }
 
 /// In microseconds; `None` for a short script.
