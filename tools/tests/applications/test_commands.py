@@ -10,6 +10,8 @@ from django.conf import settings
 from django_redis.cache import RedisCache
 from nodes import Connection, Nodes, ask, wait_until
 
+settings.configure()
+
 
 class Discovery(unittest.TestCase):
     def test_shares_follow_addresses_drains_and_failures(self) -> None:
@@ -104,7 +106,6 @@ class Commands(unittest.TestCase):
 
 class DjangoRedis(unittest.TestCase):
     def test_increments_need_no_scripts_and_raise_without_a_majority(self) -> None:
-        settings.configure()
         with Nodes(3, resp_scripts="off") as nodes, ThreadPoolExecutor(12) as pool:
             stores = [RedisCache(f"redis://127.0.0.1:{port}", {}) for port in nodes.ports]
             self.assertRaises(ValueError, stores[0].incr, "visits")
