@@ -39,7 +39,7 @@ fn crowds_get_one_order() {
 #[test]
 fn crowds_find_seeded_bugs() {
     for (bug, first) in
-        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 20), (Bug::RiderNotInDoubt, 51)]
+        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 29), (Bug::RiderNotInDoubt, 87)]
     {
         let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
         let seed = (first..300).chain(0..first).find(finds);
