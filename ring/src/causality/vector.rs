@@ -27,7 +27,7 @@ impl VersionVector {
         Self { entries }
     }
 
-    /// [`Self::from_sorted`] in half the instructions.
+    /// [`Self::from_sorted`] without a loop for inline entries.
     #[inline]
     pub(crate) fn from_encoded(encoded: &[[u8; DOT_BYTES]]) -> Self {
         if encoded.len() > INLINE_ENTRIES {

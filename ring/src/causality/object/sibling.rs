@@ -21,7 +21,7 @@ pub struct SiblingRef<'a> {
     pub dot: Dot,
     pub hlc: Hlc,
     pub tombstone: bool,
-    /// A later write superseded this one under another dot, see [`ObjectRef::current`].
+    /// A later write superseded this one under another dot, see [`super::ObjectRef::current`].
     pub repeated: bool,
     /// The value is the state of a [data type](crate::data_types).
     pub typed: bool,
@@ -63,7 +63,7 @@ impl<'a> SiblingRef<'a> {
         self.expiry == Expiry::NEVER
     }
 
-    /// A tombstone without a time only records a [touch](super::touch).
+    /// A tombstone without a time only records a [touch](crate::causality::touch).
     pub fn is_touch_marker(&self) -> bool {
         self.tombstone && !self.typed && self.hlc == Hlc(0)
     }
