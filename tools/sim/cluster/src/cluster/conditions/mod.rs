@@ -53,8 +53,8 @@ pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
     let crowds = Crowds::start(&mut world);
     inject_faults(&mut world, CROWD_TIME);
     world.sim.block_on(crowds.stop());
-    // Clients learn of the nodes that have started only while the world runs.
     world.run_for(CROWD_TIME);
+    wait_for_starts(&mut world);
     membership::wait_until_settled(&mut world);
     world.sim.block_on(crowds.check_results());
     world.build_report()
@@ -71,9 +71,18 @@ pub fn run_scripts(seed: u64, bug: Option<Bug>) -> (Report, u64) {
     inject_faults(&mut world, SCRIPT_TIME);
     ordered.wait_for_end(&mut world);
     world.run_for(SCRIPT_TIME);
+    wait_for_starts(&mut world);
     membership::wait_until_settled(&mut world);
     ordered.check_results(&world);
     (world.build_report(), ordered.applied_scripts())
+}
+
+/// Clients learn of the nodes that have started only while the world runs, and a start waits for the
+/// operations that hung before its disk was healed.
+fn wait_for_starts(world: &mut World) {
+    if world.directory.borrow().iter().any(Option::is_none) {
+        world.run_for(QUIESCE_TIME);
+    }
 }
 
 /// Each host in turn gets the requests of the next one, but its replies are lost. Random faults seldom
