@@ -42,6 +42,7 @@ impl Row<'_> {
         Self::compute_bytes(self.key.len(), self.value.len())
     }
 
+    #[inline]
     pub fn is_for(&self, namespace: RowNamespace, key: &[u8]) -> bool {
         self.namespace == namespace && self.key == key
     }
@@ -147,6 +148,7 @@ impl RowArena {
         RowPtr(Self::first_unit(slot) + (at / ROW_ALIGN_BYTES) as u64)
     }
 
+    #[inline]
     pub fn row(&self, ptr: RowPtr) -> Row<'_> {
         let (slot, at) = Self::locate_row(ptr);
         decode_row(&self.slots[slot], at)

@@ -57,10 +57,12 @@ pub(crate) struct RowCache {
     set_count: usize,
 }
 
+#[inline]
 fn hash_row(namespace: RowNamespace, hash: u64) -> u64 {
     hash ^ u64::from(namespace.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
+#[inline]
 fn extract_tag(hash: u64) -> u64 {
     (hash >> TAG_SHIFT) & ((1 << (63 - TAG_SHIFT)) - 1)
 }
@@ -82,6 +84,7 @@ impl RowCache {
     }
 
     /// `hash` is the [`crate::key_hash`] of the key.
+    #[inline]
     pub fn get(&self, namespace: RowNamespace, key: &[u8], hash: u64) -> Option<EntryRef<'_>> {
         let hash = hash_row(namespace, hash);
         let entry = self.find_entry(hash, |row| row.is_for(namespace, key))?;
@@ -93,6 +96,7 @@ impl RowCache {
     }
 
     /// The index entry of the row with this hash for which `is_match` holds.
+    #[inline]
     fn find_entry(&self, hash: u64, is_match: impl Fn(&Row<'_>) -> bool) -> Option<&Cell<u64>> {
         let set = &self.sets[self.select_set(hash)?];
         let tag = extract_tag(hash);
@@ -102,11 +106,13 @@ impl RowCache {
         })
     }
 
+    #[inline]
     fn select_set(&self, hash: u64) -> Option<usize> {
         Some(hash as usize & self.sets.len().checked_sub(1)?)
     }
 
     /// First step of a prefetch for [`RowCache::get`]: the index set.
+    #[inline]
     pub fn prefetch_index(&self, namespace: RowNamespace, hash: u64) {
         if let Some(set) = self.select_set(hash_row(namespace, hash)) {
             prefetch(&self.sets[set]);
@@ -115,6 +121,7 @@ impl RowCache {
 
     /// Second step of a prefetch: the start of the row with the key's tag, and its address
     /// translation. Returns whether there is such a row.
+    #[inline]
     pub fn prefetch_head(&self, namespace: RowNamespace, hash: u64) -> bool {
         let found = self.find_by_tag(namespace, hash);
         found.into_iter().for_each(|entry| self.arena.prefetch_head(decode_row_ptr(entry)));
@@ -129,6 +136,7 @@ impl RowCache {
     }
 
     /// The first index entry whose tag matches the key's hash.
+    #[inline]
     fn find_by_tag(&self, namespace: RowNamespace, hash: u64) -> Option<u64> {
         let hash = hash_row(namespace, hash);
         let tag = extract_tag(hash);
@@ -275,6 +283,7 @@ impl RowCache {
     }
 }
 
+#[inline]
 fn has_tag(entry: u64, tag: u64) -> bool {
     entry & ADDRESS_MASK != 0 && (entry & !USED_BIT) >> TAG_SHIFT == tag
 }
@@ -283,6 +292,7 @@ fn has_address(entry: u64, ptr: RowPtr) -> bool {
     entry & ADDRESS_MASK == ptr.0 + 1
 }
 
+#[inline]
 fn decode_row_ptr(entry: u64) -> RowPtr {
     RowPtr((entry & ADDRESS_MASK) - 1)
 }

@@ -67,7 +67,7 @@ impl<E: NodeEnv> Requests<E> {
         self.route_request(request, &keyspace, reply, out)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn route_request(
         &self,
         request: &DecodedRequest<'_>,
