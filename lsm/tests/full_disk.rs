@@ -82,6 +82,26 @@ fn full_disk_frees_the_wal_that_a_quiet_keyspace_holds() {
     });
 }
 
+#[test]
+fn full_disk_frees_the_wal_that_hot_keys_hold() {
+    let sim = Sim::new(1);
+    let env = &sim.node_env("a");
+    sim.block_on(async {
+        let options =
+            Options { max_wal_bytes: 8 << 20, memtable_bytes: 256 << 10, ..build_options() };
+        let engine = open_engine(env, options).await;
+        let capacity = Some(env.disk().used() + 1_500_000);
+        env.disk().set_faults(Faults { capacity, ..Faults::none() });
+        for n in 0..1000 {
+            if put_key(env, &engine, n % 50).await.is_err() {
+                env.sleep(Duration::from_secs(5)).await;
+                put_key(env, &engine, n % 50).await.unwrap();
+            }
+        }
+        assert!(engine.stats().writes_disk_full > 0);
+    });
+}
+
 /// Leaves no free space.
 fn freeze_disk_usage(env: &SimEnv) {
     let capacity = Some(env.disk().used());

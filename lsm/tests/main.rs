@@ -41,6 +41,7 @@ mod prefix_filter;
 mod quarantine;
 mod read_latency;
 mod restored_ranges;
+mod reuse;
 mod revisions;
 mod saturation;
 mod stats;

@@ -7,7 +7,8 @@ use coronet_sim::{Latency, Sim};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-const KEYS: u64 = 20_000;
+/// With more, a compaction can last until writers are under pressure, and its operations then grow.
+const KEYS: u64 = 18_000;
 const BATCH_ENTRIES: u64 = 16;
 
 /// The writes of about 20 MB/s are a burst, so level 0 collects runs. One operation of 2 MiB would

@@ -214,14 +214,16 @@ impl<E: Env> EngineInner<E> {
         }
     }
 
-    /// A few records of a quiet keyspace hold all later segments. Their flush needs little space.
+    /// A few records of a quiet keyspace or of hot keys hold all later segments. Their flush needs less
+    /// space than it frees.
     fn flush_pinning_keyspaces(&self) {
         let newest_floor = self.wal.find_floor_after(self.wal.last_seq());
         let is_pinning = |first: Seq| self.wal.find_floor_after(Seq(first.0 - 1)) < newest_floor;
+        let max_bytes = self.wal.measure_sealed_bytes().max(self.options.wal_segment_bytes) / 2;
         for tree in self.all_trees() {
             let memtables = tree.memtables.borrow();
             let is_due = memtables.immutable_count() == 0
-                && memtables.active_bytes() as u64 <= self.options.wal_segment_bytes / 2
+                && memtables.active_bytes() as u64 <= max_bytes
                 && memtables.oldest_entry(false).is_some_and(is_pinning);
             drop(memtables);
             if is_due {

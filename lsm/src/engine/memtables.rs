@@ -91,10 +91,16 @@ impl MemtableSet {
     }
 
     /// Inserts an entry with a higher sequence number than all before. `hash` is the [`key_hash`]
-    /// of its key; `wall_micros` reads the wall clock.
+    /// of its key; `wall_micros` reads the wall clock. See [`Memtable::insert_newest`].
     #[inline]
-    pub fn insert(&mut self, entry: &EntryRef<'_>, hash: u64, wall_micros: impl FnOnce() -> u64) {
-        self.active.borrow_mut().insert(*entry, hash);
+    pub fn insert(
+        &mut self,
+        entry: &EntryRef<'_>,
+        hash: u64,
+        committed: Seq,
+        wall_micros: impl FnOnce() -> u64,
+    ) {
+        self.active.borrow_mut().insert_newest(entry, hash, committed);
         self.extend_span(entry.seq, wall_micros);
     }
 
@@ -178,7 +184,8 @@ impl MemtableSet {
         match *change {
             _ if self.deferred.try_defer(seq, change) => {}
             RecordChange::Entry { kind, key, value } => {
-                self.active.borrow_mut().insert(EntryRef { key, seq, kind, value }, key_hash(key));
+                let entry = EntryRef { key, seq, kind, value };
+                self.active.borrow_mut().insert_newest(&entry, key_hash(key), seq);
             }
             RecordChange::Patch { key, patch } => {
                 let mut active = self.active.borrow_mut();
@@ -354,11 +361,11 @@ mod tests {
     #[test]
     fn write_times_never_run_backward() {
         let mut memtables = replay_puts(&[995], MAX_AGE);
-        memtables.insert(&build_entry(2), key_hash(b"key"), || {
+        memtables.insert(&build_entry(2), key_hash(b"key"), Seq(0), || {
             unreachable!("the memtable has an oldest entry")
         });
         memtables.rotate_memtable(NOW + 3 * SECOND);
-        memtables.insert(&build_entry(3), key_hash(b"key"), || NOW + 4 * SECOND);
+        memtables.insert(&build_entry(3), key_hash(b"key"), Seq(0), || NOW + 4 * SECOND);
         assert_eq!(memtables.active_age(NOW), Some(Duration::ZERO));
         memtables.rotate_memtable(NOW);
         assert_eq!(list_write_times(&memtables), [(995, 1003), (1004, 1004)]);

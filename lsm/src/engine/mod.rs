@@ -445,7 +445,7 @@ fn insert_batch<E: Env>(trees: &[Rc<KeyspaceTree<E>>], first: Seq, batch: &Write
                 if revisions::is_revision(tree, batch, value) {
                     memtables.insert_revision(&entry, tree.wal.visible_seq(), wall_micros);
                 } else {
-                    memtables.insert(&entry, hash, wall_micros);
+                    memtables.insert(&entry, hash, tree.wal.visible_seq(), wall_micros);
                 }
                 tree.cache.remove_row(tree.row_namespace.get(), key, hash);
             }

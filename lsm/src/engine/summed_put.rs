@@ -18,7 +18,7 @@ impl<E: Env> Keyspace<E> {
         if !is_admitted || (put.expires_at.is_none() && tree.options().default_ttl.is_some()) {
             return self.put_in_batch(put, sync_mode);
         }
-        let hash = key_hash(put.key);
+        let (hash, committed) = (key_hash(put.key), engine.wal.visible_seq());
         let (_, commit) =
             engine.wal.append_with((records, bytes), sync_mode, |mut seq, encoded| {
                 put.encode(tree.keyspace, encoded);
@@ -29,7 +29,7 @@ impl<E: Env> Keyspace<E> {
                 }
                 let value = &encoded[bytes - put.stored_len()..];
                 let entry = EntryRef { key: put.key, seq, kind: put.kind(), value };
-                memtables.insert(&entry, hash, || engine.now_micros());
+                memtables.insert(&entry, hash, committed, || engine.now_micros());
             });
         tree.cache.remove_row(tree.row_namespace.get(), put.key, hash);
         engine.stats.update(|stats| stats.writes += 1);

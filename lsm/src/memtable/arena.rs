@@ -52,7 +52,7 @@ impl ChunkPool {
     }
 }
 
-/// Byte storage; append-only, except for separate strings.
+/// Byte storage; only separate strings are freed.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     pool: Rc<ChunkPool>,
@@ -146,6 +146,12 @@ impl Arena {
     pub fn get(&self, span: Span) -> &[u8] {
         let at = span.at as usize;
         &self.chunks[span.chunk as usize][at..at + span.len as usize]
+    }
+
+    #[inline]
+    pub fn get_mut(&mut self, span: Span) -> &mut [u8] {
+        let at = span.at as usize;
+        &mut self.chunks[span.chunk as usize][at..at + span.len as usize]
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -5,13 +5,14 @@
 //! tree for seeks, which also finds the predecessor of a new key. An overwrite does not touch the
 //! tree. Records refer to each other by 32-bit index, without pointers or `unsafe`.
 //!
-//! Invariants: nothing is moved or removed, so a [`Pos`] stays valid while more is inserted.
-//! The engine decides which sequence numbers a reader may see. A [revision](revisions) that none can
-//! see stays as a version with an empty value.
+//! Invariants: no record is moved or removed, so a [`Pos`] stays valid while more is inserted.
+//! The engine decides which sequence numbers a reader may see. A version that none can see may lose
+//! its value: a [revision](revisions) is freed, and the memory of another is [reused](reuse).
 
 mod arena;
 mod hash_index;
 mod ordered_index;
+mod reuse;
 mod reverse;
 mod revisions;
 
@@ -22,6 +23,7 @@ pub(crate) use arena::ChunkPool;
 use arena::{Arena, Segments, Span};
 use hash_index::HashIndex;
 use ordered_index::OrderedIndex;
+use reuse::Successors;
 use revisions::Revisions;
 pub(crate) use revisions::SnapshotPin;
 use std::rc::Rc;
@@ -43,6 +45,8 @@ struct Version {
     older: u32,
     kind: EntryKind,
     is_revision: bool,
+    /// Unused memory behind the value.
+    spare_bytes: u16,
 }
 
 impl Version {
@@ -54,6 +58,7 @@ impl Version {
             older: NO_RECORD,
             kind: entry.kind,
             is_revision: false,
+            spare_bytes: 0,
         }
     }
 }
@@ -76,6 +81,7 @@ pub struct Memtable {
     first_key: u32,
     deletes: u64,
     revisions: Revisions,
+    successors: Successors,
 }
 
 impl Default for Memtable {
@@ -91,6 +97,7 @@ impl Default for Memtable {
             first_key: NO_RECORD,
             deletes: 0,
             revisions: Revisions::default(),
+            successors: Successors::default(),
         }
     }
 }

@@ -36,6 +36,15 @@ pub(super) struct Revisions {
     pub charged_bytes: usize,
 }
 
+impl Revisions {
+    /// Whether a scan reads at one of these sequence numbers.
+    #[inline]
+    pub(super) fn is_pinned(&self, visible: &Range<Seq>) -> bool {
+        self.pins.iter().filter_map(Weak::upgrade).any(|at| visible.contains(&*at))
+            && !seeded(Bug::PinnedRevisionFreed)
+    }
+}
+
 impl Memtable {
     /// Inserts a version that is newer than all others. From now on, only the holder of a
     /// [`SnapshotPin`] may read at a sequence number below `committed`.
@@ -80,17 +89,16 @@ impl Memtable {
     }
 
     fn free_revisions(&mut self, committed: Seq) {
-        let Revisions { replaced, pinned, pins, charged_bytes, .. } = &mut self.revisions;
+        let Revisions { replaced, pinned, .. } = &mut self.revisions;
         let hidden = replaced.partition_point(|old| old.visible.end <= committed);
-        let rechecked: Vec<_> = pinned.drain(..pinned.len().min(RECHECKS_PER_WRITE)).collect();
-        for old in replaced.drain(..hidden).chain(rechecked) {
-            let is_pinned =
-                pins.iter().filter_map(Weak::upgrade).any(|at| old.visible.contains(&*at));
-            if is_pinned && !seeded(Bug::PinnedRevisionFreed) {
-                pinned.push_back(old);
+        let rechecked = pinned.drain(..pinned.len().min(RECHECKS_PER_WRITE));
+        let candidates: Vec<_> = replaced.drain(..hidden).chain(rechecked).collect();
+        for old in candidates {
+            if self.revisions.is_pinned(&old.visible) {
+                self.revisions.pinned.push_back(old);
             } else {
                 let value = &mut self.versions[old.version].value;
-                *charged_bytes += value.len as usize / FREED_BYTES_DIVISOR;
+                self.revisions.charged_bytes += value.len as usize / FREED_BYTES_DIVISOR;
                 self.arena.free_separate(value);
             }
         }

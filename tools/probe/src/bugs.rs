@@ -359,5 +359,7 @@ crate::named_enum! {
         StoppedScriptWrites = "stopped-script-writes",
         /// A second leader runs a script that the first one has applied.
         ScriptRunsTwice = "script-runs-twice",
+        /// A new value takes the memory of one whose successor is not committed yet.
+        VisibleValueReused = "visible-value-reused",
     }
 }

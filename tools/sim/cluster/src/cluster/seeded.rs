@@ -46,6 +46,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::ExcerptRepairsReplica,
         Bug::ReplaySeparatesPatch,
         Bug::PinnedRevisionFreed,
+        Bug::VisibleValueReused,
         Bug::AnchorNotPinned,
         Bug::LostAnchorIgnored,
         Bug::Level0AwaitsLongJob,

@@ -1,0 +1,118 @@
+//! A new value takes the memory of a replaced one that no reader can see. So a hot key fills the
+//! memtable about once, and the limit of the WAL bounds the time between two flushes.
+
+use super::arena::Span;
+use super::{Memtable, Version};
+use crate::{EntryKind, EntryRef, Seq};
+use coronet_probe::{Bug, seeded};
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// Shorter values are small beside their records, which stay.
+const REUSED_BYTES: Range<usize> = 128..64 << 10;
+/// The sizes of a class share their 5 highest bits, so a value wastes at most 1/16 of its length.
+const CLASS_BITS: u32 = 4;
+
+/// By the size class of a replaced value: the version that has replaced it, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Successors(Vec<VecDeque<u32>>);
+
+#[inline]
+fn classify(bytes: usize) -> Option<usize> {
+    REUSED_BYTES.contains(&bytes).then(|| {
+        let doublings = (bytes.ilog2() - REUSED_BYTES.start.ilog2()) as usize;
+        let fraction = (bytes >> (bytes.ilog2() - CLASS_BITS)) % (1 << CLASS_BITS);
+        doublings << CLASS_BITS | fraction
+    })
+}
+
+impl Memtable {
+    /// Inserts a version that is newer than all others. From now on, only the holder of a
+    /// [`SnapshotPin`](super::SnapshotPin) may read at a sequence number below `committed`.
+    pub(crate) fn insert_newest(&mut self, entry: &EntryRef<'_>, hash: u64, committed: Seq) {
+        self.deletes += u64::from(entry.kind == EntryKind::Delete);
+        let Some(key) = self.find_key(entry.key, hash) else { return self.add_key(*entry, hash) };
+        let (value, spare_bytes) = match self.try_reuse(entry.value, committed) {
+            Some(reused) => reused,
+            None => (self.arena.push(b"", entry.value).1, 0),
+        };
+        let newest = &mut self.keys[key].newest;
+        let older = *newest;
+        *newest =
+            self.versions.push(Version { older, spare_bytes, ..Version::new(entry, key, value) });
+        let replaced = &self.versions[older];
+        debug_assert!(replaced.seq < entry.seq);
+        if let Some(class) = classify(replaced.value.len as usize).filter(|_| !replaced.is_revision)
+        {
+            if self.successors.0.len() <= class {
+                self.successors.0.resize_with(class + 1, VecDeque::new);
+            }
+            self.successors.0[class].push_back(*newest);
+            self.revisions.charged_bytes += size_of::<u32>();
+        }
+    }
+
+    /// Stores `value` over the oldest replaced one of its class, and returns the spare bytes, too.
+    /// One that is too short, or that a scan sees, stays until the flush.
+    #[inline]
+    fn try_reuse(&mut self, value: &[u8], committed: Seq) -> Option<(Span, u16)> {
+        let queue = self.successors.0.get_mut(classify(value.len())?)?;
+        let successor = *queue.front()?;
+        let Version { seq: replaced_at, older, .. } = self.versions[successor];
+        if replaced_at > committed && !seeded(Bug::VisibleValueReused) {
+            return None;
+        }
+        queue.pop_front();
+        let old = &mut self.versions[older];
+        let spare_bytes =
+            (old.value.len as usize + usize::from(old.spare_bytes)).checked_sub(value.len())?;
+        if self.revisions.is_pinned(&(old.seq..replaced_at)) {
+            return None;
+        }
+        let span = Span { len: value.len() as u32, ..old.value };
+        old.value.len = 0;
+        // A cursor on the old version still finds its way.
+        self.versions[successor].older = old.older;
+        self.arena.get_mut(span).copy_from_slice(value);
+        Some((span, spare_bytes as u16)) // below 1/16 of 64 KiB
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key_hash;
+
+    #[test]
+    fn committed_and_pinned_readers_see_their_values_of_any_size() {
+        let mut table = Memtable::new();
+        let (mut history, mut pins, mut committed) = (Vec::new(), VecDeque::new(), 0);
+        for seq in 1..20_000_u64 {
+            let draw = |salt: u64, limit| key_hash(&(seq << 8 | salt).to_le_bytes()) % limit;
+            let len = [0, 120, 1000, 65_490][draw(0, 31) as usize / 10] + draw(1, 50) as usize;
+            let (key, value) = ([draw(2, 8) as u8], vec![seq as u8; len]);
+            let entry = EntryRef { key: &key, seq: Seq(seq), kind: EntryKind::Put, value: &value };
+            match draw(3, 20) {
+                0 => table.insert_revision(entry, Seq(committed)),
+                _ => table.insert_newest(&entry, key_hash(&key), Seq(committed)),
+            }
+            history.push((key, value));
+            for at in
+                pins.iter().map(|pin: &super::super::SnapshotPin| pin.0).chain([committed, seq])
+            {
+                for key in (0..8).map(|key| [key]) {
+                    let expected = history[..at as usize].iter().rfind(|it| it.0 == key);
+                    let found = table.get(&key, key_hash(&key), Seq(at));
+                    assert!(found.map(|it| it.value) == expected.map(|it| &it.1[..]), "{seq}");
+                }
+            }
+            committed = committed.max(seq.saturating_sub(draw(4, 60)));
+            if draw(5, 300) == 0 {
+                pins.push_front(table.pin_snapshot(Seq(committed)));
+                pins.truncate(2);
+            }
+        }
+        let written: usize = history.iter().map(|(_, value)| value.len()).sum();
+        assert!(table.bytes() < written / 2, "{} of {written}", table.bytes());
+    }
+}
