@@ -177,6 +177,9 @@ impl PlacementTable {
     pub fn rank_fallbacks(&self, subpartition: Subpartition, n: u8) -> Vec<NodeId> {
         let listed: SmallVec<[_; 8]> = self.list(subpartition).collect();
         let replicas = &listed[..usize::from(n).min(listed.len())];
+        if replicas.len() == self.nodes.len() {
+            return Vec::new();
+        }
         let mut others: Vec<_> = self
             .nodes
             .iter()

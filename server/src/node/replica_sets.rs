@@ -289,7 +289,7 @@ impl ReplicaSets {
             alive: self.is_reachable(node),
         };
         let replicas: Vec<Peer> =
-            table.preference_list(subpartition, n).into_iter().map(peer).collect();
+            table.list(subpartition).take(n.into()).map(|it| peer(it.id)).collect();
         let fallbacks = match is_majority_enough(topology, &replicas) {
             true => Vec::new(),
             false => {
