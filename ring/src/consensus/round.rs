@@ -22,8 +22,11 @@ use crate::{Actor, Cycle, Dot, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;
-/// Above the waits of a busy replica, because a second prepare adds to its load.
-const NARROW_PREPARE_TIME: Micros = 50_000;
+/// A second prepare adds to the load of a busy replica. So a narrow one gets 4 times the mean time of
+/// a promise, within these bounds.
+const PROMISES_PER_NARROW_PREPARE: u64 = 4;
+const MIN_NARROW_PREPARE_TIME: Micros = 50_000;
+const MAX_NARROW_PREPARE_TIME: Micros = 400_000;
 /// A narrow accept gets that delay, and 4 times the duration of the prepare, which grows with load.
 const PREPARES_PER_ACCEPT: u64 = 4;
 /// A larger object could be sent twice only because it takes long to arrive.
@@ -41,6 +44,8 @@ pub struct Ballots {
     clock: Option<ClockId>,
     pub(super) recent_keys: RecentKeys,
     advances_until: Micros,
+    /// Moving average over about 16 promises of other nodes.
+    promise_time: Micros,
     interpreter: Option<Arc<dyn Interpreter>>,
 }
 
@@ -53,6 +58,7 @@ impl Ballots {
             clock: None,
             recent_keys: RecentKeys::new(),
             advances_until: 0,
+            promise_time: 0,
             interpreter: None,
         }
     }
@@ -162,7 +168,9 @@ impl Round {
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
         let stage = if is_first && task.is_unconditional() && world.replicas.moving.is_empty() {
             votes.ask_first(&prepare, effects);
-            Stage::NarrowPrepare { until: world.now + NARROW_PREPARE_TIME }
+            let time = (PROMISES_PER_NARROW_PREPARE * world.ballots.promise_time)
+                .clamp(MIN_NARROW_PREPARE_TIME, MAX_NARROW_PREPARE_TIME);
+            Stage::NarrowPrepare { until: world.now + time }
         } else {
             votes.ask_all(&prepare, effects);
             Stage::Prepare { stragglers_until: None }
@@ -227,6 +235,10 @@ impl Round {
         ballots.observe(highest);
         if vote.is_granted() && from != world.me {
             ballots.record_progress(world.now);
+            if is_preparing {
+                ballots.promise_time =
+                    (15 * ballots.promise_time + (world.now - self.started_at)) / 16;
+            }
         }
         self.votes.record(from, vote);
     }

@@ -119,19 +119,39 @@ fn start_write(world: &mut World<'_>, key: u8, effects: &mut Vec<Effect>) -> Pro
     proposer
 }
 
+/// A SET in a linearizable keyspace, after its prepare was sent.
+fn start_set(world: &mut World<'_>) -> Proposer {
+    let write = Some(Write {
+        body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
+        max_value_bytes: 1000,
+        plain_rules: Some(PlainRules { if_unchanged: false }),
+        terms: Some(Terms { is_linearizable: true, ..Terms::default() }),
+        ..Write::default()
+    });
+    let mut proposer =
+        Proposer::new(vec![1], Operation { write, ..Operation::default() }, true, 1 << 40);
+    proposer.take_turn(world, &mut Vec::new());
+    proposer
+}
+
+#[test]
+fn narrow_prepare_waits_longer_while_all_promises_are_slow() {
+    with_proposer(|_, world| {
+        for (promise_time, expected_millis) in [(40_000, 159), (300_000, 400), (1000, 50)] {
+            for _ in 0..200 {
+                let mut proposer = start_set(world);
+                world.now += promise_time;
+                proposer.on_response(NodeId(1), promise(None), world, &mut Vec::new());
+            }
+            assert_eq!((start_set(world).next_tick().unwrap() - world.now) / 1000, expected_millis);
+        }
+    });
+}
+
 /// Returns what a SET in a linearizable keyspace does at each response after its promises.
 fn list_effects_of_set(inputs: &[(u128, ReplicaResponse)]) -> Vec<String> {
     with_proposer(|_, world| {
-        let write = Some(Write {
-            body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
-            max_value_bytes: 1000,
-            plain_rules: Some(PlainRules { if_unchanged: false }),
-            terms: Some(Terms { is_linearizable: true, ..Terms::default() }),
-            ..Write::default()
-        });
-        let mut proposer =
-            Proposer::new(vec![1], Operation { write, ..Operation::default() }, true, 1 << 40);
-        proposer.take_turn(world, &mut Vec::new());
+        let mut proposer = start_set(world);
         proposer.on_response(NodeId(0), promise(None), world, &mut Vec::new());
         let second_promise = [(1, promise(None).unwrap())];
         let describe = |effect: &Effect| match effect {

@@ -98,11 +98,15 @@ impl<E: NodeEnv> Coordination<E> {
             topology: None,
             leaf: Some(leaf),
         };
+        if let Some(forwarder) = forwarder {
+            let replication = Replication::new(keyspace, operation.n);
+            let is_inquiry = operation.write.is_none()
+                && !operation.is_sweep
+                && self.replica_sets.is_write_target(forwarder.node, leaf, replication);
+            self.turns.add_forwarder(id, forwarder, is_inquiry);
+        }
         let proposer = Proposer::new(key, operation, forwarder.is_some(), deadline);
         self.requests.insert(id, info, Coordinator::Consensus(proposer), bytes);
-        if let Some(forwarder) = forwarder {
-            self.turns.add_forwarder(id, forwarder);
-        }
         if has_room {
             return self.handle_input(id, Input::Tick);
         }

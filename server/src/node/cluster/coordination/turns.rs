@@ -12,6 +12,8 @@ use crate::node::scripts::new_interpreter;
 
 /// Further rounds would only wait for the replicas, where their timers would start them again.
 const MAX_RUNNING: usize = 256;
+/// After this time without any progress, as many further rounds start.
+const STUCK_TIME: Micros = 250_000;
 /// A random turn goes to one of so many oldest requests.
 const LOTTERY_SIZE: usize = 32;
 /// Longest wait for the clients that have lost a compare-and-swap.
@@ -58,7 +60,12 @@ pub(super) struct Turns {
     granted: VecDeque<(Leaf, u64)>,
     /// The turns that are held.
     running: usize,
+    /// When `running` has last risen to a multiple of [`MAX_RUNNING`].
+    filled_at: Micros,
     forwarders: BTreeMap<u64, Forwarder>,
+    /// The reads that other replicas have forwarded. A write that has had its wait may be in doubt until
+    /// such a read ends, so they do not wait for other leaves.
+    inquiries: BTreeSet<u64>,
     /// When the forwarders get their next notice, and the newest request at the last one.
     next_notice: (Micros, u64),
 }
@@ -73,8 +80,15 @@ impl Turns {
     pub(super) fn join(&mut self, leaf: Leaf, id: u64) {
         let Some(queue) = self.queues.get_mut(&leaf) else {
             self.queues.insert(leaf, Queue { turn: Turn::GrantedTo(id), waiting: VecDeque::new() });
-            return self.granted.push_back((leaf, id));
+            return self.grant_turn(leaf, id);
         };
+        if let Turn::GrantedTo(other) = queue.turn
+            && self.inquiries.contains(&id)
+        {
+            queue.waiting.push_front(other);
+            queue.turn = Turn::GrantedTo(id);
+            return self.grant_turn(leaf, id);
+        }
         queue.waiting.push_back(id);
         if matches!(queue.turn, Turn::Gathering { count, .. } if queue.waiting.len() >= count) {
             self.end_gathering(leaf);
@@ -129,9 +143,16 @@ impl Turns {
         let at = lot as usize % queue.waiting.len().clamp(1, LOTTERY_SIZE);
         if let Some(next) = queue.waiting.remove(at) {
             queue.turn = Turn::GrantedTo(next);
-            self.granted.push_back((leaf, next));
+            self.grant_turn(leaf, next);
         } else {
             self.queues.remove(&leaf);
+        }
+    }
+
+    fn grant_turn(&mut self, leaf: Leaf, id: u64) {
+        match self.inquiries.contains(&id) {
+            true => self.granted.push_front((leaf, id)),
+            false => self.granted.push_back((leaf, id)),
         }
     }
 
@@ -160,9 +181,13 @@ impl Turns {
         holders.collect()
     }
 
-    /// Rounds that are all stuck, as on replicas that have just failed, hold up no others.
-    pub(super) fn pop_granted(&mut self, now: impl FnOnce() -> Micros) -> Option<u64> {
-        if self.running >= MAX_RUNNING && self.is_advancing(now()) {
+    /// Rounds that are all stuck, as on replicas that have just failed, hold up others only briefly.
+    /// The first rounds of a stampede have had no progress either.
+    pub(super) fn pop_granted(&mut self, now: impl Fn() -> Micros) -> Option<u64> {
+        let is_filled = self.running.is_multiple_of(MAX_RUNNING);
+        if self.running >= MAX_RUNNING
+            && (self.is_advancing(now()) || (is_filled && now() < self.filled_at + STUCK_TIME))
+        {
             return None;
         }
         loop {
@@ -171,6 +196,9 @@ impl Turns {
             if let Some(queue) = queue {
                 queue.turn = Turn::HeldBy(id);
                 self.running += 1;
+                if self.running.is_multiple_of(MAX_RUNNING) {
+                    self.filled_at = now();
+                }
                 return Some(id);
             }
         }
@@ -180,11 +208,13 @@ impl Turns {
         self.ballots.as_ref().is_some_and(|ballots| ballots.is_advancing(now))
     }
 
-    pub(super) fn add_forwarder(&mut self, id: u64, forwarder: Forwarder) {
+    pub(super) fn add_forwarder(&mut self, id: u64, forwarder: Forwarder, is_inquiry: bool) {
+        self.inquiries.extend(is_inquiry.then_some(id));
         self.forwarders.insert(id, forwarder);
     }
 
     pub(super) fn take_forwarder(&mut self, id: u64) -> Option<Forwarder> {
+        self.inquiries.remove(&id);
         self.forwarders.remove(&id)
     }
 
@@ -228,6 +258,32 @@ mod tests {
         assert_eq!((pop_all(&mut turns), turns.running), (vec![2], 1));
         [3, 2].into_iter().for_each(|id| turns.leave(to_leaf(0), id, Succession::Oldest, (0, 7)));
         assert_eq!((pop_all(&mut turns), turns.running, turns.queues.len()), (vec![], 0, 0));
+    }
+
+    #[test]
+    fn stampede_on_an_idle_core_starts_in_steps() {
+        let mut turns = Turns::default();
+        (0..1000).for_each(|id| turns.join(to_leaf(id), id.into()));
+        let started = [0, STUCK_TIME - 1, STUCK_TIME]
+            .map(|now| std::iter::from_fn(|| turns.pop_granted(|| now)).count());
+        assert_eq!(started, [MAX_RUNNING, 0, MAX_RUNNING]);
+    }
+
+    #[test]
+    fn inquiry_passes_the_rounds_that_have_not_started() {
+        let mut turns = Turns::default();
+        turns.join(to_leaf(1), 1);
+        pop_all(&mut turns);
+        (2..=3).for_each(|id| turns.join(to_leaf(id), id.into()));
+        let forwarder = Forwarder { lane: LaneId::FIRST, node: NodeId(2), rpc_id: 0 };
+        for (leaf, id) in [(1, 11), (3, 13), (4, 14)] {
+            turns.add_forwarder(id, forwarder, true);
+            turns.join(to_leaf(leaf), id);
+        }
+        turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
+        assert_eq!(pop_all(&mut turns), [11, 14, 13, 2]);
+        turns.leave(to_leaf(3), 13, Succession::Oldest, (0, 0));
+        assert_eq!(pop_all(&mut turns), [3]);
     }
 
     #[test]
