@@ -20,6 +20,14 @@ const DEFAULT_MAX_WAIT: Duration = Duration::from_secs(5);
 /// A queue of fewer than 64 requests admits every request: its latency is that of disks and
 /// network.
 const MIN_QUEUE_REQUESTS: u64 = 64;
+/// A longer queue adds no throughput, and its wait varies by a factor of 2. So it may take only half
+/// as much of a deadline.
+const LONG_QUEUE_REQUESTS: u64 = 1024;
+/// Once its wait has been too long, a long queue grows by one request per 16 replies. The short waits
+/// of the drained queue would otherwise admit all that clients have.
+const REPLIES_PER_GROWTH: u64 = 16;
+/// An overload ends after this time without a refusal.
+const CALM_TIME: Duration = Duration::from_secs(1);
 /// The expected wait is at most 4 times the measured one, because batching absorbs bursts.
 const MAX_EXTRAPOLATION: f64 = 4.0;
 /// Weight of one completed request in the moving averages.
@@ -52,9 +60,11 @@ impl LoadShedder {
         LoadShedder { reads: new_queue(READ_WAIT_DIVISOR), writes: new_queue(WRITE_WAIT_DIVISOR) }
     }
 
-    /// Whether the latest read was refused, as the next ones probably are.
-    pub fn is_shedding_reads(&self) -> bool {
-        self.reads.is_shedding && self.reads.newest_replied < self.reads.newest_started
+    /// Whether the latest read or write was refused, as the next ones probably are.
+    pub fn is_shedding(&self) -> bool {
+        [&self.reads, &self.writes]
+            .iter()
+            .any(|it| it.is_shedding && it.newest_replied < it.newest_started)
     }
 
     /// `None` for operations whose latency depends on their size or their client.
@@ -72,12 +82,17 @@ impl LoadShedder {
 pub(crate) struct RequestQueue {
     wait_divisor: u32,
     is_shedding: bool,
+    overloaded_until: Nanos,
+    /// Since the expected wait was last too long.
+    timely_replies: u64,
     newest_started: u64,
     newest_replied: u64,
     last_start: Nanos,
     last_reply: Nanos,
     mean_latency_seconds: f64,
     mean_requests_ahead: f64,
+    /// Moving average of the numbers that get their replies.
+    mean_replied: f64,
 }
 
 impl RequestQueue {
@@ -87,13 +102,33 @@ impl RequestQueue {
         let requests_ahead = self.newest_started.saturating_sub(self.newest_replied);
         let is_admitted = requests_ahead < MIN_QUEUE_REQUESTS
             || now.since(self.last_start) >= PROBE_INTERVAL
-            || self.is_wait_acceptable(requests_ahead, deadline, now);
+            || self.try_admit_behind(requests_ahead, deadline, now);
         self.is_shedding = !is_admitted;
         is_admitted.then_some(QueuePosition { number: self.newest_started + 1, requests_ahead })
     }
 
-    fn is_wait_acceptable(&self, requests_ahead: u64, deadline: Option<Nanos>, now: Nanos) -> bool {
-        let max_wait = deadline.map_or(DEFAULT_MAX_WAIT, |at| at.since(now) / self.wait_divisor);
+    fn try_admit_behind(
+        &mut self,
+        requests_ahead: u64,
+        deadline: Option<Nanos>,
+        now: Nanos,
+    ) -> bool {
+        // A few requests overtake a long queue, such as the riders of a round.
+        let length = self.newest_started.saturating_sub(self.mean_replied as u64);
+        let divisor = self.wait_divisor * if length < LONG_QUEUE_REQUESTS { 1 } else { 2 };
+        let max_wait = deadline.map_or(DEFAULT_MAX_WAIT, |at| at.since(now) / divisor);
+        if !self.is_wait_acceptable(requests_ahead, max_wait, now) {
+            self.timely_replies = 0;
+        } else if now >= self.overloaded_until
+            || length < LONG_QUEUE_REQUESTS + self.timely_replies / REPLIES_PER_GROWTH
+        {
+            return true;
+        }
+        self.overloaded_until = now.after(CALM_TIME);
+        false
+    }
+
+    fn is_wait_acceptable(&self, requests_ahead: u64, max_wait: Duration, now: Nanos) -> bool {
         let growth = requests_ahead as f64 / self.mean_requests_ahead.max(1.0);
         let expected_seconds = self.mean_latency_seconds * growth.min(MAX_EXTRAPOLATION);
         expected_seconds <= max_wait.as_secs_f64() || self.is_estimate_stale(now)
@@ -116,8 +151,13 @@ impl RequestQueue {
         let requests_ahead = position.requests_ahead.max(MIN_QUEUE_REQUESTS) as f64;
         self.mean_latency_seconds += (latency_seconds - self.mean_latency_seconds) * weight;
         self.mean_requests_ahead += (requests_ahead - self.mean_requests_ahead) * weight;
+        // The timeout of a stuck request says little of the queue.
+        let advance =
+            (position.number as f64 - self.mean_replied).max(-(LONG_QUEUE_REQUESTS as f64));
+        self.mean_replied += advance * weight;
         self.newest_replied = self.newest_replied.max(position.number);
         self.last_reply = now;
+        self.timely_replies += 1;
     }
 }
 
@@ -141,6 +181,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct Counts {
         in_time: usize,
+        late: usize,
         refused: usize,
     }
 
@@ -162,6 +203,7 @@ mod tests {
                 for (position, arrived) in self.waiting.drain(..served) {
                     self.queue.record_reply(position, arrived, self.now);
                     counts.in_time += usize::from(self.now.since(arrived) < DEADLINE);
+                    counts.late += usize::from(self.now.since(arrived) >= DEADLINE);
                 }
             }
             counts
@@ -176,6 +218,41 @@ mod tests {
         server.offer_load(SERVED_PER_MILLI / 2, 500);
         assert_eq!(server.offer_load(SERVED_PER_MILLI / 2, 1000).refused, 0);
         assert_eq!(server.offer_load(3000, 1).refused, 0, "a burst");
+    }
+
+    #[test]
+    fn admitted_writes_are_in_time_although_the_overload_comes_in_waves() {
+        let mut server = Server { queue: LoadShedder::new().writes, ..Server::default() };
+        server.offer_load(10 * SERVED_PER_MILLI, 3000);
+        for _ in 0..5 {
+            let lull = server.offer_load(SERVED_PER_MILLI / 2, 600);
+            let wave = server.offer_load(100 * SERVED_PER_MILLI, 1000);
+            assert_eq!((lull.late, wave.late, wave.in_time), (0, 0, 1000 * SERVED_PER_MILLI));
+        }
+    }
+
+    #[test]
+    fn few_requests_that_overtake_do_not_hide_the_queue() {
+        let mut server = Server { queue: LoadShedder::new().writes, ..Server::default() };
+        for step in 0..2000 {
+            server.offer_load(10 * SERVED_PER_MILLI, 5);
+            let (position, arrived) = server.waiting.remove(server.waiting.len() * 4 / 5).unwrap();
+            server.queue.record_reply(position, arrived, server.now);
+            assert!(step < 500 || server.waiting.len() < 2000, "{step}: {}", server.waiting.len());
+        }
+    }
+
+    #[test]
+    fn overload_ends_although_some_requests_keep_timing_out() {
+        let mut server = Server { queue: LoadShedder::new().writes, ..Server::default() };
+        server.offer_load(10 * SERVED_PER_MILLI, 10_000);
+        server.waiting.drain(..server.waiting.len() - 200);
+        for step in 0..1000 {
+            let stuck = QueuePosition { number: step + 1, requests_ahead: 200 };
+            server.queue.record_reply(stuck, Nanos(server.now.0 - 500_000_000), server.now);
+            server.offer_load(SERVED_PER_MILLI, 2);
+        }
+        assert!(server.now >= server.queue.overloaded_until && server.waiting.len() > 100);
     }
 
     #[test]

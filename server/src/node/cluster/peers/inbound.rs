@@ -16,7 +16,8 @@ use crate::node::transit::{MIN_COUNTED_BYTES, find_copy};
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-const MAX_RUNNING_REQUESTS_PER_NODE: usize = 1024;
+/// Requests that wait leave the fast path, so a replica that lags by more gets slower still.
+const MAX_RUNNING_REQUESTS_PER_NODE: usize = 8192;
 /// Header fields, ids and timestamps of a response.
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
 

@@ -192,8 +192,8 @@ impl<E: NodeEnv> Connections<E> {
         }
     }
 
-    pub fn is_shedding_reads(&self) -> bool {
-        self.shedder.borrow().is_shedding_reads()
+    pub fn is_shedding(&self) -> bool {
+        self.shedder.borrow().is_shedding()
     }
 
     /// Requests in flight on this core, for connections of all cores.

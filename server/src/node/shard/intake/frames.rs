@@ -78,7 +78,7 @@ impl<E: NodeEnv> Intake<E> {
             let group = self.parse_group(conn, &bytes[at..], slots);
             // Prefetches for refused reads took 16 % of the CPU time in `perf/overload`.
             let is_worth_prefetching =
-                group.has_several_frames() && !self.connections.is_shedding_reads();
+                group.has_several_frames() && !self.connections.is_shedding();
             let prefetched = is_worth_prefetching.then(|| self.prefetch_group(&group));
             for (n, received) in group.frames().enumerate() {
                 if !conn.can_accept_requests(self.connections.table().current_limits()) {
