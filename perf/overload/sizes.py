@@ -5,7 +5,7 @@
 
 The writes are plain ones, or rounds in a linearizable keyspace, of one key or many. The nodes share one CPU, and the
 generator has another. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes
-about 200 s per size.
+about 5 minutes per size.
 """
 
 import itertools
@@ -16,6 +16,8 @@ import re
 import subprocess
 import sys
 import time
+from collections import Counter
+from statistics import mean
 from typing import Any
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
@@ -32,6 +34,7 @@ DEADLINE = "4s"
 SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB"}
 # Each run of the generator begins with empty queues, which take seconds to fill with large values.
 OVERLOAD_SECONDS = 20
+ROUNDS = 2
 MIN_SHARE = 0.8
 
 
@@ -57,17 +60,23 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, k
         load = f"--keyspace load --keys {keys} --value-size {size}"
         in_flight = min(max(PEAK_BYTES // size, 3), 16 * CONNECTIONS)
         closed = f"{load} --connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
+        closed += " --warmup 1 --seconds 6"
         depth = min(OVERLOAD_BYTES // size // CONNECTIONS, 1024)
         flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
         # New nodes spend most of their time on first touches of memory, and have nothing to compact.
         run_bench(nodes, f"{flood} --seconds 8")
-        peak = run_bench(nodes, f"{closed} --warmup 2 --seconds 10")["throughput"]
-        run = run_bench(nodes, f"{flood} --rate {10 * peak:.0f} --seconds {OVERLOAD_SECONDS}")
+        # The data grows and the machine's speed drifts, so each overload lies between two peaks.
+        peaks, runs = [run_bench(nodes, closed)["throughput"]], []
+        for _ in range(ROUNDS):
+            runs.append(run_bench(nodes, f"{flood} --rate {10 * peaks[-1]:.0f} --seconds {OVERLOAD_SECONDS}"))
+            peaks.append(run_bench(nodes, closed)["throughput"])
         memory = max(map(read_peak_mib, nodes.pids))
-    share: float = run["throughput"] / peak
-    errors = "; ".join(f"{kind}: {count:,}" for kind, count in run["errors"].items())
+    peak: float = mean(map(mean, itertools.pairwise(peaks)))
+    share: float = mean(run["throughput"] for run in runs) / peak
+    counts = sum((Counter[str](run["errors"]) for run in runs), Counter[str]())
+    errors = "; ".join(f"{kind}: {count:,}" for kind, count in counts.items())
     kind = "rounds" if is_ordered else "plain"
-    answered = run["requests"] / run["seconds"] / peak
+    answered = mean(run["requests"] / run["seconds"] for run in runs) / peak
     row = f"{size:,} | {kind} | {keys:,} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {memory} | {errors}"
     print(f"| {row} |", flush=True)
     return share

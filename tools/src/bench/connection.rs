@@ -23,6 +23,10 @@ pub struct Request {
 /// Size of one read, and the minimum capacity of `Connection::partial`.
 pub const READ_BUFFER_BYTES: usize = 256 * 1024;
 
+/// Beyond it an open loop waits for the socket: to encode all overdue large values would take seconds,
+/// in which it sends and reads nothing.
+const MAX_UNSENT_BYTES: usize = 1 << 20;
+
 pub struct Connection<D: Driver> {
     /// `None` from a failure until the replacement.
     stream: Option<Stream<TcpStream>>,
@@ -84,6 +88,10 @@ impl<D: Driver> Connection<D> {
     #[inline]
     pub fn has_room(&self) -> bool {
         self.can_accept_requests && self.in_flight.has_room()
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        self.output.bytes.len() - self.written >= MAX_UNSENT_BYTES
     }
 
     /// Appends a request to the output buffer; requires fewer than `depth` in flight.

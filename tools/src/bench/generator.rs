@@ -222,7 +222,7 @@ impl<D: Driver> Generator<D> {
     ) -> Result<(), BenchError> {
         let rate = phase.plan.rate.filter(|_| phase.can_issue());
         let mut timeout = UPKEEP_INTERVAL_NANOS;
-        // If a request was left overdue, all connections are full until a reply arrives.
+        // If a request was left overdue, all connections are full until their next event.
         if let Some(due) = rate.map(|rate| phase.next_send(rate)).filter(|due| *due > last_send) {
             let now = self.now();
             if due > now {
@@ -263,12 +263,23 @@ impl<D: Driver> Generator<D> {
             let index = self.next_connection;
             self.next_connection = (index + 1) % count;
             if self.pool.has_room(index) {
-                while due <= now && self.issue_request(index, due, now, phase) {
+                while due <= now
+                    && self.try_decongest(index, phase)
+                    && self.issue_request(index, due, now, phase)
+                {
                     due = phase.next_send(rate);
                 }
                 self.flush_connection(index, phase);
             }
         }
+    }
+
+    /// After a failure, the socket reports when it is writable again.
+    fn try_decongest(&mut self, index: usize, phase: &mut Phase) -> bool {
+        if self.pool.connections[index].is_congested() {
+            self.flush_connection(index, phase);
+        }
+        !self.pool.connections[index].is_congested()
     }
 
     /// Sends pending output, in a closed loop after filling the connection up to its depth.
