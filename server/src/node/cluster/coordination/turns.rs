@@ -60,12 +60,17 @@ pub(super) struct Turns {
     granted: VecDeque<(Leaf, u64)>,
     /// The turns that are held.
     running: usize,
-    /// When `running` has last risen to a multiple of [`MAX_RUNNING`].
-    filled_at: Micros,
+    /// So many of them do not count toward [`MAX_RUNNING`].
+    stuck: usize,
+    /// Since when the limit has been reached without any progress.
+    full_since: Option<Micros>,
     forwarders: BTreeMap<u64, Forwarder>,
     /// The reads that other replicas have forwarded. A write that has had its wait may be in doubt until
-    /// such a read ends, so they do not wait for other leaves.
+    /// such a read ends, so they get every other turn.
     inquiries: BTreeSet<u64>,
+    /// Like `granted`, for inquiries and the requests that they wait for.
+    urgent: VecDeque<(Leaf, u64)>,
+    was_urgent: bool,
     /// When the forwarders get their next notice, and the newest request at the last one.
     next_notice: (Micros, u64),
 }
@@ -85,9 +90,7 @@ impl Turns {
         if let Turn::GrantedTo(other) = queue.turn
             && self.inquiries.contains(&id)
         {
-            queue.waiting.push_front(other);
-            queue.turn = Turn::GrantedTo(id);
-            return self.grant_turn(leaf, id);
+            self.urgent.push_back((leaf, other));
         }
         queue.waiting.push_back(id);
         if matches!(queue.turn, Turn::Gathering { count, .. } if queue.waiting.len() >= count) {
@@ -151,7 +154,7 @@ impl Turns {
 
     fn grant_turn(&mut self, leaf: Leaf, id: u64) {
         match self.inquiries.contains(&id) {
-            true => self.granted.push_front((leaf, id)),
+            true => self.urgent.push_back((leaf, id)),
             false => self.granted.push_back((leaf, id)),
         }
     }
@@ -183,22 +186,31 @@ impl Turns {
 
     /// Rounds that are all stuck, as on replicas that have just failed, hold up others only briefly.
     /// The first rounds of a stampede have had no progress either.
-    pub(super) fn pop_granted(&mut self, now: impl Fn() -> Micros) -> Option<u64> {
-        let is_filled = self.running.is_multiple_of(MAX_RUNNING);
-        if self.running >= MAX_RUNNING
-            && (self.is_advancing(now()) || (is_filled && now() < self.filled_at + STUCK_TIME))
+    fn has_room(&mut self, now: impl Fn() -> Micros) -> bool {
+        if self.running < MAX_RUNNING / 2 || self.is_advancing(now()) {
+            (self.stuck, self.full_since) = (0, None);
+        } else if self.running >= self.stuck + MAX_RUNNING
+            && now() >= *self.full_since.get_or_insert(now()) + STUCK_TIME
         {
+            (self.stuck, self.full_since) = (self.running, None);
+        }
+        self.running < self.stuck + MAX_RUNNING
+    }
+
+    pub(super) fn pop_granted(&mut self, now: impl Fn() -> Micros) -> Option<u64> {
+        if !self.has_room(now) {
             return None;
         }
         loop {
-            let (leaf, id) = self.granted.pop_front()?;
+            let is_urgent =
+                !self.urgent.is_empty() && (!self.was_urgent || self.granted.is_empty());
+            let line = if is_urgent { &mut self.urgent } else { &mut self.granted };
+            let (leaf, id) = line.pop_front()?;
             let queue = self.queues.get_mut(&leaf).filter(|it| it.turn == Turn::GrantedTo(id));
             if let Some(queue) = queue {
                 queue.turn = Turn::HeldBy(id);
                 self.running += 1;
-                if self.running.is_multiple_of(MAX_RUNNING) {
-                    self.filled_at = now();
-                }
+                self.was_urgent = is_urgent;
                 return Some(id);
             }
         }
@@ -264,26 +276,28 @@ mod tests {
     fn stampede_on_an_idle_core_starts_in_steps() {
         let mut turns = Turns::default();
         (0..1000).for_each(|id| turns.join(to_leaf(id), id.into()));
-        let started = [0, STUCK_TIME - 1, STUCK_TIME]
-            .map(|now| std::iter::from_fn(|| turns.pop_granted(|| now)).count());
-        assert_eq!(started, [MAX_RUNNING, 0, MAX_RUNNING]);
+        let started = [(0, 999), (STUCK_TIME - 1, 0), (STUCK_TIME, 998)].map(|(now, expired)| {
+            turns.leave(to_leaf(expired), expired.into(), Succession::Oldest, (now, 0));
+            std::iter::from_fn(|| turns.pop_granted(|| now)).count()
+        });
+        assert_eq!(started, [MAX_RUNNING, 1, MAX_RUNNING]);
     }
 
     #[test]
-    fn inquiry_passes_the_rounds_that_have_not_started() {
+    fn inquiries_get_every_other_turn() {
         let mut turns = Turns::default();
         turns.join(to_leaf(1), 1);
         pop_all(&mut turns);
-        (2..=3).for_each(|id| turns.join(to_leaf(id), id.into()));
+        (2..=7).for_each(|id| turns.join(to_leaf(id), id.into()));
         let forwarder = Forwarder { lane: LaneId::FIRST, node: NodeId(2), rpc_id: 0 };
-        for (leaf, id) in [(1, 11), (3, 13), (4, 14)] {
+        for (leaf, id) in [(1, 11), (7, 17), (8, 18)] {
             turns.add_forwarder(id, forwarder, true);
             turns.join(to_leaf(leaf), id);
         }
         turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
-        assert_eq!(pop_all(&mut turns), [11, 14, 13, 2]);
-        turns.leave(to_leaf(3), 13, Succession::Oldest, (0, 0));
-        assert_eq!(pop_all(&mut turns), [3]);
+        assert_eq!(pop_all(&mut turns), [7, 2, 18, 3, 11, 4, 5, 6]);
+        turns.leave(to_leaf(7), 7, Succession::Oldest, (0, 0));
+        assert_eq!(pop_all(&mut turns), [17]);
     }
 
     #[test]
