@@ -155,6 +155,7 @@ impl RowArena {
     }
 
     /// Prefetches the start of a row.
+    #[inline]
     pub fn prefetch_head(&self, ptr: RowPtr) {
         let (slot, at) = Self::locate_row(ptr);
         prefetch(&self.slots[slot][at]);
@@ -204,6 +205,7 @@ fn decode_row(chunk: &[u8], at: usize) -> Row<'_> {
     }
 }
 
+#[inline]
 fn read_word(chunk: &[u8], at: usize) -> u64 {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&chunk[at..at + 8]);
