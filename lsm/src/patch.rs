@@ -87,22 +87,27 @@ impl<'a> BlockIndex<'a> {
     fn new(base: &'a [u8]) -> Self {
         let slots = (2 * base.len() / BLOCK_BYTES).next_power_of_two();
         let mut index = BlockIndex { base, offsets: vec![0; slots] };
-        for (number, block) in base.chunks_exact(BLOCK_BYTES).enumerate().rev() {
+        for (number, block) in base.as_chunks().0.iter().enumerate().rev() {
             let slot = index.find_slot(block);
             index.offsets[slot] = (number * BLOCK_BYTES) as u32; // a value is below 4 GiB
         }
         index
     }
 
-    fn find_slot(&self, block: &[u8]) -> usize {
-        xxh3_64(block) as usize & (self.offsets.len() - 1)
+    /// Runs for each byte that has no match, so it is one multiplication.
+    fn find_slot(&self, block: &[u8; BLOCK_BYTES]) -> usize {
+        let words = block.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
+        let mixed = words.fold(0_u64, |mixed, word| mixed.rotate_left(13).wrapping_add(word));
+        let product = u128::from(mixed) * 0x9e37_79b9_7f4a_7c15;
+        ((product >> 64) ^ (product >> 32)) as usize & (self.offsets.len() - 1)
     }
 
     /// The offset in `bytes` of the first match, and its range in the base.
     fn find_match(&self, bytes: &[u8]) -> Option<(usize, Range<usize>)> {
         let (at, start) = bytes.windows(BLOCK_BYTES).enumerate().find_map(|(at, block)| {
+            let block = block.first_chunk()?;
             let start = self.offsets[self.find_slot(block)] as usize;
-            self.base[start..].starts_with(block).then_some((at, start))
+            (self.base[start..].first_chunk() == Some(block)).then_some((at, start))
         })?;
         let before = count_equal(self.base[..start].iter().rev(), bytes[..at].iter().rev());
         let (old, new) = (&self.base[start..], &bytes[at..]);

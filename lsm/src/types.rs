@@ -131,7 +131,7 @@ pub enum SyncMode {
 }
 
 /// Hash of a key in filters, memtables and caches: xxh3 with seed 0, part of the SSTable format.
-#[inline]
+#[inline(always)]
 pub fn key_hash(key: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(key)
 }

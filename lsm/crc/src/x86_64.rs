@@ -8,8 +8,8 @@ use std::arch::x86_64::{
 
 /// Castagnoli's, with the coefficient of x^0 in the highest bit.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-const STEP_BYTES: usize = 32;
-const MAX_LANE_STEPS: usize = 64;
+const STEP_BYTES: usize = 64;
+const MAX_LANE_STEPS: usize = 32;
 
 /// By the number of steps to skip: x^(their bits - 33). Multiplication and reduction add the 33.
 static FACTORS: [u32; 2 * MAX_LANE_STEPS + 1] = {
@@ -28,7 +28,7 @@ static FACTORS: [u32; 2 * MAX_LANE_STEPS + 1] = {
 #[target_feature(enable = "sse4.2,pclmulqdq")]
 pub(super) fn append_bytes(crc: u32, bytes: &[u8]) -> u32 {
     let mut crc = u64::from(!crc);
-    let (mut steps, tail) = bytes.as_chunks::<STEP_BYTES>();
+    let (mut steps, mut tail) = bytes.as_chunks::<STEP_BYTES>();
     while steps.len() >= 3 {
         let len = (steps.len() / 3).min(MAX_LANE_STEPS);
         let (first, rest) = steps.split_at(len);
@@ -44,18 +44,21 @@ pub(super) fn append_bytes(crc: u32, bytes: &[u8]) -> u32 {
     for step in steps {
         crc = append_words(crc, step);
     }
-    let mut crc = append_words(crc, tail) as u32; // the instruction clears the upper half
-    let (halves, last) = tail.as_chunks::<8>().1.as_chunks();
-    for half in halves {
-        crc = _mm_crc32_u32(crc, u32::from_le_bytes(*half));
+    for len in [32, 16, 8] {
+        if let Some(words) = tail.split_off(..len) {
+            crc = append_words(crc, words);
+        }
     }
-    for byte in last {
+    let mut crc = crc as u32; // the instruction clears the upper half
+    if let Some((half, rest)) = tail.split_first_chunk() {
+        (crc, tail) = (_mm_crc32_u32(crc, u32::from_le_bytes(*half)), rest);
+    }
+    for byte in tail.iter().take(3) {
         crc = _mm_crc32_u8(crc, *byte);
     }
     !crc
 }
 
-/// Ignores an incomplete last word.
 #[inline]
 #[target_feature(enable = "sse4.2")]
 fn append_words(mut crc: u64, bytes: &[u8]) -> u64 {

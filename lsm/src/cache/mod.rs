@@ -176,6 +176,7 @@ impl BlockCache {
     }
 
     /// Removes the row of a key that is written or deleted.
+    #[inline]
     pub(crate) fn remove_row(&self, namespace: RowNamespace, key: &[u8], hash: u64) {
         self.rows.borrow_mut().remove(namespace, key, hash);
     }

@@ -145,6 +145,7 @@ impl RowCache {
     }
 
     /// Removes the row of a key that is being written.
+    #[inline]
     pub fn remove(&mut self, namespace: RowNamespace, key: &[u8], hash: u64) {
         if let Some(entry) =
             self.find_entry(hash_row(namespace, hash), |row| row.is_for(namespace, key))

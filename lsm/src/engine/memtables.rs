@@ -143,7 +143,7 @@ impl MemtableSet {
     }
 
     /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_sums(&self, key: &[u8]) {
         let Some(partition) = key.first_chunk() else { return };
         let group = u16::from_be_bytes(*partition);

@@ -18,14 +18,14 @@ struct Part {
 
 #[derive(Debug)]
 pub(super) struct HashIndex {
-    parts: Vec<Part>,
+    parts: Box<[Part; PART_COUNT as usize]>,
     allocated: usize,
 }
 
 impl Default for HashIndex {
     fn default() -> Self {
-        let parts: Vec<Part> = (0..PART_COUNT).map(|_| Part::default()).collect();
-        HashIndex { allocated: parts.capacity() * size_of::<Part>(), parts }
+        let parts = Box::new(std::array::from_fn(|_| Part::default()));
+        HashIndex { allocated: size_of_val(&*parts), parts }
     }
 }
 

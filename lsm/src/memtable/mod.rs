@@ -31,7 +31,7 @@ use std::rc::Rc;
 const NO_RECORD: u32 = u32::MAX;
 
 #[derive(Debug)]
-struct Key {
+pub(crate) struct Key {
     bytes: Span,
     newest: u32,
     next: u32,
@@ -181,7 +181,7 @@ impl Memtable {
 
     /// The newest version of `key` up to sequence number `at`. `hash` is the [`crate::key_hash`] of
     /// the key.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, key: &[u8], hash: u64, at: Seq) -> Option<EntryRef<'_>> {
         let key = &self.keys[self.find_key(key, hash)?];
         let mut id = key.newest;
@@ -202,29 +202,29 @@ impl Memtable {
         self.hash.prefetch(hash);
     }
 
-    /// Prefetch step 2: the record of a key with this hash. Returns its index for the next steps.
+    /// Prefetch step 2: the record of a key with this hash. Returns it for the next steps.
     #[inline]
-    pub(crate) fn prefetch_key(&self, hash: u64) -> Option<u32> {
-        let id = self.hash.find(hash, |_| true)?;
-        prefetch(&self.keys[id]);
-        Some(id)
+    pub(crate) fn prefetch_key(&self, hash: u64) -> Option<&Key> {
+        let key = &self.keys[self.hash.find(hash, |_| true)?];
+        prefetch(key);
+        Some(key)
     }
 
     /// Prefetch step 3: the key and its newest version.
     #[inline]
-    pub(crate) fn prefetch_version(&self, id: u32) {
-        let key = &self.keys[id];
+    pub(crate) fn prefetch_version(&self, key: &Key) {
         prefetch_bytes(self.arena.get(key.bytes));
         prefetch(&self.versions[key.newest]);
     }
 
     /// Prefetch step 4: the value.
     #[inline]
-    pub(crate) fn prefetch_value(&self, id: u32) {
-        prefetch_bytes(self.arena.get(self.versions[self.keys[id].newest].value));
+    pub(crate) fn prefetch_value(&self, key: &Key) {
+        prefetch_bytes(self.arena.get(self.versions[key.newest].value));
     }
 
     /// Allocated memory in bytes, plus a small share of the values that were freed.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.arena.memory_bytes()
             + self.keys.memory_bytes()

@@ -116,6 +116,7 @@ impl<E: Env> KeyspaceTree<E> {
         })
     }
 
+    #[inline(always)]
     fn try_get<R, F>(
         &self,
         key: &[u8],

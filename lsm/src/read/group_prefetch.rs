@@ -10,7 +10,6 @@
 
 use super::get::{Candidate, find_candidates_from};
 use super::locations::Location;
-use crate::Memtable;
 use crate::cache::PrefetchStep;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
@@ -37,12 +36,12 @@ pub struct PrefetchedGroup {
     rows: [u64; MAX_GROUP_READS],
 }
 
-/// How far the chain of one read was followed.
-struct ReadChain<'a> {
-    key: &'a [u8],
+/// A read whose key has not been found yet.
+#[derive(Clone, Copy)]
+struct ReadChain {
+    /// Position in the group.
+    at: usize,
     hash: u64,
-    /// Memtable, counted from the newest, and record in it.
-    record: Option<(usize, u32)>,
 }
 
 /// The part of a chain that lies in an SSTable.
@@ -54,20 +53,31 @@ struct TableChain<'a, E: Env> {
     location: Location,
 }
 
-/// One chain per read; `None` if the read is served from a row.
-type Chains<'a> = [Option<ReadChain<'a>>];
-
 impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
     pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
-        let mut chains = [const { None }; MAX_GROUP_READS];
-        let chains = &mut chains[..keys.len().min(MAX_GROUP_READS)];
-        for (chain, key) in chains.iter_mut().zip(keys).filter(|(_, key)| !key.is_empty()) {
-            *chain = Some(ReadChain { key, hash: key_hash(key), record: None });
+        let mut all = [ReadChain { at: 0, hash: 0 }; MAX_GROUP_READS];
+        let mut count = 0;
+        let (rows, namespace) = (self.cache.rows(), self.row_namespace.get());
+        for (at, key) in keys[..keys.len().min(MAX_GROUP_READS)].iter().enumerate() {
+            if !key.is_empty() {
+                all[count] = ReadChain { at, hash: key_hash(key) };
+                rows.prefetch_index(namespace, all[count].hash);
+                count += 1;
+            }
         }
         let mut group = PrefetchedGroup::default();
-        if self.split_off_rows(chains, &mut group) {
-            self.follow_chains(&self.versions.current(), chains);
+        let chains = retain_chains(&mut all[..count], |ReadChain { at, hash }| {
+            let has_row = rows.prefetch_head(namespace, hash);
+            if has_row {
+                group.rows[at] = hash;
+            }
+            !has_row
+        });
+        drop(rows);
+        let chains = self.follow_memtables(chains);
+        if !chains.is_empty() {
+            self.follow_tables(&self.versions.current(), keys, chains);
         }
         for n in 0..ROWS_AHEAD {
             self.prefetch_row(&group, n);
@@ -86,58 +96,50 @@ impl<E: Env> KeyspaceTree<E> {
         }
     }
 
-    /// Removes the chains of keys that probably have a row. Returns whether any chain is left.
-    fn split_off_rows(&self, chains: &mut Chains<'_>, group: &mut PrefetchedGroup) -> bool {
-        let rows = self.cache.rows();
-        let namespace = self.row_namespace.get();
-        chains.iter().flatten().for_each(|chain| rows.prefetch_index(namespace, chain.hash));
-        let mut has_chains = false;
-        for (chain, row) in chains.iter_mut().zip(&mut group.rows) {
-            if let Some(found) = chain.take_if(|chain| rows.prefetch_head(namespace, chain.hash)) {
-                *row = found.hash;
+    /// Returns the chains of the keys that are in no memtable.
+    fn follow_memtables<'a>(&self, mut chains: &'a mut [ReadChain]) -> &'a [ReadChain] {
+        for memtable in self.memtables.borrow().newest_first() {
+            if chains.is_empty() {
+                break;
             }
-            has_chains |= chain.is_some();
+            let memtable = memtable.borrow();
+            chains.iter().for_each(|chain| memtable.prefetch_slot(chain.hash));
+            let (mut found, mut count) = ([None; MAX_GROUP_READS], 0);
+            chains = retain_chains(chains, |chain| {
+                let key = memtable.prefetch_key(chain.hash);
+                found[count] = key;
+                count += usize::from(key.is_some());
+                key.is_none()
+            });
+            found[..count].iter().flatten().for_each(|key| memtable.prefetch_version(key));
+            found[..count].iter().flatten().for_each(|key| memtable.prefetch_value(key));
         }
-        has_chains
+        chains
     }
 
-    fn follow_chains(&self, version: &Rc<Version<E>>, chains: &mut Chains<'_>) {
-        self.for_each_memtable(|_, memtable| {
-            chains.iter().flatten().for_each(|chain| memtable.prefetch_slot(chain.hash));
-        });
-        self.for_each_memtable(|n, memtable| {
-            for chain in chains.iter_mut().flatten().filter(|chain| chain.record.is_none()) {
-                chain.record = memtable.prefetch_key(chain.hash).map(|record| (n, record));
-            }
-        });
-        // The search of the runs is the longest step, and a key in a memtable needs none.
+    #[inline(never)] // its lists take 8 KiB of the stack
+    fn follow_tables(&self, version: &Rc<Version<E>>, keys: &[&[u8]], chains: &[ReadChain]) {
         let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
         let mut ranges = [const { 0..0 }; MAX_GROUP_READS];
-        for (chain, range) in
-            chains.iter().flatten().zip(&mut ranges).filter(|(it, _)| it.record.is_none())
-        {
+        for (chain, range) in chains.iter().zip(&mut ranges) {
             let start = candidates.len();
-            for candidate in find_candidates_from(0, version, chain.key) {
+            for candidate in find_candidates_from(0, version, keys[chain.at]) {
                 candidate.live.file().prefetch_filter(chain.hash);
                 candidates.push(candidate);
             }
             *range = start..candidates.len();
         }
         let mut in_tables = SmallVec::<[TableChain<'_, E>; MAX_GROUP_READS]>::new();
-        for (chain, range) in chains.iter().flatten().zip(ranges) {
-            if chain.record.is_none()
-                && let Some(found) = TableChain::start(chain, &candidates[range])
-            {
+        for (chain, range) in chains.iter().zip(ranges) {
+            if let Some(found) = TableChain::start(keys[chain.at], chain.hash, &candidates[range]) {
                 in_tables.push(found);
             }
         }
-        self.for_each_record(chains, |memtable, record| memtable.prefetch_version(record));
         for TableChain { key, hash, index, location, .. } in &mut in_tables {
             location.start.block = Some(index.find_block(key)).filter(|i| *i < index.len());
             location.start.block.inspect(|block| prefetch(index.cache_slot(*block)));
             self.engine.locations.insert(version, key, *hash, *location);
         }
-        self.for_each_record(chains, |memtable, record| memtable.prefetch_value(record));
         for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
             for TableChain { hash, table, index, location, .. } in &in_tables {
                 if let Some(i) = location.start.block {
@@ -146,26 +148,27 @@ impl<E: Env> KeyspaceTree<E> {
             }
         }
     }
+}
 
-    /// Runs `f` on each memtable, newest first.
-    fn for_each_memtable(&self, mut f: impl FnMut(usize, &Memtable)) {
-        let memtables = self.memtables.borrow();
-        memtables.newest_first().enumerate().for_each(|(n, memtable)| f(n, &memtable.borrow()));
+/// Moves the chains that go on to the front, and returns them.
+#[inline(always)]
+fn retain_chains(
+    chains: &mut [ReadChain],
+    mut goes_on: impl FnMut(ReadChain) -> bool,
+) -> &mut [ReadChain] {
+    let mut count = 0;
+    for at in 0..chains.len() {
+        if goes_on(chains[at]) {
+            chains[count] = chains[at];
+            count += 1;
+        }
     }
-
-    /// Runs `f` on the record of each chain that has one.
-    fn for_each_record(&self, chains: &Chains<'_>, mut f: impl FnMut(&Memtable, u32)) {
-        self.for_each_memtable(|n, memtable| {
-            let records = chains.iter().flatten().filter_map(|chain| chain.record);
-            records.filter(|(m, _)| *m == n).for_each(|(_, record)| f(memtable, record));
-        });
-    }
+    &mut chains[..count]
 }
 
 impl<'a, E: Env> TableChain<'a, E> {
     /// Prefetches the index block of the first table that may hold the key, if that is cached.
-    fn start(chain: &ReadChain<'a>, candidates: &[Candidate<'a, E>]) -> Option<Self> {
-        let ReadChain { key, hash, .. } = *chain;
+    fn start(key: &'a [u8], hash: u64, candidates: &[Candidate<'a, E>]) -> Option<Self> {
         let mut filter_skips = [0; LEVELS];
         for &Candidate { run, level, live } in candidates {
             let table = &**live.file();

@@ -70,7 +70,7 @@ impl<E: Env> Wal<E> {
 
     /// Fails unless the WAL accepts a batch of `bytes` now. A batch that `frees_space` is accepted
     /// even on a full disk, while the prepared segments have room.
-    #[inline]
+    #[inline(always)]
     pub fn admit_batch(&self, bytes: usize, frees_space: bool) -> Result<()> {
         let state = self.state();
         let has_room = self.inner.has_room(&state, bytes);

@@ -3,6 +3,7 @@
 use super::format::SegmentHeader;
 use crate::env::{AlignedBuf, Env, File, OpenMode, PAGE_BYTES};
 use crate::{Error, Options, Result, Seq};
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 /// Spare segments prepared in advance. If the disk fills up while the second is being prepared, the
@@ -98,17 +99,19 @@ impl<F: File> ActiveSegment<F> {
     }
 }
 
-/// Creates a segment of `len` zero bytes, synced together with its name.
+/// Creates a segment of `len` zero bytes, synced together with its name. `zeros` retains the
+/// buffer for the next one.
 pub async fn prepare_segment<E: Env>(
     env: &E,
     dir: &Path,
     id: u64,
     len: u64,
+    zeros: &Cell<AlignedBuf>,
 ) -> Result<Segment<E::File>> {
     let path = build_segment_path(dir, id);
     let file =
         env.open(&path, OpenMode::CreateNew).await.map_err(|e| Error::io("create", &path, &e))?;
-    let prepared = match fill_with_zeros(env, &file, len).await {
+    let prepared = match fill_with_zeros(env, &file, len, zeros).await {
         Ok(()) => env.sync_dir(dir).await,
         failed => failed,
     };
@@ -124,10 +127,17 @@ pub async fn prepare_segment<E: Env>(
     }
 }
 
-async fn fill_with_zeros<E: Env>(env: &E, file: &E::File, len: u64) -> std::io::Result<()> {
-    let mut buf = AlignedBuf::zeroed(
-        PREPARE_CHUNK_BYTES.min(usize::try_from(len).unwrap_or(PREPARE_CHUNK_BYTES)),
-    );
+async fn fill_with_zeros<E: Env>(
+    env: &E,
+    file: &E::File,
+    len: u64,
+    zeros: &Cell<AlignedBuf>,
+) -> std::io::Result<()> {
+    let chunk_bytes = len.min(PREPARE_CHUNK_BYTES as u64) as usize;
+    let mut buf = zeros.take();
+    if buf.len() < chunk_bytes {
+        buf = AlignedBuf::zeroed(chunk_bytes);
+    }
     let mut at = 0;
     while at < len {
         buf.truncate(usize::try_from(len - at).unwrap_or(PREPARE_CHUNK_BYTES));
@@ -138,6 +148,7 @@ async fn fill_with_zeros<E: Env>(env: &E, file: &E::File, len: u64) -> std::io::
         at += chunk;
         env.coop().await;
     }
+    zeros.set(buf);
     file.sync().await
 }
 

@@ -89,7 +89,7 @@ impl<E: Env> WalInner<E> {
             state.next_id += 1;
             state.next_id - 1
         };
-        let prepared = prepare_segment(&self.env, &self.dir, id, len).await;
+        let prepared = prepare_segment(&self.env, &self.dir, id, len, &self.zeros).await;
         if prepared.is_ok() {
             self.stats.update(|stats| stats.wal_preallocated_bytes += len);
         }

@@ -121,6 +121,8 @@ pub(super) struct WalInner<E: Env> {
     pub sync: SyncState<E::File>,
     /// Counts the running tasks that change files: the writer and [`WalInner::prepare_spares`].
     pub running_tasks: Cell<usize>,
+    /// Fills new segments; at most 1 MiB.
+    pub zeros: Cell<AlignedBuf>,
     /// Wakes the writer.
     pub wake: Signal,
     /// Wakes the syncer.
@@ -164,6 +166,7 @@ impl<E: Env> WalInner<E> {
             synced: Cell::new(last),
             sync_requested: Cell::new(last),
             sync: SyncState::default(),
+            zeros: Cell::default(),
             running_tasks: Cell::new(2),
             wake: Signal::default(),
             sync_wake: Signal::default(),

@@ -65,9 +65,10 @@ impl SummedPut<'_> {
         let mut rest = Unwritten(into);
         for Addition { group, slot, delta } in self.list_additions() {
             rest.put_kind(KIND_ADDITION, keyspace);
-            let [low, high] = group.to_le_bytes();
-            rest.put(&[low, high, slot]);
-            rest.put(&delta.to_le_bytes());
+            let mut bytes = [slot; ADDITION_BYTES];
+            bytes[..2].copy_from_slice(&group.to_le_bytes());
+            bytes[3..].copy_from_slice(&delta.to_le_bytes());
+            rest.put(&bytes);
         }
         rest.put_kind(self.kind() as u8, keyspace);
         rest.put_varint(self.key.len());

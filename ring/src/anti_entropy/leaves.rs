@@ -92,12 +92,17 @@ pub struct Contribution {
 
 impl Contribution {
     /// `now`: milliseconds since the Unix epoch; not called if all siblings are lasting values.
-    #[inline]
+    #[inline(always)]
     pub fn of(hash: u64, object: &ObjectRef<'_>, now: impl FnOnce() -> u64) -> Self {
         if let Some(dot) = object.find_lasting_dot() {
             let lasting = hash_dot(hash, dot);
             return Contribution { lasting, full: lasting };
         }
+        Self::of_siblings(hash, object, now)
+    }
+
+    #[inline(never)]
+    fn of_siblings(hash: u64, object: &ObjectRef<'_>, now: impl FnOnce() -> u64) -> Self {
         let lasting = sum_lasting_dots(hash, object);
         let has_only_values = object.siblings().all(|it| it.is_lasting() && !it.tombstone);
         let full = if has_only_values { lasting } else { sum_live_dots(hash, object, now()) };

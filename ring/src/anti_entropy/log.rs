@@ -46,7 +46,7 @@ impl<'a> LogEntry<'a> {
     }
 
     /// Leaves out a key of 64 KiB or more: a listing finds what the log does not explain.
-    #[inline]
+    #[inline(always)]
     pub fn write(&self, into: &mut Vec<u8>) {
         let Ok(length) = u16::try_from(self.key.len()) else { return };
         let mut header = [self.leaf; LogEntry::HEADER_BYTES];
