@@ -231,7 +231,7 @@ impl Node {
 
 pub(super) fn build_hello(settings: &ClientBuilder, core: CoreId) -> Hello<'_> {
     let credentials = settings.credentials.as_ref().map(CredentialsBuf::as_credentials);
-    let features = Hello::CURRENT_REPLIES | Hello::DISMISSAL;
+    let features = Hello::CURRENT_REPLIES | Hello::DISMISSAL | Hello::ASCENDING_IDS;
     Hello { credentials, features, ..Hello::new(core, &settings.name) }
 }
 

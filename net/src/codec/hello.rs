@@ -18,7 +18,8 @@ pub struct Hello<'a> {
     pub max_version: u8,
     /// Core that should serve the connection, or [`CoreId::ANY`].
     pub wanted_core: CoreId,
-    /// Feature bits of the client: [`Hello::CURRENT_REPLIES`], [`Hello::DISMISSAL`].
+    /// Feature bits of the client: [`Hello::CURRENT_REPLIES`], [`Hello::DISMISSAL`],
+    /// [`Hello::ASCENDING_IDS`].
     pub features: u64,
     /// Name of the client, shown to operators.
     pub name: &'a str,
@@ -31,6 +32,9 @@ impl<'a> Hello<'a> {
     pub const CURRENT_REPLIES: u64 = 1;
     /// The client takes "shutting down" with id 0 as the reply to all its requests in flight.
     pub const DISMISSAL: u64 = 2;
+    /// Each later request has a higher id than the one before it. A node can then refuse a large one
+    /// without reading its body.
+    pub const ASCENDING_IDS: u64 = 4;
 
     pub fn new(wanted_core: CoreId, name: &'a str) -> Self {
         Self {

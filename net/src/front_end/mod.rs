@@ -276,6 +276,15 @@ impl FrontEnd {
         }
     }
 
+    /// How many of the next bytes belong to a refused request, and are only counted.
+    #[doc(hidden)]
+    pub fn count_ignored_bytes(&self) -> usize {
+        match &self.connection {
+            Connection::Http(http) => http.count_ignored_bytes(),
+            Connection::Resp(resp) => resp.count_ignored_bytes(),
+        }
+    }
+
     /// Refuses as "busy" the request that has announced a length and begins with `input`. The next
     /// reads get it from its start, and drop it.
     #[doc(hidden)]

@@ -177,6 +177,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Appends a message to a batch under construction. `write` appends its bytes.
+    #[inline(always)]
     pub fn push(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let at = into.len();
         into.extend_from_slice(&[0; 4]);

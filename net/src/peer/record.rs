@@ -11,6 +11,7 @@ use super::kinds;
 
 /// Kind, RPC id, topology, timeout, cycle, keyspace, partition and the length of the key.
 const HEADER_BYTES: usize = 39;
+const KEYSPACE_AT: usize = 29;
 /// One extension, of type 3 and 8 bytes.
 const HEAD_PREFIX: [u8; 6] = [1, 3, 8, 0, 0, 0];
 /// Two extensions: that one, then one of type 4 and 8 bytes.
@@ -54,7 +55,7 @@ impl<'a> Record<'a> {
 
     /// `sum`: what the object with the record's head adds to the sums of its leaf.
     #[doc(hidden)]
-    #[inline]
+    #[inline(always)]
     pub fn write_with_sum(&self, sum: Option<u64>, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
         header[0] = match self.action {
@@ -81,23 +82,32 @@ impl<'a> Record<'a> {
             }
         }
         let Some(head) = self.head else { return into.push(0) };
-        into.extend_from_slice(if sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
-        into.extend_from_slice(&head.to_le_bytes());
-        if let Some(sum) = sum {
-            into.extend_from_slice(&SUM_PREFIX);
-            into.extend_from_slice(&sum.to_le_bytes());
-        }
+        let mut end = [0; 27];
+        end[..6].copy_from_slice(if sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
+        end[6..14].copy_from_slice(&head.to_le_bytes());
+        let Some(sum) = sum else { return into.extend_from_slice(&end[..14]) };
+        end[14..19].copy_from_slice(&SUM_PREFIX);
+        end[19..].copy_from_slice(&sum.to_le_bytes());
+        into.extend_from_slice(&end);
     }
 
     /// `None` for any other message, also for a merge with a hint or with further extensions.
-    #[inline]
+    #[inline(always)]
     pub fn parse(message: &'a [u8]) -> Option<Self> {
         Self::parse_with_sum(message).map(|(record, _)| record)
     }
 
-    /// See [`Self::write_with_sum`].
+    /// Only for a message that is a record.
     #[doc(hidden)]
     #[inline]
+    pub fn parse_key(message: &'a [u8]) -> Option<(KeyspaceId, PartitionId, &'a [u8])> {
+        let mut reader = Reader::new(message.get(KEYSPACE_AT..)?);
+        Some((KeyspaceId(reader.u32()?), PartitionId(reader.u16()?), read_slice(&mut reader)?))
+    }
+
+    /// See [`Self::write_with_sum`].
+    #[doc(hidden)]
+    #[inline(always)]
     pub fn parse_with_sum(message: &'a [u8]) -> Option<(Self, Option<u64>)> {
         let (header, rest) = message.split_first_chunk::<HEADER_BYTES>()?;
         let mut header = Reader::new(header);
@@ -128,7 +138,7 @@ impl<'a> Record<'a> {
 }
 
 impl<'a> RecordAction<'a> {
-    #[inline]
+    #[inline(always)]
     fn read(kind: u8, reader: &mut Reader<'a>) -> Option<Self> {
         match kind {
             kinds::REQUEST_READ => Some(RecordAction::Read { max_inline_bytes: reader.u32()? }),

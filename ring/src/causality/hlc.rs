@@ -65,6 +65,11 @@ impl HybridClock {
         self.last
     }
 
+    #[doc(hidden)]
+    pub fn has_passed(&self, stamp: Hlc) -> bool {
+        stamp <= self.last
+    }
+
     /// Advances to a remote timestamp. Refuses one that is too far ahead: a node with a bad clock
     /// must not drag the whole cluster into the future.
     pub fn observe(&mut self, stamp: Hlc, wall_micros: u64) -> Result<(), ClockSkewError> {

@@ -100,7 +100,7 @@ pub fn merge_all<'a>(
 /// Whether `theirs` is one new write that knows all of `ours`, so that a merge would only encode it
 /// again. Most merges are of this kind.
 pub fn is_replaced_by(ours: &ObjectRef<'_>, theirs: &ObjectRef<'_>) -> bool {
-    let (1, Some(new)) = (theirs.len(), theirs.siblings().next()) else { return false };
+    let Some(new) = theirs.find_only_sibling() else { return false };
     let mut their_entries = theirs.vector_entries();
     let is_covered = ours.vector_entries().all(|own| {
         let other = their_entries.find(|other| other.actor == own.actor);

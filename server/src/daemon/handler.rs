@@ -48,6 +48,10 @@ impl ConnectionHandler for CoreHandler {
         self.core.on_core_message(message);
     }
 
+    fn flush_own_messages(&self) {
+        self.core.flush_own_messages();
+    }
+
     fn next_dirty(&self) -> Option<ConnId> {
         self.core.next_dirty()
     }
@@ -72,6 +76,10 @@ impl ConnectionHandler for CoreHandler {
         if let Some(shard) = self.core.shard() {
             shard.refuse_pipeline(conn);
         }
+    }
+
+    fn count_ignored_bytes(&self, conn: ConnId) -> usize {
+        self.core.shard().map_or(0, |shard| shard.count_ignored_bytes(conn))
     }
 
     fn on_input_delayed(&self, conn: ConnId) {

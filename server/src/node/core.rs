@@ -153,6 +153,14 @@ impl<E: NodeEnv> NodeCore<E> {
         }
     }
 
+    /// Passes the open batches on if one of them may be for this executor.
+    #[doc(hidden)]
+    pub fn flush_own_messages(&self) {
+        if self.coordination.is_some() {
+            self.with_shard(Shard::flush_messages);
+        }
+    }
+
     /// See [`Shard::next_dirty`].
     pub fn next_dirty(&self) -> Option<ConnId> {
         let conn = self.coordination.as_ref().and_then(CoordinationHandle::next_dirty);

@@ -213,8 +213,9 @@ impl ReplicaSets {
 
     #[cold]
     fn cache_set(&self, counts: (u8, u8), index: usize, unranked: ReplicaSet) -> Rc<ReplicaSet> {
-        let placed = unranked.replicas;
-        let set = ReplicaSet { replicas: self.rank_replicas(placed.clone()), ..unranked };
+        let rank = |unranked: ReplicaSet| {
+            Rc::new(ReplicaSet { replicas: self.rank_replicas(unranked.replicas), ..unranked })
+        };
         let mut cached = self.cached.borrow_mut();
         let at = cached.iter().position(|(key, _)| *key == counts).unwrap_or_else(|| {
             let by_subpartition = vec![None; (self.partitions() as usize) << self.splits()];
@@ -222,11 +223,15 @@ impl ReplicaSets {
             cached.len() - 1
         });
         let (_, sets) = &mut cached[at];
-        let Some(known) = sets.by_subpartition.get_mut(index) else { return Rc::new(set) };
+        let Some(known) = sets.by_subpartition.get_mut(index) else { return rank(unranked) };
         let mut compared = sets.distinct.iter().take(MAX_COMPARED_SETS);
-        let at = compared.position(|other| other.placed == placed && *other.set == set);
+        let at = compared.position(|RankedSet { placed, set }| {
+            let ReplicaSet { replicas, fallbacks, moving } = &unranked;
+            (placed, &set.fallbacks, &set.moving) == (replicas, fallbacks, moving)
+        });
         let at = at.unwrap_or_else(|| {
-            sets.distinct.push(RankedSet { placed, set: Rc::new(set) });
+            sets.distinct
+                .push(RankedSet { placed: unranked.replicas.clone(), set: rank(unranked) });
             sets.distinct.len() - 1
         });
         *known = Some(at as u16); // at most one set per partition

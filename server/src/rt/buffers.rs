@@ -15,7 +15,7 @@ use super::ring::Ring;
 /// The kernel requires a power of two.
 const BUFFER_COUNT: u16 = 256;
 /// Holds several pipelined requests or a piece of a large value.
-const BUFFER_BYTES: usize = 16 * 1024;
+pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 const ENTRIES_BYTES: usize = BUFFER_COUNT as usize * size_of::<BufRingEntry>();
 pub(super) const BUFFER_GROUP: u16 = 1;
 

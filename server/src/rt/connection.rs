@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Instant;
 
-use io_uring::{opcode, types};
+use io_uring::{opcode, squeue, types};
 
 use super::buffers;
 use super::core::{Core, Envelope};
@@ -13,11 +13,16 @@ use super::tls::TlsSession;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId};
 
+/// Fewer ignored bytes are cheaper to copy than to change the receive for.
+pub(super) const MIN_DISCARDED_BYTES: usize = 128 << 10;
+/// Per operation; a handler that has paused buffers them.
+const MAX_DISCARDED_BYTES: usize = 4 << 20;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReceiveState {
     /// No receive is in flight.
     Off,
-    /// A multishot receive is in flight.
+    /// A receive is in flight.
     Armed,
     /// The receive is canceled, and its last completion is pending.
     Canceling,
@@ -63,6 +68,8 @@ pub(super) struct Connection {
     /// The handler has not seen `disconnect` yet.
     pub(super) is_attached: bool,
     pub(super) tls: Option<Box<TlsSession>>,
+    /// The last receive that has started drops its bytes.
+    is_discarding: bool,
     socket: TcpStream,
     sending: Option<SendBuffer>,
     sent: usize,
@@ -87,6 +94,7 @@ impl Connection {
             input_ended: false,
             is_attached: true,
             tls,
+            is_discarding: false,
             socket: socket.into(),
             sending: None,
             sent: 0,
@@ -118,15 +126,31 @@ impl Connection {
         self.socket.as_raw_fd()
     }
 
-    /// Receives into the core's shared buffers.
+    /// TLS must authenticate all records.
+    pub(super) fn can_discard(&self) -> bool {
+        self.kind.is_client() && self.tls.is_none() && self.stage == Stage::Open
+    }
+
+    /// Receives into the core's shared buffers, or lets the kernel drop bytes that the handler ignores.
     #[allow(unsafe_code)]
-    pub(super) fn start_receive(&mut self, core: &Core) {
+    pub(super) fn start_receive(&mut self, core: &Core, ignored_bytes: usize) {
         debug_assert_eq!(self.receive, ReceiveState::Off);
         self.receive = ReceiveState::Armed;
-        let entry = opcode::RecvMulti::new(types::Fd(self.fd()), buffers::BUFFER_GROUP)
-            .build()
-            .user_data(encode_tag(OpKind::Receive, self.id.0));
-        // SAFETY: the operation has no pointers; the buffer group outlives the ring's operations.
+        let fd = types::Fd(self.fd());
+        let receive_once = |bytes: usize| opcode::Recv::new(fd, std::ptr::null_mut(), bytes as u32);
+        let has_discarded = std::mem::replace(&mut self.is_discarding, ignored_bytes > 0);
+        let entry = if self.is_discarding {
+            receive_once(ignored_bytes.min(MAX_DISCARDED_BYTES)).flags(libc::MSG_TRUNC).build()
+        } else if has_discarded {
+            // A multishot receive would copy most of the next upload before the handler can refuse it.
+            let receive = receive_once(buffers::BUFFER_BYTES).buf_group(buffers::BUFFER_GROUP);
+            receive.build().flags(squeue::Flags::BUFFER_SELECT)
+        } else {
+            opcode::RecvMulti::new(fd, buffers::BUFFER_GROUP).build()
+        };
+        let entry = entry.user_data(encode_tag(OpKind::Receive, self.id.0));
+        // SAFETY: the operation names no memory: with MSG_TRUNC a TCP socket writes none, and the buffer
+        // group outlives the ring's operations. `perf/overload/sizes.py` measures the saved copies.
         unsafe { core.ring.push(entry) };
     }
 

@@ -16,12 +16,15 @@ use io_uring::{opcode, types};
 
 use super::core::{Core, Envelope};
 use super::ring::{Completion, OpKind, encode_tag};
+use super::socket::Sockets;
 use super::sync_priority::SLICE;
 
 /// Longest wait while messages wait for room in another core's queue.
 const MESH_RETRY_INTERVAL: Duration = Duration::from_micros(20);
 /// Interval of timeouts and other periodic work; also the longest wait.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// From a data core to the control core on its executor, and back. Longer chains wait for the next turn.
+const MAX_OWN_HOPS: usize = 2;
 
 pub(super) struct Driver {
     core: Rc<Core>,
@@ -31,6 +34,8 @@ pub(super) struct Driver {
     /// How many of `receives` come before the next exchange with other cores. Short turns thus
     /// leave the batches between cores as large as one whole turn makes them.
     receives_before_mesh: usize,
+    /// How many of those are at the front, because they are from peers.
+    peer_receives: usize,
     inbox: Vec<Envelope>,
     next_tick: Nanos,
 }
@@ -43,6 +48,7 @@ impl Driver {
             completions: Vec::new(),
             receives: VecDeque::new(),
             receives_before_mesh: 0,
+            peer_receives: 0,
             inbox: Vec::new(),
             next_tick,
         };
@@ -112,6 +118,10 @@ impl Driver {
         }
         if self.receives_before_mesh == 0 {
             self.receives_before_mesh = self.receives.len();
+            self.peer_receives = self.receives.iter().filter(|it| sockets.is_of_peer(it)).count();
+            if self.peer_receives > 0 {
+                self.receives.make_contiguous().sort_by_key(|it| !sockets.is_of_peer(it));
+            }
         }
         // After a sync, the task that commits runs before further input.
         let input_time = if has_synced { Duration::ZERO } else { SLICE };
@@ -122,6 +132,10 @@ impl Driver {
         {
             self.receives_before_mesh -= 1;
             core.run_batch(|| sockets.on_receive(core, completion));
+            if self.peer_receives == 1 && self.receives_before_mesh > 0 {
+                deliver_own_messages(core, &mut sockets, &mut self.inbox);
+            }
+            self.peer_receives = self.peer_receives.saturating_sub(1);
         }
         let is_mesh_due = self.receives_before_mesh == 0;
         if is_mesh_due
@@ -132,6 +146,12 @@ impl Driver {
             core.run_batch(|| {
                 self.inbox.drain(..).for_each(|message| sockets.deliver(core, message))
             });
+        }
+        if is_mesh_due && sockets.can_accept_messages() {
+            for _ in 0..MAX_OWN_HOPS {
+                sockets.flush_own_messages();
+                worked |= deliver_own_messages(core, &mut sockets, &mut self.inbox);
+            }
         }
         let now = core.now();
         core.ring.syncs.review_if_due(now, &core.process.syncs_until);
@@ -210,6 +230,16 @@ impl Driver {
         let core = &self.core;
         !core.ring.has_ops_in_flight() && core.sockets.borrow().is_empty()
     }
+}
+
+/// Returns whether the core had sent itself any.
+fn deliver_own_messages(core: &Core, sockets: &mut Sockets, inbox: &mut Vec<Envelope>) -> bool {
+    core.mesh.borrow_mut().receive_own(inbox);
+    let has_messages = !inbox.is_empty();
+    if has_messages {
+        core.run_batch(|| inbox.drain(..).for_each(|message| sockets.deliver(core, message)));
+    }
+    has_messages
 }
 
 /// Polls the doorbell's eventfd, so that ringing it wakes this core.

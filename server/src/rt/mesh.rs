@@ -201,6 +201,11 @@ impl<M: Send> MeshPort<M> {
         into.len() - before
     }
 
+    /// [`MeshPort::receive`] for the messages of this core only.
+    pub(super) fn receive_own(&mut self, into: &mut Vec<M>) {
+        into.extend(self.loopback.drain(..));
+    }
+
     /// Whether other cores sent something since [`MeshPort::receive`], at the cost of one load.
     pub fn has_rung(&self) -> bool {
         self.doorbell.has_rung()

@@ -17,6 +17,10 @@
 //! when it yields (`Env::coop`) and after each poll. Work that does not yield delays all requests
 //! of its core; `node.long_steps` counts such steps.
 //!
+//! **Order.** A turn handles the input of peers before that of clients, and the messages that the
+//! core sends itself before its sends. So where a control core shares the executor, admitted work
+//! passes new requests, and a new write sees those that have arrived with it.
+//!
 //! **Syncs.** While the node syncs, a saturated core offers its CPU to the kernel's threads every
 //! 50 µs, and spreads the input that one turn has found over several short ones.
 //!
@@ -26,7 +30,7 @@
 //! **Sockets.** One core accepts and distributes clients over the data cores; a connection can move
 //! to another core together with its unread input. Receives are multishot and share 256 buffers of
 //! 16 KiB per core. A connection has one send in flight, and its input is not read while more
-//! output waits.
+//! output waits. The kernel drops the rest of a refused upload without a copy.
 //!
 //! **Helpers.** TLS handshakes and password hashes run on other threads, which post their results
 //! to a core's mailbox and ring its doorbell.

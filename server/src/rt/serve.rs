@@ -72,6 +72,16 @@ pub trait ConnectionHandler: 'static {
     /// A client has waited in vain for `admit_read_ahead`, and still reads no replies.
     fn refuse_pipeline(&self, _conn: ConnId) {}
 
+    /// Sends the messages that the handler has collected for its own core.
+    #[doc(hidden)]
+    fn flush_own_messages(&self) {}
+
+    /// So many of the client's next bytes may arrive as zeros, which saves their copy.
+    #[doc(hidden)]
+    fn count_ignored_bytes(&self, _conn: ConnId) -> usize {
+        0
+    }
+
     /// The client's input waits for a receive buffer, so its silence is not its own.
     #[doc(hidden)]
     fn on_input_delayed(&self, _conn: ConnId) {}

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::AbortHandle;
 
-use super::buffers::ReceiveBuffers;
-use super::connection::{Connection, InputState, ReceiveState, Stage};
+use super::buffers::{BUFFER_BYTES, ReceiveBuffers};
+use super::connection::{Connection, InputState, MIN_DISCARDED_BYTES, ReceiveState, Stage};
 use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
@@ -32,6 +32,9 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Output buffers pooled for reuse, and the capacity above which one is freed instead.
 const MAX_SPARE_BUFFERS: usize = 64;
 const MAX_SPARE_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Stands for the bytes that the kernel has dropped.
+static ZEROS: [u8; 64 << 10] = [0; _];
 
 enum Phase {
     /// `serve` was not called yet.
@@ -176,6 +179,15 @@ impl Sockets {
         }
     }
 
+    pub(super) fn flush_own_messages(&self) {
+        self.handler.iter().for_each(|handler| handler.flush_own_messages());
+    }
+
+    pub(super) fn is_of_peer(&mut self, receive: &Completion) -> bool {
+        find_connection(&mut self.connections, ConnId(receive.id()))
+            .is_some_and(|it| !it.kind.is_client())
+    }
+
     /// Reserves a slot, which [`Self::add_connection`] fills.
     fn allocate_id(&mut self) -> ConnId {
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -220,16 +232,27 @@ impl Sockets {
         let (stage, kind) = (connection.stage, connection.kind);
         let was_reading_ahead = connection.is_reading_ahead;
         let mut input = InputState::Open;
-        if let Some(buffer) = completion.buffer_id() {
-            let len = usize::try_from(completion.result).unwrap_or(0);
-            self.stats.received += len as u64;
-            if let (Stage::Open | Stage::Moving(_), Some(handler)) = (stage, &self.handler) {
+        let len = usize::try_from(completion.result).unwrap_or(0);
+        self.stats.received += len as u64;
+        if let (Stage::Open | Stage::Moving(_), Some(handler), 1..) = (stage, &self.handler, len) {
+            if let Some(buffer) = completion.buffer_id() {
                 let bytes = self.buffers.filled(buffer, len);
                 input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
-                connection.is_reading_ahead = was_reading_ahead && handler.admit_read_ahead(id);
+            } else {
+                for at in (0..len).step_by(ZEROS.len()) {
+                    handler.receive(id, &ZEROS[..ZEROS.len().min(len - at)]);
+                }
             }
-            self.buffers.recycle(buffer);
+            connection.is_reading_ahead = was_reading_ahead && handler.admit_read_ahead(id);
+            if len == BUFFER_BYTES
+                && connection.receive == ReceiveState::Armed
+                && connection.can_discard()
+                && handler.count_ignored_bytes(id) >= MIN_DISCARDED_BYTES
+            {
+                connection.cancel_receive(core);
+            }
         }
+        completion.buffer_id().into_iter().for_each(|buffer| self.buffers.recycle(buffer));
         self.apply_input_state(core, id, input);
         match -completion.result {
             0 => self.on_end_of_input(core, id),
@@ -384,7 +407,8 @@ impl Sockets {
         }
         match connection.receive {
             ReceiveState::Off if wants_input && !connection.input_ended => {
-                connection.start_receive(core)
+                let handler = self.handler.as_ref().filter(|_| connection.can_discard());
+                connection.start_receive(core, handler.map_or(0, |it| it.count_ignored_bytes(id)));
             }
             ReceiveState::Armed if !wants_input => connection.cancel_receive(core),
             _ => {}

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{PutBody, Request};
+use coronet_net::codec::{Hello, PutBody, Request};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{ErrorCode, Status};
+use coronet_ring::CoreId;
 use coronet_server::node::ConnKind;
 
 use crate::support::{Conn, TestNode, build_config};
@@ -72,6 +73,40 @@ fn damaged_upload_is_not_refused_under_its_id() {
     assert!(conn.take_state().close_after);
 }
 
+/// Replaces the bytes that the node ignores, as the shell does. Returns their number.
+fn send_with_zeros(conn: &Conn<'_>, bytes: &[u8], piece_bytes: usize) -> usize {
+    let send = |piece: &[u8]| {
+        let ignored = conn.core().shard().unwrap().count_ignored_bytes(conn.id).min(piece.len());
+        conn.send_bytes(&[&vec![0; ignored], &piece[ignored..]].concat());
+        ignored
+    };
+    bytes.chunks(piece_bytes).map(send).sum()
+}
+
+#[test]
+fn refused_upload_is_ignored_only_with_the_next_of_ascending_ids() {
+    for (feature, gap, expected) in [
+        (Hello::ASCENDING_IDS, false, true),
+        (Hello::ASCENDING_IDS, true, false),
+        (0, false, false),
+    ] {
+        let node = start_node(1);
+        let conn = node.connect_client(0);
+        let mut hello = Hello::new(CoreId::ANY, "test");
+        hello.features |= feature;
+        conn.call(&Request::Hello(hello));
+        start_uploads(&node, ROOM);
+        for _ in 0..2 {
+            if gap {
+                conn.header();
+            }
+            assert_eq!(send_with_zeros(&conn, &encode_put(&conn, b"k"), 4099) > 0, expected);
+            assert_eq!(take_statuses(&node, &conn), [BUSY]);
+        }
+        assert_eq!(conn.get(b"k").status(), Status::NotFound);
+    }
+}
+
 #[test]
 fn stalled_uploads_give_way() {
     let node = start_node(1);
@@ -103,7 +138,8 @@ fn send_in_pieces(protocol: FrontEndProtocol, text: &str, piece_bytes: usize) ->
     let node = start_node(1);
     let conn = node.connect_as(0, ConnKind::FrontEnd(protocol));
     start_uploads(&node, ROOM);
-    text.as_bytes().chunks(piece_bytes).for_each(|piece| conn.send_bytes(piece));
+    let ignored = send_with_zeros(&conn, text.as_bytes(), piece_bytes);
+    assert!(ignored > VALUE_BYTES / 2 || text.contains("chunked"), "{ignored}");
     let replies = conn.exchange_text("");
     assert_eq!(count_evictions(&node), 0);
     (replies, conn.take_state().close_after)

@@ -361,5 +361,7 @@ crate::named_enum! {
         ScriptRunsTwice = "script-runs-twice",
         /// A new value takes the memory of one whose successor is not committed yet.
         VisibleValueReused = "visible-value-reused",
+        /// The fast path counts a replica toward W although it ignores its report.
+        ReporterCounts = "reporter-counts",
     }
 }

@@ -103,7 +103,7 @@ impl<D: Driver> Connection<D> {
         key: &[u8],
         wire: WireRequest<'_>,
     ) {
-        let id = self.in_flight.add_request(request);
+        let id = self.in_flight.add_request(request, D::HAS_ASCENDING_IDS);
         driver.encode(&mut self.output, id, key, wire);
     }
 
@@ -224,11 +224,11 @@ impl<D: Driver> Connection<D> {
 }
 
 struct InFlight {
-    /// The index is the id on the wire.
     slots: Vec<Option<Request>>,
     free_slots: Vec<usize>,
-    /// Used slots, oldest request first, for protocols whose replies carry no id.
-    send_order: VecDeque<usize>,
+    /// Used slots with their ids on the wire, oldest request first.
+    send_order: VecDeque<(usize, u64)>,
+    last_id: u64,
 }
 
 impl InFlight {
@@ -237,6 +237,7 @@ impl InFlight {
             slots: vec![None; depth],
             free_slots: (0..depth).rev().collect(),
             send_order: VecDeque::with_capacity(depth),
+            last_id: 1,
         }
     }
 
@@ -246,27 +247,28 @@ impl InFlight {
     }
 
     fn oldest_request(&self) -> Option<&Request> {
-        self.slots[*self.send_order.front()?].as_ref()
+        self.slots[self.send_order.front()?.0].as_ref()
     }
 
     /// Returns the id on the wire.
     #[inline]
-    fn add_request(&mut self, request: Request) -> u64 {
+    fn add_request(&mut self, request: Request, is_ascending: bool) -> u64 {
         let Some(slot) = self.free_slots.pop() else { unreachable!("enqueue without room") };
         self.slots[slot] = Some(request);
-        self.send_order.push_back(slot);
-        slot as u64
+        self.last_id = if is_ascending { self.last_id + 1 } else { slot as u64 };
+        self.send_order.push_back((slot, self.last_id));
+        self.last_id
     }
 
     fn take_request(&mut self, id: Option<u64>) -> Result<Request, BenchError> {
         let slot = match id {
             None => self.send_order.pop_front(),
             Some(id) => {
-                let position = self.send_order.iter().position(|&slot| slot as u64 == id);
+                let position = self.send_order.iter().position(|&(_, sent)| sent == id);
                 position.and_then(|position| self.send_order.remove(position))
             }
         };
-        let request = slot.and_then(|slot| {
+        let request = slot.and_then(|(slot, _)| {
             self.free_slots.push(slot);
             self.slots[slot].take()
         });
@@ -279,7 +281,7 @@ impl InFlight {
     }
 
     fn take_all(&mut self) -> Vec<Request> {
-        self.free_slots.extend(self.send_order.drain(..));
+        self.free_slots.extend(self.send_order.drain(..).map(|(slot, _)| slot));
         self.slots.iter_mut().filter_map(Option::take).collect()
     }
 }

@@ -199,7 +199,7 @@ fn assign_partitions(topology: &TopologyReply) -> Result<(Vec<Target>, Routes), 
     Ok((targets, Routes { cores, splits: table.splits() }))
 }
 
-/// Connects and sends HELLO, which requests to be served by `core`.
+/// Connects and sends HELLO, which requests to be served by `core`. Only the load names a core.
 fn connect(
     addr: &str,
     core: CoreId,
@@ -207,7 +207,9 @@ fn connect(
 ) -> Result<(Stream, HelloReply), BenchError> {
     let mut stream = dial(addr, timeout)?;
     let credentials = Login::current().credentials.as_ref().map(CredentialsBuf::as_credentials);
-    let hello = Request::Hello(Hello { credentials, ..Hello::new(core, CLIENT_NAME) });
+    let features =
+        Hello::CURRENT_REPLIES | if core == CoreId::ANY { 0 } else { Hello::ASCENDING_IDS };
+    let hello = Request::Hello(Hello { credentials, features, ..Hello::new(core, CLIENT_NAME) });
     let reply = send_request(&mut stream, &hello, MAX_HELLO_REPLY_BYTES, |header, body| {
         check_status(header)?;
         HelloReply::decode(body).map_err(|e| BenchError::Protocol(e.to_string()))
@@ -272,6 +274,8 @@ fn check_status(header: &ReplyHeader) -> Result<(), BenchError> {
 
 impl Driver for CoronetDriver {
     type State = ();
+
+    const HAS_ASCENDING_IDS: bool = true;
 
     fn nodes(&self) -> Vec<String> {
         self.targets.iter().map(|target| target.addr.clone()).collect()

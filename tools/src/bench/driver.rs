@@ -142,6 +142,10 @@ pub trait Driver: Clone + Send + 'static {
     /// Protocol state of one connection; it starts from the default on each new socket.
     type State: Default;
 
+    /// Ids count up from 2, after that of the handshake. Otherwise they stay below the depth.
+    #[doc(hidden)]
+    const HAS_ASCENDING_IDS: bool = false;
+
     /// Addresses of the servers.
     fn nodes(&self) -> Vec<String>;
 

@@ -19,6 +19,7 @@ _MAX_PAGE_KEYS = 10_000
 _MAX_POSITION_BYTES = 256 << 10
 _FEATURE_CURRENT_REPLIES = 1
 _FEATURE_DISMISSAL = 2
+_FEATURE_ASCENDING_IDS = 4
 _FEED_ORIGINS = {"now": 0, "oldest": 1}
 _FORMAT_GET_REPLY = 1
 _MAX_WATCH_WAIT_MS = 1000
@@ -88,7 +89,7 @@ def split_position(position: bytes) -> tuple[int, bytes]:
 
 
 def build_hello(core: int, settings: ClientSettings, *, takes_dismissal: bool = True) -> Request:
-    features = _FEATURE_CURRENT_REPLIES | (_FEATURE_DISMISSAL if takes_dismissal else 0)
+    features = _FEATURE_CURRENT_REPLIES | (_FEATURE_DISMISSAL | _FEATURE_ASCENDING_IDS if takes_dismissal else 0)
     body = pack("<BBHQ", VERSION, VERSION, core, features)
     body += _encode_short_field("name", settings.name, _MAX_HELLO_FIELD_BYTES)
     if settings.user is not None:

@@ -463,6 +463,10 @@ impl HttpConnection {
         self.framing.measure_partial_request()
     }
 
+    pub(super) fn count_ignored_bytes(&self) -> usize {
+        self.bytes_to_skip
+    }
+
     /// The connection closes after a chunked body, whose end is unknown.
     pub(super) fn refuse_partial_request(
         &mut self,

@@ -507,6 +507,10 @@ impl RespConnection {
         self.parser.measure_partial_command()
     }
 
+    pub(super) fn count_ignored_bytes(&self) -> usize {
+        self.parser.count_ignored_bytes()
+    }
+
     pub(super) fn refuse_partial_request(
         &mut self,
         input: &[u8],

@@ -115,6 +115,10 @@ impl CommandParser {
         self.is_skipping = true;
     }
 
+    pub(super) fn count_ignored_bytes(&self) -> usize {
+        if self.is_skipping { self.at } else { 0 }
+    }
+
     pub(super) fn is_skipping(&self) -> bool {
         self.is_skipping
     }

@@ -184,6 +184,15 @@ impl<'a> ObjectRef<'a> {
         sibling::find_lasting_dot(self.siblings).filter(|_| self.count == 1)
     }
 
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_typed_sibling(&self) -> bool {
+        match self.count {
+            1 => sibling::is_first_typed(self.siblings),
+            _ => self.siblings().any(|sibling| sibling.typed),
+        }
+    }
+
     /// Skips repeated siblings. If writes superseded each other in a circle, all siblings are
     /// repeated, and all are returned.
     #[inline]

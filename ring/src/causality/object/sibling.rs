@@ -140,3 +140,8 @@ pub(super) fn find_lasting_dot(siblings: &[u8]) -> Option<Dot> {
     let is_lasting_value = header[FLAGS_AT] & (FLAG_TOMBSTONE | FLAG_EXPIRY) == 0;
     header.first_chunk().filter(|_| is_lasting_value).map(Dot::from_bytes)
 }
+
+#[inline]
+pub(super) fn is_first_typed(siblings: &[u8]) -> bool {
+    siblings.get(FLAGS_AT).is_some_and(|flags| flags & FLAG_TYPED != 0)
+}

@@ -24,7 +24,7 @@ pub struct RequestTag {
     pub(crate) is_plain: bool,
     /// A majority has the mutation already.
     pub(crate) is_agreed: bool,
-    /// The leader of the key is to issue the write, because blind writes have collided.
+    /// The leader of the key is to issue the write, so that it does not collide.
     pub(crate) is_for_leader: bool,
     /// A replica could apply the mutation together with others.
     pub(crate) can_delegate: bool,

@@ -87,6 +87,18 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.refuse_pipeline(id);
     }
 
+    /// Sends the open batches to the control cores, as [`Self::next_dirty`] does.
+    #[doc(hidden)]
+    pub fn flush_messages(&self) {
+        self.inner.context.flush_batches();
+    }
+
+    /// So many of the next bytes belong to a refused upload. The shell may pass zeros for them.
+    #[doc(hidden)]
+    pub fn count_ignored_bytes(&self, id: ConnId) -> usize {
+        self.inner.intake.count_ignored_bytes(id)
+    }
+
     /// An upload that the shell has had no buffer for does not count as stalled.
     #[doc(hidden)]
     pub fn on_input_delayed(&self, id: ConnId) {

@@ -253,13 +253,14 @@ impl<E: NodeEnv> ShardInner<E> {
         }
     }
 
+    #[inline(always)]
     fn complete_write(&self, waiter: CommitWaiter, result: coronet_lsm::Result<Seq>) {
         match waiter {
             CommitWaiter::Client(ack) => self.requests.complete_write(ack, result),
             CommitWaiter::Replica(write) => {
                 self.replica.complete_replica_write(&write, result.is_ok())
             }
-            CommitWaiter::Hint(location) => self.store.hints().mark_location(location),
+            CommitWaiter::Hint(location) => self.store.hints().mark_location(*location),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Sockets and messages of the runtime, with real TCP clients.
 #![allow(clippy::type_complexity)]
 
+mod discards;
 mod messages;
 mod moving;
 mod short_turns;

@@ -51,8 +51,8 @@ impl ConnectionHandler for Recorder {
     }
 }
 
-#[test]
-fn message_of_a_peer_passes_the_uploads_of_clients() {
+/// A peer sends after the clients. Returns how many of their bytes the handler gets first, and all.
+fn race_clients(count: usize, bytes: usize) -> (usize, usize) {
     let [clients, peers] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let addresses = [&clients, &peers].map(|listener| listener.local_addr().unwrap());
     let ((events, seen), (resume, resumption)) = (mpsc::channel(), mpsc::channel());
@@ -66,19 +66,30 @@ fn message_of_a_peer_passes_the_uploads_of_clients() {
         move |context| async move { context.env.serve(Rc::new(recorder), options).await }
     });
     let open = |address| (connect(address), seen.recv().unwrap()).0;
-    let mut uploads = Vec::from_iter((0..100).map(|_| open(addresses[0])));
+    let mut uploads = Vec::from_iter((0..count).map(|_| open(addresses[0])));
     let mut peer = open(addresses[1]);
     peer.write_all(b"!").unwrap();
     seen.recv().unwrap();
     let mut sent = 0;
     for upload in &mut uploads {
         upload.set_nonblocking(true).unwrap();
-        sent += upload.write(&vec![0; 1 << 20]).unwrap();
+        sent += upload.write(&vec![0; bytes]).unwrap();
     }
     peer.write_all(b"?").unwrap();
     resume.send(()).unwrap();
     let earlier = seen.recv().unwrap();
     stop_server(cores.unwrap());
+    (earlier, sent)
+}
+
+#[test]
+fn peers_come_first_in_a_turn() {
+    assert_eq!(race_clients(3, 10), (0, 30));
+}
+
+#[test]
+fn message_of_a_peer_passes_the_uploads_of_clients() {
+    let (earlier, sent) = race_clients(100, 1 << 20);
     // The buffers hold 4 MiB, and the kernel looks at 20 new events in a turn.
     assert!(earlier < sent / 2, "{earlier} of {sent}");
 }

@@ -60,14 +60,14 @@ pub fn start(setting: &str, bug: Option<Bug>) -> Script {
     script
 }
 
-fn set_delay(script: &Script, micros: u64) {
+pub fn set_delay(script: &Script, micros: u64) {
     let mut even = script.world.normal_conditions;
     (even.delay, even.late) = (micros, 0);
     script.world.peer_network.heal(even);
 }
 
 /// The history must end well, but not with the bug.
-fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
+pub fn check_trap(setting: &str, bug: Bug, ends_well: impl Fn(&mut Script) -> bool) {
     assert!(ends_well(&mut start(setting, None)));
     if cfg!(debug_assertions) {
         assert!(!ends_well(&mut start(setting, Some(bug))), "{bug}");
@@ -191,7 +191,7 @@ fn blind_writes_of_a_contended_key_are_combined_and_leave_no_siblings() {
     }
 }
 
-fn count_values(script: &Script, key: &[u8]) -> usize {
+pub fn count_values(script: &Script, key: &[u8]) -> usize {
     let header = RequestHeader { r: Quorum::ALL, ..RequestHeader::new(Op::Get, 0) };
     GetReply::decode(&script.call(0, &Request::Get { key }, &header).body).unwrap().len()
 }

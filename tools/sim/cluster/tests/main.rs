@@ -6,6 +6,7 @@
 
 mod clocks;
 mod cluster;
+mod collisions;
 mod concerns;
 mod conditions;
 mod delegates;

@@ -119,7 +119,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.requests.record_starts(count);
         self.requests.counters_mut().fast_requests += u64::from(count);
         for slot in self.fast_requests.start_requests(batch, &self.replica_sets, &mut self.lanes) {
-            self.promote_request(&slot);
+            self.promote_request(slot);
         }
     }
 
@@ -128,7 +128,7 @@ impl<E: NodeEnv> Coordination<E> {
         if let Some(rpc) = self.inbound_records.remove(rpc_id) {
             self.requests.add_rpc_as(rpc_id, rpc);
         } else if let Some(slot) = self.fast_requests.remove(rpc_id) {
-            self.promote_request(&slot);
+            self.promote_request(slot);
         }
     }
 
@@ -137,7 +137,7 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// Brings a coordinator into the state that it would have if it had run the request.
-    fn promote_request(&mut self, slot: &Slot) {
+    fn promote_request(&mut self, mut slot: Slot) {
         mark(Mark::Promoted);
         self.requests.counters_mut().promoted_requests += 1;
         let request = slot.to_general_request();
@@ -150,7 +150,7 @@ impl<E: NodeEnv> Coordination<E> {
             return;
         }
         let partition = request.leaf.partition;
-        let Some((id, mut effects)) = self.start_coordinator(request, Some(slot)) else { return };
+        let Some((id, mut effects)) = self.start_coordinator(request, Some(&slot)) else { return };
         if slot.has_replied() {
             self.requests.take_reply_address(id);
         }
@@ -163,6 +163,9 @@ impl<E: NodeEnv> Coordination<E> {
         });
         self.run_effects(id, effects);
         let kind = slot.call_kind();
+        if let Some((from, response)) = slot.remove_report() {
+            self.handle_input(id, Input::Response { from, partition, kind, response });
+        }
         for (from, rpc_id, response) in slot.list_responses() {
             self.requests.remove_rpc(rpc_id);
             self.handle_input(id, Input::Response { from, partition, kind, response });

@@ -181,6 +181,9 @@ impl<E: NodeEnv> Coordination<E> {
         let mut first_sent_at = None;
         self.lanes[lane].links_mut().receive_with(conn, bytes, &mut |message| {
             if let Some((rpc_id, answer)) = Answer::parse(message) {
+                if answer.is_none() && self.fast_requests.take_report(from, rpc_id, message) {
+                    return true;
+                }
                 let arrival = Arrival { from, rpc_id, answer, now };
                 let sent_at = self.fast_requests.take_answer(arrival, &mut self.outbox);
                 first_sent_at = first_sent_at.or(sent_at);
@@ -301,18 +304,32 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
+    /// The RPC that expects a response; it ends with the last one.
+    fn match_response(
+        &mut self,
+        from: NodeId,
+        rpc_id: u64,
+        is_report: bool,
+        is_last: bool,
+    ) -> Option<PendingRpc> {
+        if is_report
+            && from == self.me
+            && let Some(rpc) = self.inbound_records.find(rpc_id)
+        {
+            return Some(rpc);
+        }
+        self.promote(rpc_id);
+        let is_expected = self.requests.admit_response(rpc_id, from, self.me)
+            && (!is_report || self.requests.takes_reports(rpc_id));
+        is_expected.then(|| self.requests.on_response(rpc_id, is_last))?
+    }
+
     /// A response from another node, or from a data core of this one (`from` is this node).
     pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: ReplicaResponse) {
-        self.promote(rpc_id);
-        if !self.requests.admit_response(rpc_id, from, self.me) {
-            return;
-        }
         let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. })
             && !Reply::is_waiting(&response);
-        if Reply::is_report(&response) && !self.requests.takes_reports(rpc_id) {
-            return;
-        }
-        let Some(rpc) = self.requests.on_response(rpc_id, is_last) else { return };
+        let is_report = Reply::is_report(&response);
+        let Some(rpc) = self.match_response(from, rpc_id, is_report, is_last) else { return };
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
                 if !is_last && self.is_older(lane, rpc.node, PREFACES_SINCE) {

@@ -178,6 +178,15 @@ mod tests {
         assert_eq!(start_all(&mut requests, 0), MAX_RUNNING_REQUESTS_PER_NODE - (300 - 16 - 7));
     }
 
+    /// Load shedding lets a data core queue over 1,024 writes, and several share a link.
+    #[test]
+    fn long_queues_of_small_writes_start_at_their_arrival() {
+        let mut requests = InboundRequests::default();
+        requests.count_room(PEER, 0);
+        (0..300).for_each(|_| requests.record_response(PEER, 0));
+        assert!(requests.count_room(PEER, 0) >= 4 * 1024);
+    }
+
     #[test]
     fn requests_that_start_at_their_arrival_share_the_limits() {
         let mut requests = InboundRequests::default();

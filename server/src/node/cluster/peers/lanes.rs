@@ -139,6 +139,7 @@ impl Lanes {
     }
 
     /// Spreads the partitions over this core's links to a node.
+    #[inline]
     pub fn choose_lane(&self, to: NodeId, partition: PartitionId) -> LaneId {
         if self.lanes.len() == 1 {
             return LaneId::FIRST;

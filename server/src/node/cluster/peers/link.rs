@@ -188,6 +188,7 @@ impl PeerLink {
     }
 
     /// Sends a request, or queues it until there is credit.
+    #[inline(always)]
     pub(super) fn send_request(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>),
@@ -209,6 +210,7 @@ impl PeerLink {
         }
     }
 
+    #[inline(always)]
     fn append_request(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = 0;
         self.append_message(|into| {
@@ -220,6 +222,7 @@ impl PeerLink {
     }
 
     /// Adds a message to the current batch.
+    #[inline(always)]
     fn append_message(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         if self.batch_start.is_some_and(|start| self.output.len() - start > MAX_BATCH_BYTES) {
             self.finish_batch();

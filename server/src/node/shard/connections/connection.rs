@@ -69,6 +69,8 @@ pub(in crate::node::shard) struct Connection {
     pub is_old_client: bool,
     /// Its HELLO has asked for a last frame when the node stops.
     pub takes_dismissal: bool,
+    pub has_ascending_ids: bool,
+    pub last_request_id: u64,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
     /// `None` if the node has no users.
@@ -123,6 +125,8 @@ impl Connection {
             is_excepted_host: false,
             is_old_client: false,
             takes_dismissal: false,
+            has_ascending_ids: false,
+            last_request_id: 0,
             is_held: false,
             session: None,
             pending_login: None,

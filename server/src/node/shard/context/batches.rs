@@ -48,7 +48,7 @@ impl<E: NodeEnv> Context<E> {
     }
 
     /// Large copies take the general path, which bounds their memory.
-    #[inline]
+    #[inline(always)]
     pub fn send_answer(&self, rpc_id: u64, answer: Answer<'_>) {
         if FastId::decode(rpc_id).is_none() || answer.count_copy_bytes() >= MIN_COUNTED_BYTES {
             return self.send_response(rpc_id, answer.to_response());

@@ -185,6 +185,7 @@ impl<E: NodeEnv> Intake<E> {
             FrameError::Refused { op, request_id, consumed, .. } => (*op, *request_id, *consumed),
             FrameError::Length { .. } | FrameError::Checksum => (0, 0, 0),
         };
+        conn.last_request_id = request_id;
         let header = ReplyHeader::new(op, request_id, error.code().into());
         let reply = RequestError::new(error.code(), error.to_string());
         write_error(&mut conn.output, &header, &reply);
@@ -210,6 +211,7 @@ impl<E: NodeEnv> Intake<E> {
         now: Nanos,
     ) {
         let frame = &received.frame;
+        conn.last_request_id = frame.header.request_id;
         let reply_to = ReplyAddress {
             core: self.context.me(),
             conn: id,
@@ -292,6 +294,7 @@ impl<E: NodeEnv> Intake<E> {
         };
         let policy = self.client_policy.borrow();
         conn.is_old_client = policy.is_old_client(hello, conn.is_excepted_host);
+        conn.has_ascending_ids = hello.features & Hello::ASCENDING_IDS != 0;
         conn.takes_dismissal = hello.features & Hello::DISMISSAL != 0;
         let body = HelloReply {
             version,

@@ -1,17 +1,17 @@
 //! Admits or refuses an *upload*, a large request, as soon as its length is known.
 //!
-//! An admitted one has its whole length reserved in the client buffers. A refused one is read and
-//! dropped, so it takes no memory, and the connection stays usable.
+//! An admitted one has its whole length reserved in the client buffers. A refused one is
+//! dropped as it arrives, so it takes no memory, and the connection stays usable.
 
 use coronet_lsm::env::Nanos;
 use coronet_net::frame::PartialFrame;
 use coronet_net::{FrameError, ReplyHeader};
 
 use super::Intake;
-use crate::node::NodeEnv;
 use crate::node::counters::count;
 use crate::node::shard::connections::{Connection, MIN_LARGE_BYTES};
 use crate::node::shard::error::{RequestError, write_error};
+use crate::node::{ConnId, NodeEnv};
 
 impl<E: NodeEnv> Intake<E> {
     /// `start`: what has arrived of an incomplete request. False if it is to be skipped.
@@ -38,9 +38,18 @@ impl<E: NodeEnv> Intake<E> {
             Some(front_end) => {
                 front_end.refuse_partial_request(start, &RequestError::overloaded().text);
             }
-            None => conn.skipped_frame = frame,
+            None => conn.skipped_frame = frame.map(|frame| start_skipping(conn, frame)),
         }
         false
+    }
+
+    pub fn count_ignored_bytes(&self, id: ConnId) -> usize {
+        let Some(conn) = self.connections.table().get(id) else { return 0 };
+        match &conn.front_end {
+            _ if conn.has_input() || !conn.read_ahead.is_off() => 0,
+            Some(front_end) => front_end.count_ignored_bytes(),
+            None => conn.skipped_frame.as_ref().map_or(0, PartialFrame::count_ignored_bytes),
+        }
     }
 
     /// Returns how many bytes were used. The reply waits for the checksum, which covers its id.
@@ -58,4 +67,13 @@ impl<E: NodeEnv> Intake<E> {
             None => used,
         }
     }
+}
+
+/// The next of ascending ids needs no checksum: no other request can have it.
+fn start_skipping(conn: &mut Connection, mut frame: PartialFrame) -> PartialFrame {
+    let previous = std::mem::replace(&mut conn.last_request_id, frame.request_id);
+    if conn.has_ascending_ids && previous.checked_add(1) == Some(frame.request_id) {
+        frame.ignore_content();
+    }
+    frame
 }

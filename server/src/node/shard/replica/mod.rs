@@ -32,7 +32,6 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
-use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::coordinate::message::{Durability, ReplicaError};
 use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, Reply};
 
@@ -55,7 +54,7 @@ use read::CopyRead;
 use recount::Recounts;
 use relay::RelayRequests;
 use sums::SumsHandler;
-use write::{WriteOptions, replace_replica, start_take_over, update_replica};
+use write::{WriteOptions, replace_replica, start_merge, start_take_over, update_replica};
 
 pub(super) struct Replica<E: NodeEnv> {
     context: Rc<Context<E>>,
@@ -123,14 +122,11 @@ impl<E: NodeEnv> Replica<E> {
                 );
             }
             Call::Merge { object, durability, hint_for } => {
-                let replaces = has_heads.then(|| Replacement::of_merge(&object)).flatten();
-                let options = build_options(keyspace, durability, hint_for);
-                replace_replica(
+                start_merge(
                     &self.store,
                     engine_key,
-                    options,
-                    replaces,
-                    move |writer, key, stored| writer.merge_object(key, stored, object),
+                    build_options(keyspace, durability, hint_for),
+                    object,
                 );
             }
             Call::MergeDelta { delta, durability, hint_for } => {
@@ -231,10 +227,11 @@ impl<E: NodeEnv> Replica<E> {
 
     /// A write was committed, or failed, or timed out. After a failure it may or may not survive,
     /// so the coordinator gets no response and times out.
+    #[inline(always)]
     pub fn complete_replica_write(&self, write: &ReplicaWrite, committed: bool) {
         let rpc_id = write.rpc_id;
-        if let Some(location) = write.hint {
-            self.store.hints().mark_location(location);
+        if let Some(location) = &write.hint {
+            self.store.hints().mark_location(**location);
         }
         if committed {
             self.context.send_answer(rpc_id, Answer::Stored);

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use coronet_lsm::{CachedRead, PrefetchedGroup};
+use coronet_lsm::CachedRead;
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
 use coronet_ring::anti_entropy::leaves::Contribution;
@@ -12,6 +12,7 @@ use coronet_ring::{KeyspaceId, MergeOutcome, ObjectRef};
 
 use super::Replica;
 use super::read::CopyRead;
+use super::write::{WriteOptions, start_merge};
 use crate::node::message::{Arena, ControlBatch, InboundRecord};
 use crate::node::shard::engine_key::{to_leaf, write_engine_key};
 use crate::node::shard::store::{BatchOptions, ObjectWrite, OpenKeyspace, is_worn};
@@ -38,33 +39,16 @@ impl<E: NodeEnv> Replica<E> {
         }
     }
 
-    /// Overlaps the memory latencies of the records in the default keyspace.
-    fn prefetch_group(&self, group: &[InboundRecord], arena: &Arena) -> PrefetchedGroup {
-        let mut keys = [&[][..]; MAX_GROUP_RECORDS];
-        let buffer = &mut *self.engine_key.borrow_mut();
-        buffer.clear();
-        let mut lengths = [0; MAX_GROUP_RECORDS];
-        for (inbound, length) in group.iter().zip(&mut lengths) {
-            let record = Record::parse(arena.get(inbound.message));
-            if let Some(record) = record.filter(|it| it.keyspace == KeyspaceId::DEFAULT) {
-                let start = buffer.len();
-                write_engine_key(record.partition, record.key, buffer);
-                *length = buffer.len() - start;
-            }
-        }
-        let mut rest = &buffer[..];
-        for (key, length) in keys.iter_mut().zip(&lengths[..group.len()]) {
-            (*key, rest) = rest.split_at(*length);
-        }
-        self.store.engine().prefetch(&keys[..group.len()])
-    }
-
     fn execute_group(self: &Rc<Self>, group: &[InboundRecord], arena: &Arena) {
         let now = self.context.env().now();
         let topology = self.context.replica_sets().version();
+        let mut buffer = self.engine_key.take();
+        let mut keys = [&[][..]; MAX_GROUP_RECORDS];
+        let keys = &mut keys[..group.len()];
+        let in_default = build_engine_keys(group, arena, &mut buffer, keys);
         let prefetched =
-            (group.len() >= MIN_PREFETCHED_RECORDS).then(|| self.prefetch_group(group, arena));
-        for (at, inbound) in group.iter().enumerate() {
+            (in_default >= MIN_PREFETCHED_RECORDS).then(|| self.store.engine().prefetch(keys));
+        for (at, (inbound, key)) in group.iter().zip(keys).enumerate() {
             prefetched.iter().for_each(|rows| self.store.engine().prefetch_next(rows, at));
             // The control core has parsed the same bytes.
             let Some((record, sum)) = Record::parse_with_sum(arena.get(inbound.message)) else {
@@ -75,7 +59,7 @@ impl<E: NodeEnv> Replica<E> {
                 && self.store.check_cycle(record.cycle).is_ok()
                 && !self.context.is_draining()
                 && !Promotion::is_forced(|| self.context.env().random());
-            if !is_current || self.execute_record(inbound.rpc_id, &record, sum).is_none() {
+            if !is_current || self.execute_record(inbound.rpc_id, &record, key, sum).is_none() {
                 self.admit_replica_request(ShardRequest {
                     rpc_id: inbound.rpc_id,
                     keyspace: record.keyspace,
@@ -88,6 +72,7 @@ impl<E: NodeEnv> Replica<E> {
                 });
             }
         }
+        self.engine_key.replace(buffer);
     }
 
     /// `None` if nothing was written or answered.
@@ -96,17 +81,27 @@ impl<E: NodeEnv> Replica<E> {
         self: &Rc<Self>,
         rpc_id: u64,
         record: &Record<'_>,
+        engine_key: &[u8],
         sum: Option<u64>,
     ) -> Option<()> {
-        let keyspace = &*self.store.keyspaces().get(record.keyspace)?;
-        let engine_key = &mut *self.engine_key.borrow_mut();
-        engine_key.clear();
-        write_engine_key(record.partition, record.key, engine_key);
+        let keyspace = &self.store.keyspaces().get(record.keyspace)?;
         let head = record.head;
         match record.action {
             RecordAction::Merge { object, durability } => {
-                let record = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum };
-                self.replace_copy(&record, object, durability)
+                let admitted = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum };
+                if self.replace_copy(&admitted, object, durability).is_none() {
+                    let options = WriteOptions {
+                        rpc_id,
+                        cycle: record.cycle,
+                        keyspace: Rc::clone(keyspace),
+                        durability,
+                        hint_for: None,
+                        is_reported: true,
+                        register: None,
+                    };
+                    start_merge(&self.store, engine_key.to_vec(), options, object.to_vec());
+                }
+                Some(())
             }
             RecordAction::Read { max_inline_bytes } => {
                 let is_complete = !self.store.incomplete().contains(record.partition)
@@ -122,19 +117,18 @@ impl<E: NodeEnv> Replica<E> {
 
     /// Only the copy could show that a client's context has dots that this node has lost, so the
     /// write must be blind.
-    fn confirm_cold_base<'a>(
+    fn confirm_cold_base(
         &self,
-        record: &AdmittedRecord<'a, E>,
-        object: &ObjectRef<'a>,
-    ) -> Option<ObjectWrite<'a>> {
+        record: &AdmittedRecord<'_, E>,
+        object: &ObjectRef<'_>,
+    ) -> Option<Contribution> {
         let AdmittedRecord { keyspace, engine_key: key, head, sum, .. } = *record;
         let is_eligible = object.find_lasting_dot().is_some() && !object.can_have_client_context();
         let (_, sum) =
             head.zip(sum).filter(|(head, _)| is_eligible && keyspace.confirm_head(key, *head))?;
-        let stored_sum = Contribution { lasting: sum, full: sum };
         mark(Mark::ColdBaseMatches);
         self.store.dots().compare_own_dots(keyspace, key, Some(object), object);
-        Some(ObjectWrite { key, bytes: object.as_bytes(), stored_sum, decoded: None })
+        Some(Contribution { lasting: sum, full: sum })
     }
 
     /// Stores an object unchanged, if a merge would do the same and that is known without a read.
@@ -145,7 +139,7 @@ impl<E: NodeEnv> Replica<E> {
         bytes: &[u8],
         durability: Durability,
     ) -> Option<()> {
-        let AdmittedRecord { rpc_id, keyspace, engine_key: key, head, .. } = *record;
+        let AdmittedRecord { rpc_id, keyspace, engine_key: key, head, sum } = *record;
         let object = ObjectRef::decode(bytes).ok()?;
         let sibling = object.find_only_sibling()?;
         let written = sibling.hlc;
@@ -156,20 +150,27 @@ impl<E: NodeEnv> Replica<E> {
         }
         let read = keyspace.tree.get_latest_cached(key, |stored| {
             let own = stored.map(ObjectRef::skim).transpose().ok()?;
-            if own.as_ref().is_some_and(|own| !can_replace(own, &object, head)) {
+            let is_base = own.as_ref().is_some_and(|own| is_base_of(own, &object, head));
+            if !is_base && own.as_ref().is_some_and(|own| !can_replace(own, &object)) {
                 return None;
             }
             self.store.dots().compare_own_dots(keyspace, key, own.as_ref(), &object);
-            Some(ObjectWrite::replace_decoded(self.store.engine(), key, bytes, own.as_ref()))
+            let weigh = || {
+                ObjectWrite::replace_decoded(self.store.engine(), key, bytes, own.as_ref())
+                    .stored_sum
+            };
+            let sent = sum.filter(|_| is_base).map(|sum| Contribution { lasting: sum, full: sum });
+            debug_assert!(sent.is_none_or(|sent| sent == weigh()));
+            Some(sent.unwrap_or_else(weigh))
         });
-        let write = match read.ok()? {
-            CachedRead::Done(write) => write?,
+        let stored_sum = match read.ok()? {
+            CachedRead::Done(stored_sum) => stored_sum?,
             CachedRead::NeedsIo(_) => self.confirm_cold_base(record, &object)?,
         };
         self.store.dots().observe_timestamp(written);
         let logging = self.store.choose_logging(keyspace, key, written);
         let options = BatchOptions { logging, hint_for: None, durability, register: None };
-        let write = ObjectWrite { decoded: Some(&object), ..write };
+        let write = ObjectWrite { key, bytes, stored_sum, decoded: Some(&object) };
         self.store.queue_response(self.store.write_object(keyspace, write, options).ok()?, rpc_id);
         keyspace.client_data.record_write(key, sibling.value.len());
         if seeded(Bug::RecordAnsweredEarly) {
@@ -179,17 +180,45 @@ impl<E: NodeEnv> Replica<E> {
     }
 }
 
+/// Returns how many of the keys are in the default keyspace, for which the engine can prefetch.
+fn build_engine_keys<'a>(
+    group: &[InboundRecord],
+    arena: &Arena,
+    buffer: &'a mut Vec<u8>,
+    keys: &mut [&'a [u8]],
+) -> usize {
+    buffer.clear();
+    let (mut lengths, mut in_default) = ([0; MAX_GROUP_RECORDS], 0);
+    for (inbound, length) in group.iter().zip(&mut lengths) {
+        if let Some((keyspace, partition, key)) = Record::parse_key(arena.get(inbound.message)) {
+            let start = buffer.len();
+            write_engine_key(partition, key, buffer);
+            *length = buffer.len() - start;
+            in_default += usize::from(keyspace == KeyspaceId::DEFAULT);
+        }
+    }
+    let mut rest = &buffer[..];
+    for (key, length) in keys.iter_mut().zip(&lengths) {
+        (*key, rest) = rest.split_at(*length);
+    }
+    in_default
+}
+
 /// `base`: the hash of the head from which the issuing replica has made `new`.
 #[inline]
-fn can_replace(own: &ObjectRef<'_>, new: &ObjectRef<'_>, base: Option<u64>) -> bool {
-    if base.is_some_and(|base| base == own.hash_head()) {
+fn is_base_of(own: &ObjectRef<'_>, new: &ObjectRef<'_>, base: Option<u64>) -> bool {
+    let is_base = base.is_some_and(|base| base == own.hash_head());
+    if is_base {
         mark(Mark::BaseMatches);
         debug_assert_eq!(
             merge_decoded(Some(own), new, &mut Vec::new()),
             Ok(MergeOutcome::Replaced)
         );
-        return true;
     }
+    is_base
+}
+
+fn can_replace(own: &ObjectRef<'_>, new: &ObjectRef<'_>) -> bool {
     ObjectRef::decode(own.as_bytes()).is_ok_and(|own| is_replaced_by(&own, new))
         || seeded(Bug::BaseNotCompared)
 }

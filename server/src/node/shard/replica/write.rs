@@ -226,6 +226,19 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
     }
 }
 
+pub(super) fn start_merge<E: NodeEnv>(
+    store: &Rc<Store<E>>,
+    engine_key: Vec<u8>,
+    options: WriteOptions<E>,
+    object: Vec<u8>,
+) {
+    let has_heads = options.keyspace.tree.can_have_heads();
+    let replacement = has_heads.then(|| Replacement::of_merge(&object)).flatten();
+    replace_replica(store, engine_key, options, replacement, move |writer, key, stored| {
+        writer.merge_object(key, stored, object)
+    });
+}
+
 /// Runs `update` on the stored object under the lock of its key; refuses the request if it
 /// fails.
 pub(super) fn update_replica<E: NodeEnv>(

@@ -47,6 +47,9 @@ const MIN_OVERDUE_TIME: Duration = Duration::from_millis(250);
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
 /// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
 const MIN_AGING_TIME: Duration = Duration::from_millis(500);
+/// Redis and HTTP clients do not choose a node by the key, so their writes from this size on go to its
+/// leader before any collision. The reports and twins of a single one can take their timeout.
+const MIN_ORDERED_BYTES: usize = 1 << 20;
 
 pub(super) struct Backlog(RefCell<WriteQueue<Client>>);
 
@@ -205,10 +208,9 @@ impl<E: NodeEnv> Requests<E> {
     /// for a single copy waits for no other node.
     fn is_for_leader(&self, routed: &RoutedRequest<'_, E>, reply: &PendingReply) -> bool {
         let RoutedRequest { request, keyspace, key } = *routed;
-        if !self.context.contention().is_contended(key.hash, request.now)
-            || request.token.is_none()
-            || !self.is_blind_overwrite(routed, reply)
-        {
+        let is_ordered = self.context.contention().is_contended(key.hash, request.now)
+            || (reply.to.tag.is_translated && request.frame.len() >= MIN_ORDERED_BYTES);
+        if !is_ordered || request.token.is_none() || !self.is_blind_overwrite(routed, reply) {
             return false;
         }
         let defaults = keyspace.quorum_defaults(reply.to.tag.is_redis);

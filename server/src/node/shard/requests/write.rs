@@ -38,9 +38,7 @@ use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
-use crate::node::shard::store::{
-    ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta, weigh_lasting_value,
-};
+use crate::node::shard::store::{ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 
 /// A large write goes to another issuing replica only after the time that it takes at 4 MB/s, too.
@@ -297,7 +295,7 @@ impl<E: NodeEnv> Writes<E> {
             && options.min_racks <= 1
             && self.context.has_fast_path(target.reply);
         let mut delta = None;
-        let (mut base, mut base_sum) = (None, None);
+        let (mut base, mut is_base_lasting) = (None, false);
         let mut needs_lookup = false;
         let change = local.write.to_change(local.value);
         let applied = local.apply_to_cached_copy(scratch, |issuer, old, new| {
@@ -308,9 +306,7 @@ impl<E: NodeEnv> Writes<E> {
             let is_plain = change.value.is_some()
                 && count_actors(old.as_bytes()) + seen_actors < MAX_UNWORN_ACTORS;
             base = (is_fast && is_plain).then(|| old.hash_head());
-            if base.is_some() && self.context.cluster_version() >= ClusterVersion::THIRD {
-                base_sum = weigh_lasting_value(target.key.key, old);
-            }
+            is_base_lasting = is_plain && old.find_lasting_dot().is_some();
         });
         let applied = match applied {
             _ if needs_lookup => return Ok(Issued::No),
@@ -333,6 +329,9 @@ impl<E: NodeEnv> Writes<E> {
         let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
         // An earlier attempt may have ended before its second step.
         if is_fast && !applied.is_retry && scratch.object.len() <= MAX_RECORD_BYTES {
+            let has_sum =
+                is_base_lasting && self.context.cluster_version() >= ClusterVersion::THIRD;
+            let base_sum = has_sum.then_some(scratch.stored_sum.lasting);
             let rpc_id = self.router.start_fast_request(target, |batch| {
                 let object = batch.arena.push(&scratch.object);
                 let context = batch.arena.push(&scratch.context);

@@ -36,8 +36,8 @@ pub(super) struct CommitQueue<T, C = Commit> {
 #[derive(Debug)]
 pub(in crate::node::shard) struct ReplicaWrite {
     pub rpc_id: u64,
-    /// The hint in the same batch, if any.
-    pub hint: Option<HintLocation>,
+    /// The hint in the same batch, if any. Boxed, because every write moves through the queue.
+    pub hint: Option<Box<HintLocation>>,
 }
 
 /// Notified once, when the commit of its write completes or times out.
@@ -47,7 +47,7 @@ pub(in crate::node::shard) enum CommitWaiter {
     /// The control core, for a write with several replicas.
     Replica(ReplicaWrite),
     /// A replica request that has timed out: its hint becomes visible at the commit.
-    Hint(HintLocation),
+    Hint(Box<HintLocation>),
 }
 
 /// A reply to a write, to be sent at its commit.

@@ -146,7 +146,7 @@ impl<E: NodeEnv> KeyLocks<E> {
 }
 
 impl<E: NodeEnv> Store<E> {
-    #[inline]
+    #[inline(always)]
     pub fn is_key_locked(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
         self.key_locks.is_locked(keyspace, key)
             || (!self.ingestions.is_empty() && self.ingestions.find_owner(keyspace, key).is_some())

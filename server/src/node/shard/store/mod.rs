@@ -48,7 +48,6 @@ pub(super) use reader::{
     ENTRIES_PER_YIELD, EngineReader, TreeReader, build_scan_options, to_leaf_mask,
 };
 pub(super) use registers::RegisterId;
-pub(super) use summaries::weigh_lasting_value;
 pub(super) use sums::{ObjectWrite, TallyRef};
 pub(super) use write::{BatchOptions, UncommittedWrite};
 

@@ -2,8 +2,7 @@
 //!
 //! The engine remembers the hash of the head of each object that the fast path can replace or read.
 
-use coronet_ring::anti_entropy::leaves::Contribution;
-use coronet_ring::{ObjectRef, key_hash};
+use coronet_ring::ObjectRef;
 
 use super::keyspaces::OpenKeyspace;
 use crate::node::NodeEnv;
@@ -15,15 +14,6 @@ fn summarize_object(_: &[u8], bytes: &[u8]) -> Option<(u64, u64)> {
     let object = ObjectRef::skim(bytes).ok().filter(|_| bytes.len() <= MAX_RECORD_BYTES)?;
     object.find_lasting_dot().and(object.find_only_sibling()).filter(|only| !only.typed)?;
     Some((object.hash_head(), 0))
-}
-
-/// What an object adds to the lasting and the full sum of its leaf, if it can have a summary.
-#[inline]
-pub(in crate::node::shard) fn weigh_lasting_value(
-    key: &[u8],
-    object: &ObjectRef<'_>,
-) -> Option<u64> {
-    object.find_lasting_dot().map(|_| Contribution::of(key_hash(key), object, || 0).lasting)
 }
 
 impl<E: NodeEnv> OpenKeyspace<E> {

@@ -45,7 +45,7 @@ pub(in crate::node::shard) struct BatchOptions<'a> {
 pub(in crate::node::shard) struct UncommittedWrite {
     commit: Commit,
     sync_mode: SyncMode,
-    hint: Option<HintLocation>,
+    hint: Option<Box<HintLocation>>,
 }
 
 impl UncommittedWrite {
@@ -98,7 +98,7 @@ impl<E: NodeEnv> Store<E> {
         if let Some((id, register)) = options.register {
             self.registers.record_write(*id, register);
         }
-        Ok(UncommittedWrite { commit, sync_mode, hint })
+        Ok(UncommittedWrite { commit, sync_mode, hint: hint.map(Box::new) })
     }
 
     /// Queues the reply to a client for the commit of its write.
@@ -108,7 +108,7 @@ impl<E: NodeEnv> Store<E> {
     }
 
     /// Queues the response to a coordinator for the commit of its write.
-    #[inline]
+    #[inline(always)]
     pub fn queue_response(&self, write: UncommittedWrite, rpc_id: u64) {
         let deadline = self.compute_commit_deadline();
         let waiter = CommitWaiter::Replica(ReplicaWrite { rpc_id, hint: write.hint });
@@ -174,7 +174,7 @@ impl<E: NodeEnv> Store<E> {
     #[inline]
     fn is_plain_entry(&self, keyspace: &OpenKeyspace<E>, object: &ObjectRef<'_>) -> bool {
         !object.is_empty()
-            && object.siblings().all(|sibling| !sibling.typed)
+            && !object.has_typed_sibling()
             && !has_garbage(object)
             && !self.needs_expiry_marker(keyspace, object)
     }
@@ -305,7 +305,8 @@ impl<E: NodeEnv> Store<E> {
         let location = self.hints.put(&mut batch, &key, value, None);
         let commit = self.engine.write(&batch, SyncMode::Durable)?;
         self.hints.partition_hints().record_write(hint, self.engine.last_seq());
-        let write = UncommittedWrite { commit, sync_mode: SyncMode::Durable, hint: location };
+        let write =
+            UncommittedWrite { commit, sync_mode: SyncMode::Durable, hint: location.map(Box::new) };
         self.queue_response(write, rpc_id);
         Ok(())
     }

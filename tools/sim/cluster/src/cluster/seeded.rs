@@ -63,6 +63,7 @@ pub fn list_cluster_bugs() -> impl Iterator<Item = Bug> {
         Bug::RecordPassesFence,
         Bug::RecordEndsWithReply,
         Bug::AnswerOvertakesReport,
+        Bug::ReporterCounts,
         Bug::MessageOvertakesBatch,
         Bug::IncompleteReplicaCompares,
     ];

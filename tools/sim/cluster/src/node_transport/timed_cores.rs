@@ -1,11 +1,12 @@
 //! Cores whose work takes virtual time, so that requests queue for them.
 //!
-//! As in `server/src/rt`, a core runs in turns: it takes all input that has arrived, processes it,
-//! and sends once per connection. Hence batches grow with the load. Tasks and ticks take no time
+//! As in `server/src/rt`, a core runs in turns: it takes all input that has arrived, that of peers
+//! first, then the messages that it has sent itself meanwhile, and sends once per connection.
+//! Hence batches grow with the load. Tasks and ticks take no time
 //! of their own, except for their [work with the disk](super::disk_work).
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use crate::service_times::{DiskTimes, PeerTraffic, ServiceTimes};
 
 /// Connections with output in most turns; `perf/counts` would count the growth of their list.
 const EXPECTED_OUTPUTS: usize = 8;
+/// As in `server/src/rt/driver.rs`.
+const MAX_OWN_HOPS: usize = 2;
 
 /// The cores of a node in a simulation of load.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +65,9 @@ pub(super) struct TimedCores {
     unpaid: RefCell<BTreeMap<CoreId, UnpaidWork>>,
     /// The input for the next turn of each core that is in a turn; the other cores are idle.
     inboxes: RefCell<BTreeMap<CoreId, Inbox>>,
+    /// The shared executor whose node code runs now, and the price of the messages that it has sent itself.
+    running: Cell<Option<(CoreId, f64)>>,
+    own_messages: RefCell<VecDeque<CoreMessage>>,
     /// Syncs of the node's disk that a data core has paid for.
     paid_syncs: Cell<u64>,
     usage: RefCell<Usage>,
@@ -76,6 +82,8 @@ impl TimedCores {
             disk_times: Cell::default(),
             unpaid: RefCell::default(),
             inboxes: RefCell::default(),
+            running: Cell::default(),
+            own_messages: RefCell::default(),
             paid_syncs: Cell::new(earlier_syncs),
             usage: RefCell::default(),
             spare_buffers: RefCell::default(),
@@ -111,6 +119,10 @@ impl TimedCores {
         core: CoreId,
         message: CoreMessage,
     ) {
+        if let Some((_, micros)) = self.running.get().filter(|(running, _)| *running == core) {
+            self.running.set(Some((core, micros + self.times.price_core_message(&message))));
+            return self.own_messages.borrow_mut().push_back(message);
+        }
         self.wake(node, core);
         self.inboxes.borrow_mut().entry(core).or_default().messages.push(message);
     }
@@ -143,14 +155,31 @@ impl TimedCores {
         self.spend(node, core, micros + disk_micros, move |cores, node| {
             operations.into_iter().for_each(|start| start());
             let mut outputs = Vec::with_capacity(EXPECTED_OUTPUTS);
-            cores.run_node_turn(node, core, inbox, &mut outputs);
+            let (of_peers, of_clients): (Vec<_>, _) =
+                inbox.inputs.into_iter().partition(|(conn, _)| node.is_peer_link(*conn));
+            if node.find_executor(CoreId(node.data_cores)).0 < node.data_cores {
+                cores.collect_own_messages(node, core);
+            }
+            cores.run_node_turn(node, core, [of_peers, of_clients], inbox.messages, &mut outputs);
+            let mut own_micros = cores.running.take().map_or(0.0, |(_, micros)| micros);
+            for message in cores.own_messages.borrow_mut().drain(..) {
+                own_micros -= cores.times.price_core_message(&message);
+                cores.post_message(node, core, message);
+            }
             for output in &mut outputs {
                 let sent = output.bytes.clone();
                 output.bytes.clear();
                 cores.spare_buffers.borrow_mut().push(std::mem::replace(&mut output.bytes, sent));
             }
-            cores.send_outputs(node, core, outputs);
+            cores.send_outputs(node, core, outputs, own_micros);
         });
+    }
+
+    /// Begins with the messages since the start of the turn, which later ones must not overtake.
+    fn collect_own_messages(&self, node: &Rc<NodeTransport>, core: CoreId) {
+        let late = std::mem::take(&mut self.inboxes.borrow_mut().entry(core).or_default().messages);
+        self.running.set(Some((core, 0.0)));
+        late.into_iter().for_each(|message| self.post_message(node, core, message));
     }
 
     /// `perf/counts` finds the node's own instructions by the name of this function.
@@ -159,12 +188,31 @@ impl TimedCores {
         &self,
         node: &NodeTransport,
         core: CoreId,
-        inbox: Inbox,
+        [of_peers, of_clients]: [Vec<(ConnId, Input)>; 2],
+        messages: Vec<CoreMessage>,
         outputs: &mut Vec<Output>,
     ) {
         let Some(node_core) = node.node_core(core) else { return };
-        inbox.inputs.iter().for_each(|(conn, input)| node_core.receive(*conn, &input.bytes));
-        inbox.messages.into_iter().for_each(|message| node_core.on_core_message(message));
+        let receive = |(conn, input): &(ConnId, Input)| node_core.receive(*conn, &input.bytes);
+        let deliver = |message| node_core.on_core_message(message);
+        let deliver_own = || {
+            let count = self.own_messages.borrow().len();
+            (0..count).map_while(|_| self.own_messages.borrow_mut().pop_front()).for_each(deliver);
+        };
+        // The messages include those that the core has sent itself earlier, and must stay in order.
+        let mut messages = messages.into_iter();
+        of_peers.iter().for_each(receive);
+        if !of_peers.is_empty() && !of_clients.is_empty() {
+            messages.by_ref().for_each(deliver);
+            deliver_own();
+        }
+        of_clients.iter().for_each(receive);
+        messages.for_each(deliver);
+        deliver_own();
+        for _ in 0..MAX_OWN_HOPS {
+            node_core.flush_own_messages();
+            deliver_own();
+        }
         node.take_pump_request(core);
         while let Some(conn) = node_core.next_dirty() {
             let mut bytes = self.spare_buffers.borrow_mut().pop().unwrap_or_default();
@@ -196,14 +244,20 @@ impl TimedCores {
         (syncs - self.paid_syncs.replace(syncs)) as f64 * self.times.sync
     }
 
-    fn send_outputs(&self, node: &Rc<NodeTransport>, core: CoreId, outputs: Vec<Output>) {
+    fn send_outputs(
+        &self,
+        node: &Rc<NodeTransport>,
+        core: CoreId,
+        outputs: Vec<Output>,
+        own_micros: f64,
+    ) {
         let sends = outputs.iter().filter(|output| !output.bytes.is_empty());
-        let micros = sends
+        let micros: f64 = sends
             .map(|output| {
                 self.times.price_segments(node.is_peer_link(output.conn), 1, output.bytes.len())
             })
             .sum();
-        self.spend(node, core, micros, move |cores, node| {
+        self.spend(node, core, micros + own_micros, move |cores, node| {
             for Output { conn, bytes, state } in outputs {
                 node.apply_output(core, conn, bytes, state);
             }

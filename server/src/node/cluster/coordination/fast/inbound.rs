@@ -32,6 +32,15 @@ struct InboundSlot {
     deadline: Nanos,
 }
 
+impl InboundSlot {
+    fn to_rpc(&self, bytes: Option<u64>) -> PendingRpc {
+        let InboundSlot { origin, rpc_id, deadline, .. } = *self;
+        let purpose =
+            RpcPurpose::Inbound { lane: origin.lane, rpc_id, bytes, deadline: Some(deadline) };
+        PendingRpc { node: origin.node, purpose, sent_at: origin.arrived }
+    }
+}
+
 pub struct InboundRecords<E> {
     env: E,
     control: ControlId,
@@ -94,11 +103,13 @@ impl<E: NodeEnv> InboundRecords<E> {
 
     /// Takes a record off the fast path.
     pub fn remove(&mut self, rpc_id: u64) -> Option<PendingRpc> {
-        let InboundSlot { origin, rpc_id, bytes, deadline } = self.remove_slot(rpc_id)?;
-        let deadline = Some(deadline);
-        let purpose =
-            RpcPurpose::Inbound { lane: origin.lane, rpc_id, bytes: Some(bytes), deadline };
-        Some(PendingRpc { node: origin.node, purpose, sent_at: origin.arrived })
+        self.remove_slot(rpc_id).map(|slot| slot.to_rpc(Some(slot.bytes)))
+    }
+
+    /// For a response that is not the last, and so returns no credit.
+    pub fn find(&mut self, rpc_id: u64) -> Option<PendingRpc> {
+        let FastId::Inbound { sequence } = FastId::decode(rpc_id)? else { return None };
+        Some(self.slab.get_mut(sequence)?.to_rpc(None))
     }
 
     #[inline]

@@ -75,7 +75,7 @@ impl<E: NodeEnv> OwnRequests<E> {
     }
 
     /// Returns when the request was sent; `None` if the response is left to the general path.
-    #[inline]
+    #[inline(always)]
     pub fn take_answer(
         &mut self,
         arrival: Arrival<'_>,
@@ -94,18 +94,27 @@ impl<E: NodeEnv> OwnRequests<E> {
         if !slot.record_answer(position, arrival.from, arrival.answer.filter(|_| can_stay)) {
             return None;
         }
-        if let Some(reply) = slot.take_reply(arrival.now) {
+        if let Some(reply) = slot.take_reply(position, arrival.now) {
             mark(Mark::FastReply);
             let batch = outbox.open_batch(&self.env, to);
             batch.replies.push(reply);
             batch.transit_bytes += transit_bytes;
-            self.next_due = self.next_due.min(slot.due());
         }
+        self.next_due = self.next_due.min(slot.due());
         let sent_at = slot.sent_at();
         if slot.is_done() {
             slab.remove(sequence);
         }
         Some(sent_at)
+    }
+
+    /// See [`Slot::take_report`].
+    pub fn take_report(&mut self, from: NodeId, rpc_id: u64, message: &[u8]) -> bool {
+        let Some(FastId::Own { core, sequence, position }) = FastId::decode(rpc_id) else {
+            return false;
+        };
+        let slot = self.slabs.get_mut(core.index()).and_then(|slab| slab.get_mut(sequence));
+        slot.is_some_and(|slot| slot.take_report(position, from, message))
     }
 
     /// Takes the request with this RPC off the fast path.

@@ -37,7 +37,7 @@ impl<T> Slab<T> {
         self.find_slot(sequence)?.as_mut()
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn remove(&mut self, sequence: u64) -> Option<T> {
         let slot = self.find_slot(sequence)?.take();
         while let Some((None, bytes)) = self.slots.front() {

@@ -13,6 +13,7 @@ use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
 use coronet_ring::rpc::CallKind;
 use coronet_ring::{NodeId, Replication};
 
+use super::report::HeldReport;
 use crate::node::cluster::peers::{LaneId, Lanes, compute_timeout_micros};
 use crate::node::message::{FastOperation, Ticket};
 use crate::node::replica_sets::ReplicaSets;
@@ -36,6 +37,8 @@ pub struct Slot {
     missing: u8,
     /// A response waits for the promotion, and later ones must not overtake it.
     is_leaving: bool,
+    /// Until the reply. Its replica does not count toward `missing`.
+    report: Option<Box<HeldReport>>,
 }
 
 impl Slot {
@@ -55,6 +58,7 @@ impl Slot {
             agreed,
             missing: u8::MAX,
             is_leaving: false,
+            report: None,
             ticket,
         }
     }
@@ -114,21 +118,57 @@ impl Slot {
             (FastOperation::Get(_), Some(Answer::Copy(copy))) => copy == self.ticket.find_copy(),
             _ => false,
         };
-        let is_awaited = (self.asked & !self.agreed) >> position & 1 == 1
-            && self.replicas.replicas[position].node == from;
         let is_behind_other = self.is_leaving && !seeded(Bug::AnswerOvertakesReport);
-        self.is_leaving = is_behind_other || !agrees || !is_awaited;
+        self.is_leaving = is_behind_other || !agrees || !self.is_awaiting(position, from);
         self.agreed |= u16::from(!self.is_leaving) << position;
         !self.is_leaving
     }
 
+    #[inline]
+    fn is_awaiting(&self, position: usize, node: NodeId) -> bool {
+        (self.asked & !self.agreed) >> position & 1 == 1
+            && self.replicas.replicas[position].node == node
+    }
+
+    /// Takes the [report](super::report) of a replica that the write can do without. False for any
+    /// other message.
+    pub(super) fn take_report(&mut self, position: usize, from: NodeId, message: &[u8]) -> bool {
+        let FastOperation::Put(put) = &self.ticket.request().operation else { return false };
+        if self.is_leaving || self.report.is_some() || !self.is_awaiting(position, from) {
+            return false;
+        }
+        let n = self.replicas.replicas.len();
+        let has_spare =
+            (n / 2 + 1..n).contains(&put.options.quorum.count_awaited(n, n).unwrap_or(n));
+        let decode =
+            || HeldReport::decode(position, message, self.ticket.bytes(put.object), put.hlc);
+        let Some(report) = has_spare.then(decode).flatten() else { return false };
+        self.report = (!self.has_replied()).then(|| Box::new(report));
+        true
+    }
+
     /// Call after each recorded answer. Returns the reply if that one has completed the quorum.
     #[inline]
-    pub(super) fn take_reply(&mut self, now: Nanos) -> Option<(Ticket, AckSummary)> {
+    pub(super) fn take_reply(
+        &mut self,
+        position: usize,
+        now: Nanos,
+    ) -> Option<(Ticket, AckSummary)> {
+        if let Some(report) = &mut self.report {
+            let is_counted = position != report.position || seeded(Bug::ReporterCounts);
+            if self.agreed >> report.position & 1 == 1 && self.missing - u8::from(is_counted) == 1 {
+                // A second step could start now, and would take about as long as the first.
+                report.due = to_micros(now.after(now.since(self.sent_at)));
+            }
+            if !is_counted {
+                return None;
+            }
+        }
         self.missing = self.missing.checked_sub(1)?;
         if self.missing > 0 {
             return None;
         }
+        self.report = None;
         self.due = self.due.min(to_micros(now).saturating_add(LATE_RESPONSE_TIMEOUT));
         let mut acks = AckSummary::default();
         for (position, peer) in self.select(self.agreed) {
@@ -169,8 +209,9 @@ impl Slot {
         &self.ticket
     }
 
+    #[inline]
     pub(super) fn due(&self) -> Micros {
-        self.due
+        self.report.as_ref().map_or(self.due, |report| report.due.min(self.due))
     }
 
     pub fn sent_at(&self) -> Nanos {
@@ -211,7 +252,12 @@ impl Slot {
         }
     }
 
-    /// The responses so far, each with its sender and RPC id.
+    /// With its sender. It precedes all of [`Self::list_responses`].
+    pub fn remove_report(&mut self) -> Option<(NodeId, ReplicaResponse)> {
+        self.report.take().map(|it| (self.replicas.replicas[it.position].node, it.response))
+    }
+
+    /// The last responses so far, each with its sender and RPC id.
     pub fn list_responses(&self) -> impl Iterator<Item = (NodeId, u64, ReplicaResponse)> {
         let request = self.ticket.request();
         let (mask, answer) = match &request.operation {

@@ -176,6 +176,7 @@ impl PeerLinks {
         self.links.get(&conn)?.node
     }
 
+    #[inline]
     fn outbound_link(&mut self, to: NodeId) -> Option<(ConnId, &mut PeerLink)> {
         let conn = *self.outbound.get(&to)?;
         Some((conn, self.links.get_mut(&conn)?))

@@ -51,7 +51,16 @@ impl ShardClock {
 
     /// An object from the future is stored all the same, because its write may be acknowledged.
     #[inline]
-    pub(super) fn observe(&mut self, env: &impl NodeEnv, stamp: Hlc, wall_micros: u64) {
+    pub(super) fn observe(
+        &mut self,
+        env: &impl NodeEnv,
+        stamp: Hlc,
+        wall_micros: impl FnOnce() -> u64,
+    ) {
+        if self.hybrid.has_passed(stamp) {
+            return;
+        }
+        let wall_micros = wall_micros();
         if self.hybrid.observe(stamp, wall_micros).is_err() {
             self.warn_of_future(env, stamp.micros().saturating_sub(wall_micros) / 1_000_000);
         }

@@ -85,7 +85,7 @@ impl<E: NodeEnv> Dots<E> {
     /// Advances the clock to the timestamp of another replica's write.
     #[inline]
     pub fn observe_timestamp(&self, stamp: Hlc) {
-        self.clock.borrow_mut().observe(self.context.env(), stamp, self.engine.wall_micros());
+        self.clock.borrow_mut().observe(self.context.env(), stamp, || self.engine.wall_micros());
     }
 
     pub(super) fn adopt_time(&self, time: ClusterTime) {

@@ -64,7 +64,7 @@ impl<E: NodeEnv> Ledger<E> {
     }
 
     /// Call directly after the engine has taken the write.
-    #[inline]
+    #[inline(always)]
     pub(in crate::node::shard::store) fn record_write(
         &self,
         keyspace: &OpenKeyspace<E>,

@@ -92,7 +92,7 @@ impl<E: NodeEnv> RepairLog<E> {
         usize::from(partition.0.wrapping_sub(self.partitions.start))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn append(&self, partition: PartitionId, entry: &LogEntry<'_>) {
         let mut tails = self.tails.borrow_mut();
         let Some(tail) = tails.get_mut(self.index_of(partition)) else { return };
