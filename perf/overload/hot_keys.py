@@ -38,16 +38,18 @@ def call(client: socket.socket, command: str) -> None:
         sys.exit(f"{command[:20]}: {reply!r}")
 
 
-def count_transactions(clients: int, choose_key: Callable[[int], str]) -> list[int]:
-    """Returns the successes through each node. Every client has one transaction in flight."""
+def count_transactions(
+    clients: int, choose_key: Callable[[int], str], first: int = 0, seconds: int = SECONDS
+) -> list[int]:
+    """Returns the successes through each of three nodes from `first` on. Every client has one transaction in flight."""
     served, received = [0, 0, 0], [b""] * clients
     requests = [f"MULTI\r\nINCR {choose_key(number)}\r\nEXEC\r\n".encode() for number in range(clients)]
-    sockets = [connect(number % 3) for number in range(clients)]
+    sockets = [connect(first + number % 3) for number in range(clients)]
     with selectors.DefaultSelector() as selector:
         for number, client in enumerate(sockets):
             selector.register(client, selectors.EVENT_READ, number)
             client.sendall(requests[number])
-        end = time.monotonic() + SECONDS
+        end = time.monotonic() + seconds
         while time.monotonic() < end:
             for ready, _ in selector.select(0.1):
                 number = ready.data
