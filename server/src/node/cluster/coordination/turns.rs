@@ -153,7 +153,11 @@ impl Turns {
     }
 
     fn grant_turn(&mut self, leaf: Leaf, id: u64) {
-        match self.inquiries.contains(&id) {
+        let is_awaited = || {
+            let behind = self.queues.get(&leaf).into_iter().flat_map(|queue| &queue.waiting);
+            behind.take(MAX_CANDIDATES).any(|other| self.inquiries.contains(other))
+        };
+        match !self.inquiries.is_empty() && (self.inquiries.contains(&id) || is_awaited()) {
             true => self.urgent.push_back((leaf, id)),
             false => self.granted.push_back((leaf, id)),
         }
@@ -298,6 +302,17 @@ mod tests {
         assert_eq!(pop_all(&mut turns), [7, 2, 18, 3, 11, 4, 5, 6]);
         turns.leave(to_leaf(7), 7, Succession::Oldest, (0, 0));
         assert_eq!(pop_all(&mut turns), [17]);
+    }
+
+    #[test]
+    fn request_between_the_holder_and_an_inquiry_passes_the_line() {
+        let mut turns = Turns::default();
+        turns.join(to_leaf(1), 1);
+        pop_all(&mut turns);
+        turns.add_forwarder(4, Forwarder { lane: LaneId::FIRST, node: NodeId(2), rpc_id: 0 }, true);
+        [(2, 2), (1, 3), (1, 4)].into_iter().for_each(|(leaf, id)| turns.join(to_leaf(leaf), id));
+        turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
+        assert_eq!(pop_all(&mut turns), [3, 2]);
     }
 
     #[test]
