@@ -115,7 +115,7 @@ impl Node {
                 ErrorCode::Changed.into()
             }
             _ if is_linearizable => ErrorCode::Unsupported.into(),
-            Request::Put(_) if !self.failures.is_empty() => {
+            Request::Put(_) | Request::Delete(_) if !self.failures.is_empty() => {
                 (self.meanwhile)(self);
                 self.failures.pop().unwrap().into()
             }
@@ -506,6 +506,24 @@ fn set_in_doubt_is_repeated_under_its_token_without_the_condition() {
         assert_eq!(repeated.0, token);
         assert!(repeated.1.contains(RequestFlags::GIVEN_TOKEN));
         assert!(!repeated.1.contains(RequestFlags::IF_UNCHANGED));
+    }
+}
+
+#[test]
+fn command_on_several_keys_is_not_applied_only_if_all_are_refused() {
+    use ErrorCode::{Busy, InDoubt};
+    for command in ["MSET a 2 b 2", "DEL a b", "FLUSHDB"] {
+        for (failures, expected) in [
+            (vec![Busy, Busy], "-ERR busy, not applied"),
+            (vec![Busy], "-ERR busy, possibly applied to some keys"),
+            (vec![InDoubt, Busy], "-ERR busy, possibly applied to some keys"),
+        ] {
+            let mut node = Node::new();
+            node.run_command("MSET a 1 b 1");
+            node.failures = failures;
+            let reply = node.run_command(command);
+            assert!(reply.starts_with(expected), "{command}: {reply}");
+        }
     }
 }
 

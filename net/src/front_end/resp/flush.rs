@@ -2,6 +2,7 @@
 
 use coronet_ring::consensus::Condition;
 
+use super::key_writes::KeyWrites;
 use super::reply::Encoder;
 use super::requests::Requests;
 use super::task::format_error;
@@ -21,6 +22,7 @@ pub(super) struct FlushTask {
     /// Of the next page; empty at the start, and after the last one.
     cursor: Vec<u8>,
     pending_deletions: usize,
+    writes: KeyWrites,
     error: Option<String>,
 }
 
@@ -48,6 +50,7 @@ impl FlushTask {
         requests: &mut Requests<'_>,
     ) -> bool {
         let id = reply.header.request_id;
+        self.writes.record_reply(reply);
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
@@ -89,7 +92,7 @@ impl FlushTask {
 
     pub(super) fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match &self.error {
-            Some(error) => encoder.write_error(error),
+            Some(error) => self.writes.write_error(error, encoder),
             None => encoder.write_simple("OK"),
         }
     }

@@ -14,6 +14,7 @@ mod flush;
 mod footprint;
 mod glob;
 mod info;
+mod key_writes;
 mod keys;
 mod login;
 mod mutate;

@@ -10,6 +10,7 @@ use super::atomic::{AtomicWrite, BatchTask, start_draft, write_property};
 use super::command::{ManyKeys, ReadReply};
 use super::data_types::{OVERFLOW_ERROR, Query, WRONG_TYPE_ERROR, describe_type, read_string};
 use super::flush::FlushTask;
+use super::key_writes::KeyWrites;
 use super::keys::KeysTask;
 use super::mutate::MutateTask;
 use super::rename::RenameTask;
@@ -89,6 +90,7 @@ pub(super) struct ManyTask {
     /// Requests without a reply.
     missing: usize,
     collected_bytes: usize,
+    writes: KeyWrites,
     error: Option<String>,
 }
 
@@ -119,11 +121,23 @@ impl ManyTask {
                 ManyKind::Delete(keys.iter().map(|key| (key.to_vec(), None)).collect())
             }
         };
-        ManyTask { kind, missing: keys.len(), collected_bytes: 0, error: None }
+        ManyTask {
+            kind,
+            missing: keys.len(),
+            collected_bytes: 0,
+            writes: KeyWrites::default(),
+            error: None,
+        }
     }
 
     pub(super) fn write(count: usize) -> Self {
-        ManyTask { kind: ManyKind::Write, missing: count, collected_bytes: 0, error: None }
+        ManyTask {
+            kind: ManyKind::Write,
+            missing: count,
+            collected_bytes: 0,
+            writes: KeyWrites::default(),
+            error: None,
+        }
     }
 
     pub(super) fn delete_in_order(keys: &[&[u8]], w: Quorum) -> Self {
@@ -155,6 +169,7 @@ impl ManyTask {
             return false;
         }
         self.missing -= 1;
+        self.writes.record_reply(reply);
         if let Status::Error(code) = reply.header.status {
             self.error.get_or_insert_with(|| format_error(code, reply.body));
         }
@@ -212,7 +227,7 @@ impl ManyTask {
 
     fn write_reply(&self, encoder: &mut Encoder<'_>) {
         match (&self.error, &self.kind) {
-            (Some(error), _) => encoder.write_error(error),
+            (Some(error), _) => self.writes.write_error(error, encoder),
             (None, ManyKind::Values(values)) => {
                 encoder.write_array(values.len());
                 values.iter().for_each(|value| encoder.write_optional(value.as_deref()));
