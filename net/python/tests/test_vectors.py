@@ -78,7 +78,7 @@ def build_request(op: Op, body: dict[str, Any]) -> Request:
         case Op.HELLO:
             settings = dict(body)
             core = settings.pop("core")
-            return requests.build_hello(core, ClientSettings(**settings), takes_dismissal=False)
+            return requests.build_hello(core, ClientSettings(**settings), has_optional_features=False)
         case Op.PUT | Op.DELETE:
             return requests.build_write(op, **encode_texts(body))
         case Op.GET | Op.ROUTE:

@@ -16,7 +16,7 @@ pub struct PartialFrame {
     skipped: usize,
     checksum: u32,
     expected_checksum: u32,
-    is_verified: bool,
+    needs_checksum: bool,
 }
 
 impl PartialFrame {
@@ -31,24 +31,24 @@ impl PartialFrame {
             skipped: 0,
             checksum: 0,
             expected_checksum: wire.prefix.crc.get(),
-            is_verified: true,
+            needs_checksum: true,
         })
     }
 
     /// For a frame whose id is known to be right: any content then counts as intact.
     pub fn ignore_content(&mut self) {
-        self.is_verified = false;
+        self.needs_checksum = false;
     }
 
     /// How many of the next bytes [`Self::skip`] only counts.
     pub fn count_ignored_bytes(&self) -> usize {
-        if self.is_verified { 0 } else { self.bytes - self.skipped }
+        if self.needs_checksum { 0 } else { self.bytes - self.skipped }
     }
 
     /// Takes the stream from the frame's first byte on. Returns how much of `input` belongs to it.
     pub fn skip(&mut self, input: &[u8]) -> usize {
         let used = input.len().min(self.bytes - self.skipped);
-        if self.is_verified {
+        if self.needs_checksum {
             let start = CHECKSUM_START_OFFSET.saturating_sub(self.skipped).min(used);
             self.checksum = coronet_crc::crc32c_append(self.checksum, &input[start..used]);
         }
@@ -61,6 +61,6 @@ impl PartialFrame {
     }
 
     pub fn is_intact(&self) -> bool {
-        self.is_skipped() && (!self.is_verified || self.checksum == self.expected_checksum)
+        self.is_skipped() && (!self.needs_checksum || self.checksum == self.expected_checksum)
     }
 }

@@ -88,8 +88,8 @@ def split_position(position: bytes) -> tuple[int, bytes]:
     return int.from_bytes(position[:2], "little"), position[2:]
 
 
-def build_hello(core: int, settings: ClientSettings, *, takes_dismissal: bool = True) -> Request:
-    features = _FEATURE_CURRENT_REPLIES | (_FEATURE_DISMISSAL | _FEATURE_ASCENDING_IDS if takes_dismissal else 0)
+def build_hello(core: int, settings: ClientSettings, *, has_optional_features: bool = True) -> Request:
+    features = _FEATURE_CURRENT_REPLIES | (_FEATURE_DISMISSAL | _FEATURE_ASCENDING_IDS if has_optional_features else 0)
     body = pack("<BBHQ", VERSION, VERSION, core, features)
     body += _encode_short_field("name", settings.name, _MAX_HELLO_FIELD_BYTES)
     if settings.user is not None:
