@@ -172,20 +172,6 @@ impl<E: Env> KeyspaceTree<E> {
         if is_dropped { Ok(()) } else { outcome }
     }
 
-    /// [`Self::on_memtable_change`] after one entry, which mostly fits the allocated memory.
-    #[inline(always)]
-    pub fn on_insert(&self) {
-        let is_settled = {
-            let memtables = self.memtables.borrow();
-            let options = self.options.borrow();
-            memtables.active_bytes() == self.reported_bytes.get()
-                && self.reported_bytes.get() < options.memtable_bytes
-                && memtables.immutable_count() < options.max_immutable_memtables
-                && !self.engine.is_memory_full()
-        };
-        if is_settled { self.flusher.end_idleness() } else { self.on_memtable_change() }
-    }
-
     /// Makes a full memtable immutable, within [`Options::max_immutable_memtables`], and updates
     /// the pressure on writers.
     pub fn on_memtable_change(&self) {

@@ -37,7 +37,7 @@ impl<E: Env> Keyspace<E> {
             stats.entries_written += 1;
             stats.user_bytes += (put.key.len() + put.value.len()) as u64;
         });
-        tree.on_insert();
+        tree.on_memtable_change();
         Ok(commit)
     }
 

@@ -47,10 +47,8 @@ impl Memtable {
             if self.successors.0.len() <= class {
                 self.successors.0.resize_with(class + 1, VecDeque::new);
             }
-            let queue = &mut self.successors.0[class];
-            let capacity = queue.capacity();
-            queue.push_back(*newest);
-            self.revisions.charged_bytes += (queue.capacity() - capacity) * size_of::<u32>();
+            self.successors.0[class].push_back(*newest);
+            self.revisions.charged_bytes += size_of::<u32>();
         }
     }
 
