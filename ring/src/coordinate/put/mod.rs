@@ -86,6 +86,8 @@ pub struct PutCoordinator {
     was_full: bool,
     /// An apply request timed out or its node failed: the write may have been applied there.
     maybe_applied: bool,
+    /// The apply requests, except for those that were refused as too old.
+    open_applies: usize,
     phase: Phase,
 }
 
@@ -114,6 +116,11 @@ impl PutCoordinator {
         if self.take_delegate_reply(at, &reply, now, effects) {
             return self.advance_request(now, effects);
         }
+        if matches!(reply, Reply::Refused(ReplicaError::TooOld))
+            && self.slots[at].state.is_pending()
+        {
+            self.open_applies = self.open_applies.saturating_sub(1);
+        }
         match reply {
             Reply::Applied { write, is_stored } if self.round.is_answered_by(&write) => {
                 self.on_applied(at, write, is_stored, effects);
@@ -126,8 +133,8 @@ impl PutCoordinator {
                     self.slots[at].state = SlotState::Stored;
                 }
             }
-            // Only the slow replica can apply the mutation, and it may still respond.
-            Reply::Refused(ReplicaError::TooOld) if self.is_mutation_pending_beside(at) => {
+            // Only the slow replica can apply the write, and it may still respond.
+            Reply::Refused(ReplicaError::TooOld) if self.is_apply_pending_beside(at) => {
                 self.slots[at].state = SlotState::Unsent;
                 self.apply_deadline = self.options.deadline;
             }
@@ -135,7 +142,8 @@ impl PutCoordinator {
                 // "In doubt" would ask for another repetition, which ends like this one.
                 let is_futile = error == ReplicaError::TooOld
                     && matches!(self.round, Round::SecondStep { is_retry: true, .. });
-                let error = match self.maybe_applied && !is_futile {
+                let is_refused_by_all = self.open_applies == 0 && self.is_first_plain_attempt();
+                let error = match self.maybe_applied && !is_futile && !is_refused_by_all {
                     true => self.build_in_doubt_error(),
                     false => CoordinationError::Refused(error),
                 };
@@ -260,9 +268,16 @@ impl PutCoordinator {
         is_needed && self.is_quorum(SlotState::is_usable) && self.slots.find_unsent().is_some()
     }
 
-    fn is_mutation_pending_beside(&self, at: usize) -> bool {
+    fn is_first_plain_attempt(&self) -> bool {
+        self.round == Round::FirstStep
+            && self.preface.repetition.is_none()
+            && self.write.as_ref().is_some_and(|write| write.kind == WriteKind::Plain)
+    }
+
+    fn is_apply_pending_beside(&self, at: usize) -> bool {
+        let is_mutation = self.write.as_ref().is_some_and(|write| write.kind.is_mutation());
         self.can_retry_apply()
-            && self.write.as_ref().is_some_and(|write| write.kind.is_mutation())
+            && (is_mutation || self.is_first_plain_attempt())
             && (0..self.slots.len())
                 .any(|other| other != at && self.slots[other].state.is_pending())
     }
@@ -311,6 +326,7 @@ impl PutCoordinator {
         let write = Call::add_preface(write, &preface);
         self.issuer = at;
         self.is_delegated = false;
+        self.open_applies += 1;
         let bytes = write.value.as_ref().map_or(0, Vec::len) + write.context.len();
         let transfer_time = (bytes / TRANSFER_UNIT_BYTES) as u64 * TRANSFER_UNIT_TIME;
         let transfer_time = transfer_time.min(self.options.deadline.saturating_sub(now) / 4);

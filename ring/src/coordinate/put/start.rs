@@ -128,6 +128,7 @@ impl PutCoordinator {
             was_busy: false,
             was_full: false,
             maybe_applied: false,
+            open_applies: 0,
             phase: Phase::AwaitingQuorum,
             options,
         }

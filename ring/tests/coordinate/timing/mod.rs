@@ -375,3 +375,29 @@ fn mutation_waits_for_its_slow_replica_if_another_has_no_receipt() {
     put.on_response(NodeId(2), ReplicaResponse::Stored, now, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
 }
+
+#[test]
+fn write_that_is_too_old_for_its_failover_has_the_outcome_of_its_slow_replica() {
+    let too_old = || ReplicaResponse::Refused(ReplicaError::TooOld);
+    let finish = |slow: Option<ReplicaResponse>| {
+        let mut effects = Vec::new();
+        let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+        request.write.token = Some([1; 16]);
+        let now = request.options.apply_timeout;
+        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        put.tick(now, &mut effects);
+        put.on_response(NodeId(2), too_old(), now, &mut effects);
+        if let Some(response) = slow {
+            put.on_response(NodeId(1), response, now, &mut effects);
+            put.on_response(NodeId(2), ReplicaResponse::Stored, now, &mut effects);
+        } else {
+            put.on_failed(NodeId(1), now, &mut effects);
+            put.on_response(NodeId(2), too_old(), now, &mut effects);
+        }
+        take_sent(&mut effects).1.unwrap()
+    };
+    assert!(matches!(finish(Some(build_applied(true))), RequestOutcome::Written { .. }));
+    let refused = CoordinationError::Refused(ReplicaError::TooOld);
+    assert_eq!(finish(Some(too_old())), RequestOutcome::Failed(refused));
+    assert!(matches!(finish(None), RequestOutcome::Failed(CoordinationError::InDoubt { .. })));
+}
