@@ -48,7 +48,7 @@ const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
 /// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
 const MIN_AGING_TIME: Duration = Duration::from_millis(500);
 /// Redis and HTTP clients do not choose a node by the key, so their writes from this size on go to its
-/// leader before any collision. The reports and twins of a single one can take their timeout.
+/// leader before any collision. The reports and twins of a single one take seconds at 4 MB.
 const MIN_ORDERED_BYTES: usize = 1 << 20;
 
 pub(super) struct Backlog(RefCell<WriteQueue<Client>>);
