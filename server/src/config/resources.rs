@@ -16,6 +16,9 @@ const MAX_DEFAULT_BUFFER_MIB: u64 = 64 << 10;
 const MEMTABLE_DIVISOR: u64 = 4;
 /// Two immutable memtables, and an active one that may grow to twice its size.
 const MEMTABLES_PER_CORE: u64 = 4;
+/// WAL buffers, waiting writes, peer links, compactions and the allocator's waste. With the default
+/// memtables, a data core has 1 GiB.
+const WORKING_BYTES_PER_CORE: u64 = 768 * MIB;
 /// If the limit of open files leaves room for fewer than 1,000 connections, startup fails and names
 /// the limit to raise.
 const MIN_DEFAULT_CONNECTIONS: u64 = 1000;
@@ -109,6 +112,14 @@ impl Config {
         })
     }
 
+    /// The memory that the sizing rule of `docs/operating/OPERATIONS.md` gives this node.
+    pub(crate) fn compute_sized_bytes(&self, data_cores: usize) -> u64 {
+        let per_core = MEMTABLES_PER_CORE * self.memtable_bytes + WORKING_BYTES_PER_CORE;
+        data_cores as u64 * per_core
+            + self.block_cache_bytes.unwrap_or(0)
+            + self.client_buffer_bytes
+    }
+
     fn set_default(&mut self, name: &str, value: String, source: &str) -> Result<(), ConfigError> {
         if self.overrides.contains_key(name) {
             return Ok(());
@@ -159,6 +170,13 @@ mod tests {
             load_fitted_config("cores.control = 9", &build_container()).data_cores,
             DataCores::Count(3)
         );
+    }
+
+    #[test]
+    fn sizing_rule_has_one_gib_per_data_core_plus_cache_and_buffers() {
+        let file = "memory = { block_cache = '100 MiB', client_buffers = '50 MiB' }";
+        let config = load_fitted_config(file, &Resources::with_cpus(2));
+        assert_eq!(config.compute_sized_bytes(2), (2048 + 150) * MIB);
     }
 
     #[test]

@@ -31,12 +31,12 @@ unsafe extern "C" {
 }
 
 /// Call it before the cores start.
-pub(super) fn prepare_memory(core_cpus: &[usize]) {
+pub(super) fn prepare_memory(core_cpus: &[usize], sized_bytes: u64) {
     let machine = Machine::read_cpus();
     let nodes = machine.list_numa_nodes(core_cpus);
     if nodes.len() <= 1 {
         let local = machine.cpus.iter().filter(|(_, cpu)| nodes.contains(&cpu.numa_node));
-        return prefault::start_thread(core_cpus, local.map(|(id, _)| *id).collect());
+        return prefault::start_thread(core_cpus, local.map(|(id, _)| *id).collect(), sized_bytes);
     }
     let bytes = read_memory_limit().min(MAX_RESERVED_BYTES) as usize / nodes.len();
     for node in nodes {

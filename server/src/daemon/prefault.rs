@@ -22,28 +22,32 @@ const RESERVE_BYTES: usize = 256 << 20;
 /// At most 1/8 of the memory that the process may still use is populated ahead, which leaves room
 /// in small containers.
 const RESERVE_DIVISOR: usize = 8;
+/// So much of what the sizing rule gives is left to first touches: the program, stacks, and what the
+/// allocator places beyond the populated range.
+const UNPOPULATED_BYTES: usize = 384 << 20;
 /// Pages are populated one huge page at a time.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The allocator maps arenas of at least 1 GiB; smaller mappings belong to something else.
 const MIN_ARENA_BYTES: usize = 512 << 20;
 
-/// `local_cpus` are those of the cores' NUMA node. If the thread cannot start, pages are populated
-/// on first touch.
-pub(super) fn start_thread(core_cpus: &[usize], local_cpus: Vec<usize>) {
+/// `local_cpus` are those of the cores' NUMA node, and `sized_bytes` what the sizing rule gives the
+/// process. If the thread cannot start, pages are populated on first touch.
+pub(super) fn start_thread(core_cpus: &[usize], local_cpus: Vec<usize>, sized_bytes: u64) {
     let mut arenas = Vec::new();
     if find_new_arenas(&mut arenas).is_some() {
-        let _ =
-            spawn_helper_among("prefault", local_cpus, core_cpus, || _ = populate_ahead(arenas));
+        let populate = move || _ = populate_ahead(arenas, sized_bytes);
+        let _ = spawn_helper_among("prefault", local_cpus, core_cpus, populate);
     }
 }
 
-fn populate_ahead(mut arenas: Vec<Arena>) -> Option<()> {
-    let limit = usize::try_from(read_memory_limit()).unwrap_or(usize::MAX);
+fn populate_ahead(mut arenas: Vec<Arena>, sized_bytes: u64) -> Option<()> {
+    let [limit, sized] =
+        [read_memory_limit(), sized_bytes].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
     let mut last_used = 0;
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         let used = bytes_in_use();
-        let mut missing = compute_target_bytes(used, limit);
+        let mut missing = compute_target_bytes(used, limit, sized);
         // The memory in use has not grown.
         if missing == 0 || used.abs_diff(last_used) < HUGE_PAGE_BYTES {
             continue;
@@ -71,11 +75,12 @@ fn find_new_arenas(arenas: &mut Vec<Arena>) -> Option<()> {
 }
 
 /// Bytes that should be populated when `in_use` of `limit` bytes are in use.
-fn compute_target_bytes(in_use: usize, limit: usize) -> usize {
+fn compute_target_bytes(in_use: usize, limit: usize, sized: usize) -> usize {
     if in_use < MIN_USED_BYTES {
         return 0;
     }
-    in_use + (in_use / 8 + RESERVE_BYTES).min(limit.saturating_sub(in_use) / RESERVE_DIVISOR)
+    let ahead = (in_use / 8 + RESERVE_BYTES).min(limit.saturating_sub(in_use) / RESERVE_DIVISOR);
+    (in_use + ahead).min(sized.saturating_sub(UNPOPULATED_BYTES))
 }
 
 /// A memory range of the allocator, which uses it from the lowest address up.
@@ -140,7 +145,7 @@ mod tests {
 
     #[test]
     fn target_is_zero_below_the_minimum_and_ahead_above_it() {
-        let target_for = |in_use| compute_target_bytes(in_use, 1 << 40);
+        let target_for = |in_use| compute_target_bytes(in_use, 1 << 40, 1 << 40);
         assert_eq!((target_for(0), target_for(MIN_USED_BYTES - 1)), (0, 0));
         assert_eq!(target_for(1 << 30), (1 << 30) + (1 << 27) + RESERVE_BYTES);
     }
@@ -148,11 +153,17 @@ mod tests {
     #[test]
     fn small_memory_limit_bounds_the_target() {
         const MIB: usize = 1 << 20;
-        let target_for = |in_use| compute_target_bytes(in_use * MIB, 1024 * MIB) / MIB;
+        let target_for = |in_use| compute_target_bytes(in_use * MIB, 1024 * MIB, 1 << 40) / MIB;
         assert_eq!(
             [target_for(64), target_for(512), target_for(960), target_for(1100)],
             [184, 576, 968, 1100]
         );
+    }
+
+    #[test]
+    fn reserve_stays_within_the_sizing_rule_on_a_large_machine() {
+        let target_for = |mib: usize| compute_target_bytes(mib << 20, 1 << 40, 1408 << 20) >> 20;
+        assert_eq!([256, 800, 1030].map(target_for), [544, 1024, 1024]);
     }
 
     const SAMPLE_MAPS: &str = "\

@@ -111,7 +111,7 @@ pub(super) fn run_node(
         config.cluster.find_unreachable_client_address(config),
     ];
     warnings.iter().flatten().for_each(|warning| log_line(format!("coronetd: {warning}")));
-    local_memory::prepare_memory(&cpus);
+    local_memory::prepare_memory(&cpus, config.compute_sized_bytes(data_cores));
     let data_cores = u16::try_from(data_cores).unwrap_or(u16::MAX);
     let (data, stored_cluster, converted) =
         open_data_dir(config, data_cores, &cpus, joined_view, security.node_name())?;
