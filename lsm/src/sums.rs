@@ -47,6 +47,12 @@ fn to_index(group: u16) -> usize {
     group.rotate_left(1).into()
 }
 
+pub(crate) fn add_slots(sums: &mut GroupSums, deltas: &GroupSums) {
+    for (sum, delta) in sums.iter_mut().zip(deltas) {
+        *sum = sum.wrapping_add(*delta);
+    }
+}
+
 impl Sums {
     #[inline]
     pub fn add(&mut self, addition: Addition) {
@@ -72,9 +78,7 @@ impl Sums {
     }
 
     pub fn add_group(&mut self, group: u16, deltas: &GroupSums) {
-        for (sum, delta) in self.group_mut(group).iter_mut().zip(deltas) {
-            *sum = sum.wrapping_add(*delta);
-        }
+        add_slots(self.group_mut(group), deltas);
     }
 
     fn group_mut(&mut self, group: u16) -> &mut GroupSums {

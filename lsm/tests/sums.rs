@@ -76,6 +76,26 @@ fn memtable_with_additions_alone_is_flushed_without_a_table() {
 }
 
 #[test]
+fn flushed_and_recent_additions_add_up_and_can_cancel() {
+    let sim = Sim::new(2);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let engine = open_engine(&env, Options::tiny()).await;
+        let keyspace = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
+        let read_all =
+            || (keyspace.sums(1).map(|sums| sums[2]), keyspace.sum(1, 2), keyspace.total(1));
+        for (delta, sum) in [(3, 3), (4, 7), (7_u64.wrapping_neg(), 0)] {
+            let expected = ((sum != 0).then_some(sum), sum, sum);
+            commit_batch(&engine, &build_addition(KeyspaceId::DEFAULT, 1, 2, delta)).await;
+            assert_eq!(read_all(), expected);
+            engine.flush().await.unwrap();
+            assert_eq!(read_all(), expected);
+        }
+        engine.close().await.unwrap();
+    });
+}
+
+#[test]
 fn recreated_keyspace_starts_without_sums() {
     let sim = Sim::new(3);
     let env = sim.node_env("a");

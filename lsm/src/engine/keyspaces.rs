@@ -7,6 +7,7 @@ use crate::env::Env;
 use crate::read::{CachedRead, Scan, ScanOptions, ScanRange};
 use crate::signal::Commit;
 use crate::stats::EngineStats;
+use crate::sums::add_slots;
 use crate::sums::{GroupSums, Sums};
 use crate::version::edit::VersionEdit;
 use crate::version::manifest_state::ManifestState;
@@ -247,18 +248,26 @@ impl<E: Env> Keyspace<E> {
     /// zero. They change only through [`WriteBatch::add`], also if entries expire or a FIFO policy
     /// drops them.
     pub fn sums(&self, group: u16) -> Option<Box<GroupSums>> {
-        self.tree.memtables.borrow().sums(group).copied().map(Box::new)
+        let memtables = self.tree.memtables.borrow();
+        let mut summands = memtables.list_summands(group);
+        let mut sums = Box::new(*summands.next()?);
+        summands.for_each(|deltas| add_slots(&mut sums, deltas));
+        sums.iter().any(|sum| *sum != 0).then_some(sums)
     }
 
     /// One slot of [`Keyspace::sums`].
     pub fn sum(&self, group: u16, slot: u8) -> u64 {
-        self.tree.memtables.borrow().sums(group).map_or(0, |sums| sums[usize::from(slot)])
+        let memtables = self.tree.memtables.borrow();
+        memtables
+            .list_summands(group)
+            .map(|sums| sums[usize::from(slot)])
+            .fold(0, u64::wrapping_add)
     }
 
     /// The sum of all slots of a group, wrapping.
     pub fn total(&self, group: u16) -> u64 {
         let memtables = self.tree.memtables.borrow();
-        let sums = memtables.sums(group).into_iter().flatten();
+        let sums = memtables.list_summands(group).flatten();
         sums.fold(0, |total, sum| total.wrapping_add(*sum))
     }
 

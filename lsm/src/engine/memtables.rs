@@ -67,8 +67,8 @@ pub(crate) struct MemtableSet {
     active_deltas: Sums,
     /// Oldest first.
     immutable: VecDeque<ImmutableMemtable>,
-    /// Includes every addition so far, committed or not.
-    sums: Sums,
+    /// Every addition but those in `active_deltas`, so that a write touches only one sum.
+    settled_sums: Sums,
     /// Records and ingestions since the start.
     changes: u64,
     /// Belong to the active memtable; empty after the replay.
@@ -84,7 +84,7 @@ impl MemtableSet {
             active_span: None,
             active_deltas: Sums::default(),
             immutable: VecDeque::new(),
-            sums,
+            settled_sums: sums,
             changes: 0,
             deferred: DeferredPatches::default(),
         }
@@ -122,19 +122,13 @@ impl MemtableSet {
     /// Changes a sum. `seq` is higher than all before; `wall_micros` reads the wall clock.
     #[inline]
     pub fn add(&mut self, seq: Seq, addition: Addition, wall_micros: impl FnOnce() -> u64) {
-        self.apply_addition(addition);
-        self.extend_span(seq, wall_micros);
-    }
-
-    #[inline]
-    fn apply_addition(&mut self, addition: Addition) {
-        self.sums.add(addition);
         self.active_deltas.add(addition);
+        self.extend_span(seq, wall_micros);
     }
 
     /// Changes the sums by deltas that are in the manifest already.
     pub fn add_durable(&mut self, deltas: &Sums) {
-        self.sums.add_all(deltas);
+        self.settled_sums.add_all(deltas);
         self.changes += 1;
     }
 
@@ -142,19 +136,16 @@ impl MemtableSet {
         self.changes
     }
 
-    /// Prefetches the sums that a write of `key` changes: those of its partition and leaf.
+    /// Prefetches the sum that a write of `key` changes: that of its partition and leaf.
     #[inline(always)]
-    pub fn prefetch_sums(&self, key: &[u8]) {
+    pub fn prefetch_sum(&self, key: &[u8]) {
         let Some(partition) = key.first_chunk() else { return };
-        let group = u16::from_be_bytes(*partition);
-        let slot = leaf_of_key(key);
-        self.sums.prefetch(group, slot);
-        self.active_deltas.prefetch(group, slot);
+        self.active_deltas.prefetch(u16::from_be_bytes(*partition), leaf_of_key(key));
     }
 
-    /// The sums of a group, committed or not; `None` if all of them are zero.
-    pub fn sums(&self, group: u16) -> Option<&GroupSums> {
-        self.sums.get(group)
+    /// The parts that add up to the sums of a group, committed or not.
+    pub fn list_summands(&self, group: u16) -> impl Iterator<Item = &GroupSums> {
+        self.settled_sums.get(group).into_iter().chain(self.active_deltas.get(group))
     }
 
     #[inline]
@@ -193,7 +184,7 @@ impl MemtableSet {
                     .ok_or("is a patch that does not fit the previous value of its key")?;
                 active.insert_revision(EntryRef { key, seq, kind, value: &value }, seq);
             }
-            RecordChange::Addition(addition) => self.apply_addition(addition),
+            RecordChange::Addition(addition) => self.active_deltas.add(addition),
         }
         let written = WriteTimes { oldest: written_at, newest: written_at };
         let span =
@@ -232,6 +223,7 @@ impl MemtableSet {
             let successor = self.active.borrow().successor();
             let table = std::mem::replace(&mut self.active, Rc::new(RefCell::new(successor)));
             let deltas = Rc::new(std::mem::take(&mut self.active_deltas));
+            self.settled_sums.add_all(&deltas);
             self.immutable.push_back(ImmutableMemtable {
                 table,
                 deltas,

@@ -3,6 +3,7 @@
 
 use super::arena::Span;
 use super::{Memtable, Version};
+use crate::prefetch::{prefetch, prefetch_bytes};
 use crate::{EntryKind, EntryRef, Seq};
 use coronet_probe::{Bug, seeded};
 use std::collections::VecDeque;
@@ -63,6 +64,10 @@ impl Memtable {
             return None;
         }
         queue.pop_front();
+        // The next values have left the CPU's cache while they waited for the commit.
+        let find_replaced = |at: usize| Some(&self.versions[self.versions[*queue.get(at)?].older]);
+        find_replaced(1).into_iter().for_each(prefetch);
+        find_replaced(0).into_iter().for_each(|next| prefetch_bytes(self.arena.get(next.value)));
         let old = &mut self.versions[older];
         let spare_bytes =
             (old.value.len as usize + usize::from(old.spare_bytes)).checked_sub(value.len())?;

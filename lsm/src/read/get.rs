@@ -131,8 +131,8 @@ impl<E: Env> KeyspaceTree<E> {
         self.check_readable()?;
         let hash = key_hash(key);
         if at == LATEST_SEQ {
-            // A write follows. Its two sums were 5 % of a write of 100 bytes, as cache misses.
-            self.memtables.borrow().prefetch_sums(key);
+            // A write follows. Its sum would be a cache miss.
+            self.memtables.borrow().prefetch_sum(key);
         }
         let namespace = self.row_namespace.get();
         if let Some(row) = self.cache.rows().get(namespace, key, hash).filter(|row| row.seq <= at) {

@@ -16,6 +16,8 @@ use crate::node::access::ClientOrigin;
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
 /// A batch ends once it exceeds 1 MiB.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+/// An idle link retains at most so much for its output.
+const MAX_RESERVED_BYTES: usize = 256 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) enum LinkDirection {
@@ -251,6 +253,11 @@ impl PeerLink {
         self.written += self.output.len() as u64;
         if into.is_empty() {
             std::mem::swap(into, &mut self.output);
+            // The next output is about as long, and a buffer that grows is copied.
+            let expected_bytes = into.len().min(MAX_RESERVED_BYTES);
+            if expected_bytes > self.output.capacity() {
+                self.output = Vec::with_capacity(expected_bytes.next_power_of_two());
+            }
         } else {
             into.append(&mut self.output);
         }
