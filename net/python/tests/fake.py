@@ -122,7 +122,8 @@ class FakeConn(asyncio.Protocol):
 def answer_hello(request: Received) -> None:
     conn = request.conn
     config = conn.node.config
-    _, wanted = unpack("<HH", request.body.read_exactly(4))
+    _, wanted, features = unpack("<HHQ", request.body.read_exactly(12))
+    assert features & 4, "without ASCENDING_IDS, refused uploads would be copied"
     conn.core = wanted if wanted < config.cores else conn.core
     body = pack("<BxHIQQ16xQ", 1, conn.core, PARTITIONS, config.epoch, config.id, config.features)
     body += pack("<5IH", *astuple(config.limits), config.in_flight, config.cores)

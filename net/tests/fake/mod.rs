@@ -214,6 +214,7 @@ impl FakeConn {
         let Some(request) = self.read_frame().await else { return false };
         assert_eq!(request.header.op, Op::Hello);
         let hello = Hello::decode(&request.body).unwrap();
+        assert_ne!(hello.features & Hello::ASCENDING_IDS, 0, "refused uploads would be copied");
         self.core = match hello.wanted_core {
             CoreId::ANY => CoreId(0),
             wanted => wanted,
