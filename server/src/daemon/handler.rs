@@ -1,6 +1,7 @@
 //! The node as the runtime's connection handler.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::drain::Drain;
 use super::service_manager::ServiceManager;
@@ -76,6 +77,10 @@ impl ConnectionHandler for CoreHandler {
         if let Some(shard) = self.core.shard() {
             shard.refuse_pipeline(conn);
         }
+    }
+
+    fn measure_rest(&self, conn: ConnId) -> Option<Duration> {
+        self.core.shard()?.measure_rest(conn)
     }
 
     fn count_ignored_bytes(&self, conn: ConnId) -> usize {

@@ -2,8 +2,8 @@
 //!
 //! Without shedding, queues grow until every request expires midway. The core of the connection
 //! numbers the requests that it cannot reply to at once. Its *queue* consists of the requests after
-//! the newest one with a reply, so requests that wait for a stuck replica stop counting once
-//! another overtakes them. A new request is expected to wait as long per request ahead as the
+//! those with the latest replies, so requests that wait for a stuck replica stop counting once
+//! others overtake them. A new request is expected to wait as long per request ahead as the
 //! recent ones did. See `docs/decisions/0038-load-shedding.md`.
 
 use std::time::Duration;
@@ -28,8 +28,9 @@ const LONG_QUEUE_REQUESTS: u64 = 1024;
 const REPLIES_PER_GROWTH: u64 = 16;
 /// An overload ends after this time without a refusal.
 const CALM_TIME: Duration = Duration::from_secs(1);
-/// The expected wait is at most 4 times the measured one, because batching absorbs bursts.
-const MAX_EXTRAPOLATION: f64 = 4.0;
+/// Batching absorbs a burst behind a short queue, but not behind a long one. So the expected wait is
+/// at most the measured one for each 16 requests that were ahead, which is at least 4 times.
+const EXTRAPOLATION_PER_REQUEST: f64 = 1.0 / 16.0;
 /// Weight of one completed request in the moving averages.
 const SAMPLE_WEIGHT: f64 = 1.0 / 32.0;
 /// One request per interval is admitted anyway; it may overtake a queue that is stuck.
@@ -67,6 +68,12 @@ impl LoadShedder {
             .any(|it| it.is_shedding && it.newest_replied < it.newest_started)
     }
 
+    /// That of the admitted requests in the faster overloaded queue; zero if none is overloaded.
+    pub fn estimate_wait(&self, now: Nanos) -> Duration {
+        let queues = [&self.reads, &self.writes].into_iter().filter(|it| now < it.overloaded_until);
+        queues.map(|it| Duration::from_secs_f64(it.mean_latency_seconds)).min().unwrap_or_default()
+    }
+
     /// `None` for operations whose latency depends on their size or their client.
     #[inline]
     pub fn select_queue(&mut self, op: u8) -> Option<&mut RequestQueue> {
@@ -99,25 +106,21 @@ impl RequestQueue {
     /// The position of a request that starts now; `None` if it must be refused.
     #[inline]
     pub fn admit_request(&mut self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
-        let requests_ahead = self.newest_started.saturating_sub(self.newest_replied);
-        let is_admitted = requests_ahead < MIN_QUEUE_REQUESTS
-            || now.since(self.last_start) >= PROBE_INTERVAL
+        // A few requests overtake a long queue, such as the riders of a round.
+        let requests_ahead = self.newest_started.saturating_sub(self.mean_replied as u64);
+        let is_admitted = self.newest_started < self.newest_replied + MIN_QUEUE_REQUESTS
+            || now >= self.last_start.after(PROBE_INTERVAL)
             || self.try_admit_behind(requests_ahead, deadline, now);
         self.is_shedding = !is_admitted;
         is_admitted.then_some(QueuePosition { number: self.newest_started + 1, requests_ahead })
     }
 
-    fn try_admit_behind(
-        &mut self,
-        requests_ahead: u64,
-        deadline: Option<Nanos>,
-        now: Nanos,
-    ) -> bool {
-        // A few requests overtake a long queue, such as the riders of a round.
-        let length = self.newest_started.saturating_sub(self.mean_replied as u64);
+    fn try_admit_behind(&mut self, length: u64, deadline: Option<Nanos>, now: Nanos) -> bool {
         let divisor = self.wait_divisor * if length < LONG_QUEUE_REQUESTS { 1 } else { 2 };
-        let max_wait = deadline.map_or(DEFAULT_MAX_WAIT, |at| at.since(now) / divisor);
-        if !self.is_wait_acceptable(requests_ahead, max_wait, now) {
+        let max_wait_nanos = deadline.map_or(DEFAULT_MAX_WAIT.as_nanos() as f64, |at| {
+            at.0.saturating_sub(now.0) as f64 / f64::from(divisor)
+        });
+        if self.estimate_seconds(length) * 1e9 > max_wait_nanos && !self.is_estimate_stale(now) {
             self.timely_replies = 0;
         } else if now >= self.overloaded_until
             || length < LONG_QUEUE_REQUESTS + self.timely_replies / REPLIES_PER_GROWTH
@@ -128,14 +131,13 @@ impl RequestQueue {
         false
     }
 
-    fn is_wait_acceptable(&self, requests_ahead: u64, max_wait: Duration, now: Nanos) -> bool {
+    fn estimate_seconds(&self, requests_ahead: u64) -> f64 {
         let growth = requests_ahead as f64 / self.mean_requests_ahead.max(1.0);
-        let expected_seconds = self.mean_latency_seconds * growth.min(MAX_EXTRAPOLATION);
-        expected_seconds <= max_wait.as_secs_f64() || self.is_estimate_stale(now)
+        self.mean_latency_seconds * growth.min(self.mean_requests_ahead * EXTRAPOLATION_PER_REQUEST)
     }
 
     fn is_estimate_stale(&self, now: Nanos) -> bool {
-        now.since(self.last_reply) > DEFAULT_MAX_WAIT
+        now > self.last_reply.after(DEFAULT_MAX_WAIT)
     }
 
     /// The request that was admitted last did not get its reply at once.
@@ -228,6 +230,22 @@ mod tests {
             let lull = server.offer_load(SERVED_PER_MILLI / 2, 600);
             let wave = server.offer_load(100 * SERVED_PER_MILLI, 1000);
             assert_eq!((lull.late, wave.late, wave.in_time), (0, 0, 1000 * SERVED_PER_MILLI));
+        }
+    }
+
+    #[test]
+    fn first_wave_is_in_time_also_if_some_requests_overtake() {
+        for overtakers in [0, 1] {
+            let mut server = Server { queue: LoadShedder::new().writes, ..Server::default() };
+            server.offer_load(SERVED_PER_MILLI, 100);
+            for _ in 0..500 {
+                assert_eq!(server.offer_load(10 * SERVED_PER_MILLI, 2).late, 0);
+                assert!(server.waiting.len() < 250 * SERVED_PER_MILLI, "half of the deadline");
+                let at = server.waiting.len() * 4 / 5;
+                for (position, arrived) in server.waiting.drain(at..at + overtakers) {
+                    server.queue.record_reply(position, arrived, server.now);
+                }
+            }
         }
     }
 

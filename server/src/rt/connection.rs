@@ -1,7 +1,7 @@
 //! A connection's socket and its operations in flight; [`super::socket`] decides what it does next.
 
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::time::Instant;
 
 use io_uring::{opcode, squeue, types};
@@ -13,10 +13,12 @@ use super::tls::TlsSession;
 use crate::node::access::ClientOrigin;
 use crate::node::{ConnId, ConnKind, CoreId};
 
-/// Fewer ignored bytes are cheaper to copy than to change the receive for.
-pub(super) const MIN_DISCARDED_BYTES: usize = 128 << 10;
-/// Per operation; a handler that has paused buffers them.
-const MAX_DISCARDED_BYTES: usize = 4 << 20;
+#[derive(Clone, Copy)]
+pub(super) enum ReceiveKind {
+    Multishot,
+    /// For a client that is likely to rest afterwards.
+    Single,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReceiveState {
@@ -26,6 +28,8 @@ pub(super) enum ReceiveState {
     Armed,
     /// The receive is canceled, and its last completion is pending.
     Canceling,
+    /// No receive is in flight, and none starts before the rest ends.
+    Resting,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,8 +72,6 @@ pub(super) struct Connection {
     /// The handler has not seen `disconnect` yet.
     pub(super) is_attached: bool,
     pub(super) tls: Option<Box<TlsSession>>,
-    /// The last receive that has started drops its bytes.
-    is_discarding: bool,
     socket: TcpStream,
     sending: Option<SendBuffer>,
     sent: usize,
@@ -94,7 +96,6 @@ impl Connection {
             input_ended: false,
             is_attached: true,
             tls,
-            is_discarding: false,
             socket: socket.into(),
             sending: None,
             sent: 0,
@@ -126,31 +127,27 @@ impl Connection {
         self.socket.as_raw_fd()
     }
 
-    /// TLS must authenticate all records.
-    pub(super) fn can_discard(&self) -> bool {
-        self.kind.is_client() && self.tls.is_none() && self.stage == Stage::Open
+    pub(super) fn can_rest(&self) -> bool {
+        self.kind.is_client() && self.stage == Stage::Open && !self.is_reading_ahead
     }
 
-    /// Receives into the core's shared buffers, or lets the kernel drop bytes that the handler ignores.
+    /// Receives into the core's shared buffers.
     #[allow(unsafe_code)]
-    pub(super) fn start_receive(&mut self, core: &Core, ignored_bytes: usize) {
+    pub(super) fn start_receive(&mut self, core: &Core, kind: ReceiveKind) {
         debug_assert_eq!(self.receive, ReceiveState::Off);
         self.receive = ReceiveState::Armed;
         let fd = types::Fd(self.fd());
-        let receive_once = |bytes: usize| opcode::Recv::new(fd, std::ptr::null_mut(), bytes as u32);
-        let has_discarded = std::mem::replace(&mut self.is_discarding, ignored_bytes > 0);
-        let entry = if self.is_discarding {
-            receive_once(ignored_bytes.min(MAX_DISCARDED_BYTES)).flags(libc::MSG_TRUNC).build()
-        } else if has_discarded {
-            // A multishot receive would copy most of the next upload before the handler can refuse it.
-            let receive = receive_once(buffers::BUFFER_BYTES).buf_group(buffers::BUFFER_GROUP);
-            receive.build().flags(squeue::Flags::BUFFER_SELECT)
-        } else {
-            opcode::RecvMulti::new(fd, buffers::BUFFER_GROUP).build()
+        let entry = match kind {
+            ReceiveKind::Multishot => opcode::RecvMulti::new(fd, buffers::BUFFER_GROUP).build(),
+            ReceiveKind::Single => {
+                opcode::Recv::new(fd, std::ptr::null_mut(), buffers::BUFFER_BYTES as u32)
+                    .buf_group(buffers::BUFFER_GROUP)
+                    .build()
+                    .flags(squeue::Flags::BUFFER_SELECT)
+            }
         };
         let entry = entry.user_data(encode_tag(OpKind::Receive, self.id.0));
-        // SAFETY: the operation names no memory: with MSG_TRUNC a TCP socket writes none, and the buffer
-        // group outlives the ring's operations. `perf/overload/sizes.py` measures the saved copies.
+        // SAFETY: the operation names no memory, and the buffer group outlives the ring's operations.
         unsafe { core.ring.push(entry) };
     }
 
@@ -251,6 +248,12 @@ impl Connection {
     pub(super) fn into_envelope(self, unread: Vec<u8>) -> Envelope {
         debug_assert!(self.is_idle());
         Envelope::Socket { socket: self.socket.into(), kind: self.kind, unread, tls: self.tls }
+    }
+}
+
+impl AsFd for Connection {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

@@ -156,6 +156,7 @@ impl Driver {
         let now = core.now();
         core.ring.syncs.review_if_due(now, &core.process.syncs_until);
         core.timers.wake_expired(now);
+        sockets.end_rests(core, now);
         if now >= self.next_tick {
             self.next_tick = now.after(TICK_INTERVAL);
             sockets.tick(core);

@@ -76,7 +76,13 @@ pub trait ConnectionHandler: 'static {
     #[doc(hidden)]
     fn flush_own_messages(&self) {}
 
-    /// So many of the client's next bytes may arrive as zeros, which saves their copy.
+    /// If set, the client is read in batches, with up to this time between them.
+    #[doc(hidden)]
+    fn measure_rest(&self, _conn: ConnId) -> Option<Duration> {
+        None
+    }
+
+    /// So many of the next bytes of such a batch may arrive as zeros, which saves their copy.
     #[doc(hidden)]
     fn count_ignored_bytes(&self, _conn: ConnId) -> usize {
         0

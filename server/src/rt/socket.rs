@@ -4,6 +4,8 @@
 //! Each event that changes a connection ends in [`Sockets::reconcile_connection`], which starts
 //! or stops the operations that its stage requires.
 
+mod rests;
+
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -11,14 +13,15 @@ use std::time::{Duration, Instant};
 
 use tokio::task::AbortHandle;
 
-use super::buffers::{BUFFER_BYTES, ReceiveBuffers};
-use super::connection::{Connection, InputState, MIN_DISCARDED_BYTES, ReceiveState, Stage};
+use super::buffers::ReceiveBuffers;
+use super::connection::{Connection, InputState, ReceiveKind, ReceiveState, Stage};
 use super::core::{Core, Envelope};
 use super::listener::Listener;
 use super::ring::{Completion, Ring};
 use super::serve::{ConnectionHandler, NetStats, ServeOptions};
 use super::stall::{PIPELINE_TIMEOUT, READ_AHEAD_DELAY, measure_stall};
 use crate::node::ConnId;
+use rests::Rests;
 
 /// Low bits of a connection id: its slot in `connections`. The bits above are a counter and never
 /// repeat.
@@ -32,9 +35,6 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Output buffers pooled for reuse, and the capacity above which one is freed instead.
 const MAX_SPARE_BUFFERS: usize = 64;
 const MAX_SPARE_BUFFER_BYTES: usize = 64 * 1024;
-
-/// Stands for the bytes that the kernel has dropped.
-static ZEROS: [u8; 64 << 10] = [0; _];
 
 enum Phase {
     /// `serve` was not called yet.
@@ -67,6 +67,7 @@ pub(super) struct Sockets {
     /// The clients that have found no receive buffer in this turn. The kernel serves receives in their
     /// order, so these start again after those of peers, on whose messages the admitted work depends.
     starved: Vec<ConnId>,
+    rests: Rests,
     listeners: Vec<Listener>,
     /// The tasks that accept on the TLS thread.
     tls_listeners: Vec<AbortHandle>,
@@ -90,6 +91,7 @@ impl Sockets {
             closing: Vec::new(),
             watched: Vec::new(),
             starved: Vec::new(),
+            rests: Rests::default(),
             listeners: Vec::new(),
             tls_listeners: Vec::new(),
             stats: NetStats::default(),
@@ -234,20 +236,15 @@ impl Sockets {
         let mut input = InputState::Open;
         let len = usize::try_from(completion.result).unwrap_or(0);
         self.stats.received += len as u64;
-        if let (Stage::Open | Stage::Moving(_), Some(handler), 1..) = (stage, &self.handler, len) {
-            if let Some(buffer) = completion.buffer_id() {
-                let bytes = self.buffers.filled(buffer, len);
-                input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
-            } else {
-                for at in (0..len).step_by(ZEROS.len()) {
-                    handler.receive(id, &ZEROS[..ZEROS.len().min(len - at)]);
-                }
-            }
+        if let (Stage::Open | Stage::Moving(_), Some(handler), 1..) = (stage, &self.handler, len)
+            && let Some(buffer) = completion.buffer_id()
+        {
+            let bytes = self.buffers.filled(buffer, len);
+            input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
             connection.is_reading_ahead = was_reading_ahead && handler.admit_read_ahead(id);
-            if len == BUFFER_BYTES
-                && connection.receive == ReceiveState::Armed
-                && connection.can_discard()
-                && handler.count_ignored_bytes(id) >= MIN_DISCARDED_BYTES
+            if connection.receive == ReceiveState::Armed
+                && connection.can_rest()
+                && handler.measure_rest(id).is_some()
             {
                 connection.cancel_receive(core);
             }
@@ -407,8 +404,14 @@ impl Sockets {
         }
         match connection.receive {
             ReceiveState::Off if wants_input && !connection.input_ended => {
-                let handler = self.handler.as_ref().filter(|_| connection.can_discard());
-                connection.start_receive(core, handler.map_or(0, |it| it.count_ignored_bytes(id)));
+                let handler = self.handler.as_ref().filter(|_| connection.can_rest());
+                match handler.and_then(|it| it.measure_rest(id)) {
+                    Some(rest) => {
+                        connection.receive = ReceiveState::Resting;
+                        self.rests.start(core, id, rest);
+                    }
+                    None => connection.start_receive(core, ReceiveKind::Multishot),
+                }
             }
             ReceiveState::Armed if !wants_input => connection.cancel_receive(core),
             _ => {}

@@ -32,6 +32,11 @@ impl Timers {
         self.sleepers.borrow_mut().insert(key, waker);
     }
 
+    /// Lets the driver run at this time.
+    pub(super) fn request_turn(&self, at: Nanos) {
+        self.add_sleeper((at, self.allocate_id()), Waker::noop().clone());
+    }
+
     fn remove_sleeper(&self, key: (Nanos, u64)) {
         self.sleepers.borrow_mut().remove(&key);
     }

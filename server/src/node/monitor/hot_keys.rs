@@ -91,6 +91,11 @@ impl KeyName {
         let id = NonZeroU64::MIN | keyspace.bind_hash(key_hash(key));
         KeyName { id, keyspace, start, len: key.len() }
     }
+
+    /// Cheaper than a new name, but false for any key that is longer than its name.
+    fn is_of(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.keyspace == keyspace && self.start.get(..self.len) == Some(key)
+    }
 }
 
 /// Distinct keys get distinct texts, as metric labels require.
@@ -201,7 +206,11 @@ pub(crate) struct LargestValues(pub(super) Vec<SizedValue>);
 impl LargestValues {
     #[inline]
     pub fn record(&mut self, keyspace: KeyspaceId, key: &[u8], bytes: usize, now: Nanos) {
-        if self.0.get(MAX_REPORTED_KEYS - 1).is_none_or(|smallest| bytes > smallest.bytes) {
+        if self.0.get(MAX_REPORTED_KEYS - 1).is_none_or(|smallest| bytes > smallest.bytes)
+            && !self.0.first().is_some_and(|it| {
+                it.written == now && it.bytes >= bytes && it.name.is_of(keyspace, key)
+            })
+        {
             self.insert(SizedValue { name: KeyName::new(keyspace, key), bytes, written: now });
         }
     }

@@ -1,5 +1,7 @@
 //! The shell's interface to client connections.
 
+use std::time::Duration;
+
 use coronet_net::front_end::FrontEndProtocol;
 
 use super::Shard;
@@ -91,6 +93,12 @@ impl<E: NodeEnv> Shard<E> {
     #[doc(hidden)]
     pub fn flush_messages(&self) {
         self.inner.context.flush_batches();
+    }
+
+    /// If set, the shell should read the client in batches, with up to this time between them.
+    #[doc(hidden)]
+    pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
+        self.inner.intake.measure_rest(id)
     }
 
     /// So many of the next bytes belong to a refused upload. The shell may pass zeros for them.

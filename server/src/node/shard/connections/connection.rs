@@ -70,6 +70,8 @@ pub(in crate::node::shard) struct Connection {
     /// Its HELLO has asked for a last frame when the node stops.
     pub takes_dismissal: bool,
     pub has_ascending_ids: bool,
+    /// Until then the shell reads it in batches.
+    pub rests_until: Nanos,
     pub last_request_id: u64,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
@@ -126,6 +128,7 @@ impl Connection {
             is_old_client: false,
             takes_dismissal: false,
             has_ascending_ids: false,
+            rests_until: Nanos(0),
             last_request_id: 0,
             is_held: false,
             session: None,

@@ -25,6 +25,7 @@ pub(super) use explain::MAX_EXPLAINED_KEYS;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::{Credentials, OperatorCommand, Request};
@@ -190,6 +191,10 @@ impl<E: NodeEnv> Connections<E> {
         {
             queue.record_start(now);
         }
+    }
+
+    pub fn estimate_wait(&self, now: Nanos) -> Duration {
+        self.shedder.borrow().estimate_wait(now)
     }
 
     pub fn is_shedding(&self) -> bool {

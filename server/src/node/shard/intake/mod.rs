@@ -2,12 +2,13 @@
 //!
 //! [`Intake`] cuts `frames` from the input, through a `front_end` for HTTP and Redis clients,
 //! replies to HELLO and passes the other requests on. It owns the policy for old clients and two
-//! reused buffers. It admits large requests by their length (`uploads`).
+//! reused buffers. It admits large requests by their length (`uploads`), and detects `floods`.
 //! After a start, [`Startup`] holds requests back until the node can serve them.
 //!
 //! Invariant: the requests of a connection start in the order of their arrival, and none starts
 //! while the connection is at one of its limits.
 
+mod floods;
 mod frames;
 mod front_end;
 mod resp;
@@ -30,6 +31,7 @@ use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
+use floods::Flood;
 use resp::RespClients;
 
 pub(super) struct Intake<E: NodeEnv> {
@@ -40,6 +42,7 @@ pub(super) struct Intake<E: NodeEnv> {
     startup: Rc<Startup<E>>,
     client_policy: RefCell<ClientPolicy>,
     needs_atomic_transactions: Cell<bool>,
+    flood: Flood,
     resp: RespClients<E>,
     /// The engine keys of a group of requests; reused, so that a prefetch does not allocate.
     prefetch_keys: RefCell<Vec<u8>>,
@@ -63,6 +66,7 @@ impl<E: NodeEnv> Intake<E> {
             startup: Rc::clone(startup),
             client_policy: RefCell::default(),
             needs_atomic_transactions: Cell::new(false),
+            flood: Flood::default(),
             resp: RespClients::new(context, connections),
             prefetch_keys: RefCell::default(),
             replies: RefCell::default(),
@@ -170,6 +174,8 @@ impl<E: NodeEnv> Intake<E> {
     /// Executes whole requests from the front of `bytes`, and skips refused ones. Returns how many
     /// bytes were used.
     fn execute_input(&self, conn: &mut Connection, id: ConnId, bytes: &[u8], now: Nanos) -> usize {
+        let refusals = &self.context.counters().requests_shed;
+        let before = refusals.get();
         let mut at = 0;
         loop {
             at += match conn.front_end {
@@ -180,9 +186,13 @@ impl<E: NodeEnv> Intake<E> {
                 conn.finish_upload();
             }
             if !conn.has_partial_request() || self.admit_upload(conn, &bytes[at..], now) {
-                return at;
+                break;
             }
         }
+        if refusals.get() > before {
+            self.record_refusals(conn, refusals.get() - before, now);
+        }
+        at
     }
 
     pub fn on_end_of_input(&self, id: ConnId) {

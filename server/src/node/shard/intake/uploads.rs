@@ -28,7 +28,7 @@ impl<E: NodeEnv> Intake<E> {
         // A Redis command or a chunked body announces its length in steps.
         let has_begun = conn.upload_bytes() > 0;
         if self.connections.table().has_room_for(bytes - conn.upload_bytes())
-            && (has_begun || self.requests.can_admit_upload(bytes, deadline_us))
+            && (has_begun || self.requests.try_admit_upload(bytes, deadline_us, now))
         {
             conn.reserve_upload(bytes, now);
             return true;
@@ -44,12 +44,7 @@ impl<E: NodeEnv> Intake<E> {
     }
 
     pub fn count_ignored_bytes(&self, id: ConnId) -> usize {
-        let Some(conn) = self.connections.table().get(id) else { return 0 };
-        match &conn.front_end {
-            _ if conn.has_input() || !conn.read_ahead.is_off() => 0,
-            Some(front_end) => front_end.count_ignored_bytes(),
-            None => conn.skipped_frame.as_ref().map_or(0, PartialFrame::count_ignored_bytes),
-        }
+        self.connections.table().get(id).map_or(0, |conn| count_ignored_bytes(&conn))
     }
 
     /// Returns how many bytes were used. The reply waits for the checksum, which covers its id.
@@ -66,6 +61,14 @@ impl<E: NodeEnv> Intake<E> {
             Some(_) => used + self.reject_frame(conn, &FrameError::Checksum),
             None => used,
         }
+    }
+}
+
+pub(super) fn count_ignored_bytes(conn: &Connection) -> usize {
+    match &conn.front_end {
+        _ if conn.has_input() || !conn.read_ahead.is_off() => 0,
+        Some(front_end) => front_end.count_ignored_bytes(),
+        None => conn.skipped_frame.as_ref().map_or(0, PartialFrame::count_ignored_bytes),
     }
 }
 

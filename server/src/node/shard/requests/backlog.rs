@@ -2,7 +2,7 @@
 //!
 //! In a cluster, such a write waits on the core of its key, as a frame, and runs through a proxy.
 //! The running ones share a *window* of bytes (`queue`), which shrinks when they take too long. A
-//! write is refused as "busy" at its arrival if it is expected to wait for 2/3 of its timeout, or
+//! write is refused as "busy" at its arrival if it is expected to wait too long, or
 //! if the waiting ones have no room. The blind writes of one key run one at a time, and of those that
 //! wait together only the last is stored: it *absorbs* the others.
 //!
@@ -110,13 +110,16 @@ impl<E: NodeEnv> Requests<E> {
 
     /// Whether a write of which only the length is known would be admitted now. The backlog of this
     /// core stands for that of its key.
-    pub fn can_admit_upload(&self, bytes: usize, deadline_us: u32) -> bool {
+    pub fn try_admit_upload(&self, bytes: usize, deadline_us: u32, now: Nanos) -> bool {
         let timeout = match deadline_us {
             0 => DEFAULT_REQUEST_TIMEOUT,
             micros => Duration::from_micros(micros.into()),
         };
-        let queue = self.backlog.0.borrow();
-        queue.can_admit(bytes, None, queue.limit_expected_wait(timeout))
+        self.backlog.0.borrow_mut().try_admit_upload(bytes, timeout, now)
+    }
+
+    pub fn estimate_backlog_wait(&self) -> Duration {
+        self.backlog.0.borrow().estimate_wait()
     }
 
     fn can_hold(&self, request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {

@@ -14,6 +14,8 @@ const MIN_WINDOW_BYTES: usize = 1 << 20;
 const FIRST_WINDOW_BYTES: usize = 2 << 20;
 /// A peer link has as much credit.
 const MAX_WINDOW_BYTES: usize = 16 << 20;
+/// An overload ends after this time without a refusal.
+const CALM_TIME: Duration = Duration::from_secs(1);
 /// Weight of one write in the moving average.
 const SAMPLE_WEIGHT: f64 = 1.0 / 8.0;
 
@@ -91,6 +93,7 @@ pub(super) struct WriteQueue<R> {
     seconds_per_byte: f64,
     /// The longest of the recent large writes; falls by 1/16 with each shorter one.
     running_time: Duration,
+    overloaded_until: Nanos,
 }
 
 impl<R> WriteQueue<R> {
@@ -105,6 +108,7 @@ impl<R> WriteQueue<R> {
             window_bytes: FIRST_WINDOW_BYTES,
             seconds_per_byte: 0.0,
             running_time: Duration::ZERO,
+            overloaded_until: Nanos(0),
         }
     }
 
@@ -121,6 +125,22 @@ impl<R> WriteQueue<R> {
     /// raises the expected wait and lowers its limit, so it takes no further one.
     pub(super) fn limit_expected_wait(&self, timeout: Duration) -> Duration {
         self.limit_wait(timeout).min(timeout * 2 / 3)
+    }
+
+    pub(super) fn estimate_wait(&self) -> Duration {
+        Duration::from_secs_f64(self.waiting_bytes as f64 * self.seconds_per_byte)
+    }
+
+    /// A long queue serves a crowd that comes once. Under a lasting overload it adds no throughput,
+    /// and leaves its writes no time for a slow disk, so it gets a quarter of the timeout.
+    pub(super) fn try_admit_upload(&mut self, bytes: usize, timeout: Duration, now: Nanos) -> bool {
+        let is_overloaded = now < self.overloaded_until;
+        let max_wait = if is_overloaded { timeout / 4 } else { self.limit_expected_wait(timeout) };
+        let is_admitted = self.can_admit(bytes, None, max_wait);
+        if !is_admitted {
+            self.overloaded_until = now.after(CALM_TIME);
+        }
+        is_admitted
     }
 
     /// Whether a write is expected to start within `max_wait`. One that absorbs another adds no work.
@@ -266,6 +286,20 @@ mod tests {
         assert_eq!(queue.pop(Nanos(0)).unwrap().0.reply, 9);
         running.into_iter().for_each(|(_, it)| queue.release(it, Ending::Overdue, Nanos(0)));
         assert_eq!(pop_all(&mut queue, Nanos(0)).len(), 1);
+    }
+
+    #[test]
+    fn queue_is_short_from_the_first_refusal_until_a_calm_second() {
+        let mut queue = WriteQueue::new(128 * MIB);
+        queue.seconds_per_byte = 0.11 / MIB as f64;
+        let admitted = [0, 900, 1800, 2900].map(|millis| {
+            queue.waiting_bytes = 0;
+            while queue.try_admit_upload(MIB, 4 * SECOND, Nanos(millis * 1_000_000)) {
+                queue.waiting_bytes += MIB;
+            }
+            queue.waiting_bytes / MIB
+        });
+        assert_eq!(admitted, [25, 10, 10, 25]);
     }
 
     /// The replicas share their time among the running writes, and finish 10 MiB per second.
