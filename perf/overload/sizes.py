@@ -50,6 +50,15 @@ def read_peak_mib(pid: str) -> int:
     return int(re.findall(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[0]) // 1024
 
 
+def list_cpus() -> list[int]:
+    """The one that completes the most disk requests comes first, for the nodes.
+
+    On the CPU of a busy generator, each of their syncs would wait for the end of its time slice.
+    """
+    counts = re.findall(r"BLOCK:(.*)", pathlib.Path("/proc/softirqs").read_text())[0].split()
+    return sorted(os.sched_getaffinity(0), key=lambda cpu: -int(counts[cpu]))
+
+
 def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, keys: int) -> float:
     """Prints one row, and returns its share."""
     os.sched_setaffinity(0, cpus[:1])
@@ -84,7 +93,7 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, k
 
 def main(arguments: list[str]) -> bool:
     build = pathlib.Path(arguments[0] if arguments else "target/release").resolve()
-    cpus = sorted(os.sched_getaffinity(0))
+    cpus = list_cpus()
     print("| bytes | writes | keys | peak per s | answered / peak | served / peak | memory, MiB | errors |")
     print("|---" * 8 + "|")
     cases = itertools.product([int(size) for size in arguments[1:]] or SIZES, (False, True), (1, 100_000))

@@ -146,6 +146,11 @@ impl Proposer {
         self.deadline - self.measure_timeout() / 4
     }
 
+    /// Leaves time for the queue of a leader, which a shortcut needs if it fails.
+    fn compute_latest_retry(&self) -> Micros {
+        self.deadline - self.measure_timeout() / 2
+    }
+
     fn measure_timeout(&self) -> Micros {
         self.deadline.saturating_sub(self.started_at.unwrap_or(0))
     }
@@ -278,7 +283,7 @@ impl Proposer {
             Some(leader) if leader == world.me => (Phase::Queued, latest_start),
             Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
                 self.bypassed_leader = leader;
-                (Phase::Queued, latest_start)
+                (Phase::Queued, self.compute_latest_retry())
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
@@ -330,7 +335,7 @@ impl Proposer {
     /// In between, it has been stuck for a moment.
     fn on_busy_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         let was_stuck = world.now >= self.forwarded_at + QUEUE_TIMEOUT / 2
-            && world.now < self.deadline - self.measure_timeout() / 2;
+            && world.now < self.compute_latest_retry();
         match was_stuck {
             true => self.pause(Phase::Routing, world, effects),
             false => self.give_up(world, effects),

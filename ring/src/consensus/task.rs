@@ -71,6 +71,12 @@ impl Task {
         fits
     }
 
+    /// Whether a rider as large as the average one would fit.
+    pub(super) fn has_room(&self) -> bool {
+        let mean = self.rider_bytes / self.riders.len().max(1);
+        self.operation.weigh() + self.rider_bytes + mean <= MAX_ROUND_BYTES
+    }
+
     /// Returns the ids of the riders, whose places begin at 1.
     pub(super) fn take_riders(&mut self) -> impl Iterator<Item = u64> + use<> {
         std::mem::take(&mut self.riders).into_iter().map(|(id, _)| id)

@@ -357,3 +357,20 @@ fn operation_that_a_leader_refuses_at_once_is_not_sent_again() {
         assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
     });
 }
+
+#[test]
+fn shortcut_that_has_no_time_left_for_its_leader_is_busy() {
+    with_proposer(|_, world| {
+        let leader = find_leader(b"key", (0..3).map(NodeId)).unwrap();
+        world.me = NodeId((leader.0 + 1) % 3);
+        let mut proposer = Proposer::new(b"key".to_vec(), Operation::default(), false, 14_000_000);
+        let mut effects = Vec::new();
+        for (now, is_queued) in [(10_000_000, true), (11_900_000, true), (12_000_000, false)] {
+            world.now = now;
+            proposer.tick(world, &mut effects);
+            assert_eq!(proposer.is_queued(), is_queued, "{now}");
+        }
+        let busy = CoordinationError::Refused(ReplicaError::Busy);
+        assert!(matches!(effects[0], Effect::Reply(RequestOutcome::Failed(it)) if it == busy));
+    });
+}

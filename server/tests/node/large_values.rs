@@ -77,6 +77,7 @@ fn damaged_upload_is_not_refused_under_its_id() {
 fn send_with_zeros(conn: &Conn<'_>, bytes: &[u8], piece_bytes: usize) -> usize {
     let send = |piece: &[u8]| {
         let ignored = conn.core().shard().unwrap().count_ignored_bytes(conn.id).min(piece.len());
+        assert!(ignored == 0 || conn.core().shard().unwrap().measure_rest(conn.id).is_some());
         conn.send_bytes(&[&vec![0; ignored], &piece[ignored..]].concat());
         ignored
     };

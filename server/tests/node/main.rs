@@ -11,6 +11,7 @@ mod conversion;
 mod data_dir;
 mod feed;
 mod fence;
+mod floods;
 mod hints;
 mod http;
 mod ingestion;

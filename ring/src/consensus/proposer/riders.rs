@@ -46,6 +46,11 @@ impl Proposer {
     }
 
     #[doc(hidden)]
+    pub fn has_room_for_rider(&self) -> bool {
+        self.task.has_room()
+    }
+
+    #[doc(hidden)]
     pub fn is_riding(&self) -> bool {
         matches!(self.phase, Phase::Riding)
     }

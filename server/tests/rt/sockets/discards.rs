@@ -1,4 +1,4 @@
-//! Input that the handler ignores.
+//! Connections that rest between their reads, and input that the handler ignores.
 
 use std::sync::mpsc::{self, Sender};
 
@@ -21,12 +21,22 @@ impl ConnectionHandler for Refuser {
         self.input.send(bytes.to_vec()).unwrap();
     }
 
+    fn measure_rest(&self, _: ConnId) -> Option<Duration> {
+        (self.position.get() > 0).then_some(Duration::from_millis(2))
+    }
+
     fn count_ignored_bytes(&self, _: ConnId) -> usize {
         let at = self.position.get() % UPLOAD_BYTES;
         if at < HEAD_BYTES { 0 } else { UPLOAD_BYTES - at }
     }
 
-    fn disconnect(&self, _: ConnId) {}
+    fn on_end_of_input(&self, conn: ConnId) {
+        self.disconnect(conn);
+    }
+
+    fn disconnect(&self, _: ConnId) {
+        drop(self.input.send(Vec::new()));
+    }
 
     fn release(&self, _: ConnId) -> Vec<u8> {
         Vec::new()
@@ -66,4 +76,26 @@ fn ignored_bytes_arrive_as_zeros_and_the_others_in_their_places() {
         assert_eq!(upload[..HEAD_BYTES], [number; HEAD_BYTES]);
     }
     assert!(received.iter().filter(|byte| **byte == 0).count() > received.len() / 2);
+}
+
+#[test]
+fn resting_connection_delivers_all_input_and_its_end_or_reset() {
+    for is_reset in [false, true] {
+        let (input, pieces) = mpsc::channel();
+        let (address, cores) =
+            start_server(1, 10, move |_| Refuser { position: 0.into(), input: input.clone() });
+        let mut stream = connect(address);
+        let next_piece = || pieces.recv_timeout(Duration::from_secs(60)).unwrap();
+        // The longer pauses outlast a rest.
+        for (byte, millis) in (1..).zip([0, 0, 0, 20, 0, 20, 20, 0]) {
+            std::thread::sleep(Duration::from_millis(millis));
+            stream.write_all(&[byte]).unwrap();
+            assert_eq!(next_piece(), [byte]);
+        }
+        rustix::net::sockopt::set_socket_linger(&stream, is_reset.then_some(Duration::ZERO))
+            .unwrap();
+        drop(stream);
+        assert!(next_piece().is_empty());
+        assert_eq!(stop_server(cores).received, 8);
+    }
 }

@@ -80,8 +80,15 @@ impl<E: NodeEnv> Coordination<E> {
     /// An explained request waits for its own turn, because it shows the steps of its rounds.
     fn board_riders(&mut self, id: u64, leaf: Leaf) {
         let now = to_micros(self.env.now());
+        let mut has_room = true;
         self.turns.take_riders(leaf, |rider| {
-            self.requests.get(rider).is_some_and(|it| ExplainedTurn::new(&self.env, it).is_none())
+            has_room = has_room
+                && self.requests.find_proposer(id).is_some_and(Proposer::has_room_for_rider);
+            has_room
+                && self
+                    .requests
+                    .get(rider)
+                    .is_some_and(|it| ExplainedTurn::new(&self.env, it).is_none())
                 && self.requests.offer_ride(id, rider, now)
         });
     }

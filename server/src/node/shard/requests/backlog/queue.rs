@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn queue_is_short_from_the_first_refusal_until_a_calm_second() {
-        let mut queue = WriteQueue::new(128 * MIB);
+        let mut queue = WriteQueue::<u64>::new(128 * MIB);
         queue.seconds_per_byte = 0.11 / MIB as f64;
         let admitted = [0, 900, 1800, 2900].map(|millis| {
             queue.waiting_bytes = 0;

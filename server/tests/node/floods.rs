@@ -1,0 +1,38 @@
+//! Which connections the shell should read in batches.
+
+use std::time::Duration;
+
+use coronet_net::RequestHeader;
+use coronet_net::codec::{PutBody, Request};
+
+use crate::support::{Conn, TestNode};
+
+const LATENCY: Duration = Duration::from_millis(160);
+
+#[test]
+fn connection_rests_only_while_it_is_refused_in_a_flood() {
+    let node = TestNode::new(2);
+    let (writer, reader) = (node.connect_client(0), node.connect_client(0));
+    let measure_rest = |conn: &Conn<'_>| conn.core().shard().unwrap().measure_rest(conn.id);
+    let key = &node.find_key(1, 0);
+    let count_refusals = |count| {
+        for _ in 0..count {
+            let header = RequestHeader { deadline_us: 200_000, ..writer.header() };
+            writer.send(&header, &Request::Put(PutBody { key, context: &[], value: b"v" }));
+        }
+        writer.take_replies().len()
+    };
+    node.tick_after(Duration::from_secs(6));
+    assert_eq!(count_refusals(1), 0);
+    node.advance_time(LATENCY);
+    node.settle();
+    assert_eq!(writer.take_replies().len(), 1);
+
+    assert_eq!((count_refusals(74), measure_rest(&writer)), (10, None));
+    assert_eq!(count_refusals(100), 100);
+    assert_eq!(measure_rest(&writer).unwrap().as_millis(), LATENCY.as_millis() / 16);
+    reader.get(&node.find_key(0, 0));
+    assert_eq!(measure_rest(&reader), None);
+    node.tick_after(Duration::from_millis(250));
+    assert_eq!(measure_rest(&writer), None);
+}
