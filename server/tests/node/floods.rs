@@ -25,7 +25,10 @@ fn connection_rests_only_while_it_is_refused_in_a_flood() {
     node.tick_after(Duration::from_secs(6));
     assert_eq!(count_refusals(1), 0);
     node.advance_time(LATENCY);
-    node.settle();
+    for _ in 0..10 {
+        node.deliver_messages();
+        node.advance_time(Duration::from_millis(1));
+    }
     assert_eq!(writer.take_replies().len(), 1);
 
     assert_eq!((count_refusals(74), measure_rest(&writer)), (10, None));

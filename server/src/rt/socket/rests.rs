@@ -17,10 +17,11 @@ use crate::rt::buffers::BUFFER_BYTES;
 use crate::rt::connection::{ReceiveKind, ReceiveState};
 use crate::rt::core::Core;
 
-/// Of one connection in one turn.
-const MAX_READS: usize = 32;
-/// After this time, the remaining connections wait for the next turn.
-const MAX_TURN_TIME: Duration = Duration::from_millis(1);
+/// A turn copies about as much as the receive buffers hold.
+const MAX_TURN_BYTES: usize = 4 << 20;
+const MAX_BATCH_BYTES: usize = 512 << 10;
+/// A read counts as at least so many bytes, and one that drops its bytes as no more.
+const MIN_READ_BYTES: usize = 4 << 10;
 /// Enough to refuse the upload that follows a refused one.
 const HEAD_BYTES: usize = 1 << 10;
 const MAX_DROPPED_BYTES: usize = 256 << 10;
@@ -32,6 +33,7 @@ static ZEROS: [u8; MAX_DROPPED_BYTES] = [0; _];
 pub(super) struct Rests {
     ends: BinaryHeap<Reverse<(Nanos, u64)>>,
     buffer: Vec<u8>,
+    turn_bytes: usize,
 }
 
 impl Rests {
@@ -55,10 +57,11 @@ impl Sockets {
     /// `now`: the time up to which the timers have expired.
     #[inline]
     pub(in crate::rt) fn end_rests(&mut self, core: &Core, now: Nanos) {
+        self.rests.turn_bytes = 0;
         while let Some(&Reverse((end, id))) = self.rests.ends.peek()
             && end <= now
         {
-            if core.now().since(now) > MAX_TURN_TIME {
+            if self.rests.turn_bytes >= MAX_TURN_BYTES {
                 return core.timers.request_turn(now);
             }
             self.rests.ends.pop();
@@ -85,7 +88,10 @@ impl Sockets {
         let Some(handler) = self.handler.clone() else { return Batch::Complete };
         self.rests.buffer.resize(MAX_DROPPED_BYTES, 0);
         let mut next_bytes = HEAD_BYTES;
-        for read in 0..MAX_READS {
+        let start = self.rests.turn_bytes;
+        while self.rests.turn_bytes < start + MAX_BATCH_BYTES {
+            let is_first = self.rests.turn_bytes == start;
+            self.rests.turn_bytes += MIN_READ_BYTES;
             let Some(connection) = find_connection(&mut self.connections, id)
                 .filter(|it| it.can_rest() && it.can_accept_input() && !it.input_ended)
             else {
@@ -102,7 +108,7 @@ impl Sockets {
                 Ok((len @ 1.., _)) => len,
                 // A receive finds the end of the input again.
                 Ok(_) => return Batch::Empty,
-                Err(Errno::AGAIN | Errno::INTR) if read == 0 => return Batch::Empty,
+                Err(Errno::AGAIN | Errno::INTR) if is_first => return Batch::Empty,
                 Err(Errno::AGAIN | Errno::INTR) => return Batch::Complete,
                 Err(_) => {
                     self.abort_connection(core, id);
@@ -110,7 +116,12 @@ impl Sockets {
                 }
             };
             self.stats.received += len as u64;
-            let bytes = if ignored > 0 { &ZEROS[..len] } else { &self.rests.buffer[..len] };
+            let bytes = if ignored > 0 {
+                &ZEROS[..len]
+            } else {
+                self.rests.turn_bytes += len.saturating_sub(MIN_READ_BYTES);
+                &self.rests.buffer[..len]
+            };
             let input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
             self.apply_input_state(core, id, input);
             if len < wanted {
