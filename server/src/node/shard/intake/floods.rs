@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 
-use super::Intake;
 use super::uploads::count_ignored_bytes;
 use crate::node::shard::connections::Connection;
-use crate::node::{ConnId, NodeEnv};
 
 const MIN_EXCESS: u64 = 64;
 /// More than the requests that are admitted in a row after a rest.
@@ -30,32 +28,35 @@ pub(super) struct Flood {
     rests_until: Cell<Nanos>,
 }
 
-impl<E: NodeEnv> Intake<E> {
+impl Flood {
+    /// `total`: the core's count of requests.
     #[inline(never)]
-    pub(super) fn record_refusals(&self, conn: &mut Connection, count: u64, now: Nanos) {
-        let total = self.context.counters().requests.get();
-        let requests = total.saturating_sub(self.flood.requests.replace(total));
-        self.flood.excess.update(|it| (it + 2 * count).saturating_sub(requests).min(MAX_EXCESS));
-        if self.is_flooded() || count_ignored_bytes(conn) > 0 {
+    pub(super) fn record_refusals(
+        &self,
+        conn: &mut Connection,
+        count: u64,
+        total: u64,
+        now: Nanos,
+    ) {
+        let requests = total.saturating_sub(self.requests.replace(total));
+        self.excess.update(|it| (it + 2 * count).saturating_sub(requests).min(MAX_EXCESS));
+        if self.is_on() || count_ignored_bytes(conn) > 0 {
             conn.rests_until = now.after(WARY_TIME);
-            self.flood.rests_until.set(conn.rests_until);
+            self.rests_until.set(conn.rests_until);
         }
     }
 
-    fn is_flooded(&self) -> bool {
-        self.flood.excess.get() >= MIN_EXCESS
+    fn is_on(&self) -> bool {
+        self.excess.get() >= MIN_EXCESS
+    }
+
+    #[inline]
+    pub(super) fn has_rests(&self, now: Nanos) -> bool {
+        now < self.rests_until.get()
     }
 
     /// Zero after a refused upload outside of a flood.
-    #[inline]
-    pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
-        let now = self.context.env().now();
-        if now >= self.flood.rests_until.get()
-            || now >= self.connections.table().get(id)?.rests_until
-        {
-            return None;
-        }
-        let wait = self.connections.estimate_wait(now).max(self.requests.estimate_backlog_wait());
-        Some(if self.is_flooded() { MAX_REST.min(wait / WAIT_DIVISOR) } else { Duration::ZERO })
+    pub(super) fn compute_rest(&self, wait: Duration) -> Duration {
+        if self.is_on() { MAX_REST.min(wait / WAIT_DIVISOR) } else { Duration::ZERO }
     }
 }

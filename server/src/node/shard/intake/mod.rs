@@ -19,6 +19,7 @@ pub(super) use startup::Startup;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::FrontEndProtocol;
@@ -190,9 +191,20 @@ impl<E: NodeEnv> Intake<E> {
             }
         }
         if refusals.get() > before {
-            self.record_refusals(conn, refusals.get() - before, now);
+            let total = self.context.counters().requests.get();
+            self.flood.record_refusals(conn, refusals.get() - before, total, now);
         }
         at
+    }
+
+    #[inline]
+    pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
+        let now = self.context.env().now();
+        if !self.flood.has_rests(now) || now >= self.connections.table().get(id)?.rests_until {
+            return None;
+        }
+        let wait = self.connections.estimate_wait(now).max(self.requests.estimate_backlog_wait());
+        Some(self.flood.compute_rest(wait))
     }
 
     pub fn on_end_of_input(&self, id: ConnId) {
