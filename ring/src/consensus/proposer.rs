@@ -82,6 +82,9 @@ pub struct Proposer {
     failures: u32,
     /// The first tick.
     started_at: Option<Micros>,
+    /// A queued operation is refused then, after half of its remaining time. The other half is for
+    /// its rounds, the way back to a forwarder, and the leader's queue after a failed shortcut.
+    latest_start: Micros,
     forwarded_at: Micros,
     forward_timeout: Micros,
     round_timeout: Micros,
@@ -108,6 +111,7 @@ impl Proposer {
             succession: Succession::Oldest,
             failures: 0,
             started_at: None,
+            latest_start: deadline,
             forwarded_at: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
             round_timeout: ROUND_TIMEOUT + transfer_time,
@@ -137,22 +141,8 @@ impl Proposer {
     #[doc(hidden)]
     pub fn extend_wait(&mut self, now: Micros) {
         if matches!(self.phase, Phase::Queued | Phase::Riding) {
-            self.wakes_at = self.compute_latest_start().min(now + QUEUE_TIMEOUT);
+            self.wakes_at = self.latest_start.min(now + QUEUE_TIMEOUT);
         }
-    }
-
-    /// An operation that starts later would likely end in doubt, and delay the others meanwhile.
-    fn compute_latest_start(&self) -> Micros {
-        self.deadline - self.measure_timeout() / 4
-    }
-
-    /// Leaves time for the queue of a leader, which a shortcut needs if it fails.
-    fn compute_latest_retry(&self) -> Micros {
-        self.deadline - self.measure_timeout() / 2
-    }
-
-    fn measure_timeout(&self) -> Micros {
-        self.deadline.saturating_sub(self.started_at.unwrap_or(0))
     }
 
     /// Whether the current step lacks the response of this node.
@@ -275,7 +265,8 @@ impl Proposer {
         let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
         let leader = find_leader(&self.task.key, leaders.clone());
         let is_last = leaders.count() == 1;
-        let latest_start = self.compute_latest_start();
+        let latest_start = world.now.midpoint(self.deadline);
+        self.latest_start = latest_start;
         (self.phase, self.wakes_at) = match leader {
             _ if world.now >= self.deadline => return self.give_up(world, effects),
             _ if self.is_inbound => (Phase::Queued, latest_start.min(world.now + QUEUE_TIMEOUT)),
@@ -283,7 +274,7 @@ impl Proposer {
             Some(leader) if leader == world.me => (Phase::Queued, latest_start),
             Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
                 self.bypassed_leader = leader;
-                (Phase::Queued, self.compute_latest_retry())
+                (Phase::Queued, latest_start)
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
@@ -335,7 +326,7 @@ impl Proposer {
     /// In between, it has been stuck for a moment.
     fn on_busy_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         let was_stuck = world.now >= self.forwarded_at + QUEUE_TIMEOUT / 2
-            && world.now < self.compute_latest_retry();
+            && world.now < self.started_at.unwrap_or(0).midpoint(self.deadline);
         match was_stuck {
             true => self.pause(Phase::Routing, world, effects),
             false => self.give_up(world, effects),
@@ -523,8 +514,13 @@ impl Proposer {
         let replicas = &world.replicas.replicas;
         let required = saturate_to_u8(replicas.len() / 2 + 1);
         let alive = saturate_to_u8(replicas.iter().filter(|it| it.alive).count()).min(required - 1);
-        let cause = self.error.unwrap_or(CoordinationError::Unavailable { alive, required });
         let is_over = world.now >= self.deadline;
+        let has_only_waited = is_over && !self.task.has_prepared && self.passed_leaders.is_empty();
+        let cause = self.error.unwrap_or(if has_only_waited {
+            CoordinationError::Refused(ReplicaError::Busy)
+        } else {
+            CoordinationError::Unavailable { alive, required }
+        });
         self.release_riders(|task, place| match task.has_proposed(place) {
             true => Fate::InDoubt,
             false if is_over => Fate::Undecided,

@@ -4,9 +4,9 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
-use super::operation::{LoneRound, Operation, Results, Verdict, Write};
+use super::operation::{LoneRound, Operation, Results, Verdict};
 use super::register::{Refusal, Register};
-use super::request::{Action, ConditionalWrite};
+use super::request::{Action, Condition, ConditionalWrite};
 use super::script::Interpreter;
 use crate::causality::token_clock::TokenClock;
 use crate::{Dot, Hlc, ObjectError, ObjectRef};
@@ -18,6 +18,8 @@ pub(super) const MAX_ROUND_BYTES: usize = 512 << 10;
 const OPERATION_OVERHEAD_BYTES: usize = 1 << 10;
 /// Or 64 scripts.
 const SCRIPT_OVERHEAD_BYTES: usize = 8 << 10;
+/// An overwrite only copies its bytes, and its verdict has no object. So a round takes 4 MiB of them.
+const OVERWRITE_DIVISOR: usize = 8;
 
 #[derive(Debug)]
 pub struct Decisions {
@@ -30,10 +32,22 @@ pub struct Decisions {
 }
 
 impl Operation {
-    pub(super) fn weigh(&self) -> usize {
-        let is_script = self.write.as_ref().is_some_and(Write::is_script);
-        self.estimate_bytes()
-            + if is_script { SCRIPT_OVERHEAD_BYTES } else { OPERATION_OVERHEAD_BYTES }
+    /// `found_bytes`: the size of the object that the operation finds; 0 while that is unknown.
+    pub(super) fn weigh(&self, found_bytes: usize) -> usize {
+        let bytes = self.estimate_bytes();
+        match self.write.as_ref().and_then(|write| ConditionalWrite::decode(&write.body)) {
+            Some(ConditionalWrite { action: Action::Script(_), .. }) => {
+                bytes + found_bytes + SCRIPT_OVERHEAD_BYTES
+            }
+            Some(ConditionalWrite {
+                condition: Condition::Always,
+                action: Action::Put(_),
+                returns_previous: false,
+                needs_string: false,
+                ..
+            }) => bytes.max(found_bytes) / OVERWRITE_DIVISOR + OPERATION_OVERHEAD_BYTES,
+            _ => bytes + found_bytes + OPERATION_OVERHEAD_BYTES,
+        }
     }
 
     /// Each value of a record has a dot of its own.
@@ -78,7 +92,7 @@ pub(super) fn decide_in_turn<'a>(
     for (operation, must_reserve) in operations {
         let is_first = all.results.is_empty();
         let found = all.object.as_deref().filter(|_| !seeded(Bug::RiderSeesOldObject)).or(current);
-        bytes += operation.weigh() + found.map_or(0, <[u8]>::len);
+        bytes += operation.weigh(found.map_or(0, <[u8]>::len));
         if bytes > MAX_ROUND_BYTES && !is_first {
             break;
         }

@@ -59,11 +59,11 @@ impl Task {
 
     /// Returns false if the two cannot share a round.
     pub(super) fn add_rider(&mut self, id: u64, other: &Task) -> bool {
-        let bytes = self.rider_bytes + other.operation.weigh();
+        let bytes = self.rider_bytes + other.operation.weigh(0);
         let fits = other.key == self.key
             && other.operation.n == self.operation.n
             && [&*self, other].iter().all(|it| it.operation.can_share() && it.proposed.is_empty())
-            && self.operation.weigh() + bytes <= MAX_ROUND_BYTES;
+            && self.operation.weigh(0) + bytes <= MAX_ROUND_BYTES;
         if fits {
             self.riders.push((id, other.operation.clone()));
             self.rider_bytes = bytes;
@@ -74,7 +74,7 @@ impl Task {
     /// Whether a rider as large as the average one would fit.
     pub(super) fn has_room(&self) -> bool {
         let mean = self.rider_bytes / self.riders.len().max(1);
-        self.operation.weigh() + self.rider_bytes + mean <= MAX_ROUND_BYTES
+        self.operation.weigh(0) + self.rider_bytes + mean <= MAX_ROUND_BYTES
     }
 
     /// Returns the ids of the riders, whose places begin at 1.

@@ -256,23 +256,27 @@ fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt() {
     });
 }
 
+fn queue_write(world: &mut World<'_>, request: &ConditionalWrite<'_>, token: u8) -> Proposer {
+    let write = Some(Write {
+        body: request.encode(),
+        token: [token; 16],
+        max_value_bytes: 1 << 20,
+        terms: Some(Terms { can_share: true, ..Terms::default() }),
+        ..Write::default()
+    });
+    let operation = Operation { write, ..Operation::default() };
+    let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1 << 40);
+    proposer.tick(world, &mut Vec::new());
+    proposer
+}
+
 /// Runs a round of three swaps, of which two ride, up to its accept. Returns the proposal.
 fn propose_with_riders(world: &mut World<'_>) -> (Proposer, Register) {
     let [mut holder, mut riders @ ..] = [1, 2, 3].map(|number| {
         let value = [number];
         let mut swap = ConditionalWrite::new(Condition::Always, Action::Put(&value));
         swap.returns_previous = true;
-        let write = Some(Write {
-            body: swap.encode(),
-            token: [number; 16],
-            max_value_bytes: 1000,
-            terms: Some(Terms { can_share: true, ..Terms::default() }),
-            ..Write::default()
-        });
-        let operation = Operation { write, ..Operation::default() };
-        let mut proposer = Proposer::new(b"key".to_vec(), operation, true, 1 << 40);
-        proposer.tick(world, &mut Vec::new());
-        proposer
+        queue_write(world, &swap, number)
     });
     assert!(riders.iter_mut().zip(1..).all(|(rider, id)| holder.take_rider(id, rider, 0)));
     let effects = &mut Vec::new();
@@ -356,6 +360,48 @@ fn operation_that_a_leader_refuses_at_once_is_not_sent_again() {
         let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
         assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
     });
+}
+
+#[test]
+fn forwarded_operation_is_busy_after_half_of_its_time_or_if_it_comes_too_late() {
+    for (arrival, refusal) in [(0, 300_000), (600_000, 600_000)] {
+        with_proposer(|_, world| {
+            let mut proposer = Proposer::new(b"key".to_vec(), Operation::default(), true, 600_000);
+            let mut effects = Vec::new();
+            while let Some(next) = proposer.next_tick() {
+                world.now = next.max(arrival);
+                proposer.tick(world, &mut effects);
+                proposer.extend_wait(world.now);
+            }
+            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+            assert_eq!((world.now, &effects[0]), (refusal, &Effect::Reply(busy)));
+        });
+    }
+}
+
+#[test]
+fn round_takes_more_large_overwrites_than_swaps() {
+    for (returns_previous, expected) in [(false, 56), (true, 4)] {
+        with_proposer(|_, world| {
+            let value = vec![7; 64 << 10];
+            let mut put = ConditionalWrite::new(Condition::Always, Action::Put(&value));
+            put.returns_previous = returns_previous;
+            let mut proposers = (0..100).map(|number| queue_write(world, &put, number));
+            let mut holder = proposers.next().unwrap();
+            for (mut rider, id) in proposers.zip(1..) {
+                holder.take_rider(id, &mut rider, 0);
+            }
+            let effects = &mut Vec::new();
+            holder.take_turn(world, effects);
+            (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
+            for from in [0, 1, 0, 1] {
+                holder.on_response(NodeId(from), Some(ReplicaResponse::Stored), world, effects);
+            }
+            let (fates, _) = holder.take_fates();
+            let decided = fates.iter().filter(|(_, it)| matches!(it, Fate::Decided(Ok(_), _)));
+            assert_eq!(1 + decided.count(), expected);
+        });
+    }
 }
 
 #[test]

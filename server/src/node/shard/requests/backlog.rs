@@ -36,14 +36,12 @@ use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
-use queue::{Ending, HeldWrite, Permit, Series, WriteQueue};
+use queue::{Ending, HeldWrite, MIN_SLOW_TIME, Permit, Series, WriteQueue};
 
 /// The waiting writes of a core have half of its client buffers, and at most this.
 const MAX_WAITING_BYTES: usize = 128 << 20;
-/// A running write is overdue after 1/8 of its timeout, but no earlier: short timeouts say nothing of
-/// the load.
-const MIN_OVERDUE_TIME: Duration = Duration::from_millis(250);
-/// An overdue write counts as stuck after this time, or half of its timeout.
+/// A running write is *overdue* after 1/8 of its timeout. It counts as stuck after this further
+/// time, or half of its timeout.
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
 /// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
 const MIN_AGING_TIME: Duration = Duration::from_millis(500);
@@ -251,15 +249,14 @@ impl<E: NodeEnv> Requests<E> {
         let RunningWrite { proxy, client: Client { reply, hash }, absorbed, is_started } = write;
         let (env, timeout) = (self.context.env(), measure_timeout(&reply));
         let mut replied = pin!(maybe_done(self.connections.wait_for_proxy(&proxy)));
-        select(replied.as_mut(), pin!(env.sleep(MIN_OVERDUE_TIME.max(timeout / 8)))).await;
-        let mut ending = if is_started { Ending::Replied } else { Ending::NotStarted };
+        select(replied.as_mut(), pin!(env.sleep(MIN_SLOW_TIME.max(timeout / 8)))).await;
         if replied.as_mut().output_mut().is_none() {
-            ending = Ending::Overdue;
             self.backlog.0.borrow_mut().pass_series(&mut permit);
             self.start_held_writes();
             // A write that is merely slow still loads the replicas, so it retains its bytes.
             select(replied.as_mut(), pin!(env.sleep(MAX_OVERDUE_TIME.min(timeout / 2)))).await;
         }
+        let ending = if is_started { Ending::Ran { timeout } } else { Ending::NotStarted };
         self.backlog.0.borrow_mut().release(permit, ending, env.now());
         self.start_held_writes();
         replied.as_mut().await;

@@ -14,6 +14,13 @@ const MIN_WINDOW_BYTES: usize = 1 << 20;
 const FIRST_WINDOW_BYTES: usize = 2 << 20;
 /// A peer link has as much credit.
 const MAX_WINDOW_BYTES: usize = 16 << 20;
+/// Fills the window twice. More would only be copied from and to memory that no cache of the CPU has.
+const MAX_OVERLOADED_BYTES: usize = 2 * MAX_WINDOW_BYTES;
+/// A write is slow after 1/16 of its timeout: a round that collides takes about six times as long as
+/// the others, after a quarter of the timeout in the queue.
+const SLOW_DIVISOR: u32 = 16;
+/// Short timeouts say nothing of the load.
+pub(super) const MIN_SLOW_TIME: Duration = Duration::from_millis(250);
 /// An overload ends after this time without a refusal.
 const CALM_TIME: Duration = Duration::from_secs(1);
 /// Weight of one write in the moving average.
@@ -67,9 +74,7 @@ pub(super) struct Permit {
 }
 
 pub(super) enum Ending {
-    Replied,
-    /// The write has had no reply in time, and may be stuck.
-    Overdue,
+    Ran { timeout: Duration },
     NotStarted,
 }
 
@@ -132,11 +137,12 @@ impl<R> WriteQueue<R> {
     }
 
     /// A long queue serves a crowd that comes once. Under a lasting overload it adds no throughput,
-    /// and leaves its writes no time for a slow disk, so it gets a quarter of the timeout.
+    /// and leaves its writes no time for a slow disk. It then gets 1/4 of the timeout and 32 MiB.
     pub(super) fn try_admit_upload(&mut self, bytes: usize, timeout: Duration, now: Nanos) -> bool {
         let is_overloaded = now < self.overloaded_until;
         let max_wait = if is_overloaded { timeout / 4 } else { self.limit_expected_wait(timeout) };
-        let is_admitted = self.can_admit(bytes, None, max_wait);
+        let is_admitted = self.can_admit(bytes, None, max_wait)
+            && (!is_overloaded || self.waiting_bytes < MAX_OVERLOADED_BYTES);
         if !is_admitted {
             self.overloaded_until = now.after(CALM_TIME);
         }
@@ -212,12 +218,12 @@ impl<R> WriteQueue<R> {
         let Permit { bytes, window_bytes, series, started_at } = permit;
         self.running_bytes -= bytes;
         series.into_iter().for_each(|series| self.advance_series(series));
-        self.window_bytes = match ending {
-            Ending::NotStarted => return,
-            Ending::Overdue => self.window_bytes.saturating_sub(bytes).max(MIN_WINDOW_BYTES),
-            Ending::Replied if self.line.is_empty() => self.window_bytes,
-            Ending::Replied => (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES),
-        };
+        let Ending::Ran { timeout } = ending else { return };
+        if now.since(started_at) >= MIN_SLOW_TIME.max(timeout / SLOW_DIVISOR) {
+            self.window_bytes = self.window_bytes.saturating_sub(bytes).max(MIN_WINDOW_BYTES);
+        } else if !self.line.is_empty() {
+            self.window_bytes = (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES);
+        }
         if bytes > 0 {
             self.running_time = now.since(started_at).max(self.running_time / 16 * 15);
             let sample = now.since(started_at).as_secs_f64() / window_bytes as f64;
@@ -232,6 +238,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
     const SECOND: Duration = Duration::from_secs(1);
+    const RAN: Ending = Ending::Ran { timeout: Duration::from_secs(8) };
 
     fn build_write(id: u64, bytes: usize, key: Option<&str>) -> HeldWrite<u64> {
         let series = key.map(|key| Series {
@@ -265,10 +272,10 @@ mod tests {
             queue.push(write);
         }
         assert!(queue.pop(Nanos(0)).is_none());
-        queue.release(permit, Ending::Replied, Nanos(0));
+        queue.release(permit, RAN, Nanos(0));
         let (write, permit) = queue.pop(Nanos(0)).unwrap();
         assert_eq!((write.reply, write.absorbed), (5, vec![2, 3, 4]));
-        queue.release(permit, Ending::Replied, Nanos(0));
+        queue.release(permit, RAN, Nanos(0));
         assert_eq!((queue.series.len(), queue.waiting_bytes, queue.running_bytes), (0, 0, 0));
     }
 
@@ -284,22 +291,24 @@ mod tests {
         assert_eq!((running.len(), queue.can_admit(MIB, None, SECOND)), (2, false));
         queue.push(build_write(9, 10, Some("small")));
         assert_eq!(queue.pop(Nanos(0)).unwrap().0.reply, 9);
-        running.into_iter().for_each(|(_, it)| queue.release(it, Ending::Overdue, Nanos(0)));
+        running.into_iter().for_each(|(_, it)| queue.release(it, RAN, Nanos(500_000_000)));
         assert_eq!(pop_all(&mut queue, Nanos(0)).len(), 1);
     }
 
     #[test]
     fn queue_is_short_from_the_first_refusal_until_a_calm_second() {
-        let mut queue = WriteQueue::<u64>::new(128 * MIB);
-        queue.seconds_per_byte = 0.11 / MIB as f64;
-        let admitted = [0, 900, 1800, 2900].map(|millis| {
-            queue.waiting_bytes = 0;
-            while queue.try_admit_upload(MIB, 4 * SECOND, Nanos(millis * 1_000_000)) {
-                queue.waiting_bytes += MIB;
-            }
-            queue.waiting_bytes / MIB
-        });
-        assert_eq!(admitted, [25, 10, 10, 25]);
+        for (seconds_per_mib, expected) in [(0.11, [25, 10, 10, 25]), (0.001, [128, 32, 32, 128])] {
+            let mut queue = WriteQueue::<u64>::new(128 * MIB);
+            queue.seconds_per_byte = seconds_per_mib / MIB as f64;
+            let admitted = [0, 900, 1800, 2900].map(|millis| {
+                queue.waiting_bytes = 0;
+                while queue.try_admit_upload(MIB, 4 * SECOND, Nanos(millis * 1_000_000)) {
+                    queue.waiting_bytes += MIB;
+                }
+                queue.waiting_bytes / MIB
+            });
+            assert_eq!(admitted, expected);
+        }
     }
 
     /// The replicas share their time among the running writes, and finish 10 MiB per second.
@@ -315,10 +324,10 @@ mod tests {
             }
             for (_, permit) in &mut running {
                 let overdue = permit.take_if(|it| now.since(it.started_at) >= SECOND / 2);
-                overdue.into_iter().for_each(|it| queue.release(it, Ending::Overdue, now));
+                overdue.into_iter().for_each(|it| queue.release(it, RAN, now));
             }
             if let Some((arrived, permit)) = running.pop_front_if(|_| step % 10 == 0) {
-                permit.into_iter().for_each(|it| queue.release(it, Ending::Replied, now));
+                permit.into_iter().for_each(|it| queue.release(it, RAN, now));
                 *if step - arrived < 200 { &mut in_time } else { &mut late } +=
                     u64::from(step > 2000);
             }
