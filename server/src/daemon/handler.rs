@@ -83,6 +83,10 @@ impl ConnectionHandler for CoreHandler {
         self.core.shard()?.measure_rest(conn)
     }
 
+    fn is_paused(&self, conn: ConnId) -> bool {
+        self.core.shard().is_some_and(|shard| shard.is_paused(conn))
+    }
+
     fn count_ignored_bytes(&self, conn: ConnId) -> usize {
         self.core.shard().map_or(0, |shard| shard.count_ignored_bytes(conn))
     }

@@ -29,8 +29,12 @@ const REPLIES_PER_GROWTH: u64 = 16;
 /// An overload ends after this time without a refusal.
 const CALM_TIME: Duration = Duration::from_secs(1);
 /// Batching absorbs a burst behind a short queue, but not behind a long one. So the expected wait is
-/// at most the measured one for each 16 requests that were ahead, which is at least 4 times.
+/// at most the measured one for each 16 requests that were ahead, which is at least 4 times. Beyond
+/// a long queue, this bound grows with the length.
 const EXTRAPOLATION_PER_REQUEST: f64 = 1.0 / 16.0;
+/// A long queue that has more than doubled since the measured requests is expected to take at least
+/// this time for each further one. An idle core knows nothing of its peak rate.
+const UNMEASURED_REQUEST_TIME: Duration = Duration::from_micros(25);
 /// Weight of one completed request in the moving averages.
 const SAMPLE_WEIGHT: f64 = 1.0 / 32.0;
 /// One request per interval is admitted anyway; it may overtake a queue that is stuck.
@@ -63,15 +67,34 @@ impl LoadShedder {
 
     /// Whether the latest read or write was refused, as the next ones probably are.
     pub fn is_shedding(&self) -> bool {
-        [&self.reads, &self.writes]
-            .iter()
-            .any(|it| it.is_shedding && it.newest_replied < it.newest_started)
+        self.reads.is_shedding() || self.writes.is_shedding()
+    }
+
+    /// The position of a request that starts now; `None` if it must be refused.
+    #[inline]
+    pub fn admit_request(
+        &mut self,
+        op: u8,
+        deadline: Option<Nanos>,
+        now: Nanos,
+    ) -> Option<QueuePosition> {
+        // Writes may wait longer, so they would take all the time that both kinds are short of.
+        self.writes.yields = self.reads.is_shedding()
+            && now < self.reads.overloaded_until.min(self.writes.overloaded_until);
+        let Some(queue) = self.select_queue(op) else { return Some(QueuePosition::NONE) };
+        queue.admit_request(deadline, now)
+    }
+
+    /// How long an admitted read takes under an overload; `None` without one.
+    #[inline]
+    pub fn estimate_read_wait(&self, now: Nanos) -> Option<Duration> {
+        self.reads.estimate_wait(now)
     }
 
     /// That of the admitted requests in the faster overloaded queue; zero if none is overloaded.
     pub fn estimate_wait(&self, now: Nanos) -> Duration {
-        let queues = [&self.reads, &self.writes].into_iter().filter(|it| now < it.overloaded_until);
-        queues.map(|it| Duration::from_secs_f64(it.mean_latency_seconds)).min().unwrap_or_default()
+        let queues = [&self.reads, &self.writes].into_iter();
+        queues.filter_map(|it| it.estimate_wait(now)).min().unwrap_or_default()
     }
 
     /// `None` for operations whose latency depends on their size or their client.
@@ -88,7 +111,9 @@ impl LoadShedder {
 #[derive(Debug, Default)]
 pub(crate) struct RequestQueue {
     wait_divisor: u32,
-    is_shedding: bool,
+    has_refused_last: bool,
+    /// Refuses because the other queue does.
+    yields: bool,
     overloaded_until: Nanos,
     /// Since the expected wait was last too long.
     timely_replies: u64,
@@ -103,15 +128,24 @@ pub(crate) struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// The position of a request that starts now; `None` if it must be refused.
     #[inline]
-    pub fn admit_request(&mut self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
+    fn is_shedding(&self) -> bool {
+        self.has_refused_last && self.newest_replied < self.newest_started
+    }
+
+    #[inline]
+    fn estimate_wait(&self, now: Nanos) -> Option<Duration> {
+        (now < self.overloaded_until).then(|| Duration::from_secs_f64(self.mean_latency_seconds))
+    }
+
+    #[inline]
+    fn admit_request(&mut self, deadline: Option<Nanos>, now: Nanos) -> Option<QueuePosition> {
         // A few requests overtake a long queue, such as the riders of a round.
         let requests_ahead = self.newest_started.saturating_sub(self.mean_replied as u64);
         let is_admitted = self.newest_started < self.newest_replied + MIN_QUEUE_REQUESTS
             || now >= self.last_start.after(PROBE_INTERVAL)
             || self.try_admit_behind(requests_ahead, deadline, now);
-        self.is_shedding = !is_admitted;
+        self.has_refused_last = !is_admitted;
         is_admitted.then_some(QueuePosition { number: self.newest_started + 1, requests_ahead })
     }
 
@@ -120,7 +154,7 @@ impl RequestQueue {
         let max_wait_nanos = deadline.map_or(DEFAULT_MAX_WAIT.as_nanos() as f64, |at| {
             at.0.saturating_sub(now.0) as f64 / f64::from(divisor)
         });
-        if self.estimate_seconds(length) * 1e9 > max_wait_nanos && !self.is_estimate_stale(now) {
+        if self.yields || self.estimate_seconds(length, now) * 1e9 > max_wait_nanos {
             self.timely_replies = 0;
         } else if now >= self.overloaded_until
             || length < LONG_QUEUE_REQUESTS + self.timely_replies / REPLIES_PER_GROWTH
@@ -131,9 +165,16 @@ impl RequestQueue {
         false
     }
 
-    fn estimate_seconds(&self, requests_ahead: u64) -> f64 {
-        let growth = requests_ahead as f64 / self.mean_requests_ahead.max(1.0);
-        self.mean_latency_seconds * growth.min(self.mean_requests_ahead * EXTRAPOLATION_PER_REQUEST)
+    fn estimate_seconds(&self, length: u64, now: Nanos) -> f64 {
+        let (length, long) = (length as f64, LONG_QUEUE_REQUESTS as f64);
+        let (latency, ahead) = if self.is_estimate_stale(now) {
+            (0.0, 1.0)
+        } else {
+            (self.mean_latency_seconds, self.mean_requests_ahead.max(1.0))
+        };
+        let max_growth = ahead * EXTRAPOLATION_PER_REQUEST * (length / long).max(1.0);
+        let unmeasured = (length - long.max(2.0 * ahead)) * UNMEASURED_REQUEST_TIME.as_secs_f64();
+        unmeasured.max(latency * max_growth.min(length / ahead))
     }
 
     fn is_estimate_stale(&self, now: Nanos) -> bool {
@@ -247,6 +288,53 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn stampede_without_any_reply_is_admitted_only_as_far_as_it_ends_in_time() {
+        for idle_millis in [0, 6000] {
+            let mut server = Server { queue: LoadShedder::new().reads, ..Server::default() };
+            server.offer_load(1, 100);
+            server.offer_load(0, idle_millis);
+            assert!(server.offer_load(50_000, 1).refused > 0);
+            assert_eq!(server.offer_load(0, 5000).late, 0);
+        }
+    }
+
+    #[test]
+    fn slow_replies_of_a_short_queue_bound_a_stampede() {
+        let (mut queue, now) = (LoadShedder::new().writes, Nanos(10_000_000_000));
+        queue.record_reply(QueuePosition::NONE, Nanos(now.0 - 100_000_000), now);
+        while queue.admit_request(Some(now.after(4 * DEADLINE)), now).is_some() {
+            queue.record_start(now);
+            assert!(queue.newest_started < 2 * LONG_QUEUE_REQUESTS);
+        }
+        assert!(queue.newest_started >= LONG_QUEUE_REQUESTS);
+    }
+
+    /// Offers ten times the rate of one line for both kinds. Returns the share of the admitted writes.
+    fn measure_admitted_writes(requests_per_write: u64) -> f64 {
+        let (mut shedder, mut line, mut writes) = (LoadShedder::new(), VecDeque::new(), 0);
+        for number in 1..=1_000_000 {
+            let now = Nanos(number * 10_000);
+            let op = if number % requests_per_write == 0 { Op::Put } else { Op::Get };
+            if let Some(at) = shedder.admit_request(op.to_u8(), Some(now.after(DEADLINE)), now) {
+                shedder.select_queue(op.to_u8()).unwrap().record_start(now);
+                line.push_back((op.to_u8(), at, now));
+                writes += u32::from(op == Op::Put);
+            }
+            if let Some((op, at, arrived)) = line.pop_front_if(|_| number % 10 == 0) {
+                shedder.select_queue(op).unwrap().record_reply(at, arrived, now);
+            }
+        }
+        f64::from(writes) / (1_000_000 / requests_per_write) as f64
+    }
+
+    #[test]
+    fn flood_of_reads_and_writes_retains_its_mix_but_few_writes_are_all_admitted() {
+        let share = measure_admitted_writes(7);
+        assert!((0.08..0.15).contains(&share), "{share}");
+        assert!(measure_admitted_writes(1000) > 0.999);
     }
 
     #[test]

@@ -82,6 +82,12 @@ pub trait ConnectionHandler: 'static {
         None
     }
 
+    /// Ends such a batch, before [`Self::take_output`] reports the pause.
+    #[doc(hidden)]
+    fn is_paused(&self, _conn: ConnId) -> bool {
+        false
+    }
+
     /// So many of the next bytes of such a batch may arrive as zeros, which saves their copy.
     #[doc(hidden)]
     fn count_ignored_bytes(&self, _conn: ConnId) -> usize {

@@ -39,3 +39,29 @@ fn connection_rests_only_while_it_is_refused_in_a_flood() {
     node.tick_after(Duration::from_millis(250));
     assert_eq!(measure_rest(&writer), None);
 }
+
+#[test]
+fn refusals_in_a_flood_of_reads_lengthen_a_rest_up_to_the_wait_of_a_read() {
+    let node = TestNode::new(2);
+    let (flooder, other) = (node.connect_client(0), node.connect_client(0));
+    let key = &node.find_key(1, 0);
+    let send_reads = |conn: &Conn<'_>, count| {
+        for _ in 0..count {
+            let header = RequestHeader { deadline_us: 200_000, ..conn.header() };
+            conn.send(&header, &Request::Get { key });
+        }
+        let rest = conn.core().shard().unwrap().measure_rest(conn.id);
+        (conn.take_replies().len(), rest.map(|it| it.as_secs_f64() / LATENCY.as_secs_f64()))
+    };
+    node.tick_after(Duration::from_secs(6));
+    send_reads(&flooder, 1);
+    node.advance_time(LATENCY);
+    node.deliver_messages();
+    assert_eq!(flooder.take_replies().len(), 1);
+
+    assert_eq!(send_reads(&flooder, 64), (0, None));
+    for (conn, count, share) in [(&flooder, 512, 0.5), (&flooder, 1024, 1.0), (&other, 1, 0.0625)] {
+        let (refusals, rest) = send_reads(conn, count);
+        assert!(refusals == count && (rest.unwrap() - share).abs() < 0.01, "{refusals} {rest:?}");
+    }
+}

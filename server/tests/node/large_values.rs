@@ -134,6 +134,22 @@ fn uploads_that_wait_for_the_node_do_not_give_way() {
     }
 }
 
+#[test]
+fn pipeline_that_waits_for_the_node_is_neither_stalled_nor_evicted() {
+    let node = start_node(2);
+    let conn = node.connect_client(0);
+    let shard = conn.core().shard().unwrap();
+    assert_eq!((shard.measure_rest(conn.id), shard.is_paused(conn.id)), (None, false));
+    (0..10).for_each(|salt| conn.send_bytes(&encode_put(&conn, &node.find_key(1, salt))));
+    assert_eq!(shard.measure_rest(conn.id), Some(Duration::ZERO));
+    assert!(shard.is_paused(conn.id) && conn.take_state().paused);
+    node.advance_time(Duration::from_secs(2));
+    conn.core().tick();
+    assert_eq!(conn.core().next_dirty(), Some(conn.id));
+    let statuses = Vec::from_iter((0..10).flat_map(|_| take_statuses(&node, &conn)));
+    assert_eq!((statuses, count_evictions(&node)), (vec![Status::Ok; 10], 0));
+}
+
 /// Returns the replies of a node without room, and whether it then closes the connection.
 fn send_in_pieces(protocol: FrontEndProtocol, text: &str, piece_bytes: usize) -> (String, bool) {
     let node = start_node(1);

@@ -236,6 +236,29 @@ fn clients_that_do_not_read_are_disconnected_at_the_memory_limit() {
     assert_server_works(&mut server);
 }
 
+#[test]
+fn clients_that_pipeline_many_times_the_memory_limit_are_served_or_busy() {
+    let scratch = tempfile::tempdir().unwrap();
+    let settings = [("CORONET_MEMORY_CLIENT_BUFFERS", "8MiB"), ("CORONET_LIMITS_VALUE", "1MiB")];
+    let mut server = Server::start_with(&scratch.path().join("data"), &settings);
+    for (bytes, count) in [(20_000, 50), (500_000, 4)] {
+        let clients = Vec::from_iter((0..64).map(|_| RawClient::connect_with_hello(&server).0));
+        let pipeline = &encode_put(b"k", &vec![7; bytes]).repeat(count);
+        let allowed = &[Status::Ok, ErrorCode::Busy.into()].map(|it| Outcome::Reply(9, it));
+        std::thread::scope(|scope| {
+            for mut client in clients {
+                scope.spawn(move || {
+                    client.send_bytes(pipeline);
+                    for outcome in (0..count).map(|_| client.read_outcome()) {
+                        assert!(allowed.contains(&outcome), "{bytes} bytes: {outcome:?}");
+                    }
+                });
+            }
+        });
+    }
+    assert!(server.stop().success());
+}
+
 fn expect_close(mut client: RawClient, bytes: &[u8], code: ErrorCode) {
     client.send_bytes(bytes);
     // Neither the request id nor the position of the next frame is known.

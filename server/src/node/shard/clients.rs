@@ -101,6 +101,12 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.measure_rest(id)
     }
 
+    /// Whether further input would only be buffered. The next output reports the same.
+    #[doc(hidden)]
+    pub fn is_paused(&self, id: ConnId) -> bool {
+        self.inner.intake.is_paused(id)
+    }
+
     /// So many of the next bytes belong to a refused upload. The shell may pass zeros for them.
     #[doc(hidden)]
     pub fn count_ignored_bytes(&self, id: ConnId) -> usize {

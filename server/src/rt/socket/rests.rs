@@ -1,7 +1,8 @@
-//! Reads the clients whose requests are mostly refused, in batches with *rests* between them.
+//! Reads the clients of a core that is short of time or memory, in batches with *rests* between them.
 //!
 //! A resting connection has no receive in flight. Plain system calls read it, so the handler sees
-//! the head of an upload before the remainder is copied, and the kernel can drop that.
+//! the head of an upload before the remainder is copied, and the kernel can drop that. What follows a
+//! pause stays in the socket.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -124,7 +125,7 @@ impl Sockets {
             };
             let input = connection.pass_input(bytes, |plain| handler.receive(id, plain));
             self.apply_input_state(core, id, input);
-            if len < wanted {
+            if len < wanted || handler.is_paused(id) {
                 return Batch::Complete;
             }
             next_bytes = if ignored > 0 { HEAD_BYTES } else { BUFFER_BYTES };

@@ -72,6 +72,8 @@ pub(in crate::node::shard) struct Connection {
     pub has_ascending_ids: bool,
     /// Until then the shell reads it in batches.
     pub rests_until: Nanos,
+    /// Its refusals in a flood of reads extend a rest up to this time.
+    pub in_debt_until: Nanos,
     pub last_request_id: u64,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
@@ -129,6 +131,7 @@ impl Connection {
             takes_dismissal: false,
             has_ascending_ids: false,
             rests_until: Nanos(0),
+            in_debt_until: Nanos(0),
             last_request_id: 0,
             is_held: false,
             session: None,
@@ -207,6 +210,13 @@ impl Connection {
         input + self.read_ahead.bytes() + frames + self.output_len() + self.sending_bytes
     }
 
+    /// Requests that have arrived behind those in flight, from a client that reads its replies.
+    pub(super) fn measure_waiting_input(&self) -> usize {
+        let is_served = self.in_flight > 0 || self.has_output();
+        let is_reading = self.output_len() + self.sending_bytes < MIN_LARGE_BYTES;
+        if is_served && is_reading && !self.is_stalled { self.input.len() } else { 0 }
+    }
+
     pub fn has_partial_request(&self) -> bool {
         self.partial_since.is_some()
     }
@@ -244,7 +254,12 @@ impl Connection {
     }
 
     pub(super) fn check_progress(&mut self, now: Nanos) {
-        if self.counted_bytes >= MIN_LARGE_BYTES && now.since(self.progressed_at) >= STALL_TIME {
+        if self.reported_pause && self.in_flight > 0 && self.sending_bytes == 0 {
+            // The client waits for the node.
+            self.record_progress(now);
+        } else if self.counted_bytes >= MIN_LARGE_BYTES
+            && now.since(self.progressed_at) >= STALL_TIME
+        {
             self.is_stalled = true;
             self.input.shrink_to(2 * self.input.len());
         }
@@ -445,7 +460,7 @@ impl Connection {
         self.reported_pause != self.is_paused(limits)
     }
 
-    fn is_paused(&self, limits: &Limits) -> bool {
+    pub fn is_paused(&self, limits: &Limits) -> bool {
         self.read_ahead.is_buffering() || !self.can_execute_input(limits)
     }
 

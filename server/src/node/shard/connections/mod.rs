@@ -170,10 +170,9 @@ impl<E: NodeEnv> Connections<E> {
     /// Refuses a request if this core is overloaded. A forwarded one was admitted by its own core.
     #[inline]
     pub fn shed_load(&self, reply: &mut PendingReply, now: Nanos) -> Result<(), RequestError> {
-        if !reply.is_forwarded
-            && let Some(queue) = self.shedder.borrow_mut().select_queue(reply.to.op)
-        {
-            let Some(position) = queue.admit_request(reply.deadline, now) else {
+        if !reply.is_forwarded {
+            let mut shedder = self.shedder.borrow_mut();
+            let Some(position) = shedder.admit_request(reply.to.op, reply.deadline, now) else {
                 count(&self.context.counters().requests_shed);
                 return Err(RequestError::overloaded());
             };
@@ -195,6 +194,11 @@ impl<E: NodeEnv> Connections<E> {
 
     pub fn estimate_wait(&self, now: Nanos) -> Duration {
         self.shedder.borrow().estimate_wait(now)
+    }
+
+    #[inline]
+    pub fn estimate_read_wait(&self, now: Nanos) -> Option<Duration> {
+        self.shedder.borrow().estimate_read_wait(now)
     }
 
     pub fn is_shedding(&self) -> bool {

@@ -4,7 +4,8 @@
 //! of that, each connection is *throttled*: it waits for its own replies after 64 KiB. A large request
 //! or value that does not fit is refused, unless it would fit without the *stalled* connections, whose
 //! clients have stopped in the middle of a request or reply. While the buffers exceed the limit, the
-//! connection with the largest ones is *evicted*, a stalled one first.
+//! connection with the largest ones is *evicted*, a stalled one first. Input that only waits for the
+//! node gets a margin.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
@@ -20,6 +21,9 @@ use crate::node::shard::config::Limits;
 /// or 2 s.
 const MIN_SWEEP_CONNECTIONS: usize = 128;
 const MAX_SWEEPS_PER_PASS: usize = 40;
+/// Input that waits for the node may exceed the limit by this much: what the shell receives in two
+/// turns, before a pause takes effect.
+const MAX_OVERSHOOT_BYTES: usize = 8 << 20;
 
 pub(in crate::node::shard) struct ConnectionTable {
     /// Boxed, so that the map moves few bytes when it grows.
@@ -59,11 +63,12 @@ impl ConnectionTable {
 
     /// The limits that apply to each connection now.
     pub fn current_limits(&self) -> &Limits {
-        let bytes = self.buffered_bytes.get() + self.in_flight_bytes.get();
-        match bytes < self.limits.max_buffered_bytes / 2 {
-            true => &self.limits,
-            false => &self.throttled_limits,
-        }
+        if self.is_throttled() { &self.throttled_limits } else { &self.limits }
+    }
+
+    #[inline]
+    pub fn is_throttled(&self) -> bool {
+        self.buffered_bytes.get() + self.in_flight_bytes.get() >= self.limits.max_buffered_bytes / 2
     }
 
     /// Whether the last reply of a connection, which starts at `start`, fits its limits. One that
@@ -113,12 +118,24 @@ impl ConnectionTable {
 
     /// `None` while the buffers are within the limit.
     pub(super) fn choose_eviction(&self) -> Option<ConnId> {
-        if self.buffered_bytes.get() <= self.limits.max_buffered_bytes {
+        let excess = self.buffered_bytes.get().saturating_sub(self.limits.max_buffered_bytes);
+        if excess == 0 || self.is_waiting_input(excess) {
             return None;
         }
         let open = self.open.borrow();
         let ranks = open.iter().map(|(id, it)| (it.counted_stalled_bytes, it.counted_bytes, *id));
         ranks.max().map(|(.., id)| id)
+    }
+
+    /// Whether so many bytes beyond the limit only wait for the node.
+    #[cold]
+    fn is_waiting_input(&self, excess: usize) -> bool {
+        let mut waiting = 0;
+        excess <= MAX_OVERSHOOT_BYTES
+            && self.open.borrow().values().any(|conn| {
+                waiting += conn.measure_waiting_input();
+                waiting >= excess
+            })
     }
 
     /// Reports a removed connection as dirty, so that the shell closes it.

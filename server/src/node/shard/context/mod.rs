@@ -12,7 +12,7 @@ mod quorums;
 
 pub(super) use quorums::{
     DEFAULT_REQUEST_TIMEOUT, HEDGE_DELAY, QuorumDefaults, READ_FAILOVER_DELAY, ReadPath, WritePath,
-    compute_deadline,
+    compute_deadline, postpone_failover,
 };
 
 use std::cell::{Cell, Ref, RefCell};

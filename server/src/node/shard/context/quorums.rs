@@ -25,6 +25,14 @@ pub(in crate::node::shard) const HEDGE_DELAY: Duration = Duration::from_millis(2
 /// what a user notices: a stuck replica costs this delay.
 pub(in crate::node::shard) const READ_FAILOVER_DELAY: Duration = Duration::from_millis(100);
 
+/// Under an overload all reads take `wait`, and their hedges and failovers would only add to it. A
+/// read retains half of its time for a stuck replica.
+pub(in crate::node::shard) fn postpone_failover(get: &mut GetRequest, wait: Duration, now: Nanos) {
+    let latest = to_micros(now).midpoint(get.deadline);
+    let at = to_micros(now.after(3 * wait)).min(latest);
+    (get.hedge_at, get.failover_at) = (get.hedge_at.max(at), get.failover_at.max(at));
+}
+
 /// How this core takes part in a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node::shard) enum ReadPath {
@@ -218,5 +226,21 @@ mod tests {
         let of_three_nodes =
             |default| to_quorum_size(Quorum::DEFAULT, Some(default), 5).count_required(3);
         assert_eq!([1, 3, 5].map(of_three_nodes), [Some(1), Some(2), Some(3)]);
+    }
+
+    #[test]
+    fn overloaded_read_asks_other_replicas_after_three_waits_or_half_of_its_time() {
+        for (wait_millis, expected) in [(5, [20, 100]), (100, [300, 300]), (900, [1000, 1000])] {
+            let mut get = GetRequest {
+                quorum: QuorumSize::AVAILABLE,
+                mode: QuorumMode::Strict,
+                monotonic: false,
+                deadline: 2_000_000,
+                hedge_at: 20_000,
+                failover_at: 100_000,
+            };
+            postpone_failover(&mut get, Duration::from_millis(wait_millis), Nanos(0));
+            assert_eq!([get.hedge_at, get.failover_at], expected.map(|millis| millis * 1000));
+        }
     }
 }

@@ -17,6 +17,11 @@ const WARY_TIME: Duration = Duration::from_millis(250);
 /// A rest is 1/16 of the wait of the admitted requests, so their queue does not run empty.
 const WAIT_DIVISOR: u32 = 16;
 const MAX_REST: Duration = Duration::from_millis(20);
+/// Twenty refusals cost as much as a read from memory, even in batches. So while reads are overloaded,
+/// a connection gets only so many in the time that an admitted read takes.
+const REFUSALS_PER_READ_WAIT: u64 = 1024;
+/// The node cannot see how long requests have waited in their socket.
+const MAX_REFUSAL_DEBT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct Flood {
@@ -56,7 +61,15 @@ impl Flood {
     }
 
     /// Zero after a refused upload outside of a flood.
-    pub(super) fn compute_rest(&self, wait: Duration) -> Duration {
-        if self.is_on() { MAX_REST.min(wait / WAIT_DIVISOR) } else { Duration::ZERO }
+    pub(super) fn compute_rest(&self, conn: &Connection, wait: Duration, now: Nanos) -> Duration {
+        let rest = MAX_REST.min(wait / WAIT_DIVISOR).max(conn.in_debt_until.since(now));
+        if self.is_on() { rest } else { Duration::ZERO }
     }
+}
+
+/// Lengthens the next rest. It never exceeds the wait of an admitted read.
+pub(super) fn charge_refusals(conn: &mut Connection, count: u64, read_wait: Duration, now: Nanos) {
+    let wait = read_wait.min(MAX_REFUSAL_DEBT);
+    let charge = wait.mul_f64(count as f64 / REFUSALS_PER_READ_WAIT as f64);
+    conn.in_debt_until = conn.in_debt_until.max(now).after(charge).min(now.after(wait));
 }

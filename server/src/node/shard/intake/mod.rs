@@ -32,7 +32,7 @@ use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
-use floods::Flood;
+use floods::{Flood, charge_refusals};
 use resp::RespClients;
 
 pub(super) struct Intake<E: NodeEnv> {
@@ -191,8 +191,11 @@ impl<E: NodeEnv> Intake<E> {
             }
         }
         if refusals.get() > before {
-            let total = self.context.counters().requests.get();
-            self.flood.record_refusals(conn, refusals.get() - before, total, now);
+            let (count, total) = (refusals.get() - before, self.context.counters().requests.get());
+            self.flood.record_refusals(conn, count, total, now);
+            if let Some(wait) = self.connections.estimate_read_wait(now) {
+                charge_refusals(conn, count, wait, now);
+            }
         }
         at
     }
@@ -200,11 +203,19 @@ impl<E: NodeEnv> Intake<E> {
     #[inline]
     pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
         let now = self.context.env().now();
-        if !self.flood.has_rests(now) || now >= self.connections.table().get(id)?.rests_until {
-            return None;
-        }
+        let table = self.connections.table();
+        let conn = self.flood.has_rests(now).then(|| table.get(id)).flatten();
+        let Some(conn) = conn.filter(|it| now < it.rests_until) else {
+            // A receive in flight would go on filling the buffers of a paused connection.
+            return table.is_throttled().then_some(Duration::ZERO);
+        };
         let wait = self.connections.estimate_wait(now).max(self.requests.estimate_backlog_wait());
-        Some(self.flood.compute_rest(wait))
+        Some(self.flood.compute_rest(&conn, wait, now))
+    }
+
+    pub fn is_paused(&self, id: ConnId) -> bool {
+        let table = self.connections.table();
+        table.get(id).is_none_or(|conn| conn.is_paused(table.current_limits()))
     }
 
     pub fn on_end_of_input(&self, id: ConnId) {

@@ -27,7 +27,7 @@ use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
-use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath};
+use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath, postpone_failover};
 use crate::node::shard::engine_key::{to_leaf, to_user_key, write_engine_key};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
@@ -137,6 +137,9 @@ impl<E: NodeEnv> Reads<E> {
             reply.to.arrived,
             request.now,
         );
+        if let Some(wait) = self.connections.estimate_read_wait(request.now) {
+            postpone_failover(&mut get, wait, request.now);
+        }
         if reply.to.tag.is_linearizable {
             (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
         }
