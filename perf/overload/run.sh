@@ -17,6 +17,7 @@ SECONDS_EACH=${SECONDS_EACH:-15}
 PORT=${PORT:-16920}
 OUT=${OUT:-perf/results/overload.md}
 PERIOD_US=20000
+read -r node_cpu generator_cpu _ < <(cd perf/overload && python3 -Bc 'import sizes; print(*sizes.list_cpus())')
 
 scratch=$(mktemp -d -p "${SCRATCH:-/var/tmp}" coronet-overload.XXXXXX)
 [ -d /sys/fs/cgroup/cpu ] && cgroup=/sys/fs/cgroup/cpu/coronet || cgroup=/sys/fs/cgroup/coronet
@@ -38,7 +39,7 @@ start_nodes() {
   peers=$(for node in $(seq 0 $(($1 - 1))); do address "$node" 1; done | paste -sd,)
   for node in $(seq 0 $(($1 - 1))); do
     CORONET_CLUSTER_INITIAL_NODES=$peers CORONET_LISTEN_PEERS=$(address "$node" 1) \
-      CORONET_LISTEN_HTTP=$(address "$node" 2) CORONET_CLUSTER_RACK=rack-$node taskset -c 0 \
+      CORONET_LISTEN_HTTP=$(address "$node" 2) CORONET_CLUSTER_RACK=rack-$node taskset -c "$node_cpu" \
       "$BIN/coronetd" --data-dir "$scratch/data-$1-$node" --listen "$(address "$node")" --cores 1 \
       >>"$scratch/log" 2>&1 &
     pids+=($!)
@@ -66,7 +67,7 @@ limit_cpu() {
 }
 
 bench() {
-  "$BIN/coronet" --addr "$(address 0)" bench --quiet --json --pin 1 --keys 10000 --strict \
+  "$BIN/coronet" --addr "$(address 0)" bench --quiet --json --pin "$generator_cpu" --keys 10000 --strict \
     --connections "${CONNECTIONS:-24}" --read-percent "${READ_PERCENT:-90}" "$@"
 }
 
@@ -80,6 +81,9 @@ measure() {
 for nodes in ${NODES:-1 3}; do
   start_nodes "$nodes"
   bench --load-only >/dev/null
+  # First touches of memory would take a quarter of the quota, and go on through the whole run.
+  READ_PERCENT=50 bench --depth 1024 --seconds 8 >/dev/null
+  sleep 3
   for pid in "${pids[@]}"; do limit_cpu "$pid"; done
   measure "$nodes-peak" --depth 32 --warmup 2
   peak=$(python3 -c 'import json, sys; print(int(json.load(sys.stdin)["throughput"]))' <"$scratch/$nodes-peak.json")
