@@ -240,7 +240,7 @@ fn clients_that_do_not_read_are_disconnected_at_the_memory_limit() {
 fn clients_that_pipeline_many_times_the_memory_limit_are_served_or_busy() {
     let scratch = tempfile::tempdir().unwrap();
     let settings = [("CORONET_MEMORY_CLIENT_BUFFERS", "8MiB"), ("CORONET_LIMITS_VALUE", "1MiB")];
-    let mut server = Server::start_with(&scratch.path().join("data"), &settings);
+    let server = Server::start_with(&scratch.path().join("data"), &settings);
     for (bytes, count) in [(20_000, 50), (500_000, 4)] {
         let clients = Vec::from_iter((0..64).map(|_| RawClient::connect_with_hello(&server).0));
         let pipeline = &encode_put(b"k", &vec![7; bytes]).repeat(count);

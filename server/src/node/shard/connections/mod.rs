@@ -228,16 +228,18 @@ impl<E: NodeEnv> Connections<E> {
     /// The client gets no error: it would follow the replies that the client does not read.
     pub fn evict_connections(&self) {
         while let Some(id) = self.table.choose_eviction() {
-            self.remove_connection(id);
+            let conn = self.remove_connection(id);
             self.table.record_eviction(id);
             self.context.env().output_ready();
             count(&self.context.counters().connections_evicted);
             let evicted = self.context.counters().connections_evicted.get();
-            if evicted.is_power_of_two() {
+            if let Some(conn) = conn.filter(|_| evicted.is_power_of_two()) {
+                let state = if conn.is_stalled() { "had stalled for 1 s" } else { "was active" };
+                let bytes = conn.counted_bytes;
                 self.context.env().log(&format!(
-                    "the buffers of clients have exceeded memory.client_buffers; closed the \
-                     connection with the largest ({evicted} so far); raise the limit, or find the \
-                     clients that stall or move many large values at once"
+                    "the buffers of clients have exceeded memory.client_buffers; closed a \
+                     connection that held {bytes} bytes and {state} ({evicted} so far); raise the \
+                     limit, or find the clients that stall or move many large values at once"
                 ));
             }
         }
