@@ -56,7 +56,7 @@ fn refusals_in_a_flood_of_reads_lengthen_a_rest_up_to_the_wait_of_a_read() {
     node.tick_after(Duration::from_secs(6));
     send_reads(&flooder, 1);
     node.advance_time(LATENCY);
-    node.deliver_messages();
+    while node.deliver_messages() {}
     assert_eq!(flooder.take_replies().len(), 1);
 
     assert_eq!(send_reads(&flooder, 64), (0, None));

@@ -145,7 +145,7 @@ fn pipeline_that_waits_for_the_node_is_neither_stalled_nor_evicted() {
     assert!(shard.is_paused(conn.id) && conn.take_state().paused);
     node.advance_time(Duration::from_secs(2));
     conn.core().tick();
-    assert_eq!(conn.core().next_dirty(), Some(conn.id));
+    assert_eq!(conn.core().next_dirty(), None, "an evicted connection is dirty");
     let statuses = Vec::from_iter((0..10).flat_map(|_| take_statuses(&node, &conn)));
     assert_eq!((statuses, count_evictions(&node)), (vec![Status::Ok; 10], 0));
 }

@@ -16,9 +16,10 @@ const FIRST_WINDOW_BYTES: usize = 2 << 20;
 const MAX_WINDOW_BYTES: usize = 16 << 20;
 /// Fills the window twice. More would only be copied from and to memory that no cache of the CPU has.
 const MAX_OVERLOADED_BYTES: usize = 2 * MAX_WINDOW_BYTES;
-/// A write is slow after 1/16 of its timeout: a round that collides takes about six times as long as
-/// the others, after a quarter of the timeout in the queue.
-const SLOW_DIVISOR: u32 = 16;
+/// A write is slow after 1/8 of its timeout.
+const SLOW_DIVISOR: u32 = 8;
+/// A round that collides takes several times as long as the others, after its wait in a full queue.
+const OVERLOADED_SLOW_DIVISOR: u32 = 16;
 /// Short timeouts say nothing of the load.
 pub(super) const MIN_SLOW_TIME: Duration = Duration::from_millis(250);
 /// An overload ends after this time without a refusal.
@@ -219,7 +220,9 @@ impl<R> WriteQueue<R> {
         self.running_bytes -= bytes;
         series.into_iter().for_each(|series| self.advance_series(series));
         let Ending::Ran { timeout } = ending else { return };
-        if now.since(started_at) >= MIN_SLOW_TIME.max(timeout / SLOW_DIVISOR) {
+        let is_overloaded = now < self.overloaded_until;
+        let divisor = if is_overloaded { OVERLOADED_SLOW_DIVISOR } else { SLOW_DIVISOR };
+        if now.since(started_at) >= MIN_SLOW_TIME.max(timeout / divisor) {
             self.window_bytes = self.window_bytes.saturating_sub(bytes).max(MIN_WINDOW_BYTES);
         } else if !self.line.is_empty() {
             self.window_bytes = (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES);
@@ -238,7 +241,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
     const SECOND: Duration = Duration::from_secs(1);
-    const RAN: Ending = Ending::Ran { timeout: Duration::from_secs(8) };
+    const RAN: Ending = Ending::Ran { timeout: Duration::from_secs(4) };
 
     fn build_write(id: u64, bytes: usize, key: Option<&str>) -> HeldWrite<u64> {
         let series = key.map(|key| Series {
@@ -308,6 +311,17 @@ mod tests {
                 queue.waiting_bytes / MIB
             });
             assert_eq!(admitted, expected);
+        }
+    }
+
+    #[test]
+    fn window_shrinks_for_shorter_writes_under_an_overload() {
+        for (overloaded_until, expected) in [(Nanos(0), 2 * MIB), (Nanos(u64::MAX), MIB)] {
+            let mut queue = WriteQueue { overloaded_until, ..WriteQueue::new(128 * MIB) };
+            queue.push(build_write(1, MIB, None));
+            let (_, permit) = queue.pop(Nanos(0)).unwrap();
+            queue.release(permit, RAN, Nanos(300_000_000));
+            assert_eq!(queue.window_bytes, expected);
         }
     }
 
