@@ -211,6 +211,22 @@ fn reads_beyond_the_buffers_are_busy_instead_of_evicting_readers() {
     assert_eq!(count_evictions(&node), 0);
 }
 
+#[test]
+fn pipeline_of_large_reads_from_memory_waits_for_its_replies_instead_of_being_evicted() {
+    let node = start_node(1);
+    let conn = node.connect_client(0);
+    conn.put(b"k", &vec![7; VALUE_BYTES]);
+    let mut frames = Vec::new();
+    for _ in 0..10 {
+        Request::Get { key: b"k" }.encode(&conn.header(), None, &mut frames);
+    }
+    conn.send_bytes(&frames);
+    assert_eq!(count_evictions(&node), 0);
+    let statuses = Vec::from_iter((0..10).flat_map(|_| take_statuses(&node, &conn)));
+    assert!(statuses.iter().all(|it| [Status::Ok, BUSY].contains(it)), "{statuses:?}");
+    assert_eq!((statuses.len(), statuses[0], count_evictions(&node)), (10, Status::Ok, 0));
+}
+
 /// A large set is slow to replace, so its writes queue for the lock of the key.
 #[test]
 fn writes_that_wait_for_their_key_are_bounded() {

@@ -13,7 +13,7 @@ use coronet_ring::{KeyspaceId, key_hash};
 use super::Intake;
 use crate::node::counters::count;
 use crate::node::message::ReplyAddress;
-use crate::node::shard::connections::Connection;
+use crate::node::shard::connections::{Connection, MIN_LARGE_BYTES};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::request::{DecodedRequest, ReplyState};
@@ -250,7 +250,11 @@ impl<E: NodeEnv> Intake<E> {
                 let start = conn.output.len();
                 match self.requests.execute_request(&request, &mut reply, &mut conn.output) {
                     ReplyState::Written => {
-                        self.connections.observe_reply(conn, &reply.to, start, ReplyState::Written)
+                        self.connections.observe_reply(conn, &reply.to, start, ReplyState::Written);
+                        // The next read of a pipeline must not be granted the same room.
+                        if conn.output.len() >= start + MIN_LARGE_BYTES {
+                            self.connections.table().count_buffers(conn);
+                        }
                     }
                     ReplyState::Pending => {
                         self.connections.table().start_request(conn, reply_to.cost)
