@@ -1,7 +1,6 @@
 //! Encodes the byte strings, booleans and options that all messages use.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::rpc::Envelope;
 
 use super::message::MessageError;
 
@@ -33,9 +32,13 @@ pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
     value.ok_or(MessageError::Truncated)
 }
 
-pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
+fn borrow_bytes<'a>(reader: &mut Reader<'a>) -> DecodeResult<&'a [u8]> {
     let len = require_field(reader.u32())?;
-    Ok(require_field(reader.take(len as usize))?.to_vec())
+    require_field(reader.take(len as usize))
+}
+
+pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
+    borrow_bytes(reader).map(<[u8]>::to_vec)
 }
 
 pub(super) fn read_bool(reader: &mut Reader<'_>, what: &'static str) -> DecodeResult<bool> {
@@ -59,6 +62,6 @@ pub(super) fn write_envelope((number, body): (u16, &[u8]), into: &mut Vec<u8>) {
     write_bytes(body, into);
 }
 
-pub(super) fn read_envelope(reader: &mut Reader<'_>) -> DecodeResult<Envelope> {
-    Ok(Envelope { number: require_field(reader.u16())?, body: read_bytes(reader)? })
+pub(super) fn read_envelope<'a>(reader: &mut Reader<'a>) -> DecodeResult<(u16, &'a [u8])> {
+    Ok((require_field(reader.u16())?, borrow_bytes(reader)?))
 }

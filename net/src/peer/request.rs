@@ -112,7 +112,7 @@ pub(super) fn read_request(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Re
             ReplicaRequest::Read { max_inline_bytes: require_field(reader.u32())? }
         }
         kinds::REQUEST_RELAY => ReplicaRequest::Relay(require_field(RelayRequest::read(reader))?),
-        kinds::REQUEST_NUMBERED => read_envelope(reader)?.into_request(),
+        kinds::REQUEST_NUMBERED => Envelope::build_request(read_envelope(reader)?),
         kinds::REQUEST_FETCH => ReplicaRequest::Fetch,
         kinds::REQUEST_READ_FEED => ReplicaRequest::ReadFeed(feed::read_log_read(reader)?),
         kinds::REQUEST_LIST => ReplicaRequest::List {

@@ -100,7 +100,7 @@ pub(super) fn read_response(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<R
                 Ok(sums)
             })?)
         }
-        kinds::RESPONSE_NUMBERED => read_envelope(reader)?.into_response(),
+        kinds::RESPONSE_NUMBERED => Envelope::build_response(read_envelope(reader)?),
         kinds::RESPONSE_LEAF_KEYS => ReplicaResponse::LeafKeys(read_leaf_keys(reader)?),
         kinds::RESPONSE_FEED_CHUNK => {
             ReplicaResponse::FeedChunk(Box::new(feed::read_chunk(reader)?))

@@ -6,25 +6,25 @@
 //!
 //! An operation that gets its turn takes those that wait for the same key as [`riders`].
 
+mod leaders;
 mod riders;
 
+pub use leaders::find_leader;
 pub use riders::Succession;
 
 use coronet_probe::{Bug, seeded};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::leaders::decode_leader_reply;
 use super::operation::{Operation, Results, Terms, Verdict};
 use super::round::{Progress, Round, World};
 use super::task::{Fate, Task};
 use super::votes::Vote;
-use crate::anti_entropy::leaves::leaf_of;
-use crate::causality::repetition::Repetition;
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{AckSummary, CoordinationError, saturate_to_u8};
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
 use crate::rpc::{Call, CallKind, Reply};
-use crate::{Cycle, NodeId, ObjectRef, key_hash};
+use crate::{Cycle, NodeId};
 
 /// Longest wait for a leader before the next one gets the operation.
 const FORWARD_TIMEOUT: Micros = 1_000_000;
@@ -260,79 +260,6 @@ impl Proposer {
         }
     }
 
-    fn choose_leader(&mut self, can_bypass: bool, world: &World<'_>, effects: &mut Vec<Effect>) {
-        let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
-        let leaders = alive.filter(|node| !self.passed_leaders.contains(node));
-        let leader = find_leader(&self.task.key, leaders.clone());
-        let is_last = leaders.count() == 1;
-        let latest_start = world.now.midpoint(self.deadline);
-        self.latest_start = latest_start;
-        (self.phase, self.wakes_at) = match leader {
-            _ if world.now >= self.deadline => return self.give_up(world, effects),
-            _ if self.is_inbound => (Phase::Queued, latest_start.min(world.now + QUEUE_TIMEOUT)),
-            None => return self.give_up(world, effects),
-            Some(leader) if leader == world.me => (Phase::Queued, latest_start),
-            Some(_) if can_bypass && world.replicas.is_serving(world.me) => {
-                self.bypassed_leader = leader;
-                (Phase::Queued, latest_start)
-            }
-            Some(to) => {
-                self.basis = (world.topology, world.cycle);
-                self.forwarded_at = world.now;
-                let request = Call::encode_forward(&self.task.operation);
-                effects.push(Effect::Send { to, request });
-                let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
-                (Phase::Forwarded(to), until)
-            }
-        };
-    }
-
-    fn on_leader_reply(
-        &mut self,
-        leader: NodeId,
-        reply: Option<Reply>,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        match reply {
-            Some(Reply::Verdict { verdict, acks }) => {
-                return self.reply(verdict.into_outcome(acks), effects);
-            }
-            Some(Reply::Refused(error)) if error.is_final() => {
-                return self.reply(self.to_failure(error, world), effects);
-            }
-            Some(Reply::Refused(ReplicaError::NotReplica)) => {}
-            Some(Reply::Refused(error)) => {
-                self.error = Some(CoordinationError::Refused(error));
-                if error == ReplicaError::Busy {
-                    return self.on_busy_leader(world, effects);
-                }
-            }
-            _ => {
-                if let Some(write) = &mut self.task.operation.write {
-                    self.has_lost_attempt = true;
-                    write.repetition.get_or_insert(Repetition::Retry);
-                    if seeded(Bug::ScriptRunsTwice) && write.is_script() {
-                        (write.token[0], write.repetition) = (!write.token[0], None);
-                    }
-                }
-            }
-        }
-        self.passed_leaders.push(leader);
-        self.choose_leader(false, world, effects);
-    }
-
-    /// An overloaded leader refuses at once, or after a long wait, and must not get the work again.
-    /// In between, it has been stuck for a moment.
-    fn on_busy_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
-        let was_stuck = world.now >= self.forwarded_at + QUEUE_TIMEOUT / 2
-            && world.now < self.started_at.unwrap_or(0).midpoint(self.deadline);
-        match was_stuck {
-            true => self.pause(Phase::Routing, world, effects),
-            false => self.give_up(world, effects),
-        }
-    }
-
     fn on_lone_reply(
         &mut self,
         reply: Option<Reply>,
@@ -365,53 +292,6 @@ impl Proposer {
                 self.has_lost_attempt |= self.task.operation.write.is_some();
                 self.release_riders(|_, _| Fate::InDoubt);
                 self.give_up(world, effects);
-            }
-        }
-    }
-
-    /// Further rounds could starve beside those of the leader. But the leader would know a proposal
-    /// only by its token, which a busy key forgets.
-    fn end_shortcut(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
-        if self.task.proposed.is_empty() {
-            return self.return_to_routing(world, effects);
-        }
-        (self.phase, self.wakes_at) = (Phase::Yielding(leader), world.now);
-    }
-
-    fn start_inquiry(&mut self, leader: NodeId, world: &World<'_>, effects: &mut Vec<Effect>) {
-        let read = Operation { n: self.task.operation.n, ..Operation::default() };
-        self.basis = (world.topology, world.cycle);
-        effects.push(Effect::Send { to: leader, request: Call::encode_forward(&read) });
-        (self.phase, self.wakes_at) = (Phase::Inquiring(leader), world.now + self.forward_timeout);
-    }
-
-    fn return_to_routing(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
-        self.bypassed_leader = None;
-        self.pause(Phase::Routing, world, effects);
-    }
-
-    /// The read has either completed the proposal or buried it.
-    fn on_inquiry_reply(
-        &mut self,
-        reply: Option<Reply>,
-        world: &World<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        let applied = reply.as_ref().and_then(|reply| {
-            let Reply::Verdict { verdict: read, acks } = reply else { return None };
-            let current = read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode);
-            Some((self.task.find_applied(&current.ok()?, world.ballots.actor), *acks))
-        });
-        match applied {
-            Some((Some(results), acks)) => self.reply_with(results, acks, world, effects),
-            Some((None, _)) => {
-                self.task.proposed.clear();
-                self.return_to_routing(world, effects);
-            }
-            None => {
-                // A silent leader is no competitor.
-                self.bypassed_leader.take_if(|_| reply.is_none());
-                self.pause(Phase::Paused, world, effects);
             }
         }
     }
@@ -593,17 +473,6 @@ impl Proposer {
         self.phase = Phase::Done;
         effects.push(Effect::Done);
     }
-}
-
-/// The one of these replicas that orders the requests of a key, for all nodes that reach the same.
-pub fn find_leader(key: &[u8], replicas: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-    let seed = leaf_of(key_hash(key)).into();
-    replicas.max_by_key(|node| xxh3_64_with_seed(&node.0.to_le_bytes(), seed))
-}
-
-/// `None` only if the leader is silent.
-fn decode_leader_reply(response: Option<ReplicaResponse>) -> Option<Reply> {
-    response.map(|it| Reply::decode(CallKind::Forward, it).unwrap_or(Reply::InDoubt))
 }
 
 /// Whether the replica may take part in the next round.

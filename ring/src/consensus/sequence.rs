@@ -18,8 +18,8 @@ pub(super) const MAX_ROUND_BYTES: usize = 512 << 10;
 const OPERATION_OVERHEAD_BYTES: usize = 1 << 10;
 /// Or 64 scripts.
 const SCRIPT_OVERHEAD_BYTES: usize = 8 << 10;
-/// An overwrite only copies its bytes, and its verdict has no object. So a round takes 4 MiB of them.
-const OVERWRITE_DIVISOR: usize = 8;
+/// An overwrite only copies its bytes, and its verdict has no object. So a round takes 8 MiB of them.
+const OVERWRITE_DIVISOR: usize = 16;
 
 #[derive(Debug)]
 pub struct Decisions {

@@ -1,5 +1,7 @@
 //! An operation with its riders, and what their earlier rounds have proposed.
 
+use std::sync::Arc;
+
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
@@ -31,9 +33,10 @@ pub(super) struct Proposal {
 
 pub(super) struct Task {
     pub key: Vec<u8>,
-    pub operation: Operation,
+    /// Shared with the task in whose rounds it rides, because it can be large.
+    pub operation: Arc<Operation>,
     /// Operations of the same key that follow the own one, with the ids of their proposers.
-    riders: Vec<(u64, Operation)>,
+    riders: Vec<(u64, Arc<Operation>)>,
     rider_bytes: usize,
     pub proposed: Vec<Proposal>,
     /// The rounds only finish what earlier ones have left in the register.
@@ -47,7 +50,7 @@ impl Task {
     pub(super) fn new(key: Vec<u8>, operation: Operation) -> Self {
         Task {
             key,
-            operation,
+            operation: Arc::new(operation),
             riders: Vec::new(),
             rider_bytes: 0,
             proposed: Vec::new(),
@@ -65,7 +68,7 @@ impl Task {
             && [&*self, other].iter().all(|it| it.operation.can_share() && it.proposed.is_empty())
             && self.operation.weigh(0) + bytes <= MAX_ROUND_BYTES;
         if fits {
-            self.riders.push((id, other.operation.clone()));
+            self.riders.push((id, Arc::clone(&other.operation)));
             self.rider_bytes = bytes;
         }
         fits
@@ -83,7 +86,7 @@ impl Task {
     }
 
     pub(super) fn list_operations(&self) -> impl Iterator<Item = &Operation> + Clone {
-        [&self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| operation))
+        [&*self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| &**operation))
     }
 
     pub(super) fn count_dots(&self) -> u64 {

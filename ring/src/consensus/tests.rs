@@ -381,12 +381,12 @@ fn forwarded_operation_is_busy_after_half_of_its_time_or_if_it_comes_too_late() 
 
 #[test]
 fn round_takes_more_large_overwrites_than_swaps() {
-    for (returns_previous, expected) in [(false, 56), (true, 4)] {
+    for (returns_previous, expected) in [(false, 102), (true, 4)] {
         with_proposer(|_, world| {
             let value = vec![7; 64 << 10];
             let mut put = ConditionalWrite::new(Condition::Always, Action::Put(&value));
             put.returns_previous = returns_previous;
-            let mut proposers = (0..100).map(|number| queue_write(world, &put, number));
+            let mut proposers = (0..200).map(|number| queue_write(world, &put, number));
             let mut holder = proposers.next().unwrap();
             for (mut rider, id) in proposers.zip(1..) {
                 holder.take_rider(id, &mut rider, 0);

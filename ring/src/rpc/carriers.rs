@@ -252,8 +252,8 @@ impl Call {
     }
 
     pub fn decode(request: ReplicaRequest) -> Option<Self> {
-        if let Some((number, body)) = Envelope::find_in_request(&request) {
-            return Envelope { number, body: body.to_vec() }.into_call();
+        if let Some(envelope) = Envelope::find_in_request(&request) {
+            return Envelope::read_call(envelope);
         }
         let kind = CallKind::of(&request);
         Some(match request {
@@ -404,8 +404,8 @@ impl Reply {
     /// `kind` is that of the call. It matters only where one response carries several replies.
     #[inline]
     pub fn decode(kind: CallKind, response: ReplicaResponse) -> Option<Self> {
-        if let Some((number, body)) = Envelope::find_in_response(&response) {
-            return Envelope { number, body: body.to_vec() }.into_reply();
+        if let Some(envelope) = Envelope::find_in_response(&response) {
+            return Envelope::read_reply(envelope);
         }
         let is_report = Reply::is_report(&response);
         Some(match (kind, response) {
@@ -549,11 +549,21 @@ fn decode_chunk(entries: Vec<KeySummary>, complete: bool) -> Option<Chunk> {
 /// Within a process an envelope needs a carrier, too. `net` sends it under its own kind.
 impl Envelope {
     pub fn into_request(self) -> ReplicaRequest {
-        to_delta(TAG_ENVELOPE, self.body.len(), |into| self.write(into))
+        Envelope::build_request((self.number, &self.body))
+    }
+
+    /// From the number and the body.
+    pub fn build_request(envelope: (u16, &[u8])) -> ReplicaRequest {
+        to_delta(TAG_ENVELOPE, envelope.1.len(), |into| write_numbered(envelope, into))
     }
 
     pub fn into_response(self) -> ReplicaResponse {
-        to_page(&[], ENVELOPE_READ_BYTES, |into| self.write(into))
+        Envelope::build_response((self.number, &self.body))
+    }
+
+    /// From the number and the body.
+    pub fn build_response(envelope: (u16, &[u8])) -> ReplicaResponse {
+        to_page(&[], ENVELOPE_READ_BYTES, |into| write_numbered(envelope, into))
     }
 
     /// The number and the body.
@@ -569,11 +579,11 @@ impl Envelope {
         let ReplicaResponse::LeafKeys(page) = response else { return None };
         split_number(page.next.as_deref().filter(|_| page.read_bytes == ENVELOPE_READ_BYTES)?)
     }
+}
 
-    fn write(&self, into: &mut Vec<u8>) {
-        into.extend_from_slice(&self.number.to_le_bytes());
-        into.extend_from_slice(&self.body);
-    }
+fn write_numbered((number, body): (u16, &[u8]), into: &mut Vec<u8>) {
+    into.extend_from_slice(&number.to_le_bytes());
+    into.extend_from_slice(body);
 }
 
 fn split_number(bytes: &[u8]) -> Option<(u16, &[u8])> {

@@ -81,9 +81,9 @@ impl Envelope {
         Envelope { number: REPLY_RESULTS, body }
     }
 
-    pub(super) fn into_call(self) -> Option<Call> {
-        let reader = &mut Reader::new(&self.body);
-        Some(match self.number {
+    pub(super) fn read_call((number, body): (u16, &[u8])) -> Option<Call> {
+        let reader = &mut Reader::new(body);
+        Some(match number {
             CALL_COMPACT => Call::Compact { starts: reader.u8()? != 0 },
             CALL_FORWARD => {
                 let terms = Terms::read(reader)?;
@@ -95,18 +95,18 @@ impl Envelope {
             CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,
             CALL_ADVERTISE => Call::Advertise(Box::new(Advertisement::read(reader)?)),
             CALL_DELEGATE => Call::Delegate(Box::new(read_delegation(reader)?)),
-            _ => Call::Unknown(self),
+            _ => Call::Unknown(Envelope { number, body: body.to_vec() }),
         })
     }
 
-    pub(super) fn into_reply(self) -> Option<Reply> {
-        let reader = &mut Reader::new(&self.body);
-        Some(match self.number {
+    pub(super) fn read_reply((number, body): (u16, &[u8])) -> Option<Reply> {
+        let reader = &mut Reader::new(body);
+        Some(match number {
             REPLY_COUNTERS => Reply::Counters(read_counters(reader)?),
             REPLY_RESULTS => Reply::Results(read_results(reader)?),
             REPLY_WAITING => Reply::Waiting,
             REPLY_COORDINATED => Reply::Coordinated(Coordinated::read(reader)),
-            _ => Reply::Unknown(self),
+            _ => Reply::Unknown(Envelope { number, body: body.to_vec() }),
         })
     }
 }
