@@ -442,6 +442,32 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
     assert!(early <= 128, "{early}");
 }
 
+/// Each read takes more than the last quarter of its timeout.
+#[test]
+fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_once() {
+    let script = start("N=3", None);
+    let keys = Vec::from_iter((0..=255).map(|key| vec![key]));
+    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
+    keys.chunks(8).for_each(|keys| drop(put_all(&script, keys, 512 << 10, &header)));
+    set_delay(&script, 350_000);
+    let env = &script.world.sim.node_env("clients");
+    let header = RequestHeader { deadline_us: 2_000_000, ..RequestHeader::new(Op::Get, 0) };
+    let read_all = || {
+        let start = env.now();
+        script.world.sim.block_on(join_all(keys.iter().map(async |key| {
+            let reply = script.send(0, &Request::Get { key }, &header, None).await;
+            (reply.header.status, env.now().since(start) < Duration::from_millis(300))
+        })))
+    };
+    let busy = Status::Error(ErrorCode::Busy);
+    let (first, second) = (read_all(), read_all());
+    for outcomes in [&first, &second] {
+        assert!(outcomes.iter().all(|it| [Status::Ok, busy].contains(&it.0)), "{outcomes:?}");
+        assert!(outcomes.iter().filter(|it| it.0 == Status::Ok).count() >= 64, "{outcomes:?}");
+    }
+    assert!(second.contains(&(busy, true)), "{second:?}");
+}
+
 /// The last write of host 0 waits for the window while one of host 1 passes it.
 #[test]
 fn write_that_has_become_late_while_it_waited_is_busy() {

@@ -166,7 +166,7 @@ impl<E: NodeEnv> Requests<E> {
             is_redis: reply.to.tag.is_redis,
         });
         let mut queue = self.backlog.0.borrow_mut();
-        let max_wait = queue.limit_expected_wait(measure_timeout(reply));
+        let max_wait = queue.pace().limit_expected_wait(measure_timeout(reply));
         if !queue.can_admit(request.frame.len(), series.as_ref(), max_wait) {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
@@ -230,7 +230,8 @@ impl<E: NodeEnv> Requests<E> {
             let Some((write, permit)) = self.backlog.0.borrow_mut().pop(env.now()) else { return };
             let HeldWrite { frame, reply: client, absorbed, .. } = write;
             let mut proxy = self.connections.open_proxy(&client.reply);
-            let max_wait = self.backlog.0.borrow().limit_wait(measure_timeout(&client.reply));
+            let max_wait =
+                self.backlog.0.borrow().pace().limit_wait(measure_timeout(&client.reply));
             let is_started = frame.len() < MIN_LARGE_BYTES
                 || env.now().since(client.reply.to.arrived) < max_wait;
             if is_started {

@@ -19,6 +19,7 @@ mod list;
 mod local_write;
 mod multi;
 mod outcome;
+mod pace;
 mod parsed_write;
 mod proposal;
 mod read;

@@ -227,15 +227,15 @@ impl<E: NodeEnv> Reads<E> {
         // An explanation shows the steps of its own read.
         let can_share = !reply.to.tag.is_explained;
         // The cost has the size of the connection's recent replies, of which an excerpt says nothing.
-        let start_without_copy = || match can_share
-            && (reply.to.cost >= MIN_LARGE_BYTES || !request.selection().is_empty())
-        {
-            true => self.share_read(routed, reply, get.clone()),
-            false => start_coordinator(None),
+        let start_without_copy = || {
+            if can_share && (reply.to.cost >= MIN_LARGE_BYTES || !request.selection().is_empty()) {
+                return self.share_read(routed, reply, get.clone());
+            }
+            start_coordinator(None);
+            Ok(())
         };
         if path == ReadPath::Remote {
-            start_without_copy();
-            return Ok(());
+            return start_without_copy();
         }
         let is_fast = self.can_use_fast_path(&get, reply);
         let mut is_shared = false;
@@ -250,7 +250,7 @@ impl<E: NodeEnv> Reads<E> {
         let to = || self.router.find_coordinator(key);
         if self.use_cached_copy(keyspace, key, to, start_with_copy)?.is_some() {
             if is_shared {
-                self.share_read(routed, reply, get);
+                self.share_read(routed, reply, get)?;
             }
             return Ok(());
         }
@@ -265,7 +265,7 @@ impl<E: NodeEnv> Reads<E> {
                 needs_quorum: true,
             });
         } else {
-            start_without_copy();
+            start_without_copy()?;
         }
         Ok(())
     }

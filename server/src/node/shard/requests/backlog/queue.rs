@@ -9,6 +9,7 @@ use coronet_ring::KeyspaceId;
 
 use crate::node::map::{Map, new_map};
 use crate::node::shard::connections::MIN_LARGE_BYTES;
+use crate::node::shard::requests::pace::Pace;
 
 const MIN_WINDOW_BYTES: usize = 1 << 20;
 const FIRST_WINDOW_BYTES: usize = 2 << 20;
@@ -24,8 +25,6 @@ const OVERLOADED_SLOW_DIVISOR: u32 = 16;
 pub(super) const MIN_SLOW_TIME: Duration = Duration::from_millis(250);
 /// An overload ends after this time without a refusal.
 const CALM_TIME: Duration = Duration::from_secs(1);
-/// Weight of one write in the moving average.
-const SAMPLE_WEIGHT: f64 = 1.0 / 8.0;
 
 /// Blind writes of one key that ask for the same acknowledgments, so that one can stand for all.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -96,9 +95,7 @@ pub(super) struct WriteQueue<R> {
     max_waiting_bytes: usize,
     running_bytes: usize,
     window_bytes: usize,
-    seconds_per_byte: f64,
-    /// The longest of the recent large writes; falls by 1/16 with each shorter one.
-    running_time: Duration,
+    pace: Pace,
     overloaded_until: Nanos,
 }
 
@@ -112,8 +109,7 @@ impl<R> WriteQueue<R> {
             max_waiting_bytes,
             running_bytes: 0,
             window_bytes: FIRST_WINDOW_BYTES,
-            seconds_per_byte: 0.0,
-            running_time: Duration::ZERO,
+            pace: Pace::default(),
             overloaded_until: Nanos(0),
         }
     }
@@ -122,26 +118,20 @@ impl<R> WriteQueue<R> {
         self.series.contains_key(series)
     }
 
-    /// A large write that has waited so long does not start, because it could end in doubt.
-    pub(super) fn limit_wait(&self, timeout: Duration) -> Duration {
-        timeout - (3 * self.running_time).clamp(timeout / 4, timeout * 3 / 4)
-    }
-
-    /// Leaves a margin, so that few writes are refused only after their wait. A slow write already
-    /// raises the expected wait and lowers its limit, so it takes no further one.
-    pub(super) fn limit_expected_wait(&self, timeout: Duration) -> Duration {
-        self.limit_wait(timeout).min(timeout * 2 / 3)
+    pub(super) fn pace(&self) -> &Pace {
+        &self.pace
     }
 
     pub(super) fn estimate_wait(&self) -> Duration {
-        Duration::from_secs_f64(self.waiting_bytes as f64 * self.seconds_per_byte)
+        self.pace.estimate_wait(self.waiting_bytes)
     }
 
     /// A long queue serves a crowd that comes once. Under a lasting overload it adds no throughput,
     /// and leaves its writes no time for a slow disk. It then gets 1/4 of the timeout and 32 MiB.
     pub(super) fn try_admit_upload(&mut self, bytes: usize, timeout: Duration, now: Nanos) -> bool {
         let is_overloaded = now < self.overloaded_until;
-        let max_wait = if is_overloaded { timeout / 4 } else { self.limit_expected_wait(timeout) };
+        let max_wait =
+            if is_overloaded { timeout / 4 } else { self.pace.limit_expected_wait(timeout) };
         let is_admitted = self.can_admit(bytes, None, max_wait)
             && (!is_overloaded || self.waiting_bytes < MAX_OVERLOADED_BYTES);
         if !is_admitted {
@@ -159,7 +149,7 @@ impl<R> WriteQueue<R> {
     ) -> bool {
         let other = series.and_then(|it| self.series.get(it)?.as_ref());
         let ahead = self.waiting_bytes - other.map_or(0, HeldWrite::count_bytes);
-        let is_in_time = ahead as f64 * self.seconds_per_byte <= max_wait.as_secs_f64();
+        let is_in_time = self.pace.estimate_wait(ahead) <= max_wait;
         bytes < MIN_LARGE_BYTES
             || ahead == 0
             || (ahead + bytes <= self.max_waiting_bytes && (is_in_time || other.is_some()))
@@ -228,9 +218,7 @@ impl<R> WriteQueue<R> {
             self.window_bytes = (self.window_bytes + bytes / 4).min(MAX_WINDOW_BYTES);
         }
         if bytes > 0 {
-            self.running_time = now.since(started_at).max(self.running_time / 16 * 15);
-            let sample = now.since(started_at).as_secs_f64() / window_bytes as f64;
-            self.seconds_per_byte += (sample - self.seconds_per_byte) * SAMPLE_WEIGHT;
+            self.pace.record(now.since(started_at), window_bytes);
         }
     }
 }
@@ -302,7 +290,7 @@ mod tests {
     fn queue_is_short_from_the_first_refusal_until_a_calm_second() {
         for (seconds_per_mib, expected) in [(0.11, [25, 10, 10, 25]), (0.001, [128, 32, 32, 128])] {
             let mut queue = WriteQueue::<u64>::new(128 * MIB);
-            queue.seconds_per_byte = seconds_per_mib / MIB as f64;
+            (0..100).for_each(|_| queue.pace.record(SECOND.mul_f64(seconds_per_mib), MIB));
             let admitted = [0, 900, 1800, 2900].map(|millis| {
                 queue.waiting_bytes = 0;
                 while queue.try_admit_upload(MIB, 4 * SECOND, Nanos(millis * 1_000_000)) {

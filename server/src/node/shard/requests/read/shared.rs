@@ -2,7 +2,8 @@
 //!
 //! The reads of a key with the same quorum form a *series*. One read of the replicas runs at a time,
 //! and the next one serves all that have arrived meanwhile, each with its own excerpt. The running reads
-//! of all series have a window of bytes, by the size of the recent values; the others wait in line.
+//! of all series have a window of bytes, by the size of the recent values; the others wait in line,
+//! or are refused as "busy" if they could not finish in time.
 //!
 //! Invariant: a request shares only a read that has started after its arrival, so it misses no write
 //! that a read of its own would find. Decision 0087 has the reasons.
@@ -15,7 +16,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use coronet_lsm::env::TaskClass;
+use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Verdict;
@@ -32,8 +33,9 @@ use crate::node::map::{Map, new_map};
 use crate::node::message::{ClientReply, Operation};
 use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use crate::node::shard::error::{RequestError, write_error};
-use crate::node::shard::requests::backlog::{has_waited_too_long, measure_timeout};
+use crate::node::shard::requests::backlog::measure_timeout;
 use crate::node::shard::requests::outcome::count_known_acks;
+use crate::node::shard::requests::pace::Pace;
 use crate::node::shard::requests::router::{HashedKey, KeyTarget, RoutedRequest};
 use crate::node::shard::requests::verdict::describe_failure;
 use crate::node::shard::store::OpenKeyspace;
@@ -83,6 +85,7 @@ struct Running {
     /// The whole copy, while the fast path has only the excerpt of one of several members.
     own_copy: Option<Vec<u8>>,
     expected_bytes: usize,
+    started_at: Nanos,
     result: Option<ReadResult>,
     task: Option<Waker>,
 }
@@ -94,6 +97,7 @@ pub(in crate::node::shard::requests) struct SharedReads<E: NodeEnv> {
     line: RefCell<VecDeque<SharedRead<E>>>,
     running_bytes: Cell<usize>,
     expected_size: RefCell<ExpectedSize>,
+    pace: RefCell<Pace>,
     last_id: Cell<u64>,
 }
 
@@ -106,6 +110,7 @@ impl<E: NodeEnv> SharedReads<E> {
             line: RefCell::default(),
             running_bytes: Cell::new(0),
             expected_size: RefCell::default(),
+            pace: RefCell::default(),
             last_id: Cell::new(0),
         }
     }
@@ -181,6 +186,16 @@ impl<E: NodeEnv> SharedReads<E> {
         self.running_bytes.get() < WINDOW_BYTES
     }
 
+    fn can_admit(&self, timeout: Duration) -> bool {
+        let bytes_ahead = self.line.borrow().len() * self.expected_size.borrow().bytes();
+        let pace = self.pace.borrow();
+        pace.estimate_wait(bytes_ahead) <= pace.limit_expected_wait(timeout)
+    }
+
+    fn has_waited_too_long(&self, reply: &PendingReply, now: Nanos) -> bool {
+        now.since(reply.to.arrived) >= self.pace.borrow().limit_wait(measure_timeout(reply))
+    }
+
     fn pop_line(&self) -> Option<SharedRead<E>> {
         let next = self.line.borrow_mut().pop_front_if(|_| self.has_room())?;
         Some(SharedRead { members: self.take_waiting(&next.series), ..next })
@@ -194,7 +209,7 @@ impl<E: NodeEnv> Reads<E> {
         routed: &RoutedRequest<'_, E>,
         reply: &PendingReply,
         get: GetRequest,
-    ) {
+    ) -> Result<(), RequestError> {
         let RoutedRequest { request, keyspace, key } = *routed;
         let series = Series {
             keyspace: keyspace.id,
@@ -207,7 +222,12 @@ impl<E: NodeEnv> Reads<E> {
         let client = request.build_client_reply(keyspace, key.hash, reply);
         let member = Member { client, request: get };
         if let Some(waiting) = self.shared.waiting.borrow_mut().get_mut(&series) {
-            return waiting.push(member);
+            waiting.push(member);
+            return Ok(());
+        }
+        if !self.shared.can_admit(measure_timeout(reply)) {
+            count(&self.context.counters().requests_shed);
+            return Err(RequestError::overloaded());
         }
         self.shared.waiting.borrow_mut().insert(series.clone(), vec![member]);
         let keyspace = Rc::clone(keyspace);
@@ -215,14 +235,15 @@ impl<E: NodeEnv> Reads<E> {
         self.shared.line.borrow_mut().push_back(read);
         // With room, the line has no other read.
         self.shared.pop_line().into_iter().for_each(|read| self.start_shared(read));
+        Ok(())
     }
 
     /// Sends refusals, so no connection may be borrowed.
     fn start_waiting(self: &Rc<Self>) {
         while let Some(mut read) = self.shared.pop_line() {
             let now = self.context.env().now();
-            for late in read.members.extract_if(.., |it| has_waited_too_long(&it.client.reply, now))
-            {
+            let is_late = |it: &mut Member| self.shared.has_waited_too_long(&it.client.reply, now);
+            for late in read.members.extract_if(.., is_late) {
                 count(&self.context.counters().requests_shed);
                 self.connections.send_error(&late.client.reply, &RequestError::overloaded());
             }
@@ -250,7 +271,7 @@ impl<E: NodeEnv> Reads<E> {
         let proxy = ClientReply { reply, prefix: client.prefix.clone(), ..*client };
         let expected_bytes = self.shared.expected_size.borrow().bytes().min(client.reply.to.cost);
         self.shared.running_bytes.update(|total| total + expected_bytes);
-        let mut running = Running { expected_bytes, ..Running::default() };
+        let mut running = Running { expected_bytes, started_at: env.now(), ..Running::default() };
         match self.ask_replicas(&read, proxy, request) {
             Ok(own_copy) => running.own_copy = own_copy,
             Err(error) => {
@@ -303,9 +324,13 @@ impl<E: NodeEnv> Reads<E> {
         self.start_waiting();
         self.shared.wait_for_result(id).await;
         let running = self.shared.running.borrow_mut().remove(&id);
-        let Some(Running { result: Some(result), expected_bytes, .. }) = running else { return };
+        let Some(Running { result: Some(result), expected_bytes, started_at, .. }) = running else {
+            return;
+        };
         if let Ok(object) = &result.object {
             self.shared.expected_size.borrow_mut().record(object.as_ref().map_or(0, Vec::len));
+            let window_bytes = WINDOW_BYTES.max(self.shared.running_bytes.get());
+            self.shared.pace.borrow_mut().record(env.now().since(started_at), window_bytes);
         }
         for (at, member) in members.iter().enumerate() {
             if at > 0 {
