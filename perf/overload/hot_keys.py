@@ -3,7 +3,7 @@
 
     perf/overload/hot_keys.py [DIR]
 
-DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes a minute.
+DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes two minutes.
 """
 
 import pathlib
@@ -19,6 +19,9 @@ from local_nodes import PORT, Nodes, start_empty_nodes
 
 RESP_PORT = int(PORT) + 7
 ROUNDS = 3
+# The speed of a shared machine drifts, so the two rates are compared turn by turn.
+TURNS = 15
+TURN_SECONDS = 2
 SECONDS = 4
 SET_MEMBERS = 20_000
 HASH_FIELDS = 10_000
@@ -115,10 +118,11 @@ def count_changes(addition: str, removal: str) -> tuple[float, int]:
 def main(build: pathlib.Path) -> bool:
     with start_empty_nodes(build, 3, options=["--resp", str(RESP_PORT)]) as nodes:
         time.sleep(5)  # for the raise of the cluster version
-        rounds = [
-            [sum(count_transactions(48, key)) / SECONDS for key in (str, lambda _: "hot")] for _ in range(ROUNDS)
+        turns = [
+            [sum(count_transactions(48, key, seconds=TURN_SECONDS)) for key in (str, lambda _: "hot")]
+            for _ in range(TURNS)
         ]
-        distinct, hot = (statistics.median(rates) for rates in zip(*rounds, strict=True))
+        low, gain, high = statistics.quantiles(hot / distinct for distinct, hot in turns)
         served = count_transactions(CROWD, lambda _: "hot")
         for start in range(0, SET_MEMBERS, 2000):
             call(connect(0), "SADD set " + " ".join(f"member{number:07}" for number in range(start, start + 2000)))
@@ -132,12 +136,12 @@ def main(build: pathlib.Path) -> bool:
         }
     spread = max(served) / max(min(served), 1)
     print("| figure | result | limit |\n|---|---|---|")
-    print(f"| transactions on one key over those on 48 | {hot / distinct:.1f}: {hot:.0f}/s, {distinct:.0f}/s | 2 |")
+    print(f"| transactions on one key over those on 48 | {gain:.2f}; quartiles {low:.2f} to {high:.2f} | 2 |")
     print(f"| service of the best node's clients over that of the worst, {CROWD} on one key | {spread:.2f} | 1.3 |")
     print(f"| CPU time before a PING is answered, beside {CROWD} SADDs or SREMs of a set | {ping:.0f} ms | 20 ms |")
     for name, (rate, errors) in churn.items():
         print(f"| {name} of one large value through all nodes | {rate:.0f}/s, {errors} errors | no error |")
-    return hot >= 2 * distinct and spread <= 1.3 and ping <= 20 and not any(errors for _, errors in churn.values())
+    return gain >= 2 and spread <= 1.3 and ping <= 20 and not any(errors for _, errors in churn.values())
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
-//! Which connections the shell should read in batches.
+//! Which connections the shell should read in batches, and how long reads wait for a replica.
 
 use std::time::Duration;
 
 use coronet_net::RequestHeader;
 use coronet_net::codec::{PutBody, Request};
+use coronet_server::node::Operation;
 
-use crate::support::{Conn, TestNode};
+use crate::support::{Conn, TestNode, build_config};
 
 const LATENCY: Duration = Duration::from_millis(160);
 
@@ -64,4 +65,36 @@ fn refusals_in_a_flood_of_reads_lengthen_a_rest_up_to_the_wait_of_a_read() {
         let (refusals, rest) = send_reads(conn, count);
         assert!(refusals == count && (rest.unwrap() - share).abs() < 0.01, "{refusals} {rest:?}");
     }
+}
+
+#[test]
+fn read_asks_further_replicas_later_in_a_flood() {
+    let mut config = build_config(2);
+    config.replicas = 3;
+    let node = TestNode::with(config);
+    let conn = node.connect_client(0);
+    let (local, remote) = (&node.find_key(0, 0), &node.find_key(1, 0));
+    let send_read = |key, deadline_us| {
+        let mut header = RequestHeader { deadline_us, ..conn.header() };
+        header.consistency.monotonic = true;
+        conn.send(&header, &Request::Get { key });
+    };
+    let measure_failover = || {
+        send_read(local, 5_000_000);
+        let Operation::Get { request, .. } = node.take_coordinated().remove(0).operation else {
+            panic!("no read");
+        };
+        (request.failover_at + 5_000_000 - request.deadline + 500) / 1000
+    };
+    node.tick_after(Duration::from_secs(6));
+    send_read(remote, 200_000);
+    node.advance_time(LATENCY);
+    while node.deliver_messages() {}
+    assert_eq!(conn.take_replies().len(), 1);
+    node.pretend_replicas();
+
+    assert_eq!(measure_failover(), 100);
+    (0..100).for_each(|_| send_read(remote, 200_000));
+    assert!(!conn.take_replies().is_empty());
+    assert_eq!(u128::from(measure_failover()), 3 * LATENCY.as_millis());
 }

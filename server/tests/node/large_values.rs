@@ -109,15 +109,42 @@ fn refused_upload_is_ignored_only_with_the_next_of_ascending_ids() {
 }
 
 #[test]
-fn stalled_uploads_give_way() {
+fn stalled_uploads_give_way_and_are_busy() {
     let node = start_node(1);
-    start_uploads(&node, ROOM);
+    let stalled = start_uploads(&node, ROOM);
     node.tick_after(Duration::from_secs(1));
     for (conn, last) in start_uploads(&node, ROOM) {
         conn.send_bytes(&[last]);
         assert_eq!(take_statuses(&node, &conn), [Status::Ok]);
     }
-    assert_eq!(count_evictions(&node), ROOM as u64);
+    for (conn, last) in stalled {
+        conn.send_bytes(&[last]);
+        assert_eq!(take_statuses(&node, &conn), [BUSY]);
+        assert_eq!(conn.get(b"other").status(), Status::NotFound);
+    }
+    assert_eq!(count_evictions(&node), 0);
+}
+
+/// The value would write the key if its remainder were taken for requests.
+#[test]
+fn stalled_upload_of_a_front_end_is_busy_and_skipped_whole() {
+    let value = "SET k 12\r\n".repeat(VALUE_BYTES / 10);
+    let resp = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${VALUE_BYTES}\r\n{value}\r\nGET k\r\n");
+    let head = "/kv/k HTTP/1.1\r\nHost: localhost\r\n";
+    let http = format!("PUT {head}Content-Length: {VALUE_BYTES}\r\n\r\n{value}GET {head}\r\n");
+    for (protocol, text, absent) in
+        [(FrontEndProtocol::Resp, resp, "$-1"), (FrontEndProtocol::Http, http, "HTTP/1.1 404")]
+    {
+        let node = start_node(1);
+        let conn = node.connect_as(0, ConnKind::FrontEnd(protocol));
+        let (start, rest) = text.split_at(VALUE_BYTES - 5000);
+        start.as_bytes().chunks(7001).for_each(|piece| conn.send_bytes(piece));
+        node.tick_after(Duration::from_secs(1));
+        start_uploads(&node, ROOM);
+        let replies = conn.exchange_text(rest);
+        assert!(replies.contains("not applied") && replies.contains(absent), "{replies}");
+        assert_eq!((count_evictions(&node), conn.take_state().close_after), (0, false));
+    }
 }
 
 #[test]

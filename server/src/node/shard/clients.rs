@@ -30,7 +30,7 @@ impl<E: NodeEnv> Shard<E> {
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
         self.inner.intake.receive_input(conn, bytes);
         self.inner.context.flush_batches();
-        self.inner.connections.evict_connections();
+        self.inner.intake.reclaim_buffers();
     }
 
     /// The client has closed its sending side and may still read: the connection closes once its
@@ -56,7 +56,7 @@ impl<E: NodeEnv> Shard<E> {
     /// The next connection with output or a new state, once per change.
     pub fn next_dirty(&self) -> Option<ConnId> {
         self.inner.context.flush_batches();
-        self.inner.connections.evict_connections();
+        self.inner.intake.reclaim_buffers();
         self.inner.connections.table().next_dirty()
     }
 

@@ -253,6 +253,15 @@ impl Connection {
         self.is_stalled
     }
 
+    /// Whether the input is only the start of an upload, from a client that would read a refusal.
+    pub(super) fn has_stalled_upload(&self, limits: &Limits) -> bool {
+        self.is_stalled
+            && self.has_partial_request()
+            && self.input.len() < self.upload_bytes
+            && self.output_len() + self.sending_bytes < MIN_LARGE_BYTES
+            && !self.is_paused(limits)
+    }
+
     pub(super) fn check_progress(&mut self, now: Nanos) {
         if self.reported_pause && self.in_flight > 0 && self.sending_bytes == 0 {
             // The client waits for the node.

@@ -225,9 +225,14 @@ impl<E: NodeEnv> Connections<E> {
         }
     }
 
-    /// The client gets no error: it would follow the replies that the client does not read.
-    pub fn evict_connections(&self) {
-        while let Some(id) = self.table.choose_eviction() {
+    /// The client gets no error: it would follow the replies that the client does not read. Stops at
+    /// a connection with a stalled upload and returns it, because the intake can refuse that.
+    pub fn evict_connections(&self) -> Option<ConnId> {
+        loop {
+            let id = self.table.choose_eviction()?;
+            if self.table.get(id)?.has_stalled_upload(self.table.current_limits()) {
+                return Some(id);
+            }
             let conn = self.remove_connection(id);
             self.table.record_eviction(id);
             self.context.env().output_ready();

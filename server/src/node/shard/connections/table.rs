@@ -4,8 +4,8 @@
 //! of that, each connection is *throttled*: it waits for its own replies after 64 KiB. A large request
 //! or value that does not fit is refused, unless it would fit without the *stalled* connections, whose
 //! clients have stopped in the middle of a request or reply. While the buffers exceed the limit, the
-//! connection with the largest ones is *evicted*, a stalled one first. Input that only waits for the
-//! node gets a margin.
+//! connection with the largest ones is *evicted*, a stalled one first. One that has stalled in a request
+//! only has that refused. Input that only waits for the node gets a margin.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;

@@ -1,7 +1,8 @@
 //! Admits or refuses an *upload*, a large request, as soon as its length is known.
 //!
 //! An admitted one has its whole length reserved in the client buffers. A refused one is
-//! dropped as it arrives, so it takes no memory, and the connection stays usable.
+//! dropped as it arrives, so it takes no memory, and the connection stays usable. An admitted one is
+//! refused after all if its client has stalled and others need its room.
 
 use coronet_lsm::env::Nanos;
 use coronet_net::frame::PartialFrame;
@@ -33,14 +34,40 @@ impl<E: NodeEnv> Intake<E> {
             conn.reserve_upload(bytes, now);
             return true;
         }
+        self.refuse_upload(conn, start);
+        false
+    }
+
+    /// Brings the buffers of the clients back within their limit.
+    #[inline]
+    pub fn reclaim_buffers(&self) {
+        while let Some(id) = self.connections.evict_connections() {
+            self.drop_stalled_upload(id);
+        }
+    }
+
+    #[cold]
+    fn drop_stalled_upload(&self, id: ConnId) {
+        let Some(mut conn) = self.connections.table().get(id) else { return };
+        let (input, now) = (conn.take_input(), self.context.env().now());
+        conn.finish_upload();
+        self.refuse_upload(&mut conn, &input);
+        let used = self.execute_input(&mut conn, id, &input, now);
+        conn.return_input(input, used, now);
+        self.connections.table().mark_dirty(&mut conn, id);
+        self.context.env().output_ready();
+    }
+
+    fn refuse_upload(&self, conn: &mut Connection, start: &[u8]) {
         count(&self.context.counters().requests_shed);
         match &mut conn.front_end {
             Some(front_end) => {
                 front_end.refuse_partial_request(start, &RequestError::overloaded().text);
             }
-            None => conn.skipped_frame = frame.map(|frame| start_skipping(conn, frame)),
+            None => {
+                conn.skipped_frame = PartialFrame::parse(start).map(|it| start_skipping(conn, it))
+            }
         }
-        false
     }
 
     pub fn count_ignored_bytes(&self, id: ConnId) -> usize {
