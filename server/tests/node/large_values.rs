@@ -283,3 +283,22 @@ fn writes_are_busy_while_64_mib_wait_for_the_core_of_their_keys() {
     let refused = clients.iter().flat_map(Conn::take_replies).filter(|it| it.status() == BUSY);
     assert_eq!(1200 - refused.count(), (64_usize << 20).div_ceil(frame.len()));
 }
+
+#[test]
+fn large_read_that_has_spent_its_time_in_a_pipeline_is_busy() {
+    for (seconds, expected) in [(1, &[Status::NotFound][..]), (8, &[Status::NotFound, BUSY])] {
+        let mut config = build_config(2);
+        (config.replicas, config.limits.max_in_flight) = (3, 1);
+        config.limits.max_value_bytes = 60 << 10;
+        let node = TestNode::with(config);
+        let (conn, key) = (node.connect_client(0), &node.find_key(0, 0));
+        conn.put(key, &vec![7; VALUE_BYTES]);
+        conn.send(&conn.header(), &Request::Get { key: &node.find_key(1, 0) });
+        conn.send(&conn.header(), &Request::Get { key });
+        node.advance_time(Duration::from_secs(seconds));
+        node.settle();
+        node.pretend_replicas();
+        let replies = [(); 2].into_iter().flat_map(|()| conn.take_replies());
+        assert_eq!(Vec::from_iter(replies.map(|reply| reply.status())), expected);
+    }
+}

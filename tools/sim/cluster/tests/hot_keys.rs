@@ -451,8 +451,8 @@ fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_onc
     keys.chunks(8).for_each(|keys| drop(put_all(&script, keys, 512 << 10, &header)));
     set_delay(&script, 350_000);
     let env = &script.world.sim.node_env("clients");
-    let header = RequestHeader { deadline_us: 2_000_000, ..RequestHeader::new(Op::Get, 0) };
-    let read_all = || {
+    let read_all = |deadline_us| {
+        let header = RequestHeader { deadline_us, ..RequestHeader::new(Op::Get, 0) };
         let start = env.now();
         script.world.sim.block_on(join_all(keys.iter().map(async |key| {
             let reply = script.send(0, &Request::Get { key }, &header, None).await;
@@ -460,12 +460,14 @@ fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_onc
         })))
     };
     let busy = Status::Error(ErrorCode::Busy);
-    let (first, second) = (read_all(), read_all());
+    let (first, second) = (read_all(2_000_000), read_all(2_000_000));
     for outcomes in [&first, &second] {
         assert!(outcomes.iter().all(|it| [Status::Ok, busy].contains(&it.0)), "{outcomes:?}");
         assert!(outcomes.iter().filter(|it| it.0 == Status::Ok).count() >= 64, "{outcomes:?}");
     }
     assert!(second.contains(&(busy, true)), "{second:?}");
+    let hopeless = read_all(600_000);
+    assert!(hopeless.iter().filter(|it| **it != (busy, true)).count() <= 40, "{hopeless:?}");
 }
 
 /// The last write of host 0 waits for the window while one of host 1 passes it.

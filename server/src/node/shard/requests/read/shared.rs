@@ -186,14 +186,19 @@ impl<E: NodeEnv> SharedReads<E> {
         self.running_bytes.get() < WINDOW_BYTES
     }
 
-    fn can_admit(&self, timeout: Duration) -> bool {
-        let bytes_ahead = self.line.borrow().len() * self.expected_size.borrow().bytes();
-        let pace = self.pace.borrow();
-        pace.estimate_wait(bytes_ahead) <= pace.limit_expected_wait(timeout)
+    /// The running reads count too, because a full window can take longer than a short timeout.
+    fn estimate_wait(&self, reply: &PendingReply, reads_ahead: usize, now: Nanos) -> Duration {
+        let bytes = self.running_bytes.get() + reads_ahead * self.expected_size.borrow().bytes();
+        now.since(reply.to.arrived) + self.pace.borrow().estimate_wait(bytes)
     }
 
-    fn has_waited_too_long(&self, reply: &PendingReply, now: Nanos) -> bool {
-        now.since(reply.to.arrived) >= self.pace.borrow().limit_wait(measure_timeout(reply))
+    fn can_admit(&self, reply: &PendingReply, now: Nanos) -> bool {
+        let max_wait = self.pace.borrow().limit_expected_wait(measure_timeout(reply));
+        self.estimate_wait(reply, self.line.borrow().len(), now) <= max_wait
+    }
+
+    fn can_start(&self, reply: &PendingReply, now: Nanos) -> bool {
+        self.estimate_wait(reply, 0, now) <= self.pace.borrow().limit_wait(measure_timeout(reply))
     }
 
     fn pop_line(&self) -> Option<SharedRead<E>> {
@@ -225,7 +230,7 @@ impl<E: NodeEnv> Reads<E> {
             waiting.push(member);
             return Ok(());
         }
-        if !self.shared.can_admit(measure_timeout(reply)) {
+        if !self.shared.can_admit(reply, request.now) {
             count(&self.context.counters().requests_shed);
             return Err(RequestError::overloaded());
         }
@@ -242,7 +247,7 @@ impl<E: NodeEnv> Reads<E> {
     fn start_waiting(self: &Rc<Self>) {
         while let Some(mut read) = self.shared.pop_line() {
             let now = self.context.env().now();
-            let is_late = |it: &mut Member| self.shared.has_waited_too_long(&it.client.reply, now);
+            let is_late = |it: &mut Member| !self.shared.can_start(&it.client.reply, now);
             for late in read.members.extract_if(.., is_late) {
                 count(&self.context.counters().requests_shed);
                 self.connections.send_error(&late.client.reply, &RequestError::overloaded());
@@ -329,9 +334,9 @@ impl<E: NodeEnv> Reads<E> {
         };
         if let Ok(object) = &result.object {
             self.shared.expected_size.borrow_mut().record(object.as_ref().map_or(0, Vec::len));
-            let window_bytes = WINDOW_BYTES.max(self.shared.running_bytes.get());
-            self.shared.pace.borrow_mut().record(env.now().since(started_at), window_bytes);
         }
+        let window_bytes = WINDOW_BYTES.max(self.shared.running_bytes.get());
+        self.shared.pace.borrow_mut().record(env.now().since(started_at), window_bytes);
         for (at, member) in members.iter().enumerate() {
             if at > 0 {
                 env.coop().await;
