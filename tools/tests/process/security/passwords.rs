@@ -128,8 +128,11 @@ fn password_changes_under_load_as_the_manual_says_and_no_request_fails() {
     std::thread::scope(|scope| {
         let old_load = cluster.start_load(scope, &site.password, &old_rounds);
         cluster.copy_users(&[0, 1]);
-        let status = wait_for_status(site, 5, "two passwords on 2 of 3 nodes");
-        assert!(status.contains(&format!("ATTENTION {third}: its users differ")), "{status}");
+        // The cores of a node adopt the file within a tick, so either line can come first.
+        wait_until("only the third node differs", || {
+            wait_for_status(site, 5, "two passwords on 2 of 3 nodes")
+                .contains(&format!("ATTENTION {third}: its users differ"))
+        });
         wait_for_whole_round(&old_rounds);
 
         // A client that gets the password too early is served by the nodes that know it.
