@@ -150,11 +150,8 @@ impl<E: Env> KeyspaceTree<E> {
     /// Flushes everything written before this call.
     pub async fn flush(&self) -> Result<()> {
         self.check_readable()?;
-        self.memtables.borrow_mut().rotate_memtable(self.engine.now_micros());
-        self.report_active_bytes();
+        self.rotate_memtable();
         let Some(target) = self.memtables.borrow().immutable_through() else { return Ok(()) };
-        self.update_pressure();
-        self.flusher.wake_task();
         let failures = self.flush_health().failures();
         loop {
             let epoch = self.progress.epoch();
@@ -228,6 +225,7 @@ impl<E: Env> KeyspaceTree<E> {
         let retry = async |error| self.wait_manifest_retry(self.flush_health(), error).await;
         self.versions.apply_change(change, self.wal.last_seq(), retry).await?;
         self.memtables.borrow_mut().remove_flushed();
+        self.engine.recount_backlog();
         self.engine.release_wal(floor);
         mark(Mark::Flush);
         self.compactor.extend_burst(self.env.now(), self.options().memtable_bytes);

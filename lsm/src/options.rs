@@ -15,6 +15,7 @@ pub struct Options {
     pub memtable_bytes: usize,
     /// Immutable memtables that may wait for their flush. When there are this many, commits slow
     /// down as the active memtable fills, and writes fail as busy when it exceeds twice its size.
+    /// All keyspaces share the memory of so many full memtables.
     pub max_immutable_memtables: usize,
     /// An [`Ingestion`](crate::Ingestion) of fewer bytes goes through the WAL: each run in level 0
     /// brings the next compaction closer, however small it is.

@@ -7,7 +7,7 @@ use coronet_lsm::env::Env;
 use coronet_lsm::{
     Engine, Error, Keyspace, KeyspaceId, KeyspaceOptions, Options, ScanRange, SyncMode, WriteBatch,
 };
-use coronet_sim::{Sim, SimEnv};
+use coronet_sim::{Faults, Sim, SimEnv};
 use engine_support::{
     DIR, TestEngine, list_files, make_key, make_value, open_engine, put_entry, write_batch,
 };
@@ -168,6 +168,52 @@ fn keyspaces_share_the_memtable_budget() {
         }
         assert!(engine.stats().flushes >= 3);
     });
+}
+
+#[test]
+fn keyspaces_share_the_memory_that_waits_for_flushes_and_a_drop_or_a_flush_frees_it() {
+    for is_dropped in [false, true] {
+        let sim = Sim::new(4);
+        let env = sim.node_env("a");
+        let options =
+            Options { memtable_bytes: 256 << 10, max_wal_bytes: 64 << 20, ..Options::tiny() };
+        sim.block_on(async {
+            let engine = open_engine(&env, options.clone()).await;
+            let path_contains = Some(".sst".to_owned());
+            env.disk().set_faults(Faults {
+                write_error: 1_000_000,
+                path_contains,
+                ..Faults::none()
+            });
+            let mut written = Vec::new();
+            for id in (1..=8).map(KeyspaceId) {
+                let keyspace =
+                    engine.create_keyspace(id, KeyspaceOptions::default()).await.unwrap();
+                for n in 0..300 {
+                    match keyspace.put(&make_key(n), &make_value(n, 1000)) {
+                        Ok(commit) => written.push((commit.await.map(|_| id).unwrap(), n)),
+                        Err(error) => assert!(matches!(error, Error::Busy { .. }), "{error}"),
+                    }
+                }
+            }
+            // The last write may add a chunk.
+            let stats = engine.stats();
+            assert!(stats.memtable_bytes < 5 * (256 << 10), "{} bytes", stats.memtable_bytes);
+            assert!(stats.write_stall_micros > 0 && written.len() >= 500, "{}", written.len());
+            if is_dropped {
+                engine.drop_keyspace(KeyspaceId(1)).await.unwrap();
+                written.retain(|(id, _)| id.0 > 1);
+            } else {
+                env.disk().set_faults(Faults::none());
+                env.sleep(Duration::from_secs(5)).await;
+            }
+            engine.keyspace(A).unwrap().put(b"k", b"v").unwrap().await.unwrap();
+            for (id, n) in written {
+                let found = engine.keyspace(id).unwrap().get(&make_key(n)).await.unwrap();
+                assert_eq!(found, Some(make_value(n, 1000)));
+            }
+        });
+    }
 }
 
 #[test]

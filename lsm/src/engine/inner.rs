@@ -58,6 +58,8 @@ pub(crate) struct EngineInner<E: Env> {
     pub locations: RecentLocations<E>,
     /// Memory of all active memtables, bytes.
     pub active_bytes: Cell<usize>,
+    /// That of all immutable ones, if they fill [`Options::max_immutable_memtables`]; otherwise 0.
+    pub backlog_bytes: Cell<usize>,
     pub closing: Cell<bool>,
 }
 
@@ -157,6 +159,41 @@ impl<E: Env> EngineInner<E> {
     /// Updates the sum after the active memtable of one keyspace grew or shrank.
     pub fn replace_active_bytes(&self, before: usize, now: usize) {
         self.active_bytes.set(self.active_bytes.get() + now - before);
+        if self.has_flush_backlog() {
+            self.wal.throttle().set_shared_fill(self.memory_fill());
+        }
+    }
+
+    /// Call after a keyspace has gained or lost an immutable memtable.
+    pub fn recount_backlog(&self) {
+        let (mut count, mut bytes) = (0, 0);
+        for tree in self.all_trees() {
+            let memtables = tree.memtables.borrow();
+            count += memtables.immutable_count();
+            bytes += memtables.bytes() - memtables.active_bytes();
+        }
+        let Options { memtable_bytes, max_immutable_memtables: max_count, .. } = *self.options;
+        let is_full = count >= max_count && bytes / max_count >= memtable_bytes;
+        self.backlog_bytes.set(if is_full { bytes } else { 0 });
+        self.wal.throttle().set_shared_fill(if is_full { self.memory_fill() } else { 0.0 });
+    }
+
+    /// Whether full memtables must stay active until a flush of any keyspace has ended.
+    #[inline]
+    pub fn has_flush_backlog(&self) -> bool {
+        self.backlog_bytes.get() > 0
+    }
+
+    /// Whether the memtables of all keyspaces have used up their memory. The active ones retain their
+    /// budget, so that an engine takes writes after a long replay.
+    #[inline]
+    pub fn is_memory_exhausted(&self) -> bool {
+        self.has_flush_backlog() && self.is_memory_full() && {
+            let Options { memtable_bytes, max_immutable_memtables, .. } = *self.options;
+            let margin = (2 * memtable_bytes).max(self.options.max_batch_bytes().min(64 << 20));
+            self.backlog_bytes.get() + self.active_bytes.get()
+                > max_immutable_memtables * memtable_bytes + margin
+        }
     }
 
     /// The size of the next read or write of a flush or compaction.
@@ -175,7 +212,7 @@ impl<E: Env> EngineInner<E> {
 
     /// Makes the largest active memtable immutable if all of them together exceed the budget.
     pub fn rotate_largest_memtable(&self) {
-        if !self.is_memory_full() {
+        if !self.is_memory_full() || self.has_flush_backlog() {
             return;
         }
         let trees = self.all_trees();

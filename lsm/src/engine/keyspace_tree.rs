@@ -147,9 +147,9 @@ impl<E: Env> KeyspaceTree<E> {
         let memtables = self.memtables.borrow();
         let options = self.options.borrow();
         let limit = options.memtable_bytes * 2 + options.max_batch_bytes().min(64 << 20);
-        if memtables.immutable_count() >= options.max_immutable_memtables
-            && memtables.active_bytes() > limit
-        {
+        let is_exhausted = memtables.immutable_count() >= options.max_immutable_memtables
+            && memtables.active_bytes() > limit;
+        if is_exhausted || self.engine.is_memory_exhausted() {
             return Err(Error::Busy { retry_after_ms: 100 });
         }
         Ok(())
@@ -179,7 +179,7 @@ impl<E: Env> KeyspaceTree<E> {
         let previous_bytes = self.reported_bytes.get();
         self.report_active_bytes();
         let options = self.options();
-        if self.reported_bytes.get() >= options.memtable_bytes {
+        if self.reported_bytes.get() >= options.memtable_bytes && !self.engine.has_flush_backlog() {
             self.rotate_memtable_if_room();
         } else if self.engine.is_memory_full() {
             self.engine.rotate_largest_memtable();
@@ -240,13 +240,16 @@ impl<E: Env> KeyspaceTree<E> {
     /// Makes the active memtable immutable and requests its flush, unless
     /// [`Options::max_immutable_memtables`] is reached.
     pub fn rotate_memtable_if_room(&self) {
-        let mut memtables = self.memtables.borrow_mut();
-        if memtables.immutable_count() >= self.options.borrow().max_immutable_memtables {
-            return;
+        if self.memtables.borrow().immutable_count() < self.options().max_immutable_memtables {
+            self.rotate_memtable();
         }
-        memtables.rotate_memtable(self.engine.now_micros());
-        drop(memtables);
+    }
+
+    pub fn rotate_memtable(&self) {
+        self.memtables.borrow_mut().rotate_memtable(self.engine.now_micros());
         self.report_active_bytes();
+        self.engine.recount_backlog();
+        self.update_pressure();
         self.flusher.wake_task();
     }
 

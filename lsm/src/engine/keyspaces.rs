@@ -95,6 +95,7 @@ impl<E: Env> Engine<E> {
         tree.wait_stopped().await;
         inner.wal.throttle().remove(id);
         inner.wal.pacer().remove(id);
+        inner.recount_backlog();
         let edit = VersionEdit { dropped: vec![id], ..VersionEdit::default() };
         inner.commit_edit(edit, FloorChange::Dropped(id)).await?;
         tree.versions.drop_tables(&inner.env).await;

@@ -196,6 +196,7 @@ async fn recover_engine<E: Env>(
         huge_reads: Default::default(),
         locations: RecentLocations::new(),
         active_bytes: Cell::new(0),
+        backlog_bytes: Cell::new(0),
         alerts: Rc::default(),
         closing: Cell::new(false),
     });
@@ -215,6 +216,7 @@ async fn recover_engine<E: Env>(
         anchors.lost.iter().for_each(|(_, error)| report_lost_anchor(&tree, error));
         start_keyspace(&engine, tree);
     }
+    engine.recount_backlog();
     for (keyspace, error) in &opened.damaged {
         let tree = engine.tree(*keyspace)?;
         report_damaged_table(&tree, error);

@@ -58,6 +58,8 @@ pub(crate) struct WriteThrottle {
     keyspaces: RefCell<BTreeMap<KeyspaceId, Pressures>>,
     /// The maxima of all keyspaces.
     pressures: Cell<Pressures>,
+    /// The memory pressure of all keyspaces together.
+    shared_fill: Cell<f64>,
     /// Decaying sums over the steps of compactions.
     compacted_bytes: Cell<f64>,
     compaction_seconds: Cell<f64>,
@@ -95,9 +97,15 @@ impl WriteThrottle {
         self.update_maxima();
     }
 
+    /// The fill of all active memtables while none may become immutable; otherwise 0.
+    pub fn set_shared_fill(&self, fill: f64) {
+        self.shared_fill.set(fill.min(1.0));
+        self.update_maxima();
+    }
+
     fn update_maxima(&self) {
-        self.pressures
-            .set(self.keyspaces.borrow().values().fold(Pressures::default(), Pressures::max));
+        let shared = Pressures { memory: self.shared_fill.get(), ..Pressures::default() };
+        self.pressures.set(self.keyspaces.borrow().values().fold(shared, Pressures::max));
     }
 
     /// Records a step of a compaction, which has read `bytes`.
