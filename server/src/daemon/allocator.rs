@@ -1,4 +1,5 @@
-//! The allocator of `coronetd`: mimalloc that counts memory in use and returns none to the system.
+//! The allocator of `coronetd`: mimalloc that counts memory in use, and returns none to the system
+//! while the process is within its [`resident`] limit.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -7,6 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crossbeam_utils::CachePadded;
 use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t};
 use mimalloc::MiMalloc;
+
+use super::resident::{self, MAX_RETAINED_BLOCK_BYTES};
 
 /// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
 /// the system; never if negative.
@@ -100,6 +103,12 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         record_usage(layout.size(), 0);
+        if layout.size() > MAX_RETAINED_BLOCK_BYTES
+            && let Some(limit) = resident::get_limit()
+        {
+            // SAFETY: the caller has given up the block, and mimalloc does not have it yet.
+            unsafe { limit.return_if_exceeded(block, layout.size()) };
+        }
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.dealloc(block, layout) }
     }

@@ -7,7 +7,7 @@ use std::ffi::{c_int, c_void};
 use std::ops::Range;
 use std::ptr::null_mut;
 
-use super::prefault;
+use super::{prefault, resident};
 use crate::config::memory::read_memory_limit;
 use crate::machine::Machine;
 use crate::rt::log_line;
@@ -32,6 +32,7 @@ unsafe extern "C" {
 
 /// Call it before the cores start.
 pub(super) fn prepare_memory(core_cpus: &[usize], sized_bytes: u64) {
+    resident::set_limit(sized_bytes);
     let machine = Machine::read_cpus();
     let nodes = machine.list_numa_nodes(core_cpus);
     if nodes.len() <= 1 {

@@ -20,6 +20,7 @@ mod local_memory;
 mod logins;
 mod prefault;
 mod requirements;
+mod resident;
 mod run;
 mod security;
 mod service_manager;
