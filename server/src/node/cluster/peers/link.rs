@@ -63,6 +63,8 @@ pub(super) struct PeerLink {
     /// An incomplete frame.
     pub(super) input: Vec<u8>,
     output: Vec<u8>,
+    /// The longest of the recent outputs; falls by 1/16 with each shorter one.
+    recent_output_bytes: usize,
     /// Offset of the unfinished batch in `output`.
     batch_start: Option<usize>,
     queue: VecDeque<QueuedRequest>,
@@ -100,6 +102,7 @@ impl PeerLink {
             opened: now,
             input: Vec::new(),
             output: Vec::new(),
+            recent_output_bytes: 0,
             batch_start: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -124,6 +127,13 @@ impl PeerLink {
         self.undelivered_bytes() > 0
             && !self.has_progressed
             && now.since(self.last_progress) >= time
+    }
+
+    /// Otherwise each link would retain twice the largest value that it has carried.
+    pub(super) fn shrink_input(&mut self) {
+        if self.input.is_empty() && self.input.capacity() > 2 * MAX_BATCH_BYTES {
+            self.input = Vec::new();
+        }
     }
 
     fn has_credit(&self) -> bool {
@@ -253,10 +263,11 @@ impl PeerLink {
         self.written += self.output.len() as u64;
         if into.is_empty() {
             std::mem::swap(into, &mut self.output);
-            // The next output is about as long, and a buffer that grows is copied.
-            let expected_bytes = into.len().min(MAX_RESERVED_BYTES);
-            if expected_bytes > self.output.capacity() {
-                self.output = Vec::with_capacity(expected_bytes.next_power_of_two());
+            // A buffer that grows is copied, and long outputs of requests follow short ones of responses.
+            self.recent_output_bytes =
+                into.len().clamp(self.recent_output_bytes / 16 * 15, MAX_RESERVED_BYTES);
+            if self.recent_output_bytes > self.output.capacity() {
+                self.output = Vec::with_capacity(self.recent_output_bytes.next_power_of_two());
             }
         } else {
             into.append(&mut self.output);
@@ -322,6 +333,16 @@ mod tests {
         let expected = request(3);
         link.take_output(&mut output);
         assert!(output.windows(expected.len()).any(|sent| sent == expected));
+    }
+
+    #[test]
+    fn input_buffer_of_a_large_frame_is_freed_after_that_frame() {
+        let mut link = PeerLink::new(LinkDirection::Inbound, NOW);
+        link.input = vec![0; 4 << 20];
+        link.shrink_input();
+        assert_eq!(link.input.drain(..).len(), 4 << 20);
+        link.shrink_input();
+        assert_eq!(link.input.capacity(), 0);
     }
 
     #[test]

@@ -278,6 +278,7 @@ impl PeerLinks {
         }
         for link in self.links.values_mut() {
             link.drop_expired_requests(now);
+            link.shrink_input();
         }
         if !self.tick_guard() {
             return Vec::new();
