@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Lets 300 Redis clients write and read values of 4 MB at once, on one node and on three.
+"""Lets 300 Redis clients write, read and extend values of 4 MB at once, on one node and on three.
 
     perf/overload/crowds.py [DIR]
 
 Exits with 1 if a request ends otherwise than served or "busy", if a load has no success, or if a node takes more
 memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020).
-Takes two minutes.
+Takes three minutes.
 """
 
 import collections
@@ -37,11 +37,13 @@ def run_client(node: int, command: str, keys: Iterator[str], end: float) -> list
     """Returns how each request has ended. A client that is refused pauses."""
     outcomes: list[str] = []
     value = bytearray(len(VALUE))
-    has_value = command != "GET"
+    name, *arguments = command.split()
+    has_value = command in ("SET", "SETNX")
     with socket.create_connection(("127.0.0.1", RESP_PORT + 10 * node), 60) as client, client.makefile("rb") as replies:
         for key in itertools.takewhile(lambda _: time.monotonic() < end, keys):
             try:
-                client.sendall(f"*{2 + has_value}\r\n${len(command)}\r\n{command}\r\n${len(key)}\r\n{key}\r\n".encode())
+                words = [f"${len(word)}\r\n{word}\r\n" for word in (name, key, *arguments)]
+                client.sendall(f"*{len(words) + has_value}\r\n{''.join(words)}".encode())
                 client.sendall(VALUE if has_value else b"")
                 line = replies.readline().decode()
                 length = int(line[1:]) + 2 if line.startswith("$4") else 0
@@ -64,6 +66,9 @@ def measure(build: pathlib.Path, count: int) -> bool:
         ("SET", "one"): itertools.repeat(STORED_KEYS[0]),
         ("SET", "many"): itertools.cycle(STORED_KEYS),
         ("SETNX", "many"): map(str, itertools.count()),
+        ("WATCH", "many"): itertools.cycle(STORED_KEYS),
+        ("SETNX short", "many"): itertools.cycle(STORED_KEYS),
+        ("EXPIRE 1000", "many"): itertools.cycle(STORED_KEYS),
     }
     is_right = True
     with start_empty_nodes(build, count, settings=SETTINGS, options=["--resp", str(RESP_PORT)]) as nodes:

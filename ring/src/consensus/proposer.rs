@@ -86,6 +86,8 @@ pub struct Proposer {
     /// its rounds, the way back to a forwarder, and the leader's queue after a failed shortcut.
     latest_start: Micros,
     forwarded_at: Micros,
+    /// The last request to a leader, or its last notice.
+    silent_since: Micros,
     forward_timeout: Micros,
     round_timeout: Micros,
     /// The reply if the operation ends now, and is not in doubt.
@@ -113,6 +115,7 @@ impl Proposer {
             started_at: None,
             latest_start: deadline,
             forwarded_at: 0,
+            silent_since: 0,
             forward_timeout: FORWARD_TIMEOUT + transfer_time,
             round_timeout: ROUND_TIMEOUT + transfer_time,
             error: None,
@@ -179,6 +182,10 @@ impl Proposer {
             Phase::Done => {}
             Phase::Finishing(_) => self.finish(effects),
             Phase::Forwarded(leader) | Phase::Inquiring(leader) => {
+                if !is_over && self.can_be_behind_large_rounds(*leader, world) {
+                    self.wakes_at = world.now + QUEUE_TIMEOUT;
+                    return;
+                }
                 self.on_response(*leader, None, world, effects)
             }
             Phase::Alone => self.on_lone_reply(None, world, effects),
@@ -232,6 +239,7 @@ impl Proposer {
             Phase::Forwarded(_) | Phase::Inquiring(_)
                 if response.as_ref().is_some_and(Reply::is_waiting) =>
             {
+                self.silent_since = world.now;
                 self.wakes_at = self.wakes_at.max(world.now + self.forward_timeout);
             }
             Phase::Forwarded(leader) if *leader == from => {
@@ -277,7 +285,9 @@ impl Proposer {
             }
             Some(Reply::Refused(error)) => {
                 self.error = Some(CoordinationError::Refused(error));
-                match is_transient(&Vote::Refused(error)) {
+                // An engine that has just been busy commits slowly.
+                let is_late = error == ReplicaError::Busy && world.now >= self.latest_start;
+                match is_transient(&Vote::Refused(error)) && !is_late {
                     true => self.pause(Phase::Paused, world, effects),
                     false => self.give_up(world, effects),
                 }

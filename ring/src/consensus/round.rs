@@ -33,6 +33,9 @@ const PREPARES_PER_ACCEPT: u64 = 4;
 const MAX_NARROW_BYTES: usize = 64 << 10;
 /// A core counts as advancing for this long after a replica has granted one of its steps.
 const ADVANCING_TIME: Micros = 1_000_000;
+/// After the promise of a value above 64 KiB, other messages may wait behind the steps of its round:
+/// for 1 s per MB, and at most this.
+pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
 
 /// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
@@ -44,6 +47,7 @@ pub struct Ballots {
     clock: Option<ClockId>,
     pub(super) recent_keys: RecentKeys,
     advances_until: Micros,
+    congested_until: Micros,
     /// Moving average over about 16 promises of other nodes.
     promise_time: Micros,
     interpreter: Option<Arc<dyn Interpreter>>,
@@ -58,6 +62,7 @@ impl Ballots {
             clock: None,
             recent_keys: RecentKeys::new(),
             advances_until: 0,
+            congested_until: 0,
             promise_time: 0,
             interpreter: None,
         }
@@ -71,7 +76,18 @@ impl Ballots {
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.
     #[doc(hidden)]
     pub fn is_advancing(&self, now: Micros) -> bool {
-        now < self.advances_until
+        now < self.advances_until || self.is_congested(now)
+    }
+
+    pub(super) fn is_congested(&self, now: Micros) -> bool {
+        now < self.congested_until
+    }
+
+    pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {
+        if bytes > MAX_NARROW_BYTES {
+            let until = self.congested_until.max(now) + bytes as Micros;
+            self.congested_until = until.min(now + MAX_CONGESTION_TIME);
+        }
     }
 
     pub(super) fn record_progress(&mut self, now: Micros) {
@@ -235,7 +251,8 @@ impl Round {
         ballots.observe(highest);
         if vote.is_granted() && from != world.me {
             ballots.record_progress(world.now);
-            if is_preparing {
+            if let Some(promise) = vote.promise() {
+                ballots.record_copy(promise.copy.as_ref().map_or(0, Vec::len), world.now);
                 ballots.promise_time =
                     (15 * ballots.promise_time + (world.now - self.started_at)) / 16;
             }

@@ -420,3 +420,45 @@ fn shortcut_that_has_no_time_left_for_its_leader_is_busy() {
         assert!(matches!(effects[0], Effect::Reply(RequestOutcome::Failed(it)) if it == busy));
     });
 }
+
+#[test]
+fn silent_leader_is_passed_later_only_behind_large_rounds_and_for_a_bounded_time() {
+    for (bytes, expected_millis) in [(60_000, 1000), (4_000_000, 4200)] {
+        with_proposer(|_, world| {
+            world.me = NodeId(9);
+            let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
+            while effects.is_empty() {
+                world.now = proposer.next_tick().unwrap();
+                let other = Promise { copy: Some(vec![0; bytes]), ..Promise::default() };
+                world.me = NodeId(0);
+                start_set(world).on_response(
+                    NodeId(1),
+                    Some(other.to_response()),
+                    world,
+                    &mut Vec::new(),
+                );
+                world.me = NodeId(9);
+                proposer.tick(world, &mut effects);
+            }
+            assert_eq!(world.now / 1000, expected_millis);
+        });
+    }
+}
+
+#[test]
+fn only_replica_that_is_busy_gets_a_round_again_only_in_the_first_half_of_the_time() {
+    for (now, is_refused) in [(1 << 38, false), (1 << 39, true)] {
+        with_proposer(|_, three| {
+            let alone =
+                ReplicaSet { replicas: vec![three.replicas.replicas[0]], ..ReplicaSet::default() };
+            let world = &mut World { replicas: &alone, ballots: three.ballots, ..*three };
+            let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
+            proposer.take_turn(world, &mut Vec::new());
+            world.now = now;
+            let refusal = ReplicaResponse::Refused(ReplicaError::Busy);
+            proposer.on_response(world.me, Some(refusal), world, &mut effects);
+            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+            assert_eq!(effects.first() == Some(&Effect::Reply(busy)), is_refused);
+        });
+    }
+}

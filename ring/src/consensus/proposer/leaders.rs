@@ -5,11 +5,11 @@ use std::sync::Arc;
 use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Phase, Proposer, QUEUE_TIMEOUT};
+use super::{FORWARD_TIMEOUT, Phase, Proposer, QUEUE_TIMEOUT};
 use crate::anti_entropy::leaves::leaf_of;
 use crate::causality::repetition::Repetition;
 use crate::consensus::operation::Operation;
-use crate::consensus::round::World;
+use crate::consensus::round::{MAX_CONGESTION_TIME, World};
 use crate::coordinate::Effect;
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::quorum::CoordinationError;
@@ -40,13 +40,21 @@ impl Proposer {
             }
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
-                self.forwarded_at = world.now;
+                (self.forwarded_at, self.silent_since) = (world.now, world.now);
                 let request = Call::encode_forward(&self.task.operation);
                 effects.push(Effect::Send { to, request });
                 let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
                 (Phase::Forwarded(to), until)
             }
         };
+    }
+
+    /// Whether a leader may be silent only because the request still waits for the link. Another leader
+    /// would do the same work again, and its refusal would leave a write in doubt.
+    pub(super) fn can_be_behind_large_rounds(&self, leader: NodeId, world: &World<'_>) -> bool {
+        world.ballots.is_congested(world.now)
+            && world.now < self.silent_since + FORWARD_TIMEOUT + MAX_CONGESTION_TIME
+            && world.replicas.replicas.iter().any(|peer| peer.node == leader && peer.alive)
     }
 
     pub(super) fn on_leader_reply(
@@ -115,6 +123,7 @@ impl Proposer {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
+        self.silent_since = world.now;
         let read = Operation { n: self.task.operation.n, ..Operation::default() };
         self.basis = (world.topology, world.cycle);
         effects.push(Effect::Send { to: leader, request: Call::encode_forward(&read) });

@@ -442,6 +442,28 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
     assert!(early <= 128, "{early}");
 }
 
+/// The links carry the values of only some of the rounds in time.
+#[test]
+fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
+    let mut script = start("N=3", None);
+    let keys = build_keys("k", 180);
+    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
+    keys.chunks(4).for_each(|keys| drop(put_all(&script, keys, 1 << 20, &header)));
+    let mut slow = script.world.normal_conditions;
+    slow.bandwidth = Some(24 << 20);
+    script.world.peer_network.set_conditions(slow);
+    let keys = Vec::from_iter(keys.into_iter().flat_map(String::from_utf8));
+    let expire = async |key| script.exchange_redis(0, &format!("EXPIRE {key} 1000")).await;
+    let replies = script.world.sim.block_on(join_all(keys.iter().map(expire)));
+    script.heal();
+    let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
+    let [served, busy] = [":1", "-ERR busy"].map(count);
+    assert!(served >= 40 && busy > 0 && served + busy == keys.len(), "{replies:?}");
+    for (key, reply) in keys.iter().zip(&replies).step_by(9) {
+        assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
+    }
+}
+
 /// Each read takes more than the last quarter of its timeout.
 #[test]
 fn slow_large_reads_start_only_if_they_can_finish_and_the_rest_is_refused_at_once() {

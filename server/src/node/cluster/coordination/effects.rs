@@ -32,7 +32,10 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub(super) fn grant_turns(&mut self) {
-        while let Some(id) = self.turns.pop_granted(|| to_micros(self.env.now())) {
+        while self.round_window.has_room()
+            && let Some(id) = self.turns.pop_granted(|| to_micros(self.env.now()))
+        {
+            self.round_window.start_round(id, to_micros(self.env.now()));
             let effects = self.step_proposer(id, Cue::Turn);
             self.run_effects(id, effects);
         }
@@ -54,6 +57,11 @@ impl<E: NodeEnv> Coordination<E> {
             || (seeded(Bug::RiderJoinsLate) && self.turns.list_holders().contains(&id))
         {
             self.board_riders(id, (keyspace, leaf));
+        }
+        if let Cue::Input(Input::Response { response, .. }) = &cue
+            && let Some(copy) = transit::find_copy(response)
+        {
+            self.round_window.record_response(id, copy.len());
         }
         let mut world = World {
             me: self.me,
@@ -97,6 +105,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn end_turn(&mut self, id: u64, leaf: Leaf) {
         let Some(proposer) = self.requests.find_proposer_mut(id) else { return };
         let (fates, succession) = proposer.take_fates();
+        self.round_window.end_round(id);
         let mut undecided = Vec::new();
         for (rider, fate) in fates {
             let effects = self.step_proposer(rider, Cue::Fate(fate));
@@ -147,6 +156,11 @@ impl<E: NodeEnv> Coordination<E> {
                     };
                     let Some(info) = self.requests.get(id) else { continue };
                     let kind = CallKind::of(&request);
+                    // A lone round moves no copy, and the inquiries of two nodes must not wait for
+                    // each other's window.
+                    if matches!(kind, CallKind::Decide | CallKind::Forward) {
+                        self.round_window.end_round(id);
+                    }
                     let request = OutgoingRequest {
                         keyspace: info.keyspace,
                         partition,

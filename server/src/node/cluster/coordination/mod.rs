@@ -11,7 +11,7 @@
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
 //! need no coordinator: they take the [`fast`] path. The proposers of conditional operations
-//! wait for their [`turns`], or ride with one that has it.
+//! wait for their [`turns`] and for the [`round_window`], or ride with one that has both.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -28,6 +28,7 @@ mod latency;
 mod pending_rpc;
 mod refused_hints;
 mod requests;
+mod round_window;
 mod rpc;
 mod secondaries;
 mod turns;
@@ -47,7 +48,7 @@ use crate::node::counters::CoordinationCounters;
 use crate::node::message::{ControlBatch, LinkPlan};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
-use crate::node::{ControlId, NodeEnv};
+use crate::node::{ControlId, NodeEnv, to_micros};
 pub(super) use admission::Admission;
 use crowds::Crowds;
 use departure::Departures;
@@ -56,6 +57,7 @@ use latency::Latencies;
 pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, InventoryRpc, RpcPurpose, SessionRpc};
 use refused_hints::RefusedHints;
 use requests::{Coordinators, Input};
+use round_window::RoundWindow;
 pub(super) use rpc::{OutgoingRequest, build_merge_request};
 pub(super) use secondaries::Secondaries;
 use turns::Turns;
@@ -99,6 +101,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     lanes: Lanes,
     requests: Coordinators,
     turns: Turns,
+    round_window: RoundWindow,
     crowds: Crowds,
     fast_requests: OwnRequests<E>,
     inbound_records: InboundRecords<E>,
@@ -131,6 +134,7 @@ impl<E: NodeEnv> Coordination<E> {
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
             requests: Coordinators::new(control),
             turns: Turns::default(),
+            round_window: RoundWindow::new(),
             crowds: Crowds::new(),
             latencies: Latencies::default(),
             refused_hints: RefusedHints::default(),
@@ -241,6 +245,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.outbox.tick();
         self.confirm_departures();
         self.notify_forwarders();
+        self.round_window.forget_stuck_rounds(to_micros(now));
         self.grant_turns();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
