@@ -299,6 +299,23 @@ fn commands_of_a_refused_transaction_are_not_executed() {
 }
 
 #[test]
+fn confirmations_of_a_pipelined_transaction_leave_with_its_result_but_no_other_reply_waits() {
+    let whole = "MULTI\r\nINCR k\r\nEXEC\r\n";
+    for (input, early) in [
+        (whole, ""),
+        ("MULTI\r\nINCR k\r\n", "+OK\r\n+QUEUED\r\n"),
+        (&format!("PING\r\n{whole}"), "+PONG\r\n+OK\r\n+QUEUED\r\n"),
+    ] {
+        let (mut node, mut output) = (Node::new(), Vec::new());
+        node.translate_input(input.as_bytes());
+        node.front_end.drain_output(&mut output);
+        assert_eq!(output, early.as_bytes(), "{input}");
+    }
+    let replies = Node::new().send_bytes(format!("{whole}PING\r\n"));
+    assert!(replies.starts_with("+OK\r\n+QUEUED\r\n-ERR") && replies.ends_with("+PONG\r\n"));
+}
+
+#[test]
 fn pipeline_after_a_failed_select_leaves_the_previous_database() {
     let mut node = Node::new();
     let replies = node.send_bytes("SET a 1\r\nSELECT 1\r\nFLUSHDB\r\nSET b 1\r\n");

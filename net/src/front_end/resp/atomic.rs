@@ -179,6 +179,9 @@ pub(super) struct BatchTask {
     pub(super) key: Option<Vec<u8>>,
     /// A word before the errors of the node, except for a missing right.
     pub(super) error_prefix: Option<&'static str>,
+    /// The replies before EXEC, if the client has not awaited them. They leave with the result, which
+    /// saves both sides a packet.
+    pub(super) confirmations: Vec<u8>,
 }
 
 impl BatchTask {
@@ -187,18 +190,20 @@ impl BatchTask {
         watched: Option<Box<WatchedKey>>,
         now: u64,
     ) -> Self {
-        BatchTask { steps, watched, now, is_transaction: true, key: None, error_prefix: None }
+        BatchTask {
+            steps,
+            watched,
+            now,
+            is_transaction: true,
+            key: None,
+            error_prefix: None,
+            confirmations: Vec::new(),
+        }
     }
 
     pub(super) fn from_write(write: AtomicWrite, now: u64) -> Self {
-        BatchTask {
-            steps: vec![AtomicStep::Write(write)],
-            watched: None,
-            now,
-            is_transaction: false,
-            key: None,
-            error_prefix: None,
-        }
+        let steps = vec![AtomicStep::Write(write)];
+        BatchTask { is_transaction: false, ..Self::from_transaction(steps, None, now) }
     }
 
     /// `None` if all commands only read, and no key is watched.

@@ -54,6 +54,7 @@ use script::NodeScripts;
 pub use select::{find_database, is_database};
 use session::Session;
 use task::Task;
+use transaction::QUEUED;
 use view::{CommandCounts, FindView};
 use watch::Watch;
 
@@ -270,7 +271,7 @@ impl RespConnection {
         let Some(transaction) = &mut self.session.transaction else { return };
         let max_bytes = self.command_limits.command;
         match sizes.and_then(|()| transaction.queue_command(args, command.as_ref(), max_bytes)) {
-            Ok(()) => self.queue.push_reply(output, |out| out.extend_from_slice(b"+QUEUED\r\n")),
+            Ok(()) => self.queue.push_reply(output, |out| out.extend_from_slice(QUEUED)),
             Err(error) => {
                 transaction.abort();
                 self.refuse_command(&error, output);
@@ -293,13 +294,17 @@ impl RespConnection {
             }
             match transaction.build_batch(&mut self.session, node).map(Box::new) {
                 Ok(batch) => {
-                    return self.start_command(
-                        Command::Batch { key, batch },
-                        false,
-                        node,
-                        frames,
-                        output,
-                    );
+                    let (id, is_next) = (self.queue.next_id(), self.queue.is_empty());
+                    let command = Command::Batch { key, batch };
+                    let is_started = self.start_command(command, false, node, frames, output);
+                    if is_next
+                        && transaction.has_only_confirmations(output)
+                        && let Some(PendingCommand { task: Task::Batch(batch), .. }) =
+                            self.queue.get_mut(id)
+                    {
+                        batch.confirmations.append(output);
+                    }
+                    return is_started;
                 }
                 Err(error) => self.refuse_command(&error, output),
             }

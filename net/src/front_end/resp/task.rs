@@ -352,6 +352,9 @@ impl Task {
 
     /// Encodes the reply. `last`: the node's last reply. `now`: milliseconds since the Unix epoch.
     pub(super) fn write_reply(&self, last: &ReplyFrame<'_>, now: u64, encoder: &mut Encoder<'_>) {
+        if let Task::Batch(batch) = self {
+            encoder.out.extend_from_slice(&batch.confirmations);
+        }
         match (self, last.header.status) {
             (Task::Update(update), _) => update.write_reply(encoder),
             (Task::Many(many), _) => many.write_reply(encoder),

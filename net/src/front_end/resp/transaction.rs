@@ -19,6 +19,7 @@ use super::watch::{Watch, WatchedKey};
 /// proportion to their length.
 pub(super) const REFUSED_COMMANDS: [&str; 9] =
     ["AUTH", "HELLO", "SELECT", "WATCH", "COMMAND", "CLUSTER", "CORONET.EXPLAIN", "HSCAN", "SSCAN"];
+pub(super) const QUEUED: &[u8] = b"+QUEUED\r\n";
 /// The exact text of Redis, because clients may match on it.
 const ABORT_ERROR: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_ERROR: &str =
@@ -83,6 +84,12 @@ impl Transaction {
             Scope::OneKey(key) if !self.is_lone_script => Some(key),
             _ => None,
         }
+    }
+
+    /// Whether the unsent replies are those to MULTI and to the queued commands, and no others.
+    pub(super) fn has_only_confirmations(&self, output: &[u8]) -> bool {
+        let queued = std::iter::repeat_n(QUEUED, self.commands.len());
+        output.strip_prefix(b"+OK\r\n").is_some_and(|rest| rest.chunks(QUEUED.len()).eq(queued))
     }
 
     /// The memory of the queued commands.
