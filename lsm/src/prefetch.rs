@@ -6,8 +6,31 @@
 
 /// Cache line size, bytes.
 const LINE_BYTES: usize = 64;
-/// After 20 cache lines the hardware prefetcher has detected the pattern.
-const MAX_LINES: usize = 20;
+/// A value of 1 KiB with its metadata. In longer ones the hardware prefetcher detects the pattern.
+const MAX_LINES: usize = 24;
+/// Holds a key and the metadata before a value, or that behind it.
+const END_BYTES: usize = 3 * LINE_BYTES;
+
+/// How much of their values the reads of a group need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ValuePart {
+    Whole,
+    /// Only the metadata, as for an overwrite.
+    Ends,
+}
+
+impl ValuePart {
+    #[inline]
+    pub fn prefetch(self, value: &[u8]) {
+        match (self, value.first_chunk::<END_BYTES>(), value.last_chunk::<END_BYTES>()) {
+            (ValuePart::Ends, Some(first), Some(last)) => {
+                prefetch_bytes(first);
+                prefetch_bytes(last);
+            }
+            _ => prefetch_bytes(value),
+        }
+    }
+}
 
 /// Prefetches the first cache line of `target`.
 #[inline]
@@ -17,14 +40,15 @@ pub(crate) fn prefetch<T>(target: &T) {
 
 /// Prefetches the first [`MAX_LINES`] cache lines of `bytes`.
 #[inline]
-pub(crate) fn prefetch_bytes(bytes: &[u8]) {
+pub(crate) fn prefetch_bytes<Byte>(bytes: &[Byte]) {
+    const { assert!(size_of::<Byte>() == 1) };
     let bytes = bytes.get(..MAX_LINES * LINE_BYTES).unwrap_or(bytes);
     let (lines, rest) = bytes.as_chunks::<LINE_BYTES>();
     lines.iter().for_each(prefetch);
     rest.first().into_iter().for_each(prefetch);
     // The last byte may be on another line than the start of its chunk.
     if let Some(last) = bytes.last() {
-        prefetch_line(last);
+        prefetch(last);
     }
 }
 
@@ -50,8 +74,8 @@ mod tests {
         prefetch(&());
         prefetch(&[0u8; 300]);
         for len in [0, 1, 63, 64, 65, 5000] {
-            prefetch_bytes(&vec![0; len]);
+            prefetch_bytes(&vec![0_u8; len]);
         }
-        prefetch_bytes(&[]);
+        prefetch_bytes(b"");
     }
 }

@@ -7,7 +7,7 @@
 use super::entry::decode_entry;
 use super::search::SearchResult;
 use super::{Block, Damage};
-use crate::prefetch::prefetch_bytes;
+use crate::prefetch::{ValuePart, prefetch_bytes};
 use crate::{Seq, key_hash};
 use zerocopy::IntoBytes;
 
@@ -17,8 +17,8 @@ const MAX_ENTRIES: usize = 64;
 /// Blocks with more bytes are not indexed: restart offsets have 16 bits.
 const MAX_BYTES: usize = 1 << 16;
 
-/// Bytes prefetched of a restart interval: entry header, key and a value of common size.
-const PREFETCH_BYTES: usize = 1152;
+/// Indexing so few entries costs less than one search that misses the processor cache.
+const MAX_EAGER_ENTRIES: u32 = 8;
 
 /// Holds 16 bits of each key's hash and the restart offset of its newest version. Empty if the
 /// block is not indexed.
@@ -44,6 +44,11 @@ impl BlockHashIndex {
         block.entry_count as usize <= MAX_ENTRIES && block.entries_len as usize <= MAX_BYTES
     }
 
+    /// Whether to index a block that was just written, and so is in the processor cache.
+    pub fn is_cheap(block: &Block) -> bool {
+        (2..=MAX_EAGER_ENTRIES).contains(&block.entry_count)
+    }
+
     /// The index is empty if the block is malformed; the search then reports the damage.
     pub fn build(block: &Block) -> BlockHashIndex {
         if !Self::is_indexable(block) {
@@ -56,7 +61,6 @@ impl BlockHashIndex {
         let entries = block.entries();
         let mut slots = Vec::with_capacity(block.entry_count as usize);
         let mut key: Vec<u8> = Vec::new();
-        let mut last_key: Vec<u8> = Vec::new();
         let mut at = 0;
         let mut restart = 0;
         while at < entries.len() {
@@ -64,11 +68,10 @@ impl BlockHashIndex {
             if entry.shared == 0 {
                 restart = at;
             }
-            std::mem::swap(&mut key, &mut last_key);
-            key.clear();
-            key.extend(last_key.get(..entry.shared).ok_or("block has a malformed entry")?);
-            key.extend(entry.suffix);
-            if at == 0 || key != last_key {
+            let replaced = key.get(entry.shared..).ok_or("block has a malformed entry")?;
+            if at == 0 || replaced != entry.suffix {
+                key.truncate(entry.shared);
+                key.extend_from_slice(entry.suffix);
                 slots.push([extract_tag(key_hash(&key)), restart as u16]);
             }
             at = entry.next;
@@ -87,12 +90,16 @@ impl BlockHashIndex {
         prefetch_bytes(self.0.as_bytes());
     }
 
-    /// Prefetches the entry that a search for a key with this hash finds, and the start of its
-    /// value.
-    pub fn prefetch_entry(&self, block: &Block, hash: u64) {
-        if let Some(restart) = self.find_restart(hash) {
+    /// Prefetches the restart interval in which a search finds a key with this hash.
+    pub fn prefetch_entry(&self, block: &Block, hash: u64, part: ValuePart) {
+        let slots = self.0.iter().skip_while(|[tag, _]| *tag != extract_tag(hash));
+        let mut restarts = slots.map(|[_, restart]| usize::from(*restart));
+        if let Some(start) = restarts.next() {
             let entries = block.entries();
-            prefetch_bytes(&entries[restart..entries.len().min(restart + PREFETCH_BYTES)]);
+            let end = restarts.find(|next| *next > start).unwrap_or(entries.len());
+            let has_one_entry = block.restart_count == block.entry_count;
+            let part = if has_one_entry { part } else { ValuePart::Whole };
+            part.prefetch(&entries[start..end]);
         }
     }
 

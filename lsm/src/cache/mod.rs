@@ -24,6 +24,7 @@ mod single_flight;
 mod summaries;
 
 use crate::block::{Block, BlockHashIndex, BlockKey};
+use crate::prefetch::ValuePart;
 use crate::{EntryRef, Result};
 use metadata::MetadataClock;
 pub(crate) use metadata::{MetadataSlot, SlotOwner};
@@ -49,13 +50,13 @@ pub(crate) enum PrefetchStep {
     Slot,
     /// The block's header and its hash index.
     Block,
-    Entry,
+    Entry(ValuePart),
 }
 
 #[derive(Debug)]
 struct CachedBlock {
     block: Block,
-    /// Built when the block is used for the second time.
+    /// Built when the block is used for the second time, or with a warm block of few entries.
     hash_index: OnceCell<BlockHashIndex>,
 }
 
@@ -201,7 +202,12 @@ impl BlockCache {
 
     /// Inserts a block that was just written from entries in memory.
     pub(crate) fn insert_warm(&self, key: BlockKey, block: &Block) {
-        self.insert_with(key, block, S3Fifo::insert_warm);
+        self.insert_with(key, block, |blocks, key, cached, bytes| {
+            if BlockHashIndex::is_cheap(block) {
+                cached.hash_index.get_or_init(|| BlockHashIndex::build(block));
+            }
+            blocks.insert_warm(key, cached, bytes);
+        });
     }
 
     /// Replaces the pieces of a blob by their [concatenation](Block::join), unless that is too
@@ -279,7 +285,7 @@ impl BlockCache {
     ) -> Option<R> {
         let blocks = self.blocks.borrow();
         let found = blocks.get(key, slot_hint).map(|(cached, was_used)| {
-            if was_used {
+            if was_used || cached.hash_index.get().is_some() {
                 let build = || BlockHashIndex::build(&cached.block);
                 read_block(&cached.block, cached.hash_index.get_or_init(build))
             } else {
@@ -314,7 +320,9 @@ impl BlockCache {
                 block.prefetch();
                 hash_index.into_iter().for_each(BlockHashIndex::prefetch);
             }
-            (PrefetchStep::Entry, Some(hash_index)) => hash_index.prefetch_entry(block, hash),
+            (PrefetchStep::Entry(part), Some(hash_index)) => {
+                hash_index.prefetch_entry(block, hash, part)
+            }
             _ => {}
         }
     }

@@ -50,6 +50,7 @@ pub(crate) use open::{SEQ_GAP, create_dir};
 pub(crate) use revisions::try_share_blob;
 
 use crate::env::Env;
+use crate::prefetch::ValuePart;
 use crate::read::{CachedRead, PrefetchedGroup, Scan, ScanOptions, ScanRange};
 use crate::signal::{Commit, Completion};
 use crate::stats::EngineStats;
@@ -210,7 +211,13 @@ impl<E: Env> Engine<E> {
     /// Keys after the sixteenth are ignored; an empty key skips its position. Pass the result to
     /// [`Engine::prefetch_next`] while the group is executed.
     pub fn prefetch(&self, keys: &[&[u8]]) -> PrefetchedGroup {
-        self.default_tree.prefetch_keys(keys)
+        self.default_tree.prefetch_keys(keys, ValuePart::Whole)
+    }
+
+    /// Like [`Engine::prefetch`], for a caller that reads only the first and last bytes of each value.
+    #[doc(hidden)]
+    pub fn prefetch_ends(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+        self.default_tree.prefetch_keys(keys, ValuePart::Ends)
     }
 
     /// Continues the prefetch of a group. Call it before the `n`th key is read or written.

@@ -1,5 +1,6 @@
 //! Memory of a memtable: byte strings and records that never move, addressed by 32-bit indices.
 
+use crate::prefetch::prefetch_bytes;
 use std::cell::RefCell;
 use std::ops::{Index, IndexMut};
 use std::rc::Rc;
@@ -90,6 +91,8 @@ impl Arena {
         let at = bytes.len() as u32;
         bytes.extend_from_slice(head);
         bytes.extend_from_slice(tail);
+        // The next string is probably as long.
+        bytes.spare_capacity_mut().get(..len).into_iter().for_each(prefetch_bytes);
         let span = |at: u32, len: usize| Span { chunk: chunk as u32, at, len: len as u32 };
         (span(at, head.len()), span(at + head.len() as u32, tail.len()))
     }

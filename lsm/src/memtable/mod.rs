@@ -5,9 +5,10 @@
 //! tree for seeks, which also finds the predecessor of a new key. An overwrite does not touch the
 //! tree. Records refer to each other by 32-bit index, without pointers or `unsafe`.
 //!
-//! Invariants: no record is moved or removed, so a [`Pos`] stays valid while more is inserted.
+//! Invariants: no record is moved, so a [`Pos`] stays valid while more is inserted.
 //! The engine decides which sequence numbers a reader may see. A version that none can see may lose
-//! its value: a [revision](revisions) is freed, and the memory of another is [reused](reuse).
+//! its value: a [revision](revisions) is freed, and the memory of another is [reused](reuse). While
+//! no scan runs, the engine's inserts also reuse the record of such a version.
 
 mod arena;
 mod hash_index;
@@ -16,7 +17,7 @@ mod reuse;
 mod reverse;
 mod revisions;
 
-use crate::prefetch::{prefetch, prefetch_bytes};
+use crate::prefetch::{ValuePart, prefetch, prefetch_bytes};
 use crate::prefix::{InfixLearner, KeyAbbreviator};
 use crate::{EntryKind, EntryRef, Seq};
 pub(crate) use arena::ChunkPool;
@@ -143,20 +144,22 @@ impl Memtable {
     #[inline(never)]
     fn add_key(&mut self, entry: EntryRef<'_>, hash: u64) {
         let key = entry.key;
-        let (bytes, value) = self.arena.push(key, entry.value);
-        let id = self.keys.push(Key { bytes, newest: NO_RECORD, next: NO_RECORD });
-        self.keys[id].newest = self.versions.push(Version::new(&entry, id, value));
-        self.hash.insert(hash, id);
-        self.learner.add(key);
+        let id = self.keys.len() as u32; // fewer than 2^32 records
         let abbreviated = self.abbreviator.abbreviate(key);
         let compare = |other: u32| self.arena.get(self.keys[other].bytes).cmp(key);
-        let link = match self.order.insert(abbreviated, id, compare) {
+        let predecessor = self.order.insert(abbreviated, id, compare);
+        // Its record arrives while the value is copied.
+        predecessor.into_iter().for_each(|other| prefetch(&self.keys[other]));
+        self.hash.insert(hash, id);
+        self.learner.add(key);
+        let (bytes, value) = self.arena.push(key, entry.value);
+        let newest = self.versions.push(Version::new(&entry, id, value));
+        let link = match predecessor {
             Some(predecessor) => &mut self.keys[predecessor].next,
             None => &mut self.first_key,
         };
-        let next = *link;
-        *link = id;
-        self.keys[id].next = next;
+        let next = std::mem::replace(link, id);
+        self.keys.push(Key { bytes, newest, next });
     }
 
     fn add_version(&mut self, key: u32, mut version: Version) {
@@ -219,8 +222,8 @@ impl Memtable {
 
     /// Prefetch step 4: the value.
     #[inline]
-    pub(crate) fn prefetch_value(&self, key: &Key) {
-        prefetch_bytes(self.arena.get(self.versions[key.newest].value));
+    pub(crate) fn prefetch_value(&self, key: &Key, part: ValuePart) {
+        part.prefetch(self.arena.get(self.versions[key.newest].value));
     }
 
     /// Allocated memory in bytes, plus a small share of the values that were freed.

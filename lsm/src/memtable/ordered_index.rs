@@ -5,7 +5,7 @@
 //! within one node. Keys are never removed.
 
 use super::arena::Segments;
-use crate::prefetch::prefetch_bytes;
+use crate::prefetch::{prefetch, prefetch_bytes};
 use std::cmp::Ordering;
 use zerocopy::IntoBytes;
 
@@ -140,6 +140,7 @@ impl OrderedIndex {
         }
         let leaf = &self.leaves[at];
         // Otherwise each step of the search misses the processor cache: 8 % of a write of 100 bytes.
+        prefetch(&leaf.len);
         prefetch_bytes(leaf.prefixes.as_bytes());
         prefetch_bytes(leaf.keys.as_bytes());
         let rank = leaf.find_rank(prefix, &mut order);

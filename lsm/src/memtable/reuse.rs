@@ -2,14 +2,14 @@
 //! memtable about once, and the limit of the WAL bounds the time between two flushes.
 
 use super::arena::Span;
-use super::{Memtable, Version};
+use super::{Memtable, NO_RECORD, Version};
 use crate::prefetch::{prefetch, prefetch_bytes};
 use crate::{EntryKind, EntryRef, Seq};
 use coronet_probe::{Bug, seeded};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Shorter values are small beside their records, which stay.
+/// Shorter values take too little memory for the work of a reuse.
 const REUSED_BYTES: Range<usize> = 128..64 << 10;
 /// The sizes of a class share their 5 highest bits, so a value wastes at most 1/16 of its length.
 const CLASS_BITS: u32 = 4;
@@ -17,6 +17,14 @@ const CLASS_BITS: u32 = 4;
 /// By the size class of a replaced value: the version that has replaced it, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Successors(Vec<VecDeque<u32>>);
+
+/// Where a new version is stored.
+struct Placement {
+    value: Span,
+    spare_bytes: u16,
+    /// A record to which nothing refers.
+    record: Option<u32>,
+}
 
 #[inline]
 fn classify(bytes: usize) -> Option<usize> {
@@ -33,14 +41,22 @@ impl Memtable {
     pub(crate) fn insert_newest(&mut self, entry: &EntryRef<'_>, hash: u64, committed: Seq) {
         self.deletes += u64::from(entry.kind == EntryKind::Delete);
         let Some(key) = self.find_key(entry.key, hash) else { return self.add_key(*entry, hash) };
-        let (value, spare_bytes) = match self.try_reuse(entry.value, committed) {
-            Some(reused) => reused,
-            None => (self.arena.push(b"", entry.value).1, 0),
-        };
+        let reused = self.try_reuse(entry.value, committed);
+        let Placement { value, spare_bytes, record } = reused.unwrap_or_else(|| Placement {
+            value: self.arena.push(b"", entry.value).1,
+            spare_bytes: 0,
+            record: None,
+        });
         let newest = &mut self.keys[key].newest;
         let older = *newest;
-        *newest =
-            self.versions.push(Version { older, spare_bytes, ..Version::new(entry, key, value) });
+        let version = Version { older, spare_bytes, ..Version::new(entry, key, value) };
+        *newest = match record {
+            Some(vacant) => {
+                self.versions[vacant] = version;
+                vacant
+            }
+            None => self.versions.push(version),
+        };
         let replaced = &self.versions[older];
         debug_assert!(replaced.seq < entry.seq);
         if let Some(class) = classify(replaced.value.len as usize).filter(|_| !replaced.is_revision)
@@ -53,17 +69,18 @@ impl Memtable {
         }
     }
 
-    /// Stores `value` over the oldest replaced one of its class, and returns the spare bytes, too.
+    /// Stores `value` over the oldest replaced one of its class.
     /// One that is too short, or that a scan sees, stays until the flush.
     #[inline]
-    fn try_reuse(&mut self, value: &[u8], committed: Seq) -> Option<(Span, u16)> {
+    fn try_reuse(&mut self, value: &[u8], committed: Seq) -> Option<Placement> {
         let queue = self.successors.0.get_mut(classify(value.len())?)?;
         let successor = *queue.front()?;
-        let Version { seq: replaced_at, older, .. } = self.versions[successor];
+        let Version { seq: replaced_at, older, value: next_value, .. } = self.versions[successor];
         if replaced_at > committed && !seeded(Bug::VisibleValueReused) {
             return None;
         }
         queue.pop_front();
+        self.revisions.charged_bytes -= size_of::<u32>();
         // The next values have left the CPU's cache while they waited for the commit.
         let find_replaced = |at: usize| Some(&self.versions[self.versions[*queue.get(at)?].older]);
         find_replaced(1).into_iter().for_each(prefetch);
@@ -76,10 +93,14 @@ impl Memtable {
         }
         let span = Span { len: value.len() as u32, ..old.value };
         old.value.len = 0;
+        // A queue may refer to a version that has an older one, and a successor that was reused has
+        // passed its link on.
+        let is_vacant = old.older == NO_RECORD && next_value.len > 0 && !self.revisions.has_pins();
         // A cursor on the old version still finds its way.
         self.versions[successor].older = old.older;
         self.arena.get_mut(span).copy_from_slice(value);
-        Some((span, spare_bytes as u16)) // below 1/16 of 64 KiB
+        let spare_bytes = spare_bytes as u16; // below 1/16 of 64 KiB
+        Some(Placement { value: span, spare_bytes, record: is_vacant.then_some(older) })
     }
 }
 
@@ -87,6 +108,34 @@ impl Memtable {
 mod tests {
     use super::*;
     use crate::key_hash;
+
+    /// Values of two sizes are reused out of order.
+    #[test]
+    fn records_are_reused_only_without_a_scan_and_chains_stay_within_their_keys() {
+        for (sizes, has_scan, records) in
+            [(1, false, 200..300), (1, true, 3000..3001), (2, false, 200..3000)]
+        {
+            let mut table = Memtable::new();
+            let _pin = has_scan.then(|| table.pin_snapshot(Seq(0)));
+            let mut newest = std::collections::BTreeMap::new();
+            for seq in 1..=3000_u64 {
+                let draw = key_hash(&seq.to_le_bytes());
+                let key = [(draw.min(draw.rotate_left(20)) / (u64::MAX / 210)) as u8];
+                let value = vec![seq as u8; 200 << (draw % sizes)];
+                let entry =
+                    EntryRef { key: &key, seq: Seq(seq), kind: EntryKind::Put, value: &value };
+                table.insert_newest(&entry, key_hash(&key), Seq((seq - 1) / 50 * 50));
+                newest.insert(key, value);
+                let all = std::iter::successors(table.first(), |pos| table.next(*pos));
+                let ranks = all.map(|pos| (table.entry(pos).key, !table.entry(pos).seq.0));
+                assert!(ranks.is_sorted_by(|a, b| a < b), "{seq}");
+            }
+            for (key, value) in newest {
+                assert_eq!(table.get(&key, key_hash(&key), Seq(3000)).unwrap().value, value);
+            }
+            assert!(records.contains(&table.len()), "{}", table.len());
+        }
+    }
 
     #[test]
     fn committed_and_pinned_readers_see_their_values_of_any_size() {

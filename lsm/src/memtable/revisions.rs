@@ -37,6 +37,11 @@ pub(super) struct Revisions {
 }
 
 impl Revisions {
+    #[inline]
+    pub(super) fn has_pins(&self) -> bool {
+        self.pins.iter().any(|pin| pin.strong_count() > 0)
+    }
+
     /// Whether a scan reads at one of these sequence numbers.
     #[inline]
     pub(super) fn is_pinned(&self, visible: &Range<Seq>) -> bool {

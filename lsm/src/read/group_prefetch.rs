@@ -14,11 +14,12 @@ use crate::cache::PrefetchStep;
 use crate::engine::KeyspaceTree;
 use crate::env::Env;
 use crate::key_hash;
-use crate::prefetch::prefetch;
+use crate::prefetch::{ValuePart, prefetch};
 use crate::stats::LEVELS;
 use crate::table::{BlockPosition, Index, Table};
 use crate::version::Version;
 use smallvec::SmallVec;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Reads prefetched at once: what they touch must fit the L1 cache.
@@ -44,6 +45,16 @@ struct ReadChain {
     hash: u64,
 }
 
+/// The part of a chain that lies in the filters of the runs.
+struct RunSearch<'a> {
+    key: &'a [u8],
+    hash: u64,
+    next_run: usize,
+    /// Its next ones, among those of the group.
+    candidates: Range<usize>,
+    filter_skips: [u32; LEVELS],
+}
+
 /// The part of a chain that lies in an SSTable.
 struct TableChain<'a, E: Env> {
     key: &'a [u8],
@@ -55,7 +66,7 @@ struct TableChain<'a, E: Env> {
 
 impl<E: Env> KeyspaceTree<E> {
     /// Prefetches for point reads or writes of `keys` that follow immediately.
-    pub fn prefetch_keys(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+    pub fn prefetch_keys(&self, keys: &[&[u8]], part: ValuePart) -> PrefetchedGroup {
         let mut all = [ReadChain { at: 0, hash: 0 }; MAX_GROUP_READS];
         let mut count = 0;
         let (rows, namespace) = (self.cache.rows(), self.row_namespace.get());
@@ -75,9 +86,9 @@ impl<E: Env> KeyspaceTree<E> {
             !has_row
         });
         drop(rows);
-        let chains = self.follow_memtables(chains);
+        let chains = self.follow_memtables(chains, part);
         if !chains.is_empty() {
-            self.follow_tables(&self.versions.current(), keys, chains);
+            self.follow_tables(&self.versions.current(), keys, chains, part);
         }
         for n in 0..ROWS_AHEAD {
             self.prefetch_row(&group, n);
@@ -97,7 +108,11 @@ impl<E: Env> KeyspaceTree<E> {
     }
 
     /// Returns the chains of the keys that are in no memtable.
-    fn follow_memtables<'a>(&self, mut chains: &'a mut [ReadChain]) -> &'a [ReadChain] {
+    fn follow_memtables<'a>(
+        &self,
+        mut chains: &'a mut [ReadChain],
+        part: ValuePart,
+    ) -> &'a [ReadChain] {
         for memtable in self.memtables.borrow().newest_first() {
             if chains.is_empty() {
                 break;
@@ -112,35 +127,56 @@ impl<E: Env> KeyspaceTree<E> {
                 key.is_none()
             });
             found[..count].iter().flatten().for_each(|key| memtable.prefetch_version(key));
-            found[..count].iter().flatten().for_each(|key| memtable.prefetch_value(key));
+            found[..count].iter().flatten().for_each(|key| memtable.prefetch_value(key, part));
         }
         chains
     }
 
     #[inline(never)] // its lists take 8 KiB of the stack
-    fn follow_tables(&self, version: &Rc<Version<E>>, keys: &[&[u8]], chains: &[ReadChain]) {
-        let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
-        let mut ranges = [const { 0..0 }; MAX_GROUP_READS];
-        for (chain, range) in chains.iter().zip(&mut ranges) {
-            let start = candidates.len();
-            for candidate in find_candidates_from(0, version, keys[chain.at]) {
-                candidate.live.file().prefetch_filter(chain.hash);
-                candidates.push(candidate);
-            }
-            *range = start..candidates.len();
-        }
+    fn follow_tables(
+        &self,
+        version: &Rc<Version<E>>,
+        keys: &[&[u8]],
+        chains: &[ReadChain],
+        part: ValuePart,
+    ) {
         let mut in_tables = SmallVec::<[TableChain<'_, E>; MAX_GROUP_READS]>::new();
-        for (chain, range) in chains.iter().zip(ranges) {
-            if let Some(found) = TableChain::start(keys[chain.at], chain.hash, &candidates[range]) {
-                in_tables.push(found);
+        let mut searches: SmallVec<[_; MAX_GROUP_READS]> =
+            chains.iter().map(|chain| RunSearch::new(keys[chain.at], chain.hash)).collect();
+        let mut candidates = SmallVec::<[Candidate<'_, E>; MAX_INLINE_CANDIDATES]>::new();
+        // A key that is written often is in the newest run, and needs no filter of another.
+        for max_runs in [1, usize::MAX] {
+            for search in &mut searches {
+                let start = candidates.len();
+                for found in
+                    find_candidates_from(search.next_run, version, search.key).take(max_runs)
+                {
+                    found.live.file().prefetch_filter(search.hash);
+                    candidates.push(found);
+                }
+                search.candidates = start..candidates.len();
             }
+            searches.retain(|search| {
+                let Some(found) = search.probe_filters(&candidates) else {
+                    return !search.candidates.is_empty();
+                };
+                in_tables.extend(TableChain::start(search, found));
+                false
+            });
         }
-        for TableChain { key, hash, index, location, .. } in &mut in_tables {
-            location.start.block = Some(index.find_block(key)).filter(|i| *i < index.len());
+        let mut groups = [None; MAX_GROUP_READS];
+        for (chain, group) in in_tables.iter().zip(&mut groups) {
+            *group = chain.index.find_group(chain.key);
+        }
+        for (TableChain { key, hash, index, location, .. }, group) in
+            in_tables.iter_mut().zip(groups)
+        {
+            location.start.block =
+                Some(index.find_block_in(group, key)).filter(|i| *i < index.len());
             location.start.block.inspect(|block| prefetch(index.cache_slot(*block)));
             self.engine.locations.insert(version, key, *hash, *location);
         }
-        for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry] {
+        for step in [PrefetchStep::Slot, PrefetchStep::Block, PrefetchStep::Entry(part)] {
             for TableChain { hash, table, index, location, .. } in &in_tables {
                 if let Some(i) = location.start.block {
                     table.prefetch_block(&self.cache, step, BlockPosition { index, i }, *hash);
@@ -166,20 +202,34 @@ fn retain_chains(
     &mut chains[..count]
 }
 
-impl<'a, E: Env> TableChain<'a, E> {
-    /// Prefetches the index block of the first table that may hold the key, if that is cached.
-    fn start(key: &'a [u8], hash: u64, candidates: &[Candidate<'a, E>]) -> Option<Self> {
-        let mut filter_skips = [0; LEVELS];
-        for &Candidate { run, level, live } in candidates {
-            let table = &**live.file();
-            if table.may_contain_cached(hash) == Some(false) {
-                filter_skips[level] += 1;
-                continue;
+impl<'a> RunSearch<'a> {
+    fn new(key: &'a [u8], hash: u64) -> Self {
+        RunSearch { key, hash, next_run: 0, candidates: 0..0, filter_skips: [0; LEVELS] }
+    }
+
+    /// The first of its candidates that may hold the key.
+    fn probe_filters<'b, E: Env>(
+        &mut self,
+        all: &'b [Candidate<'a, E>],
+    ) -> Option<&'b Candidate<'a, E>> {
+        for candidate in &all[self.candidates.clone()] {
+            if candidate.live.file().may_contain_cached(self.hash) != Some(false) {
+                return Some(candidate);
             }
-            let location = Location { run, filter_skips, start: table.start_search(key) };
-            let index = table.prefetch_index(location.start)?;
-            return Some(TableChain { key, hash, table, index, location });
+            self.filter_skips[candidate.level] += 1;
+            self.next_run = candidate.run + 1;
         }
         None
+    }
+}
+
+impl<'a, E: Env> TableChain<'a, E> {
+    /// Prefetches the index block for the key, if that is cached.
+    fn start(search: &RunSearch<'a>, found: &Candidate<'a, E>) -> Option<Self> {
+        let RunSearch { key, hash, filter_skips, .. } = *search;
+        let table = &**found.live.file();
+        let location = Location { run: found.run, filter_skips, start: table.start_search(key) };
+        let index = table.prefetch_index(location.start)?;
+        Some(TableChain { key, hash, table, index, location })
     }
 }

@@ -211,6 +211,15 @@ impl Index {
         self.separators.count_before(key, false)
     }
 
+    /// Begins [`Index::find_block`], and prefetches what [`Index::find_block_in`] reads to end it.
+    pub fn find_group(&self, key: &[u8]) -> Option<usize> {
+        self.separators.find_group(key, false).inspect(|it| self.separators.prefetch_group(*it))
+    }
+
+    pub fn find_block_in(&self, group: Option<usize>, key: &[u8]) -> usize {
+        self.separators.count_from(group, key, false)
+    }
+
     /// Prefetches what [`Index::find_block`] reads first.
     pub fn prefetch(&self) {
         self.separators.prefetch();

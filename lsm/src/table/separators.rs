@@ -20,6 +20,11 @@ pub(super) struct Separators {
     starts: Box<[[u32; 2]]>,
 }
 
+#[inline]
+fn is_before(order: Ordering, is_inclusive: bool) -> bool {
+    order.is_lt() || (is_inclusive && order.is_eq())
+}
+
 impl Separators {
     /// `None` if the keys do not ascend, or take 4 GiB.
     pub fn encode(keys: &[&[u8]]) -> Option<Self> {
@@ -44,9 +49,13 @@ impl Separators {
         &self.heads[self.starts[group][0] as usize..self.starts[group + 1][0] as usize]
     }
 
+    fn encoded_rests(&self, group: usize) -> &[u8] {
+        &self.rests[self.starts[group][1] as usize..self.starts[group + 1][1] as usize]
+    }
+
     /// The separators after the head, each as the shared length and the rest.
     fn list_rests(&self, group: usize) -> impl Iterator<Item = (usize, &[u8])> {
-        let bytes = &self.rests[self.starts[group][1] as usize..self.starts[group + 1][1] as usize];
+        let bytes = self.encoded_rests(group);
         let mut at = 0;
         std::iter::from_fn(move || {
             let shared = read_varint(bytes, &mut at)? as usize;
@@ -68,16 +77,31 @@ impl Separators {
     /// Counts the separators below `key`, or up to it if `is_inclusive`.
     #[inline]
     pub fn count_before(&self, key: &[u8], is_inclusive: bool) -> usize {
-        let is_before = |order: Ordering| order.is_lt() || (is_inclusive && order.is_eq());
+        self.count_from(self.find_group(key, is_inclusive), key, is_inclusive)
+    }
+
+    /// The first half of [`Self::count_before`]: the last group whose head counts.
+    #[inline]
+    pub fn find_group(&self, key: &[u8], is_inclusive: bool) -> Option<usize> {
         let (mut low, mut high) = (0, self.starts.len() - 1);
         while low < high {
             let middle = (low + high) / 2;
-            match is_before(self.head(middle).cmp(key)) {
+            match is_before(self.head(middle).cmp(key), is_inclusive) {
                 true => low = middle + 1,
                 false => high = middle,
             }
         }
-        let Some(group) = low.checked_sub(1) else { return 0 };
+        low.checked_sub(1)
+    }
+
+    pub fn prefetch_group(&self, group: usize) {
+        prefetch_bytes(self.encoded_rests(group));
+    }
+
+    /// The second half of [`Self::count_before`].
+    #[inline]
+    pub fn count_from(&self, group: Option<usize>, key: &[u8], is_inclusive: bool) -> usize {
+        let Some(group) = group else { return 0 };
         let mut count = group * GROUP_LEN + 1;
         // What the key shares with the last separator that was counted.
         let mut matched = measure_common_prefix(self.head(group), key);
@@ -88,7 +112,7 @@ impl Separators {
             if shared == matched {
                 let common = measure_common_prefix(rest, &key[matched..]);
                 matched += common;
-                if !is_before(rest.get(common).cmp(&key.get(matched))) {
+                if !is_before(rest.get(common).cmp(&key.get(matched)), is_inclusive) {
                     break;
                 }
             }

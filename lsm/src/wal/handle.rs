@@ -7,6 +7,7 @@ use super::syncer;
 use super::writer::Writer;
 use crate::env::{Env, TaskClass};
 use crate::pacing::{Pacer, WriteThrottle};
+use crate::prefetch::prefetch_bytes;
 use crate::signal::Commit;
 use crate::{Error, Result, Seq, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
@@ -119,6 +120,8 @@ impl<E: Env> Wal<E> {
         group.buf.reserve(bytes);
         group.buf.set_len(start + bytes);
         encode(first, &mut group.buf[start..]);
+        // The buffer has left the processor cache since its last write, and the next record is similar.
+        group.buf.spare_mut()[start + bytes..].get(..bytes).into_iter().for_each(prefetch_bytes);
         group.count += records as u32;
         group.is_durable |= sync_mode == SyncMode::Durable;
         let commit = Commit::new(last, group.completion.clone());

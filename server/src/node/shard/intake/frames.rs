@@ -166,7 +166,11 @@ impl<E: NodeEnv> Intake<E> {
             *key = &buffer[start..*end];
             start = *end;
         }
-        self.engine.prefetch(&keys[..group.slots.len()])
+        let keys = &keys[..group.slots.len()];
+        match group.frames().all(|received| received.frame.header.op == Op::Put) {
+            true => self.engine.prefetch_heads(keys),
+            false => self.engine.prefetch(keys),
+        }
     }
 
     fn find_prefetch_key<'a>(&self, frame: &RequestFrame<'a>) -> Option<&'a [u8]> {

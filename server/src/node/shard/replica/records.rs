@@ -46,8 +46,8 @@ impl<E: NodeEnv> Replica<E> {
         let mut keys = [&[][..]; MAX_GROUP_RECORDS];
         let keys = &mut keys[..group.len()];
         let in_default = build_engine_keys(group, arena, &mut buffer, keys);
-        let prefetched =
-            (in_default >= MIN_PREFETCHED_RECORDS).then(|| self.store.engine().prefetch(keys));
+        let prefetched = (in_default >= MIN_PREFETCHED_RECORDS)
+            .then(|| self.store.engine().prefetch_heads(keys));
         for (at, (inbound, key)) in group.iter().zip(keys).enumerate() {
             prefetched.iter().for_each(|rows| self.store.engine().prefetch_next(rows, at));
             // The control core has parsed the same bytes.

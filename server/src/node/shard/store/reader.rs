@@ -47,6 +47,11 @@ impl<E: NodeEnv> EngineReader<E> {
         self.0.prefetch(keys)
     }
 
+    /// The metadata of an object surrounds its value.
+    pub fn prefetch_heads(&self, keys: &[&[u8]]) -> PrefetchedGroup {
+        self.0.prefetch_ends(keys)
+    }
+
     pub fn prefetch_next(&self, group: &PrefetchedGroup, n: usize) {
         self.0.prefetch_next(group, n);
     }

@@ -4,6 +4,7 @@
 //! partition wait in memory, and a crash loses them: repair then lists more, but misses nothing.
 
 use std::cell::RefCell;
+use std::hint::black_box;
 use std::ops::Range;
 
 use coronet_lsm::{
@@ -26,12 +27,24 @@ const SLOT_HAS_BEGUN: u8 = 2;
 const CHUNK_BYTES: usize = 4000;
 /// While the engine refuses chunks, a partition loses the entries beyond 16 KiB.
 const MAX_TAIL_BYTES: usize = 16 << 10;
+/// About a hundred entries, which stay in the first cache of the CPU.
+const MAX_UNSORTED_BYTES: usize = 4 << 10;
+
+/// The newest entries of all partitions. The tail of a partition is rarely in a cache of the CPU, and
+/// the misses of many entries overlap.
+#[derive(Default)]
+struct UnsortedEntries {
+    bytes: Vec<u8>,
+    ends: Vec<(PartitionId, usize)>,
+}
 
 pub(in crate::node::shard) struct RepairLog<E: NodeEnv> {
     tree: Keyspace<E>,
     partitions: Range<u16>,
     /// The next chunk of each partition.
     tails: RefCell<Vec<Vec<u8>>>,
+    /// Follow the tails.
+    unsorted: RefCell<UnsortedEntries>,
     batch: RefCell<WriteBatch>,
 }
 
@@ -41,6 +54,7 @@ impl<E: NodeEnv> RepairLog<E> {
         Some(RepairLog {
             tree: engine.keyspace(REPAIR_LOG).ok()?,
             tails: RefCell::new(vec![Vec::new(); partitions.len()]),
+            unsorted: RefCell::default(),
             batch: RefCell::default(),
             partitions,
         })
@@ -94,19 +108,44 @@ impl<E: NodeEnv> RepairLog<E> {
 
     #[inline(always)]
     pub(super) fn append(&self, partition: PartitionId, entry: &LogEntry<'_>) {
-        let mut tails = self.tails.borrow_mut();
-        let Some(tail) = tails.get_mut(self.index_of(partition)) else { return };
-        if tail.len() + entry.encoded_bytes() > tail.capacity().min(CHUNK_BYTES) {
-            self.write_chunk(partition, tail);
-            tail.reserve(CHUNK_BYTES.saturating_sub(tail.len()));
+        let mut unsorted = self.unsorted.borrow_mut();
+        entry.write(&mut unsorted.bytes);
+        let end = unsorted.bytes.len();
+        unsorted.ends.push((partition, end));
+        drop(unsorted);
+        // A key that is too long for the log adds no bytes.
+        if end.max(entry.key.len()) >= MAX_UNSORTED_BYTES {
+            self.extend_tails();
         }
-        if tail.len() < MAX_TAIL_BYTES {
-            entry.write(tail);
+    }
+
+    /// Call before a tail is read.
+    #[inline(never)]
+    fn extend_tails(&self) {
+        let UnsortedEntries { bytes, ends } = &mut *self.unsorted.borrow_mut();
+        let tails = &mut self.tails.borrow_mut()[..];
+        for (partition, _) in ends.iter() {
+            // Loads that miss overlap better than stores.
+            black_box(tails.get(self.index_of(*partition)).and_then(|tail| tail.last().copied()));
         }
+        let mut start = 0;
+        for (partition, end) in ends.drain(..) {
+            let entry = &bytes[std::mem::replace(&mut start, end)..end];
+            let Some(tail) = tails.get_mut(self.index_of(partition)) else { continue };
+            if tail.len() + entry.len() > tail.capacity().min(CHUNK_BYTES) {
+                self.write_chunk(partition, tail);
+                tail.reserve(CHUNK_BYTES.saturating_sub(tail.len()));
+            }
+            if tail.len() < MAX_TAIL_BYTES {
+                tail.extend_from_slice(entry);
+            }
+        }
+        bytes.clear();
     }
 
     /// Writes the entries that wait in memory. An idle partition frees its buffer.
     pub(super) fn flush(&self, partition: PartitionId) {
+        self.extend_tails();
         let tail = &mut self.tails.borrow_mut()[self.index_of(partition)];
         if tail.is_empty() { tail.shrink_to_fit() } else { self.write_chunk(partition, tail) }
     }
@@ -127,6 +166,7 @@ impl<E: NodeEnv> RepairLog<E> {
     }
 
     pub(super) fn head(&self, partition: PartitionId) -> LogPosition {
+        self.extend_tails();
         let offset = self.tails.borrow()[self.index_of(partition)].len() as u32; // below 100 KiB
         LogPosition { chunk: self.tree.sum(partition.0, SLOT_CHUNKS), offset }
     }
