@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::message::{ControlBatch, DataBatch, SecondaryMessage};
+use super::message::{Arena, ControlBatch, DataBatch, SecondaryMessage};
 use super::{CoreId, CoreMessage, NodeEnv};
 
 /// A batch of 32 KiB is sent before it takes a further entry.
@@ -15,6 +15,8 @@ const MAX_POOLED_BATCHES: usize = 128;
 pub(super) trait CoreBatch: Default {
     fn count_bytes(&self) -> usize;
     fn clear(&mut self);
+    /// An empty batch that holds about as much without growing.
+    fn new_like(&self) -> Self;
     fn wrap(batch: Arc<Self>) -> SecondaryMessage;
 }
 
@@ -75,7 +77,7 @@ impl<B: CoreBatch> Outbox<B> {
     fn send_batch(&mut self, env: &impl NodeEnv, to: CoreId) {
         self.reclaim_batches();
         let open = &mut self.open[to.index()];
-        let mut shared = self.spare.pop().unwrap_or_default();
+        let mut shared = self.spare.pop().unwrap_or_else(|| Arc::new(open.new_like()));
         match Arc::get_mut(&mut shared) {
             Some(empty) => std::mem::swap(empty, open),
             None => unreachable!("a spare batch has one owner"),
@@ -97,6 +99,10 @@ impl<B: CoreBatch> Outbox<B> {
     }
 }
 
+fn allocate_like<T>(entries: &[T]) -> Vec<T> {
+    Vec::with_capacity(entries.len() + entries.len() / 8)
+}
+
 impl CoreBatch for DataBatch {
     #[inline]
     fn count_bytes(&self) -> usize {
@@ -108,6 +114,16 @@ impl CoreBatch for DataBatch {
         self.answers.clear();
         self.arena.0.clear();
         self.transit_bytes = 0;
+    }
+
+    fn new_like(&self) -> Self {
+        let (requests, answers) = (allocate_like(&self.requests), allocate_like(&self.answers));
+        DataBatch {
+            requests,
+            answers,
+            arena: Arena(allocate_like(&self.arena.0)),
+            transit_bytes: 0,
+        }
     }
 
     fn wrap(batch: Arc<Self>) -> SecondaryMessage {
@@ -126,6 +142,16 @@ impl CoreBatch for ControlBatch {
         self.replies.clear();
         self.arena.0.clear();
         self.transit_bytes = 0;
+    }
+
+    fn new_like(&self) -> Self {
+        let (records, replies) = (allocate_like(&self.records), allocate_like(&self.replies));
+        ControlBatch {
+            records,
+            replies,
+            arena: Arena(allocate_like(&self.arena.0)),
+            transit_bytes: 0,
+        }
     }
 
     fn wrap(batch: Arc<Self>) -> SecondaryMessage {

@@ -25,11 +25,11 @@ pub(in crate::node::shard) const HEDGE_DELAY: Duration = Duration::from_millis(2
 /// what a user notices: a stuck replica costs this delay.
 pub(in crate::node::shard) const READ_FAILOVER_DELAY: Duration = Duration::from_millis(100);
 
-/// Under an overload all reads take `wait`, and their hedges and failovers would only add to it. A
-/// read retains half of its time for a stuck replica.
+/// Under an overload all reads take `wait`, and their hedges and failovers would only add to it. The
+/// wait swings with the queue, so each read gets a quarter of its time. It retains half for a stuck replica.
 pub(in crate::node::shard) fn postpone_failover(get: &mut GetRequest, wait: Duration, now: Nanos) {
     let latest = to_micros(now).midpoint(get.deadline);
-    let at = to_micros(now.after(3 * wait)).min(latest);
+    let at = to_micros(now.after(3 * wait)).max(to_micros(now).midpoint(latest)).min(latest);
     (get.hedge_at, get.failover_at) = (get.hedge_at.max(at), get.failover_at.max(at));
 }
 
@@ -229,8 +229,9 @@ mod tests {
     }
 
     #[test]
-    fn overloaded_read_asks_other_replicas_after_three_waits_or_half_of_its_time() {
-        for (wait_millis, expected) in [(5, [20, 100]), (100, [300, 300]), (900, [1000, 1000])] {
+    fn overloaded_read_asks_other_replicas_after_three_waits_within_a_quarter_and_half_of_its_time()
+    {
+        for (wait_millis, expected) in [(5, [500, 500]), (200, [600, 600]), (900, [1000, 1000])] {
             let mut get = GetRequest {
                 quorum: QuorumSize::AVAILABLE,
                 mode: QuorumMode::Strict,
