@@ -79,12 +79,12 @@ fn read_asks_further_replicas_later_in_a_flood() {
         header.consistency.monotonic = true;
         conn.send(&header, &Request::Get { key });
     };
-    let measure_failover = || {
-        send_read(local, 5_000_000);
+    let measure_failover = |deadline_us| {
+        send_read(local, deadline_us);
         let Operation::Get { request, .. } = node.take_coordinated().remove(0).operation else {
             panic!("no read");
         };
-        (request.failover_at + 5_000_000 - request.deadline + 500) / 1000
+        (request.failover_at + u64::from(deadline_us) - request.deadline + 500) / 1000
     };
     node.tick_after(Duration::from_secs(6));
     send_read(remote, 200_000);
@@ -93,8 +93,9 @@ fn read_asks_further_replicas_later_in_a_flood() {
     assert_eq!(conn.take_replies().len(), 1);
     node.pretend_replicas();
 
-    assert_eq!(measure_failover(), 100);
+    assert_eq!(measure_failover(5_000_000), 100);
     (0..100).for_each(|_| send_read(remote, 200_000));
     assert!(!conn.take_replies().is_empty());
-    assert_eq!(u128::from(measure_failover()), 3 * LATENCY.as_millis());
+    assert_eq!(u128::from(measure_failover(1_800_000)), 3 * LATENCY.as_millis());
+    assert_eq!(measure_failover(5_000_000), 5000 / 4);
 }
