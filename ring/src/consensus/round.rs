@@ -36,6 +36,8 @@ const ADVANCING_TIME: Micros = 1_000_000;
 /// After the promise of a value above 64 KiB, other messages may wait behind the steps of its round:
 /// for 1 s per MB, and at most this.
 pub(super) const MAX_CONGESTION_TIME: Micros = 3_000_000;
+/// Forwarded operations from this size on fill a link for as long. Smaller ones are admitted by their number.
+const MIN_LARGE_FORWARD_BYTES: usize = 32 << 10;
 
 /// Shared by the proposers of a core. The dots of a round have this actor, and count from its ballot.
 /// The actor of a replica would not do: its next plain write would cover a pending proposal.
@@ -48,6 +50,8 @@ pub struct Ballots {
     pub(super) recent_keys: RecentKeys,
     advances_until: Micros,
     congested_until: Micros,
+    /// Likewise for forwarded operations, which show no progress of any replica.
+    forwarding_until: Micros,
     /// Moving average over about 16 promises of other nodes.
     promise_time: Micros,
     interpreter: Option<Arc<dyn Interpreter>>,
@@ -63,6 +67,7 @@ impl Ballots {
             recent_keys: RecentKeys::new(),
             advances_until: 0,
             congested_until: 0,
+            forwarding_until: 0,
             promise_time: 0,
             interpreter: None,
         }
@@ -76,17 +81,22 @@ impl Ballots {
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.
     #[doc(hidden)]
     pub fn is_advancing(&self, now: Micros) -> bool {
-        now < self.advances_until || self.is_congested(now)
+        now < self.advances_until.max(self.congested_until)
     }
 
-    pub(super) fn is_congested(&self, now: Micros) -> bool {
-        now < self.congested_until
+    pub(super) fn can_delay_forwards(&self, now: Micros) -> bool {
+        now < self.congested_until.max(self.forwarding_until)
     }
 
     pub(super) fn record_copy(&mut self, bytes: usize, now: Micros) {
         if bytes > MAX_NARROW_BYTES {
-            let until = self.congested_until.max(now) + bytes as Micros;
-            self.congested_until = until.min(now + MAX_CONGESTION_TIME);
+            self.congested_until = extend_congestion(self.congested_until, bytes, now);
+        }
+    }
+
+    pub(super) fn record_forward(&mut self, bytes: usize, now: Micros) {
+        if bytes >= MIN_LARGE_FORWARD_BYTES {
+            self.forwarding_until = extend_congestion(self.forwarding_until, bytes, now);
         }
     }
 
@@ -104,6 +114,10 @@ impl Ballots {
     pub(super) fn observe(&mut self, ballot: Ballot) {
         self.last = self.last.max(ballot);
     }
+}
+
+fn extend_congestion(until: Micros, bytes: usize, now: Micros) -> Micros {
+    (until.max(now) + bytes as Micros).min(now + MAX_CONGESTION_TIME)
 }
 
 /// What the caller of a proposer knows at each input.

@@ -19,6 +19,7 @@ const OPERATION_OVERHEAD_BYTES: usize = 1 << 10;
 /// Or 64 scripts.
 const SCRIPT_OVERHEAD_BYTES: usize = 8 << 10;
 /// An overwrite only copies its bytes, and its verdict has no object. So a round takes 8 MiB of them.
+/// Most conditions hold for only one write of a crowd, so the others would join a round in vain.
 const OVERWRITE_DIVISOR: usize = 16;
 
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl Operation {
                 bytes + found_bytes + SCRIPT_OVERHEAD_BYTES
             }
             Some(ConditionalWrite {
-                condition: Condition::Always,
+                condition: Condition::Always | Condition::Present,
                 action: Action::Put(_),
                 returns_previous: false,
                 needs_string: false,
@@ -92,7 +93,8 @@ pub(super) fn decide_in_turn<'a>(
     for (operation, must_reserve) in operations {
         let is_first = all.results.is_empty();
         let found = all.object.as_deref().filter(|_| !seeded(Bug::RiderSeesOldObject)).or(current);
-        bytes += operation.weigh(found.map_or(0, <[u8]>::len));
+        let weight = operation.weigh(found.map_or(0, <[u8]>::len));
+        bytes += weight;
         if bytes > MAX_ROUND_BYTES && !is_first {
             break;
         }
@@ -100,8 +102,11 @@ pub(super) fn decide_in_turn<'a>(
         if decision.is_reservation && !is_first {
             break;
         }
-        let written = decision.result.as_ref().ok().and_then(|verdict| verdict.written.as_ref());
-        bytes += written.map_or(0, |written| written.script_reply.len());
+        if let Ok(Verdict { written, found, .. }) = &decision.result {
+            bytes += written.as_ref().map_or(0, |written| written.script_reply.len());
+            // An overwrite whose condition fails returns the object, which may have expired values.
+            bytes += found.as_ref().map_or(0, |found| found.len().saturating_sub(weight));
+        }
         all.results.push(decision.result);
         all.object = decision.object.or(all.object);
         all.is_reservation = decision.is_reservation;

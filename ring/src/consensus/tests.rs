@@ -380,11 +380,23 @@ fn forwarded_operation_is_busy_after_half_of_its_time_or_if_it_comes_too_late() 
 }
 
 #[test]
-fn round_takes_more_large_overwrites_than_swaps() {
-    for (returns_previous, expected) in [(false, 102), (true, 4)] {
+fn round_takes_more_large_overwrites_than_writes_that_return_a_value() {
+    let value = vec![7; 64 << 10];
+    let store = |expiry| {
+        let mut object = Vec::new();
+        let change = Change { value: Some(&value), expiry, ..Change::default() };
+        apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+        Some(object)
+    };
+    for (condition, returns_previous, copy, expected) in [
+        (Condition::Always, false, None, 102),
+        (Condition::Always, true, None, 4),
+        (Condition::Present, false, store(None), 102),
+        (Condition::Present, false, store(Some(crate::Expiry(1))), 8),
+        (Condition::Absent, false, None, 4),
+    ] {
         with_proposer(|_, world| {
-            let value = vec![7; 64 << 10];
-            let mut put = ConditionalWrite::new(Condition::Always, Action::Put(&value));
+            let mut put = ConditionalWrite::new(condition, Action::Put(&value));
             put.returns_previous = returns_previous;
             let mut proposers = (0..200).map(|number| queue_write(world, &put, number));
             let mut holder = proposers.next().unwrap();
@@ -393,13 +405,17 @@ fn round_takes_more_large_overwrites_than_swaps() {
             }
             let effects = &mut Vec::new();
             holder.take_turn(world, effects);
-            (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
+            for from in 0..3 {
+                let promise =
+                    Promise { copy: copy.clone(), wall_micros: 2000, ..Promise::default() };
+                holder.on_response(NodeId(from), Some(promise.to_response()), world, effects);
+            }
             for from in [0, 1, 0, 1] {
                 holder.on_response(NodeId(from), Some(ReplicaResponse::Stored), world, effects);
             }
             let (fates, _) = holder.take_fates();
             let decided = fates.iter().filter(|(_, it)| matches!(it, Fate::Decided(Ok(_), _)));
-            assert_eq!(1 + decided.count(), expected);
+            assert_eq!(1 + decided.count(), expected, "{condition:?}");
         });
     }
 }
@@ -438,6 +454,36 @@ fn silent_leader_is_passed_later_only_behind_large_rounds_and_for_a_bounded_time
                     &mut Vec::new(),
                 );
                 world.me = NodeId(9);
+                proposer.tick(world, &mut effects);
+            }
+            assert_eq!(world.now / 1000, expected_millis);
+        });
+    }
+}
+
+#[test]
+fn silent_leader_is_passed_later_behind_large_forwarded_writes_unless_it_is_suspected() {
+    for (bytes, is_alive, expected_millis) in
+        [(30_000, true, 1000), (40_000, true, 3000), (40_000, false, 1000)]
+    {
+        with_proposer(|_, world| {
+            world.me = NodeId(9);
+            for _ in 0..256 {
+                let write = Some(Write { body: vec![0; bytes], ..Write::default() });
+                let operation = Operation { write, ..Operation::default() };
+                Proposer::new(vec![1], operation, false, 1 << 40).tick(world, &mut Vec::new());
+            }
+            let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
+            assert!(!world.ballots.is_advancing(world.now));
+            let leader = find_leader(&[1], (0..3).map(NodeId));
+            let mut replicas = world.replicas.clone();
+            replicas
+                .replicas
+                .iter_mut()
+                .for_each(|it| it.alive = is_alive || Some(it.node) != leader);
+            let world = &mut World { replicas: &replicas, ballots: world.ballots, ..*world };
+            while effects.is_empty() {
+                world.now = proposer.next_tick().unwrap();
                 proposer.tick(world, &mut effects);
             }
             assert_eq!(world.now / 1000, expected_millis);

@@ -20,7 +20,7 @@ impl Proposer {
     pub(super) fn choose_leader(
         &mut self,
         can_bypass: bool,
-        world: &World<'_>,
+        world: &mut World<'_>,
         effects: &mut Vec<Effect>,
     ) {
         let alive = world.replicas.replicas.iter().filter(|peer| peer.alive).map(|peer| peer.node);
@@ -41,6 +41,7 @@ impl Proposer {
             Some(to) => {
                 self.basis = (world.topology, world.cycle);
                 (self.forwarded_at, self.silent_since) = (world.now, world.now);
+                world.ballots.record_forward(self.task.operation.estimate_bytes(), world.now);
                 let request = Call::encode_forward(&self.task.operation);
                 effects.push(Effect::Send { to, request });
                 let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
@@ -52,7 +53,7 @@ impl Proposer {
     /// Whether a leader may be silent only because the request still waits for the link. Another leader
     /// would do the same work again, and its refusal would leave a write in doubt.
     pub(super) fn can_be_behind_large_rounds(&self, leader: NodeId, world: &World<'_>) -> bool {
-        world.ballots.is_congested(world.now)
+        world.ballots.can_delay_forwards(world.now)
             && world.now < self.silent_since + FORWARD_TIMEOUT + MAX_CONGESTION_TIME
             && world.replicas.replicas.iter().any(|peer| peer.node == leader && peer.alive)
     }
@@ -61,7 +62,7 @@ impl Proposer {
         &mut self,
         leader: NodeId,
         reply: Option<Reply>,
-        world: &World<'_>,
+        world: &mut World<'_>,
         effects: &mut Vec<Effect>,
     ) {
         match reply {
