@@ -83,6 +83,12 @@ impl ConnectionHandler for CoreHandler {
         self.core.shard()?.measure_rest(conn)
     }
 
+    fn charge_batch(&self, conn: ConnId, time: Duration, resting: usize) {
+        if let Some(shard) = self.core.shard() {
+            shard.charge_batch(conn, time, resting);
+        }
+    }
+
     fn is_paused(&self, conn: ConnId) -> bool {
         self.core.shard().is_some_and(|shard| shard.is_paused(conn))
     }

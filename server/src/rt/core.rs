@@ -182,7 +182,7 @@ impl Core {
         }
     }
 
-    fn read_clock(&self) -> Nanos {
+    pub(super) fn read_clock(&self) -> Nanos {
         let elapsed = self.process.origin.elapsed();
         Nanos(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX))
     }

@@ -82,6 +82,10 @@ pub trait ConnectionHandler: 'static {
         None
     }
 
+    /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
+    #[doc(hidden)]
+    fn charge_batch(&self, _conn: ConnId, _time: Duration, _resting: usize) {}
+
     /// Ends such a batch, before [`Self::take_output`] reports the pause.
     #[doc(hidden)]
     fn is_paused(&self, _conn: ConnId) -> bool {

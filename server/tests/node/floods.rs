@@ -41,30 +41,81 @@ fn connection_rests_only_while_it_is_refused_in_a_flood() {
     assert_eq!(measure_rest(&writer), None);
 }
 
-#[test]
-fn refusals_in_a_flood_of_reads_lengthen_a_rest_up_to_the_wait_of_a_read() {
-    let node = TestNode::new(2);
-    let (flooder, other) = (node.connect_client(0), node.connect_client(0));
-    let key = &node.find_key(1, 0);
-    let send_reads = |conn: &Conn<'_>, count| {
-        for _ in 0..count {
-            let header = RequestHeader { deadline_us: 200_000, ..conn.header() };
-            conn.send(&header, &Request::Get { key });
-        }
-        let rest = conn.core().shard().unwrap().measure_rest(conn.id);
-        (conn.take_replies().len(), rest.map(|it| it.as_secs_f64() / LATENCY.as_secs_f64()))
-    };
-    node.tick_after(Duration::from_secs(6));
-    send_reads(&flooder, 1);
-    node.advance_time(LATENCY);
-    while node.deliver_messages() {}
-    assert_eq!(flooder.take_replies().len(), 1);
-
-    assert_eq!(send_reads(&flooder, 64), (0, None));
-    for (conn, count, share) in [(&flooder, 512, 0.5), (&flooder, 1024, 1.0), (&other, 1, 0.0625)] {
-        let (refusals, rest) = send_reads(conn, count);
-        assert!(refusals == count && (rest.unwrap() - share).abs() < 0.01, "{refusals} {rest:?}");
+/// Returns how many were refused.
+fn send_requests(conn: &Conn<'_>, request: &Request<'_>, count: u32) -> u32 {
+    for _ in 0..count {
+        conn.send(&RequestHeader { deadline_us: 200_000, ..conn.header() }, request);
     }
+    conn.take_replies().len() as u32
+}
+
+/// The admitted requests take `latency`, and the next ones are refused in a flood.
+fn start_flood(node: &TestNode, request: &Request<'_>, latency: Duration) {
+    let conn = node.connect_client(0);
+    node.tick_after(Duration::from_secs(6));
+    conn.send(&conn.header(), request);
+    node.advance_time(latency);
+    for _ in 0..10 {
+        node.deliver_messages();
+        node.advance_time(Duration::from_micros(100));
+    }
+    assert_eq!(conn.take_replies().len(), 1);
+    assert_eq!(send_requests(&conn, request, 200), 136);
+}
+
+/// Returns the rest after the batch, in milliseconds.
+fn charge_batch(conn: &Conn<'_>, time: Duration, resting: usize) -> u128 {
+    let shard = conn.core().shard().unwrap();
+    shard.charge_batch(conn.id, time, resting);
+    (shard.measure_rest(conn.id).unwrap().as_micros() + 100) / 1000
+}
+
+#[test]
+fn time_of_refusals_lengthens_a_rest_up_to_the_wait_of_an_admitted_request_and_a_second() {
+    for (is_write, latency, shortest, longest) in
+        [(false, LATENCY, 10, 160), (true, LATENCY, 10, 160), (true, 10 * LATENCY, 20, 1000)]
+    {
+        let node = TestNode::new(2);
+        let key = &node.find_key(1, 0);
+        let put = Request::Put(PutBody { key, context: &[], value: b"v" });
+        let request = &if is_write { put } else { Request::Get { key } };
+        start_flood(&node, request, latency);
+        let (flooder, other) = (node.connect_client(0), node.connect_client(0));
+        for (conn, count, resting, expected) in [
+            (&flooder, 500, 2, 32),
+            (&flooder, 250, 8, 32 + 64),
+            (&flooder, 1000, 100, longest),
+            (&other, 1, 100, shortest),
+        ] {
+            assert_eq!(send_requests(conn, request, count), count);
+            let rest = charge_batch(conn, Duration::from_micros(count.into()), resting);
+            assert!(rest.abs_diff(expected) <= 1, "{is_write} {count}: {rest}");
+        }
+    }
+}
+
+#[test]
+fn served_requests_and_refused_uploads_lengthen_no_rest() {
+    let mut config = build_config(2);
+    config.limits.max_value_bytes = 60 << 10;
+    config.limits.max_buffered_bytes = 256 << 10;
+    let node = TestNode::with(config);
+    let key = &node.find_key(1, 0);
+    let put = |value| Request::Put(PutBody { key, context: &[], value });
+    start_flood(&node, &put(b"v"), LATENCY);
+
+    let mixed = node.connect_client(0);
+    assert_eq!(send_requests(&mixed, &put(b"v"), 10), 10);
+    send_requests(&mixed, &Request::Ping(b""), 30);
+    assert_eq!(charge_batch(&mixed, Duration::from_millis(4), 1), 32);
+
+    let uploaders = [(); 5].map(|()| node.connect_client(0));
+    for conn in &uploaders {
+        let mut frame = Vec::new();
+        put(&[7; 60_000]).encode(&conn.header(), None, &mut frame);
+        conn.send_bytes(&frame[..1000]);
+    }
+    assert_eq!(charge_batch(&uploaders[4], Duration::from_secs(1), 1), 10);
 }
 
 #[test]

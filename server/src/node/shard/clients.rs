@@ -101,6 +101,12 @@ impl<E: NodeEnv> Shard<E> {
         self.inner.intake.measure_rest(id)
     }
 
+    /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
+    #[doc(hidden)]
+    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) {
+        self.inner.intake.charge_batch(id, time, resting);
+    }
+
     /// Whether further input would only be buffered. The next output reports the same.
     #[doc(hidden)]
     pub fn is_paused(&self, id: ConnId) -> bool {

@@ -73,6 +73,9 @@ impl Sockets {
     #[inline(never)]
     fn end_rest(&mut self, core: &Core, id: ConnId) {
         let batch = self.read_batch(core, id);
+        // `now` stands still during a batch.
+        let (time, resting) = (core.read_clock().since(core.now()), self.rests.ends.len() + 1);
+        self.handler.iter().for_each(|handler| handler.charge_batch(id, time, resting));
         let Some(connection) = find_connection(&mut self.connections, id) else { return };
         connection.receive = ReceiveState::Off;
         match batch {

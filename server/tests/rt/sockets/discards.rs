@@ -7,10 +7,19 @@ use super::*;
 /// The stream consists of uploads, of which the handler wants only the heads.
 const UPLOAD_BYTES: usize = 6_000_001;
 const HEAD_BYTES: usize = 100;
+const INPUT_TIME: Duration = Duration::from_millis(5);
 
 struct Refuser {
     position: Cell<usize>,
     input: Sender<Vec<u8>>,
+    /// Gets what each batch is charged. Input then takes [`INPUT_TIME`].
+    charges: Option<Sender<(Duration, usize)>>,
+}
+
+impl Refuser {
+    fn new(input: &Sender<Vec<u8>>) -> Self {
+        Refuser { position: 0.into(), input: input.clone(), charges: None }
+    }
 }
 
 impl ConnectionHandler for Refuser {
@@ -19,6 +28,13 @@ impl ConnectionHandler for Refuser {
     fn receive(&self, _: ConnId, bytes: &[u8]) {
         self.position.update(|at| at + bytes.len());
         self.input.send(bytes.to_vec()).unwrap();
+        if self.charges.is_some() {
+            std::thread::sleep(INPUT_TIME);
+        }
+    }
+
+    fn charge_batch(&self, _: ConnId, time: Duration, resting: usize) {
+        self.charges.iter().for_each(|charges| charges.send((time, resting)).unwrap());
     }
 
     fn measure_rest(&self, _: ConnId) -> Option<Duration> {
@@ -61,8 +77,7 @@ impl ConnectionHandler for Refuser {
 #[test]
 fn ignored_bytes_arrive_as_zeros_and_the_others_in_their_places() {
     let (input, pieces) = mpsc::channel();
-    let (address, cores) =
-        start_server(1, 10, move |_| Refuser { position: 0.into(), input: input.clone() });
+    let (address, cores) = start_server(1, 10, move |_| Refuser::new(&input));
     let mut stream = connect(address);
     (1..=4).for_each(|number| stream.write_all(&vec![number; UPLOAD_BYTES]).unwrap());
     // The server stops during a discard.
@@ -82,8 +97,7 @@ fn ignored_bytes_arrive_as_zeros_and_the_others_in_their_places() {
 fn resting_connection_delivers_all_input_and_its_end_or_reset() {
     for is_reset in [false, true] {
         let (input, pieces) = mpsc::channel();
-        let (address, cores) =
-            start_server(1, 10, move |_| Refuser { position: 0.into(), input: input.clone() });
+        let (address, cores) = start_server(1, 10, move |_| Refuser::new(&input));
         let mut stream = connect(address);
         let next_piece = || pieces.recv_timeout(Duration::from_secs(60)).unwrap();
         // The longer pauses outlast a rest.
@@ -98,4 +112,18 @@ fn resting_connection_delivers_all_input_and_its_end_or_reset() {
         assert!(next_piece().is_empty());
         assert_eq!(stop_server(cores).received, 8);
     }
+}
+
+#[test]
+fn batch_is_charged_with_the_time_of_its_handler() {
+    let ((input, _pieces), (charges, charged)) = (mpsc::channel(), mpsc::channel());
+    let (address, cores) = start_server(1, 10, move |_| Refuser {
+        charges: Some(charges.clone()),
+        ..Refuser::new(&input)
+    });
+    let mut stream = connect(address);
+    stream.write_all(&vec![1; UPLOAD_BYTES]).unwrap();
+    let mut batches = std::iter::from_fn(|| charged.recv_timeout(Duration::from_secs(60)).ok());
+    assert_eq!(batches.find(|(time, _)| *time >= INPUT_TIME).map(|(_, resting)| resting), Some(1));
+    stop_server(cores);
 }

@@ -12,6 +12,7 @@ use super::access::{ClientSession, PendingLogin};
 use super::batches::MAX_BATCH_BYTES;
 use super::explain::PendingExplanation;
 use super::read_ahead::ReadAhead;
+use super::rests::RestState;
 use crate::node::expected_size::ExpectedSize;
 use crate::node::monitor::ReplyGroup;
 use crate::node::shard::config::Limits;
@@ -70,10 +71,7 @@ pub(in crate::node::shard) struct Connection {
     /// Its HELLO has asked for a last frame when the node stops.
     pub takes_dismissal: bool,
     pub has_ascending_ids: bool,
-    /// Until then the shell reads it in batches.
-    pub rests_until: Nanos,
-    /// Its refusals in a flood of reads extend a rest up to this time.
-    pub in_debt_until: Nanos,
+    pub rests: RestState,
     pub last_request_id: u64,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
@@ -130,8 +128,7 @@ impl Connection {
             is_old_client: false,
             takes_dismissal: false,
             has_ascending_ids: false,
-            rests_until: Nanos(0),
-            in_debt_until: Nanos(0),
+            rests: RestState::default(),
             last_request_id: 0,
             is_held: false,
             session: None,

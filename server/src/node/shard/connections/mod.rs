@@ -17,11 +17,13 @@ mod monitor;
 mod proxies;
 mod read_ahead;
 mod reply;
+mod rests;
 mod table;
 
 pub(super) use batches::{KeyBatch, KeyResult, MAX_BATCH_BYTES, combine_acks};
 pub(super) use connection::{Connection, MIN_LARGE_BYTES};
 pub(super) use explain::MAX_EXPLAINED_KEYS;
+pub(super) use rests::{RestState, Tally};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;

@@ -32,7 +32,7 @@ use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
-use floods::{Flood, charge_refusals};
+use floods::{Flood, add_debt};
 use resp::RespClients;
 
 pub(super) struct Intake<E: NodeEnv> {
@@ -175,9 +175,9 @@ impl<E: NodeEnv> Intake<E> {
     /// Executes whole requests from the front of `bytes`, and skips refused ones. Returns how many
     /// bytes were used.
     fn execute_input(&self, conn: &mut Connection, id: ConnId, bytes: &[u8], now: Nanos) -> usize {
-        let refusals = &self.context.counters().requests_shed;
-        let before = refusals.get();
-        let mut at = 0;
+        let counters = self.context.counters();
+        let (old_refusals, old_requests) = (counters.requests_shed.get(), counters.requests.get());
+        let (mut at, mut refused_uploads) = (0, 0);
         loop {
             at += match conn.front_end {
                 None => self.execute_frames(conn, id, &bytes[at..], now),
@@ -189,15 +189,31 @@ impl<E: NodeEnv> Intake<E> {
             if !conn.has_partial_request() || self.admit_upload(conn, &bytes[at..], now) {
                 break;
             }
+            refused_uploads += 1;
         }
-        if refusals.get() > before {
-            let (count, total) = (refusals.get() - before, self.context.counters().requests.get());
-            self.flood.record_refusals(conn, count, total, now);
-            if let Some(wait) = self.connections.estimate_read_wait(now) {
-                charge_refusals(conn, count, wait, now);
-            }
+        let refusals = counters.requests_shed.get() - old_refusals;
+        if refusals > 0 {
+            self.flood.record_refusals(conn, refusals, counters.requests.get(), now);
+        }
+        if now < conn.rests.wary_until {
+            conn.rests.uncharged.requests += counters.requests.get() - old_requests;
+            // A socket holds few uploads, so each would wait for many long rests.
+            conn.rests.uncharged.refusals += refusals - refused_uploads;
         }
         at
+    }
+
+    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) {
+        let Some(mut conn) = self.connections.table().get(id) else { return };
+        let now = self.context.env().now();
+        let tally = std::mem::take(&mut conn.rests.uncharged);
+        let price = self.flood.price_batch(&tally, time, resting);
+        add_debt(&mut conn.rests, price, self.estimate_wait(now), now);
+    }
+
+    /// That of an admitted request under an overload.
+    fn estimate_wait(&self, now: Nanos) -> Duration {
+        self.connections.estimate_wait(now).max(self.requests.estimate_backlog_wait())
     }
 
     #[inline]
@@ -205,12 +221,11 @@ impl<E: NodeEnv> Intake<E> {
         let now = self.context.env().now();
         let table = self.connections.table();
         let conn = self.flood.has_rests(now).then(|| table.get(id)).flatten();
-        let Some(conn) = conn.filter(|it| now < it.rests_until) else {
+        let Some(conn) = conn.filter(|it| now < it.rests.wary_until) else {
             // A receive in flight would go on filling the buffers of a paused connection.
             return table.is_throttled().then_some(Duration::ZERO);
         };
-        let wait = self.connections.estimate_wait(now).max(self.requests.estimate_backlog_wait());
-        Some(self.flood.compute_rest(&conn, wait, now))
+        Some(self.flood.compute_rest(&conn.rests, self.estimate_wait(now), now))
     }
 
     pub fn is_paused(&self, id: ConnId) -> bool {
