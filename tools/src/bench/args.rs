@@ -72,6 +72,7 @@ pub struct CompareArgs {
 #[derive(Debug, Default)]
 pub(crate) struct AddedArgs {
     cassandra: Option<String>,
+    if_present: bool,
     /// With `--steady`, how long the write amplification may take to settle.
     pub settle_limit: Option<Duration>,
     pub hosts: HostArgs,
@@ -99,10 +100,15 @@ impl AddedArgs {
             .default_value("1h")
             .help("Wait at most this long for the write amplification to settle")
             .requires("steady");
+        let if_present = clap::Arg::new("if_present")
+            .long("if-present")
+            .action(clap::ArgAction::SetTrue)
+            .help("Make each write conditional: it fails if its key has no value. Store the keys first, as with --load")
+            .conflicts_with_all(["other_server", "load_only", "w", "quorums", "durability"]);
         let remote =
             clap::Arg::new("remote").long("remote").action(clap::ArgAction::SetTrue).hide(true);
         let hosts = HostArgs::augment_args(clap::Command::new("hosts").next_display_order(None));
-        let added = [steady, settle_limit, cassandra, remote].into_iter();
+        let added = [steady, settle_limit, if_present, cassandra, remote].into_iter();
         added.chain(hosts.get_arguments().cloned()).collect()
     }
 
@@ -111,6 +117,7 @@ impl AddedArgs {
         let limit = matches.get_one("settle_limit").filter(|_| matches.get_flag("steady"));
         AddedArgs {
             cassandra: matches.get_one("cassandra").cloned(),
+            if_present: matches.get_flag("if_present"),
             settle_limit: limit.copied().map(Duration::from_secs_f64),
             hosts: HostArgs::from_arg_matches(matches).unwrap_or_default(),
             is_remote: matches.get_flag("remote"),
@@ -118,6 +125,7 @@ impl AddedArgs {
     }
 
     pub fn apply_to(&self, mut job: Job) -> Result<Job, CliError> {
+        job.setup.if_present = self.if_present;
         let Some(addr) = &self.cassandra else { return Ok(job) };
         let login = Login::current();
         if job.setup.workload.mix.scan > 0 {
@@ -309,6 +317,7 @@ impl RunArgs {
             seed: self.seed,
             checks_content: self.check,
             is_cassandra: false,
+            if_present: false,
             timeout: Duration::from_secs_f64(self.timeout),
         };
         check_connections(&setup)?;

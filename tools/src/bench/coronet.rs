@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::{
-    CredentialsBuf, Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody, ListPage, PutBody,
-    Request, StatsReply, TopologyReply,
+    ConditionalReply, CredentialsBuf, Cursor, DeleteBody, GetReply, Hello, HelloReply, ListBody,
+    ListPage, PutBody, Request, StatsReply, TopologyReply,
 };
 use coronet_net::frame::TOKEN_BYTES;
 use coronet_net::{
-    Consistency, Op, ParseOutcome, Quorum, QuorumMode, ReplyFrame, ReplyHeader, RequestHeader,
-    Status,
+    Consistency, Op, ParseOutcome, Quorum, QuorumMode, ReplyFrame, ReplyHeader, RequestFlags,
+    RequestHeader, Status,
 };
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId, PartitionMap, PlacementTable};
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,7 @@ pub struct CoronetDriver {
     /// Idempotency token of the last write: 8 random bytes, then `writes`.
     token: [u8; TOKEN_BYTES],
     writes: u64,
+    is_conditional: bool,
     max_reply: u32,
     /// Buffer that all scans reuse.
     cursor: Vec<u8>,
@@ -140,9 +142,17 @@ impl CoronetDriver {
             put_header,
             token,
             writes: 0,
+            is_conditional: false,
             max_reply: hello.limits.max_reply,
             cursor: Vec::new(),
         })
+    }
+
+    #[inline]
+    fn draw_token(&mut self) -> &[u8; TOKEN_BYTES] {
+        self.writes += 1;
+        self.token[8..].copy_from_slice(&self.writes.to_le_bytes());
+        &self.token
     }
 
     fn encode_scan(&mut self, out: &mut Vec<u8>, key: &[u8], prefix: &[u8], page_limit: u32) {
@@ -306,6 +316,10 @@ impl Driver for CoronetDriver {
         self.put_header.w = Quorum(quorums.w);
     }
 
+    fn set_conditional(&mut self, is_conditional: bool) {
+        self.is_conditional = is_conditional;
+    }
+
     #[inline]
     fn encode(&mut self, out: &mut Output, id: u64, key: &[u8], request: WireRequest<'_>) {
         let out = &mut out.bytes;
@@ -318,13 +332,19 @@ impl Driver for CoronetDriver {
             WireRequest::Scan { prefix, limit } => {
                 return self.encode_scan(out, key, prefix, limit);
             }
+            WireRequest::Put { value, .. } if self.is_conditional => {
+                let value = &ConditionalWrite::new(Condition::Present, Action::Put(value)).encode();
+                let flags = self.put_header.flags | RequestFlags::LINEARIZABLE;
+                let header = RequestHeader { flags, request_id: id, ..self.put_header };
+                let put = Request::Put(PutBody { key, context: &[], value });
+                put.encode(&header, Some(self.draw_token()), out);
+                return;
+            }
             WireRequest::Put { value, context } => Request::Put(PutBody { key, context, value }),
             WireRequest::Delete => Request::Delete(DeleteBody { key, context: &[] }),
         };
-        self.put_header.request_id = id;
-        self.writes += 1;
-        self.token[8..].copy_from_slice(&self.writes.to_le_bytes());
-        write.encode(&self.put_header, Some(&self.token), out);
+        let header = RequestHeader { request_id: id, ..self.put_header };
+        write.encode(&header, Some(self.draw_token()), out);
     }
 
     fn parse<'a>(&mut self, _: &'a mut (), input: &'a [u8]) -> Result<ParsedReply<'a>, BenchError> {
@@ -339,6 +359,11 @@ impl Driver for CoronetDriver {
                 let page = ListPage::decode(frame.body)
                     .map_err(|e| BenchError::Protocol(e.to_string()))?;
                 if page.is_empty() { Outcome::Missing } else { Outcome::Listed }
+            }
+            Status::Ok if self.is_conditional && frame.header.op == Op::Put.to_u8() => {
+                let reply = ConditionalReply::decode(frame.body)
+                    .map_err(|e| BenchError::Protocol(e.to_string()))?;
+                reply.written.map_or(Outcome::Failed("key-absent".into()), |_| Outcome::Stored)
             }
             Status::Ok if frame.header.op != Op::Get.to_u8() => Outcome::Stored,
             Status::Ok => {

@@ -169,6 +169,10 @@ pub trait Driver: Clone + Send + 'static {
 
     fn set_quorums(&mut self, _quorums: Quorums) {}
 
+    /// Lets the next PUTs fail if their keys have no value. No request may be in flight.
+    #[doc(hidden)]
+    fn set_conditional(&mut self, _is_conditional: bool) {}
+
     fn encode(
         &mut self,
         out: &mut Output<Self::State>,

@@ -41,6 +41,9 @@ pub struct Setup {
     /// Overrides the protocol of the job: `Protocol` is released without a variant for Cassandra.
     #[serde(default)]
     pub(super) is_cassandra: bool,
+    /// Writes are conditional on a value, except those that store the keys first.
+    #[serde(default)]
+    pub(super) if_present: bool,
 }
 
 impl Setup {
@@ -122,6 +125,7 @@ impl<D: Driver> Generator<D> {
         mut on_interval: impl FnMut(Interval),
     ) -> Result<PhaseResult, BenchError> {
         self.driver.set_quorums(plan.quorums);
+        self.driver.set_conditional(self.setup.if_present && !plan.is_fill);
         let mut events = Events::with_capacity(1024);
         let mut phase = Phase::new(plan, self.setup.part, || self.now());
         let mut next_upkeep = 0;

@@ -83,6 +83,7 @@ fn build_setup(keys: u64, value_size: usize) -> Setup {
         connections: 3,
         depth: 4,
         is_cassandra: false,
+        if_present: false,
         workload: Workload {
             keys,
             key_size: 1,

@@ -169,6 +169,25 @@ fn stats_route_and_bench_print_valid_json() {
 }
 
 #[test]
+fn conditional_writes_of_bench_succeed_only_on_stored_keys() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = Server::start(&scratch.path().join("data"));
+    let run_bench = |options: &str| {
+        let load = "bench --quiet --json --if-present --keys 50 --requests 200 --connections 2";
+        run_coronet(&server.addr, &Vec::from_iter(load.split(' ').chain(options.split(' '))))
+    };
+    let absent = parse_json(&run_bench("--read-percent 0").stdout);
+    assert_eq!(absent["errors"], serde_json::json!({"key-absent": 200}));
+    let stored = parse_json(&run_bench("--read-percent 50 --load --check").stdout);
+    assert_eq!(stored["errors"], serde_json::json!({}));
+    assert!(stored["put"]["count"].as_u64() > Some(0) && stored["get"]["missing"] == 0, "{stored}");
+    for options in ["--w 1", "--resp 127.0.0.1:1", "--durability durable"] {
+        assert_eq!(run_bench(options).status.code(), Some(2), "{options}");
+    }
+    assert!(server.stop().success());
+}
+
+#[test]
 fn unreachable_server_exits_with_5_and_bad_usage_with_2() {
     let [unused] = find_free_addresses();
     assert_eq!(run_coronet(&unused, &["get", "x"]).status.code(), Some(5));
