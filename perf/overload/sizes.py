@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Offers three nodes ten times their peak rate of writes. Exits with 1 if they serve less than 80 % of it.
 
-    perf/overload/sizes.py [DIR [SIZE...]]
+    perf/overload/sizes.py [DIR [SIZE or KIND...]]
 
-The writes are plain ones, or rounds in a linearizable keyspace, of one key or many. The nodes share one CPU, and the
-generator has another. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020). Takes
-about 5 minutes per size.
+The writes are of a KIND: plain, linearizable (plain ones in such a keyspace) or conditional, on one key or many.
+The nodes share one CPU, and the generator has another. A row also fails if a write ends otherwise than served or
+"busy", or if the generator is too slow for the load. DIR (target/release) has coronetd and coronet. Needs root, for
+the cgroups. Environment variable: PORT (16020). Takes about 8 minutes per size.
 """
 
+import contextlib
 import itertools
 import json
 import os
@@ -17,6 +19,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from statistics import mean
 from typing import Any
 
@@ -24,6 +27,13 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import Nodes, start_empty_nodes
 
 SIZES = [100, 65_536, 1_000_000, 4_000_000]
+# By size, the percentage of a CPU that each node gets where one generator could not offer ten times their peak.
+QUOTAS = {100: 15, 65_536: 25}
+QUOTA_PERIOD_MICROS = 20_000
+KINDS = ["plain", "linearizable", "conditional"]
+MANY_KEYS = 100_000
+# Conditional writes need their keys stored first.
+MAX_STORED_BYTES = 400_000_000
 CONNECTIONS = 24
 # The peak is that of a closed loop with about so many bytes in flight, and at most 16 requests per connection.
 PEAK_BYTES = 8 << 20
@@ -36,6 +46,10 @@ SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB"}
 OVERLOAD_SECONDS = 20
 ROUNDS = 2
 MIN_SHARE = 0.8
+# Below this multiple of the peak, the nodes must be the ones that hold the load back.
+MIN_ANSWERED = 9
+MAX_GENERATOR_PERCENT = 90
+BUSY = "busy, not applied"
 
 
 def run_bench(nodes: Nodes, options: str) -> Any:
@@ -59,21 +73,48 @@ def list_cpus() -> list[int]:
     return sorted(os.sched_getaffinity(0), key=lambda cpu: -int(counts[cpu]))
 
 
-def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, keys: int) -> float:
-    """Prints one row, and returns its share."""
+@contextlib.contextmanager
+def limit_cpu(pid: str, percent: int) -> Iterator[None]:
+    root = next(path for path in map(pathlib.Path, ("/sys/fs/cgroup/cpu", "/sys/fs/cgroup")) if path.is_dir())
+    group, micros = root / f"coronet-{pid}", QUOTA_PERIOD_MICROS * percent // 100
+    group.mkdir()
+    try:
+        if (group / "cpu.max").exists():
+            (group / "cpu.max").write_text(f"{micros} {QUOTA_PERIOD_MICROS}")
+        else:
+            (group / "cpu.cfs_period_us").write_text(str(QUOTA_PERIOD_MICROS))
+            (group / "cpu.cfs_quota_us").write_text(str(micros))
+        (group / "cgroup.procs").write_text(pid)
+        yield
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            (root / "cgroup.procs").write_text(pid)
+        group.rmdir()
+
+
+def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: int) -> bool:
+    """Prints one row, and returns whether it is right."""
     os.sched_setaffinity(0, cpus[:1])
-    with start_empty_nodes(build, 3, settings=SETTINGS) as nodes:
+    with start_empty_nodes(build, 3, settings=SETTINGS) as nodes, contextlib.ExitStack() as limits:
         os.sched_setaffinity(0, cpus[1:])
-        while nodes.run_command(f"keyspace create load {'--linearizable' * is_ordered}", check=False).returncode:
+        create = f"keyspace create load {'--linearizable' * (kind == 'linearizable')}"
+        while nodes.run_command(create, check=False).returncode:
             time.sleep(0.5)
+        keys = min(keys, MAX_STORED_BYTES // size) if kind == "conditional" else keys
         load = f"--keyspace load --keys {keys} --value-size {size}"
         in_flight = min(max(PEAK_BYTES // size, 3), 16 * CONNECTIONS)
-        closed = f"{load} --connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
-        closed += " --warmup 1 --seconds 6"
+        shape = f"--connections {min(in_flight, CONNECTIONS)} --depth {max(in_flight // CONNECTIONS, 1)}"
+        if kind == "conditional":
+            nodes.run_bench(f"{load} {shape} --load-only --w all")
+            load += " --if-present"
+        closed = f"{load} {shape} --warmup 1 --seconds 6"
         depth = min(OVERLOAD_BYTES // size // CONNECTIONS, 1024)
         flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
         # New nodes spend most of their time on first touches of memory, and have nothing to compact.
         run_bench(nodes, f"{flood} --seconds 8")
+        if size in QUOTAS and (keys == 1 or (size, kind) == (100, "plain")):
+            for pid in nodes.pids:
+                limits.enter_context(limit_cpu(pid, QUOTAS[size]))
         # The data grows and the machine's speed drifts, so each overload lies between two peaks.
         peaks, runs = [run_bench(nodes, closed)["throughput"]], []
         for _ in range(ROUNDS):
@@ -82,22 +123,27 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, is_ordered: bool, k
         memory = max(map(read_peak_mib, nodes.pids))
     peak: float = mean(map(mean, itertools.pairwise(peaks)))
     share: float = mean(run["throughput"] for run in runs) / peak
+    answered: float = mean(run["requests"] / run["seconds"] for run in runs) / peak
+    generator: float = max(run["generator"]["percent"] for run in runs)
     counts = sum((Counter[str](run["errors"]) for run in runs), Counter[str]())
-    errors = "; ".join(f"{kind}: {count:,}" for kind, count in counts.items())
-    kind = "rounds" if is_ordered else "plain"
-    answered = mean(run["requests"] / run["seconds"] for run in runs) / peak
-    row = f"{size:,} | {kind} | {keys:,} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {memory} | {errors}"
-    print(f"| {row} |", flush=True)
-    return share
+    errors = "; ".join(f"{error}: {count:,}" for error, count in counts.items())
+    figures = f"{peak:,.0f} | {answered:.1f} | {share:.2f} | {generator:.0f} | {memory}"
+    print(f"| {size:,} | {kind} | {keys:,} | {figures} | {errors} |", flush=True)
+    is_offered = answered >= MIN_ANSWERED or generator < MAX_GENERATOR_PERCENT
+    return share >= MIN_SHARE and is_offered and set(counts) <= {BUSY}
 
 
 def main(arguments: list[str]) -> bool:
     build = pathlib.Path(arguments[0] if arguments else "target/release").resolve()
+    if unknown := set(arguments[1:]) - {*map(str, SIZES), *KINDS}:
+        sys.exit(f"{unknown.pop()} is neither one of the sizes {SIZES} nor of the kinds {KINDS}")
+    sizes = [size for size in SIZES if str(size) in arguments[1:]] or SIZES
+    kinds = [kind for kind in KINDS if kind in arguments[1:]] or KINDS
     cpus = list_cpus()
-    print("| bytes | writes | keys | peak per s | answered / peak | served / peak | memory, MiB | errors |")
-    print("|---" * 8 + "|")
-    cases = itertools.product([int(size) for size in arguments[1:]] or SIZES, (False, True), (1, 100_000))
-    return min(measure(build, cpus, *case) for case in cases) >= MIN_SHARE
+    figures = "peak per s | answered / peak | served / peak | generator, % of a CPU | memory, MiB"
+    print(f"| bytes | writes | keys | {figures} | errors |\n" + "|---" * 9 + "|")
+    rows = [measure(build, cpus, *case) for case in itertools.product(sizes, kinds, (1, MANY_KEYS))]
+    return all(rows)
 
 
 if __name__ == "__main__":
