@@ -125,6 +125,15 @@ impl AddedArgs {
     }
 
     pub fn apply_to(&self, mut job: Job) -> Result<Job, CliError> {
+        let mix = &job.setup.workload.mix;
+        if self.if_present
+            && (mix.insert + mix.delete > 0 || mix.update + mix.read_modify_write == 0)
+        {
+            return Err(CliError::usage(
+                "--if-present needs writes of stored keys: use a workload with updates, and without \
+                 inserts and deletes",
+            ));
+        }
         job.setup.if_present = self.if_present;
         let Some(addr) = &self.cassandra else { return Ok(job) };
         let login = Login::current();

@@ -26,6 +26,8 @@ use super::stream::Stream;
 use crate::common::args::DurabilityArg;
 use crate::common::login::Login;
 
+/// The error of a conditional write whose condition is false.
+pub(super) const KEY_ABSENT: &str = "key-absent";
 const CLIENT_NAME: &str = "coronet bench";
 /// Limit for the reply to HELLO, which announces the server's own limit.
 const MAX_HELLO_REPLY_BYTES: u32 = 1 << 20;
@@ -363,7 +365,7 @@ impl Driver for CoronetDriver {
             Status::Ok if self.is_conditional && frame.header.op == Op::Put.to_u8() => {
                 let reply = ConditionalReply::decode(frame.body)
                     .map_err(|e| BenchError::Protocol(e.to_string()))?;
-                reply.written.map_or(Outcome::Failed("key-absent".into()), |_| Outcome::Stored)
+                reply.written.map_or(Outcome::Failed(KEY_ABSENT.into()), |_| Outcome::Stored)
             }
             Status::Ok if frame.header.op != Op::Get.to_u8() => Outcome::Stored,
             Status::Ok => {

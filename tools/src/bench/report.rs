@@ -6,6 +6,7 @@ use std::fmt::Write;
 use coronet_net::text::format_count;
 use serde::{Deserialize, Serialize};
 
+use super::coronet::KEY_ABSENT;
 use super::driver::Op;
 use super::histogram::{Percentiles, format_micros};
 use super::phase::Event;
@@ -150,6 +151,9 @@ impl Report {
         }
         if self.get.as_ref().is_some_and(|get| get.missing > get.count / 2) {
             warnings.push("most reads found no value: store the keys first with --load".into());
+        }
+        if self.errors.contains_key(KEY_ABSENT) {
+            warnings.push("--if-present found no value: store the keys first with --load".into());
         }
         warnings
     }

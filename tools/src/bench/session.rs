@@ -317,7 +317,7 @@ impl Session<'_> {
             processes: setup.process_count(),
             connections: setup.connections,
             depth: setup.depth,
-            quorums: plan.quorums.to_string(),
+            quorums: plan.quorums.to_string() + if setup.if_present { ", if present" } else { "" },
             workload: workload.clone(),
             keys: workload.keys,
             value_size: workload.value_size as usize,

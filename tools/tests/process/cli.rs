@@ -180,8 +180,9 @@ fn conditional_writes_of_bench_succeed_only_on_stored_keys() {
     assert_eq!(absent["errors"], serde_json::json!({"key-absent": 200}));
     let stored = parse_json(&run_bench("--read-percent 50 --load --check").stdout);
     assert_eq!(stored["errors"], serde_json::json!({}));
+    assert!(stored["quorums"].as_str().unwrap().ends_with(", if present"), "{stored}");
     assert!(stored["put"]["count"].as_u64() > Some(0) && stored["get"]["missing"] == 0, "{stored}");
-    for options in ["--w 1", "--resp 127.0.0.1:1", "--durability durable"] {
+    for options in ["--w 1", "--resp 127.0.0.1:1", "--workload c", "--workload d"] {
         assert_eq!(run_bench(options).status.code(), Some(2), "{options}");
     }
     assert!(server.stop().success());

@@ -12,6 +12,7 @@ fn build_driver() -> CoronetDriver {
         put_header: RequestHeader::new(Op::Put, 0),
         token: [7; TOKEN_BYTES],
         writes: 0,
+        is_conditional: false,
         max_reply: 1 << 20,
         cursor: Vec::new(),
     }
