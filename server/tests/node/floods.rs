@@ -49,7 +49,7 @@ fn send_requests(conn: &Conn<'_>, request: &Request<'_>, count: u32) -> u32 {
     conn.take_replies().len() as u32
 }
 
-/// The admitted requests take `latency`, and the next ones are refused in a flood.
+/// The admitted requests take `latency`, and the next ones are refused in a flood. A later HELLO would end it.
 fn start_flood(node: &TestNode, request: &Request<'_>, latency: Duration) {
     let conn = node.connect_client(0);
     node.tick_after(Duration::from_secs(6));
@@ -79,8 +79,8 @@ fn time_of_refusals_lengthens_a_rest_up_to_the_wait_of_an_admitted_request_and_a
         let key = &node.find_key(1, 0);
         let put = Request::Put(PutBody { key, context: &[], value: b"v" });
         let request = &if is_write { put } else { Request::Get { key } };
-        start_flood(&node, request, latency);
         let (flooder, other) = (node.connect_client(0), node.connect_client(0));
+        start_flood(&node, request, latency);
         for (conn, count, resting, expected) in [
             (&flooder, 500, 2, 32),
             (&flooder, 250, 8, 32 + 64),
@@ -102,14 +102,13 @@ fn served_requests_and_refused_uploads_lengthen_no_rest() {
     let node = TestNode::with(config);
     let key = &node.find_key(1, 0);
     let put = |value| Request::Put(PutBody { key, context: &[], value });
+    let (mixed, uploaders) = (node.connect_client(0), [(); 5].map(|()| node.connect_client(0)));
     start_flood(&node, &put(b"v"), LATENCY);
 
-    let mixed = node.connect_client(0);
     assert_eq!(send_requests(&mixed, &put(b"v"), 10), 10);
     send_requests(&mixed, &Request::Ping(b""), 30);
     assert_eq!(charge_batch(&mixed, Duration::from_millis(4), 1), 32);
 
-    let uploaders = [(); 5].map(|()| node.connect_client(0));
     for conn in &uploaders {
         let mut frame = Vec::new();
         put(&[7; 60_000]).encode(&conn.header(), None, &mut frame);
