@@ -32,6 +32,8 @@ mod batch;
 pub(crate) mod codec;
 mod decision;
 mod draft;
+#[cfg(test)]
+mod duel_tests;
 mod handover;
 pub(crate) mod message;
 pub(crate) mod operation;

@@ -354,7 +354,7 @@ impl Proposer {
                 self.start_round(None, world, effects);
             }
             Progress::Failed => {
-                let votes = round.votes();
+                let (votes, rival_time) = (round.votes(), round.estimate_rival_time(world.now));
                 self.error = Some(votes.to_error());
                 if let Some(leader) = self.bypassed_leader {
                     self.end_shortcut(leader, world, effects);
@@ -362,6 +362,7 @@ impl Proposer {
                     && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))
                 {
                     self.pause(Phase::Paused, world, effects);
+                    self.wakes_at += rival_time.min(self.deadline.saturating_sub(world.now) / 4);
                 } else {
                     self.give_up(world, effects);
                 }

@@ -231,6 +231,17 @@ impl Round {
         }
     }
 
+    /// How long the round that has outbid this one may still run. A new prepare within that time would
+    /// outbid it in turn. A prepare that is refused shows no rival: its ballot may only be behind.
+    pub(super) fn estimate_rival_time(&self, now: Micros) -> Micros {
+        let is_outbid = self.votes.iter().any(|vote| *vote == Vote::Outbid);
+        if is_outbid && !self.is_preparing() { now - self.started_at } else { 0 }
+    }
+
+    fn is_preparing(&self) -> bool {
+        matches!(self.stage, Stage::NarrowPrepare { .. } | Stage::Prepare { .. })
+    }
+
     /// The object that the round has asked the replicas to merge.
     pub(super) fn find_committed(&self) -> Option<&Vec<u8>> {
         if let Stage::Commit { object } = &self.stage { object.as_ref() } else { None }
@@ -244,8 +255,7 @@ impl Round {
         world: &mut World<'_>,
     ) {
         let ballots = &mut *world.ballots;
-        let is_preparing =
-            matches!(self.stage, Stage::NarrowPrepare { .. } | Stage::Prepare { .. });
+        let is_preparing = self.is_preparing();
         let kind = if is_preparing { CallKind::Prepare } else { CallKind::Store };
         let (vote, highest) = match response.and_then(|it| Reply::decode(kind, it)) {
             // A later round has passed while the replica was reading.
