@@ -101,7 +101,7 @@ impl<E: NodeEnv> Coordination<E> {
         });
     }
 
-    /// Replies to the riders. Those without a result are the next in the queue.
+    /// Replies to the riders. Those without a result get their places in the queue back.
     fn end_turn(&mut self, id: u64, leaf: Leaf) {
         let Some(proposer) = self.requests.find_proposer_mut(id) else { return };
         let (fates, succession) = proposer.take_fates();
@@ -112,7 +112,7 @@ impl<E: NodeEnv> Coordination<E> {
             self.run_effects(rider, effects);
             undecided.extend(self.requests.find_proposer(rider).map(|_| rider));
         }
-        self.turns.return_to_front(leaf, &undecided);
+        self.turns.return_riders(leaf, &undecided);
         self.turns.leave(leaf, id, succession, (to_micros(self.env.now()), self.env.random()));
     }
 

@@ -103,12 +103,14 @@ impl Turns {
         let Some(queue) = self.queues.get_mut(&leaf) else { return };
         let candidates = queue.waiting.drain(..queue.waiting.len().min(MAX_CANDIDATES));
         let left: Vec<_> = candidates.filter(|id| !take(*id)).collect();
-        self.return_to_front(leaf, &left);
+        left.into_iter().rev().for_each(|id| queue.waiting.push_front(id));
     }
 
-    pub(super) fn return_to_front(&mut self, leaf: Leaf, ids: &[u64]) {
-        if let Some(queue) = self.queues.get_mut(&leaf) {
-            ids.iter().rev().for_each(|id| queue.waiting.push_front(*id));
+    /// Queues riders again, behind the older requests that their round had no room for.
+    pub(super) fn return_riders(&mut self, leaf: Leaf, ids: &[u64]) {
+        let Some(Queue { waiting, .. }) = self.queues.get_mut(&leaf) else { return };
+        for id in ids.iter().rev() {
+            waiting.insert(waiting.iter().take_while(|other| *other < id).count(), *id);
         }
     }
 
@@ -274,6 +276,15 @@ mod tests {
         assert_eq!((pop_all(&mut turns), turns.running), (vec![2], 1));
         [3, 2].into_iter().for_each(|id| turns.leave(to_leaf(0), id, Succession::Oldest, (0, 7)));
         assert_eq!((pop_all(&mut turns), turns.running, turns.queues.len()), (vec![], 0, 0));
+    }
+
+    #[test]
+    fn riders_without_a_result_pass_no_request_that_has_stayed_behind() {
+        let mut turns = Turns::default();
+        (1..=6).for_each(|id| turns.join(to_leaf(0), id));
+        turns.take_riders(to_leaf(0), |id| [3, 5].contains(&id));
+        turns.return_riders(to_leaf(0), &[3, 5]);
+        assert_eq!(turns.queues[&to_leaf(0)].waiting, [2, 3, 4, 5, 6]);
     }
 
     #[test]
