@@ -217,7 +217,9 @@ impl Proposer {
             Phase::Paused | Phase::Yielding(_) => self.start_round(None, world, effects),
             Phase::Routing => {
                 self.started_at.get_or_insert(world.now);
-                let is_busy = world.ballots.recent_keys.mark_busy(&self.task.key, world.now);
+                let round_time = world.ballots.estimate_round_time();
+                let is_busy =
+                    world.ballots.recent_keys.mark_busy(&self.task.key, world.now, round_time);
                 let can_bypass = !is_busy
                     && self.failures == 0
                     && !self.task.operation.is_sweep

@@ -27,6 +27,8 @@ const STRAGGLER_DELAY: Micros = 10_000;
 const PROMISES_PER_NARROW_PREPARE: u64 = 4;
 const MIN_NARROW_PREPARE_TIME: Micros = 50_000;
 const MAX_NARROW_PREPARE_TIME: Micros = 400_000;
+/// Of the three steps of a round, two wait for a sync.
+const PROMISES_PER_ROUND: u64 = 4;
 /// A narrow accept gets that delay, and 4 times the duration of the prepare, which grows with load.
 const PREPARES_PER_ACCEPT: u64 = 4;
 /// A larger object could be sent twice only because it takes long to arrive.
@@ -82,6 +84,10 @@ impl Ballots {
     #[doc(hidden)]
     pub fn is_advancing(&self, now: Micros) -> bool {
         now < self.advances_until.max(self.congested_until)
+    }
+
+    pub(super) fn estimate_round_time(&self) -> Micros {
+        PROMISES_PER_ROUND * self.promise_time
     }
 
     pub(super) fn can_delay_forwards(&self, now: Micros) -> bool {

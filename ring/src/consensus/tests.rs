@@ -134,15 +134,19 @@ fn start_set(world: &mut World<'_>) -> Proposer {
     proposer
 }
 
+fn record_promises(world: &mut World<'_>, promise_time: u64) {
+    for _ in 0..200 {
+        let mut proposer = start_set(world);
+        world.now += promise_time;
+        proposer.on_response(NodeId(1), promise(None), world, &mut Vec::new());
+    }
+}
+
 #[test]
 fn narrow_prepare_waits_longer_while_all_promises_are_slow() {
     with_proposer(|_, world| {
         for (promise_time, expected_millis) in [(40_000, 159), (300_000, 400), (1000, 50)] {
-            for _ in 0..200 {
-                let mut proposer = start_set(world);
-                world.now += promise_time;
-                proposer.on_response(NodeId(1), promise(None), world, &mut Vec::new());
-            }
+            record_promises(world, promise_time);
             assert_eq!((start_set(world).next_tick().unwrap() - world.now) / 1000, expected_millis);
         }
     });
@@ -435,6 +439,49 @@ fn shortcut_that_has_no_time_left_for_its_leader_is_busy() {
         let busy = CoordinationError::Refused(ReplicaError::Busy);
         assert!(matches!(effects[0], Effect::Reply(RequestOutcome::Failed(it)) if it == busy));
     });
+}
+
+/// A key whose leader is another node.
+fn find_foreign_key(world: &World<'_>) -> u8 {
+    (2..).find(|key| find_leader(&[*key], (0..3).map(NodeId)) != Some(world.me)).unwrap()
+}
+
+#[test]
+fn key_has_no_shortcut_for_a_longer_time_while_rounds_are_slow() {
+    for (promise_time, pause, has_shortcut) in
+        [(1000, 249, false), (1000, 251, true), (50_000, 6000, false), (50_000, 7000, true)]
+    {
+        with_proposer(|_, world| {
+            record_promises(world, promise_time);
+            let key = find_foreign_key(world);
+            start_write(world, key, &mut Vec::new());
+            world.now += pause * 1000;
+            assert_eq!(
+                start_write(world, key, &mut Vec::new()).is_queued(),
+                has_shortcut,
+                "{pause}"
+            );
+        });
+    }
+}
+
+#[test]
+fn outbid_shortcut_is_busy_if_the_leader_could_not_finish_it() {
+    for (time_left, is_busy) in [(700_000, true), (900_000, false)] {
+        with_proposer(|_, world| {
+            record_promises(world, 50_000);
+            let effects = &mut Vec::new();
+            let mut proposer = start_write(world, find_foreign_key(world), effects);
+            world.now = (1 << 40) - time_left;
+            proposer.take_turn(world, effects);
+            for from in [1, 2].map(NodeId) {
+                proposer.on_response(from, Some(ReplicaResponse::Digest(999)), world, effects);
+            }
+            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+            assert_eq!(effects.contains(&Effect::Reply(busy)), is_busy);
+            assert_eq!(proposer.is_routing(), !is_busy);
+        });
+    }
 }
 
 #[test]

@@ -16,6 +16,10 @@ use crate::coordinate::quorum::CoordinationError;
 use crate::rpc::{Call, CallKind, Reply};
 use crate::{NodeId, ObjectRef, key_hash};
 
+/// After a failed shortcut, an operation is "busy" unless it has time for so many rounds. The leader
+/// may start it with half of that, and its round may be outbid once.
+const ROUNDS_PER_FORWARD: u64 = 4;
+
 impl Proposer {
     pub(super) fn choose_leader(
         &mut self,
@@ -133,6 +137,10 @@ impl Proposer {
 
     fn return_to_routing(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         self.bypassed_leader = None;
+        if world.now + ROUNDS_PER_FORWARD * world.ballots.estimate_round_time() > self.deadline {
+            self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
+            return self.give_up(world, effects);
+        }
         self.pause(Phase::Routing, world, effects);
     }
 
