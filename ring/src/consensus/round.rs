@@ -66,7 +66,7 @@ impl Ballots {
             actor,
             last: 0,
             clock: None,
-            recent_keys: RecentKeys::new(),
+            recent_keys: RecentKeys::default(),
             advances_until: 0,
             congested_until: 0,
             forwarding_until: 0,
