@@ -35,7 +35,7 @@ const QUEUE_TIMEOUT: Micros = 400_000;
 const ROUND_TIMEOUT: Micros = 500_000;
 /// Both timeouts grow by the time that the value takes at 4 MB/s.
 const BYTES_PER_MICRO: u64 = 4;
-/// The pause after a failure is random, up to 1 ms at first and up to 128 ms in the end.
+/// The random part of the pause after a failure is up to 1 ms at first and up to 128 ms in the end.
 const MAX_PAUSE_DOUBLINGS: u32 = 7;
 /// Rounds of one operation, which bounds the verdicts that it remembers.
 const MAX_FAILURES: u32 = 64;
@@ -94,6 +94,8 @@ pub struct Proposer {
     error: Option<CoordinationError>,
     wakes_at: Micros,
     deadline: Micros,
+    /// Among this operation and its riders.
+    first_deadline: Micros,
     basis: (u64, Cycle),
 }
 
@@ -121,6 +123,7 @@ impl Proposer {
             error: None,
             wakes_at: 0,
             deadline,
+            first_deadline: deadline,
             basis: (0, Cycle(0)),
         }
     }
@@ -364,7 +367,8 @@ impl Proposer {
                     && votes.has_majority(|vote| vote.is_hopeful() || is_transient(vote))
                 {
                     self.pause(Phase::Paused, world, effects);
-                    self.wakes_at += rival_time.min(self.deadline.saturating_sub(world.now) / 4);
+                    self.wakes_at +=
+                        rival_time.min(self.first_deadline.saturating_sub(world.now) / 4);
                 } else {
                     self.give_up(world, effects);
                 }

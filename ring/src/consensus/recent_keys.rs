@@ -4,13 +4,14 @@ use super::maxima::Maxima;
 use crate::coordinate::Micros;
 use crate::key_hash;
 
-/// A key is busy for the time of so many rounds, within these bounds. At whatever rate its operations
-/// reach three replicas, a shortcut then meets another round in at most 1 of 40 of them.
+/// A key is busy for the time of so many rounds. At whatever rate its operations reach three replicas,
+/// at most 1 of 40 is then a shortcut that meets another round.
 const BUSY_ROUNDS: u64 = 32;
 const MIN_BUSY_TIME: Micros = 250_000;
 const MAX_BUSY_TIME: Micros = 10_000_000;
 
-/// By the hash of a key, the time of its last operation.
+/// By the hash of a key, the time of its last operation. While more than some 10,000 keys are busy,
+/// others count as busy too, which costs them the round trip to their leader.
 #[derive(Debug, Default)]
 pub(super) struct RecentKeys(Maxima);
 

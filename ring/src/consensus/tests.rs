@@ -465,21 +465,48 @@ fn key_has_no_shortcut_for_a_longer_time_while_rounds_are_slow() {
     }
 }
 
+fn outbid(proposer: &mut Proposer, world: &mut World<'_>, effects: &mut Vec<Effect>) {
+    for from in [1, 2].map(NodeId) {
+        proposer.on_response(from, Some(ReplicaResponse::Digest(999)), world, effects);
+    }
+}
+
 #[test]
-fn outbid_shortcut_is_busy_if_the_leader_could_not_finish_it() {
-    for (time_left, is_busy) in [(700_000, true), (900_000, false)] {
+fn outbid_shortcut_is_busy_once_it_has_taken_half_of_its_time() {
+    for (now, is_busy) in [((1 << 39) - 1, false), (1 << 39, true)] {
         with_proposer(|_, world| {
-            record_promises(world, 50_000);
             let effects = &mut Vec::new();
             let mut proposer = start_write(world, find_foreign_key(world), effects);
-            world.now = (1 << 40) - time_left;
+            world.now = now;
             proposer.take_turn(world, effects);
-            for from in [1, 2].map(NodeId) {
-                proposer.on_response(from, Some(ReplicaResponse::Digest(999)), world, effects);
-            }
+            outbid(&mut proposer, world, effects);
             let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
             assert_eq!(effects.contains(&Effect::Reply(busy)), is_busy);
             assert_eq!(proposer.is_routing(), !is_busy);
+        });
+    }
+}
+
+#[test]
+fn pause_for_a_rival_leaves_time_for_the_rider_with_the_first_deadline() {
+    for (rider_deadline, pause) in [(10_000_000, 400_000), (1_000_000, 150_000)] {
+        with_proposer(|_, world| {
+            let effects = &mut Vec::new();
+            let [mut holder, mut rider] = [10_000_000, rider_deadline].map(|deadline| {
+                let mut read = Proposer::new(b"key".to_vec(), Operation::default(), true, deadline);
+                read.tick(world, effects);
+                read
+            });
+            assert!(holder.take_rider(1, &mut rider, 0));
+            holder.take_turn(world, effects);
+            for from in [0, 1].map(NodeId) {
+                holder.on_response(from, promise(Some(8)), world, effects);
+            }
+            world.now = 400_000;
+            // The first refusal makes the round ask all replicas.
+            holder.on_response(NodeId(0), Some(ReplicaResponse::Digest(999)), world, effects);
+            outbid(&mut holder, world, effects);
+            assert_eq!(holder.next_tick(), Some(world.now + pause));
         });
     }
 }

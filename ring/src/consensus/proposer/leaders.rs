@@ -10,15 +10,11 @@ use crate::anti_entropy::leaves::leaf_of;
 use crate::causality::repetition::Repetition;
 use crate::consensus::operation::Operation;
 use crate::consensus::round::{MAX_CONGESTION_TIME, World};
-use crate::coordinate::Effect;
 use crate::coordinate::message::{ReplicaError, ReplicaResponse};
 use crate::coordinate::quorum::CoordinationError;
+use crate::coordinate::{Effect, Micros};
 use crate::rpc::{Call, CallKind, Reply};
 use crate::{NodeId, ObjectRef, key_hash};
-
-/// After a failed shortcut, an operation is "busy" unless it has time for so many rounds. The leader
-/// may start it with half of that, and its round may be outbid once.
-const ROUNDS_PER_FORWARD: u64 = 4;
 
 impl Proposer {
     pub(super) fn choose_leader(
@@ -101,11 +97,16 @@ impl Proposer {
     /// In between, it has been stuck for a moment.
     fn on_busy_leader(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         let was_stuck = world.now >= self.forwarded_at + QUEUE_TIMEOUT / 2
-            && world.now < self.started_at.unwrap_or(0).midpoint(self.deadline);
+            && self.has_half_of_its_time(world.now);
         match was_stuck {
             true => self.pause(Phase::Routing, world, effects),
             false => self.give_up(world, effects),
         }
+    }
+
+    /// With less, an attempt that takes as long as the last one would end in doubt.
+    fn has_half_of_its_time(&self, now: Micros) -> bool {
+        now < self.started_at.unwrap_or(0).midpoint(self.deadline)
     }
 
     /// Further rounds could starve beside those of the leader. But the leader would know a proposal
@@ -137,7 +138,7 @@ impl Proposer {
 
     fn return_to_routing(&mut self, world: &World<'_>, effects: &mut Vec<Effect>) {
         self.bypassed_leader = None;
-        if world.now + ROUNDS_PER_FORWARD * world.ballots.estimate_round_time() > self.deadline {
+        if !self.has_half_of_its_time(world.now) {
             self.error = Some(CoordinationError::Refused(ReplicaError::Busy));
             return self.give_up(world, effects);
         }

@@ -41,6 +41,7 @@ impl Proposer {
             && self.task.add_rider(id, &other.task);
         if is_taken {
             other.phase = Phase::Riding;
+            self.first_deadline = self.first_deadline.min(other.deadline);
         }
         is_taken
     }

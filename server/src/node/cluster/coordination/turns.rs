@@ -106,7 +106,7 @@ impl Turns {
         left.into_iter().rev().for_each(|id| queue.waiting.push_front(id));
     }
 
-    /// Queues riders again, behind the older requests that their round had no room for.
+    /// Queues riders again, behind the older requests that have not ridden.
     pub(super) fn return_riders(&mut self, leaf: Leaf, ids: &[u64]) {
         let Some(Queue { waiting, .. }) = self.queues.get_mut(&leaf) else { return };
         for id in ids.iter().rev() {
