@@ -4,8 +4,8 @@
     perf/overload/crowds.py [DIR]
 
 Exits with 1 if a request ends otherwise than served or "busy", if a load has no success, or if a node takes more
-memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variable: PORT (16020).
-Takes three minutes.
+memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variables: PORT (16020),
+SIZE (4000000 bytes), SECONDS_EACH (5). Takes three minutes.
 """
 
 import collections
@@ -25,9 +25,10 @@ from sizes import read_peak_mib
 
 RESP_PORT = int(PORT) + 7
 CLIENTS = 300
-SECONDS = 5
+SECONDS = int(os.environ.get("SECONDS_EACH", "5"))
 PAUSE_SECONDS = 0.5
-VALUE = b"$4000000\r\n" + os.urandom(4_000_000) + b"\r\n"
+SIZE = int(os.environ.get("SIZE", "4000000"))
+VALUE = b"$%d\r\n%b\r\n" % (SIZE, os.urandom(SIZE))
 STORED_KEYS = [f"k{number}" for number in range(100)]
 SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB", "CORONET_MEMORY_CLIENT_BUFFERS": "192MiB"}
 MAX_MIB = 1024 + 192 + 192
@@ -46,7 +47,7 @@ def run_client(node: int, command: str, keys: Iterator[str], end: float) -> list
                 client.sendall(f"*{len(words) + has_value}\r\n{''.join(words)}".encode())
                 client.sendall(VALUE if has_value else b"")
                 line = replies.readline().decode()
-                length = int(line[1:]) + 2 if line.startswith("$4") else 0
+                length = SIZE + 2 if line == f"${SIZE}\r\n" else 0
                 if not line or replies.readinto(memoryview(value)[:length]) < length:
                     raise ConnectionError
             except OSError:

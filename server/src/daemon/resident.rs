@@ -12,13 +12,15 @@ use rustix::param::page_size;
 /// A look at the resident memory takes far less time than filling a larger block.
 pub(super) const MAX_RETAINED_BLOCK_BYTES: usize = 1 << 20;
 /// For the holes that no block has reused since the process has reached the limit.
-const MARGIN_BYTES: u64 = 288 << 20;
+const MIN_MARGIN_BYTES: u64 = 288 << 20;
+/// Larger blocks fit fewer holes, and a crowd of clients takes dozens of them at once.
+const BLOCKS_PER_MARGIN: u64 = 48;
 
 static LIMIT: OnceLock<ResidentLimit> = OnceLock::new();
 
 /// `sized_bytes`: what the sizing rule gives the process.
 pub(super) fn set_limit(sized_bytes: u64) {
-    if let Some(limit) = ResidentLimit::open(sized_bytes.saturating_sub(MARGIN_BYTES)) {
+    if let Some(limit) = ResidentLimit::open(sized_bytes) {
         LIMIT.get_or_init(|| limit);
     }
 }
@@ -32,13 +34,13 @@ pub(super) fn get_limit() -> Option<&'static ResidentLimit> {
 pub(super) struct ResidentLimit {
     statm: File,
     page_bytes: usize,
-    max_bytes: u64,
+    sized_bytes: u64,
 }
 
 impl ResidentLimit {
-    fn open(max_bytes: u64) -> Option<Self> {
+    fn open(sized_bytes: u64) -> Option<Self> {
         let statm = File::open("/proc/self/statm").ok()?;
-        Some(ResidentLimit { statm, page_bytes: page_size(), max_bytes })
+        Some(ResidentLimit { statm, page_bytes: page_size(), sized_bytes })
     }
 
     fn read_resident_bytes(&self) -> Option<u64> {
@@ -48,12 +50,18 @@ impl ResidentLimit {
         pages.checked_mul(self.page_bytes as u64)
     }
 
+    /// Above so many resident bytes, a block of this size goes back.
+    fn compute_max_bytes(&self, block_bytes: usize) -> u64 {
+        let margin = MIN_MARGIN_BYTES.max(BLOCKS_PER_MARGIN.saturating_mul(block_bytes as u64));
+        self.sized_bytes.saturating_sub(margin)
+    }
+
     /// # Safety
     /// The caller owns the `bytes` at `block`, which may become zeros.
     #[allow(unsafe_code)]
     #[cold]
     pub(super) unsafe fn return_if_exceeded(&self, block: *mut u8, bytes: usize) {
-        if self.read_resident_bytes() > Some(self.max_bytes) {
+        if self.read_resident_bytes() > Some(self.compute_max_bytes(bytes)) {
             let head = block.addr().next_multiple_of(self.page_bytes) - block.addr();
             let len = bytes.saturating_sub(head) / self.page_bytes * self.page_bytes;
             // SAFETY: the pages lie wholly within the block, and stay mapped.
@@ -67,14 +75,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn larger_blocks_are_returned_earlier() {
+        let limit = ResidentLimit::open(1408 << 20).unwrap();
+        let limits = [2, 4, 16, 64].map(|mib| limit.compute_max_bytes(mib << 20) >> 20);
+        assert_eq!(limits, [1120, 1120, 640, 0]);
+    }
+
+    #[test]
     #[allow(unsafe_code)]
     fn only_the_whole_pages_of_a_block_are_returned_and_only_above_the_limit() {
         let page = page_size();
-        for (max_bytes, returned_pages) in [(1 << 40, 0), (1 << 20, 2)] {
+        for (sized_bytes, returned_pages) in [(1 << 40, 0), (1 << 20, 2)] {
             let mut memory = vec![1_u8; 6 * page];
             let first_page = memory.as_ptr().align_offset(page);
             let block = &mut memory[first_page + 1..first_page + 4 * page - 1];
-            let limit = ResidentLimit::open(max_bytes).unwrap();
+            let limit = ResidentLimit::open(sized_bytes).unwrap();
             // SAFETY: the test owns the block, and zeros are valid bytes.
             unsafe { limit.return_if_exceeded(block.as_mut_ptr(), block.len()) };
             let zeros = (0..memory.len()).filter(|at| memory[*at] == 0);

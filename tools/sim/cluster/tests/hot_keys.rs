@@ -197,7 +197,12 @@ pub fn count_values(script: &Script, key: &[u8]) -> usize {
 }
 
 /// Sends large values through host 0 at once.
-fn put_all(script: &Script, keys: &[Vec<u8>], bytes: usize, header: &RequestHeader) -> Vec<Reply> {
+pub fn put_all(
+    script: &Script,
+    keys: &[Vec<u8>],
+    bytes: usize,
+    header: &RequestHeader,
+) -> Vec<Reply> {
     script.world.sim.block_on(join_all(keys.iter().zip(0..).map(async |(key, number)| {
         let request = Request::Put(PutBody { key, context: &[], value: &vec![number; bytes] });
         script.send(0, &request, header, None).await
@@ -440,28 +445,6 @@ fn reads_of_many_large_values_wait_for_each_other_instead_of_being_refused() {
     let first = *ends.iter().min().unwrap();
     let early = ends.iter().filter(|end| end.since(first) < Duration::from_millis(60)).count();
     assert!(early <= 128, "{early}");
-}
-
-/// The links carry the values of only some of the rounds in time.
-#[test]
-fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
-    let mut script = start("N=3", None);
-    let keys = build_keys("k", 180);
-    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
-    keys.chunks(4).for_each(|keys| drop(put_all(&script, keys, 1 << 20, &header)));
-    let mut slow = script.world.normal_conditions;
-    slow.bandwidth = Some(24 << 20);
-    script.world.peer_network.set_conditions(slow);
-    let keys = Vec::from_iter(keys.into_iter().flat_map(String::from_utf8));
-    let expire = async |key| script.exchange_redis(0, &format!("EXPIRE {key} 1000")).await;
-    let replies = script.world.sim.block_on(join_all(keys.iter().map(expire)));
-    script.heal();
-    let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
-    let [served, busy] = [":1", "-ERR busy"].map(count);
-    assert!(served >= 40 && busy > 0 && served + busy == keys.len(), "{replies:?}");
-    for (key, reply) in keys.iter().zip(&replies).step_by(9) {
-        assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
-    }
 }
 
 /// Each read takes more than the last quarter of its timeout.

@@ -18,6 +18,7 @@ mod hot_keys;
 mod identity;
 mod idle;
 mod keyspaces;
+mod large_rounds;
 mod large_sets;
 mod linear_peer;
 mod links;

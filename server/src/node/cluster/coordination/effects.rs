@@ -105,7 +105,10 @@ impl<E: NodeEnv> Coordination<E> {
     fn end_turn(&mut self, id: u64, leaf: Leaf) {
         let Some(proposer) = self.requests.find_proposer_mut(id) else { return };
         let (fates, succession) = proposer.take_fates();
-        self.round_window.end_round(id);
+        match proposer.is_routing() {
+            true => self.round_window.end_round(id),
+            false => self.round_window.record_result(id),
+        }
         let mut undecided = Vec::new();
         for (rider, fate) in fates {
             let effects = self.step_proposer(rider, Cue::Fate(fate));
@@ -196,6 +199,7 @@ impl<E: NodeEnv> Coordination<E> {
                     self.store_hint(OutgoingRequest::for_merge(info, object, hint_for));
                 }
                 Effect::Done => {
+                    self.round_window.end_round(id);
                     for rpc in self.requests.finish_request(id) {
                         self.record_latency(rpc.node, rpc.sent_at);
                     }

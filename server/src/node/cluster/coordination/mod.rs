@@ -245,7 +245,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.outbox.tick();
         self.confirm_departures();
         self.notify_forwarders();
-        self.round_window.forget_stuck_rounds(to_micros(now));
+        self.round_window.tick(to_micros(now), self.turns.is_advancing(to_micros(now)));
         self.grant_turns();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);

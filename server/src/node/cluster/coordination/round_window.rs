@@ -13,13 +13,18 @@ const WINDOW_BYTES: usize = 16 << 20;
 const FIRST_ROUNDS: usize = 4;
 /// A crowd has ended after this time with fewer rounds.
 const CALM_TIME: Micros = 1_000_000;
-/// A round that is stuck, as on replicas that have just failed, holds up others for at most this time.
-const MAX_COUNTED_TIME: Micros = 3_000_000;
+/// A round with a larger value counts until its last replica is done, or else a slow one would fall
+/// ever further behind. Smaller rounds go at the pace of the majority.
+const MAX_SMALL_BYTES: usize = 4 << 20;
+/// A round that takes so long halves the window, until none has for as long.
+const SLOW_TIME: Micros = 1_000_000;
+/// While no round makes progress, as on replicas that have just failed, one of this age holds up no others.
+const STUCK_TIME: Micros = 3_000_000;
 
 struct RunningRound {
     /// The largest response so far.
     bytes: Option<usize>,
-    counts_until: Micros,
+    started_at: Micros,
 }
 
 pub(super) struct RoundWindow {
@@ -30,20 +35,29 @@ pub(super) struct RoundWindow {
     /// Moving average over about 4 rounds.
     mean_bytes: usize,
     crowded_until: Micros,
+    /// The last tick with a slow round, if that is recent.
+    slow_at: Option<Micros>,
 }
 
 impl RoundWindow {
     pub(super) fn new() -> Self {
-        let rounds = new_map();
-        RoundWindow { rounds, measured_bytes: 0, unmeasured: 0, mean_bytes: 0, crowded_until: 0 }
+        RoundWindow {
+            rounds: new_map(),
+            measured_bytes: 0,
+            unmeasured: 0,
+            mean_bytes: 0,
+            crowded_until: 0,
+            slow_at: None,
+        }
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.measured_bytes + self.unmeasured * self.mean_bytes < WINDOW_BYTES
+        let limit = if self.slow_at.is_some() { WINDOW_BYTES / 2 } else { WINDOW_BYTES };
+        self.measured_bytes + self.unmeasured * self.mean_bytes < limit
     }
 
     pub(super) fn start_round(&mut self, id: u64, now: Micros) {
-        self.rounds.insert(id, RunningRound { bytes: None, counts_until: now + MAX_COUNTED_TIME });
+        self.rounds.insert(id, RunningRound { bytes: None, started_at: now });
         self.unmeasured += 1;
         if now >= self.crowded_until {
             self.mean_bytes = self.mean_bytes.max(WINDOW_BYTES / FIRST_ROUNDS);
@@ -63,6 +77,12 @@ impl RoundWindow {
         round.bytes = round.bytes.max(Some(bytes));
     }
 
+    pub(super) fn record_result(&mut self, id: u64) {
+        if self.rounds.get(&id).is_some_and(|round| round.bytes <= Some(MAX_SMALL_BYTES)) {
+            self.end_round(id);
+        }
+    }
+
     pub(super) fn end_round(&mut self, id: u64) {
         match self.rounds.remove(&id).map(|round| round.bytes) {
             Some(Some(bytes)) => self.measured_bytes -= bytes,
@@ -71,9 +91,17 @@ impl RoundWindow {
         }
     }
 
-    pub(super) fn forget_stuck_rounds(&mut self, now: Micros) {
-        let stuck = self.rounds.iter().filter(|(_, round)| now >= round.counts_until);
-        Vec::from_iter(stuck.map(|(id, _)| *id)).into_iter().for_each(|id| self.end_round(id));
+    /// `is_advancing`: whether any round of the core makes progress. An old one is then only slow, and
+    /// further ones would make it slower.
+    pub(super) fn tick(&mut self, now: Micros, is_advancing: bool) {
+        self.slow_at.take_if(|at| now >= *at + SLOW_TIME);
+        if self.rounds.values().any(|round| now >= round.started_at + SLOW_TIME) {
+            self.slow_at = Some(now);
+        }
+        if !is_advancing {
+            let stuck = self.rounds.iter().filter(|(_, it)| now >= it.started_at + STUCK_TIME);
+            Vec::from_iter(stuck.map(|(id, _)| *id)).into_iter().for_each(|id| self.end_round(id));
+        }
     }
 }
 
@@ -114,10 +142,41 @@ mod tests {
         let mut window = RoundWindow::new();
         window.start_round(1, 0);
         [10, WINDOW_BYTES, 0].into_iter().for_each(|bytes| window.record_response(1, bytes));
-        window.forget_stuck_rounds(MAX_COUNTED_TIME - 1);
+        window.tick(STUCK_TIME - 1, false);
+        window.tick(STUCK_TIME, true);
         assert!(!window.has_room());
-        window.forget_stuck_rounds(MAX_COUNTED_TIME);
+        window.tick(STUCK_TIME, false);
         window.record_response(1, WINDOW_BYTES);
-        assert_eq!(fill(&mut window, MAX_COUNTED_TIME).count(), FIRST_ROUNDS);
+        window.tick(STUCK_TIME + SLOW_TIME, false);
+        assert_eq!(fill(&mut window, STUCK_TIME + SLOW_TIME).count(), FIRST_ROUNDS);
+    }
+
+    #[test]
+    fn only_rounds_on_the_largest_values_count_after_their_result() {
+        for (bytes, has_room) in [(MAX_SMALL_BYTES, true), (MAX_SMALL_BYTES + 1, false)] {
+            let mut window = RoundWindow::new();
+            for id in 0..(WINDOW_BYTES / MAX_SMALL_BYTES) as u64 {
+                window.start_round(id, 0);
+                window.record_response(id, bytes);
+                window.record_result(id);
+            }
+            assert_eq!(window.has_room(), has_room);
+        }
+    }
+
+    #[test]
+    fn slow_round_halves_the_window_beyond_its_end() {
+        let mut window = RoundWindow::new();
+        window.start_round(1, 0);
+        window.record_response(1, WINDOW_BYTES / 2);
+        window.tick(SLOW_TIME - 1, true);
+        assert!(window.has_room());
+        window.tick(SLOW_TIME, true);
+        window.end_round(1);
+        let waves = [2 * SLOW_TIME - 1, 2 * SLOW_TIME].map(|now| {
+            window.tick(now, true);
+            run_wave(&mut window, WINDOW_BYTES / FIRST_ROUNDS, now)
+        });
+        assert_eq!(waves, [FIRST_ROUNDS / 2, FIRST_ROUNDS]);
     }
 }

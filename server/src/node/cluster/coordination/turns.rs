@@ -222,7 +222,7 @@ impl Turns {
         }
     }
 
-    fn is_advancing(&self, now: Micros) -> bool {
+    pub(super) fn is_advancing(&self, now: Micros) -> bool {
         self.ballots.as_ref().is_some_and(|ballots| ballots.is_advancing(now))
     }
 

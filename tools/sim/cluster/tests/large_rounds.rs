@@ -1,0 +1,59 @@
+//! Short requests whose rounds carry large stored values.
+
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::{Op, Quorum, RequestHeader};
+use coronet_ring::consensus::find_leader;
+use futures_util::future::join_all;
+
+use crate::hot_keys::{put_all, start};
+use crate::script::{Script, build_keys};
+
+fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> Vec<String> {
+    let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
+    keys.chunks(4).for_each(|keys| drop(put_all(script, keys, bytes, &header)));
+    keys.into_iter().flat_map(String::from_utf8).collect()
+}
+
+fn expire_all(script: &Script, keys: &[String]) -> Vec<String> {
+    let expire = async |key| script.exchange_redis(0, &format!("EXPIRE {key} 1000")).await;
+    script.world.sim.block_on(join_all(keys.iter().map(expire)))
+}
+
+/// The links carry the values of only some of the rounds in time. On the slower ones, a full window
+/// takes longer than rounds that are stuck may hold it.
+#[test]
+fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
+    for (mib_per_second, count, min_served) in [(24, 180, 40), (8, 80, 12)] {
+        let mut script = start("N=3", None);
+        let keys = store_large_values(&script, build_keys("k", count), 1 << 20);
+        let mut slow = script.world.normal_conditions;
+        slow.bandwidth = Some(mib_per_second << 20);
+        script.world.peer_network.set_conditions(slow);
+        let replies = expire_all(&script, &keys);
+        script.heal();
+        let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
+        let [served, busy] = [":1", "-ERR busy"].map(count);
+        assert!(served >= min_served && busy > 0 && served + busy == keys.len(), "{replies:?}");
+        for (key, reply) in keys.iter().zip(&replies).step_by(9) {
+            assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
+        }
+    }
+}
+
+/// Six such values are two windows. The majority alone would be done within a tenth of a second.
+#[test]
+fn rounds_on_the_largest_values_wait_for_a_slow_replica() {
+    let script = start("N=3", None);
+    let nodes = [0, 1, 2].map(|host| script.find_node(host));
+    let is_led = |key: &Vec<u8>| find_leader(key, nodes.into_iter()) == Some(nodes[0]);
+    let keys = Vec::from_iter(build_keys("k", 200).into_iter().filter(is_led).take(6));
+    let keys = store_large_values(&script, keys, 6 << 20);
+    script.world.peer_network.slow_down(2, 0, 4500);
+    let env = script.world.sim.node_env("clients");
+    let before = env.now();
+    let replies = expire_all(&script, &keys);
+    assert!(replies.iter().all(|reply| reply.starts_with(":1")), "{replies:?}");
+    assert!(env.now().since(before) > Duration::from_millis(900));
+}
