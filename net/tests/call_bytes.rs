@@ -344,7 +344,11 @@ fn numbered_messages_have_fixed_bytes() {
     pin_call("decide", CallKind::Decide, Call::Decide(Box::new(lone)));
     let too_large = ReplicaError::TooLarge { bytes: 7, limit: 8 };
     let results = vec![Err(too_large), Ok(Verdict::default()), Err(ReplicaError::Changed)];
-    pin_reply("results", CallKind::Decide, Reply::Results(results));
+    for (name, stored_bytes) in [("results", 0), ("results_of_stored", 9)] {
+        let reply = Reply::Results { results: results.clone(), stored_bytes };
+        assert_eq!(Reply::find_stored_bytes(&reply.clone().encode()), Some(stored_bytes));
+        pin_reply(name, CallKind::Decide, reply);
+    }
     pin_reply("waiting", CallKind::Forward, Reply::Waiting);
     let second =
         Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };

@@ -280,7 +280,7 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         match reply {
-            Some(Reply::Results(results)) => {
+            Some(Reply::Results { results, .. }) => {
                 world.ballots.record_progress(world.now);
                 let acks = AckSummary { acknowledgments: 1, racks: 1, ..AckSummary::default() };
                 self.reply_with(results, acks, world, effects);

@@ -2,7 +2,9 @@
 //! bytes. A new message gets no carrier of its own, but a number (`envelope.rs`).
 
 use super::call::{Call, MAX_MONOTONIC_INLINE_BYTES};
-use super::envelope::{CALL_DECIDE, CALL_FORWARD, Envelope, REPLY_WAITING};
+use super::envelope::{
+    CALL_DECIDE, CALL_FORWARD, Envelope, REPLY_RESULTS, REPLY_WAITING, split_stored_bytes,
+};
 use super::kind::CallKind;
 use super::reply::Reply;
 use super::write::{AppliedWrite, Copies, OwnedNote, OwnedPreface, WriteResult};
@@ -375,7 +377,9 @@ impl Reply {
             Reply::GarbagePlaces(places) => to_page(GARBAGE, 0, |into| places.write(into)),
             Reply::Promise(promise) => ReplicaResponse::Copy(Some(promise.encode())),
             Reply::Verdict { verdict, acks } => encode_verdict(verdict.encode(), acks),
-            Reply::Results(results) => Envelope::of_results(&results).into_response(),
+            Reply::Results { results, stored_bytes } => {
+                Envelope::of_results(&results, stored_bytes).into_response()
+            }
             Reply::Waiting => Envelope { number: REPLY_WAITING, body: Vec::new() }.into_response(),
             Reply::Coordinated(result) => Envelope::of_coordinated(result).into_response(),
             Reply::InDoubt => ReplicaResponse::Copy(None),
@@ -451,6 +455,12 @@ impl Reply {
     #[inline]
     pub fn is_waiting(response: &ReplicaResponse) -> bool {
         Envelope::find_in_response(response).is_some_and(|(number, _)| number == REPLY_WAITING)
+    }
+
+    /// The `stored_bytes` of a [`Reply::Results`].
+    pub fn find_stored_bytes(response: &ReplicaResponse) -> Option<u32> {
+        let (REPLY_RESULTS, body) = Envelope::find_in_response(response)? else { return None };
+        Some(split_stored_bytes(body).0)
     }
 
     /// Whether the response is a [`Reply::Keys`] with further partitions.

@@ -18,10 +18,12 @@ const CALL_ADVERTISE: u16 = 5;
 const CALL_DELEGATE: u16 = 6;
 
 const REPLY_COUNTERS: u16 = 1;
-const REPLY_RESULTS: u16 = 2;
+pub(super) const REPLY_RESULTS: u16 = 2;
 pub(super) const REPLY_WAITING: u16 = 3;
 const REPLY_COORDINATED: u16 = 4;
 
+/// Results start with 0 or 1. If the key had an object, this byte and its size precede them.
+const TAG_STORED_BYTES: u8 = 2;
 const MAX_COUNTER_NAME_BYTES: usize = 255;
 
 /// A message with its number. Between nodes it has a kind of its own.
@@ -75,8 +77,12 @@ impl Envelope {
         Envelope { number: REPLY_COUNTERS, body }
     }
 
-    pub(super) fn of_results(results: &Results) -> Self {
+    pub(super) fn of_results(results: &Results, stored_bytes: u32) -> Self {
         let mut body = Vec::new();
+        if stored_bytes > 0 {
+            body.push(TAG_STORED_BYTES);
+            body.extend_from_slice(&stored_bytes.to_le_bytes());
+        }
         write_results(results, &mut body);
         Envelope { number: REPLY_RESULTS, body }
     }
@@ -103,12 +109,20 @@ impl Envelope {
         let reader = &mut Reader::new(body);
         Some(match number {
             REPLY_COUNTERS => Reply::Counters(read_counters(reader)?),
-            REPLY_RESULTS => Reply::Results(read_results(reader)?),
+            REPLY_RESULTS => {
+                let (stored_bytes, results) = split_stored_bytes(body);
+                Reply::Results { results: read_results(&mut Reader::new(results))?, stored_bytes }
+            }
             REPLY_WAITING => Reply::Waiting,
             REPLY_COORDINATED => Reply::Coordinated(Coordinated::read(reader)),
             _ => Reply::Unknown(Envelope { number, body: body.to_vec() }),
         })
     }
+}
+
+pub(super) fn split_stored_bytes(body: &[u8]) -> (u32, &[u8]) {
+    let size = body.strip_prefix(&[TAG_STORED_BYTES]).and_then(<[u8]>::split_first_chunk);
+    size.map_or((0, body), |(bytes, results)| (u32::from_le_bytes(*bytes), results))
 }
 
 fn read_counters(reader: &mut Reader<'_>) -> Option<Vec<(String, u64)>> {

@@ -53,7 +53,11 @@ pub enum Reply {
         acks: AckSummary,
     },
     /// The results of the first operations of a round on the only replica.
-    Results(Results),
+    Results {
+        results: Results,
+        /// Of the object that the round has found.
+        stored_bytes: u32,
+    },
     /// The leader is at work, and the forwarded operation retains its place. Another reply follows.
     Waiting,
     /// The forwarded operation may or may not take effect.

@@ -66,7 +66,7 @@ pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> S
             Some(_) => "the leader has written".to_owned(),
             None => format!("the leader has found: {}", describe_object(verdict.found.as_deref())),
         },
-        Some(Reply::Results(results)) => match results.first() {
+        Some(Reply::Results { results, .. }) => match results.first() {
             Some(Ok(verdict)) if verdict.written.is_some() => "has written".to_owned(),
             Some(Ok(verdict)) => {
                 format!("has found: {}", describe_object(verdict.found.as_deref()))

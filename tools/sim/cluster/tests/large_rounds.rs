@@ -1,5 +1,6 @@
 //! Short requests whose rounds carry large stored values.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
@@ -21,6 +22,15 @@ fn expire_all(script: &Script, keys: &[String]) -> Vec<String> {
     script.world.sim.block_on(join_all(keys.iter().map(expire)))
 }
 
+fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], min_served: usize) {
+    let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
+    let [served, busy] = [":1", "-ERR busy"].map(count);
+    assert!(served >= min_served && busy > 0 && served + busy == keys.len(), "{replies:?}");
+    for (key, reply) in keys.iter().zip(replies).step_by(9) {
+        assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
+    }
+}
+
 /// The links carry the values of only some of the rounds in time. On the slower ones, a full window
 /// takes longer than rounds that are stuck may hold it.
 #[test]
@@ -33,13 +43,23 @@ fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
         script.world.peer_network.set_conditions(slow);
         let replies = expire_all(&script, &keys);
         script.heal();
-        let count = |text| replies.iter().filter(|reply| reply.starts_with(text)).count();
-        let [served, busy] = [":1", "-ERR busy"].map(count);
-        assert!(served >= min_served && busy > 0 && served + busy == keys.len(), "{replies:?}");
-        for (key, reply) in keys.iter().zip(&replies).step_by(9) {
-            assert_eq!(script.redis(1, &format!("TTL {key}")) == "-1", reply.contains("busy"));
-        }
+        check_served_or_busy(&script, &keys, &replies, min_served);
     }
+}
+
+/// The disks read and write the values of only some of the rounds in time.
+#[test]
+fn single_replica_starts_only_the_rounds_that_it_can_finish() {
+    let script = start("N=1", None);
+    let keys = store_large_values(&script, build_keys("k", 240), 1 << 20);
+    let set_bandwidth = |bandwidth| {
+        let hosts = script.world.hosts.iter();
+        hosts.for_each(|host| host.env.disk().set_bandwidth(NonZeroU64::new(bandwidth)));
+    };
+    set_bandwidth(12 << 20);
+    let replies = expire_all(&script, &keys);
+    set_bandwidth(0);
+    check_served_or_busy(&script, &keys, &replies, 12);
 }
 
 /// Six such values are two windows. The majority alone would be done within a tenth of a second.

@@ -59,9 +59,9 @@ impl<E: NodeEnv> Coordination<E> {
             self.board_riders(id, (keyspace, leaf));
         }
         if let Cue::Input(Input::Response { response, .. }) = &cue
-            && let Some(copy) = transit::find_copy(response)
+            && let Some(bytes) = measure_stored_value(response)
         {
-            self.round_window.record_response(id, copy.len());
+            self.round_window.record_response(id, bytes);
         }
         let mut world = World {
             me: self.me,
@@ -159,9 +159,8 @@ impl<E: NodeEnv> Coordination<E> {
                     };
                     let Some(info) = self.requests.get(id) else { continue };
                     let kind = CallKind::of(&request);
-                    // A lone round moves no copy, and the inquiries of two nodes must not wait for
-                    // each other's window.
-                    if matches!(kind, CallKind::Decide | CallKind::Forward) {
+                    // The inquiries of two nodes must not wait for each other's window.
+                    if kind == CallKind::Forward {
                         self.round_window.end_round(id);
                     }
                     let request = OutgoingRequest {
@@ -269,4 +268,10 @@ impl<E: NodeEnv> Coordination<E> {
             self.handle_input(id, Input::Tick);
         }
     }
+}
+
+/// A promise carries the stored value. The only replica tells its size with the results.
+fn measure_stored_value(response: &ReplicaResponse) -> Option<usize> {
+    let told = || Reply::find_stored_bytes(response).map(|bytes| bytes as usize);
+    transit::find_copy(response).map(Vec::len).or_else(told)
 }

@@ -1,7 +1,7 @@
 //! Bounds the stored values that the running rounds of a control core move.
 //!
 //! Each step of a round carries the whole value, however short its request is. A round counts with
-//! the mean of the recent ones until its first promise shows the size.
+//! the mean of the recent ones until its first promise, or the only replica, shows the size.
 
 use coronet_ring::coordinate::Micros;
 

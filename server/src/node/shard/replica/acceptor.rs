@@ -282,7 +282,8 @@ impl<E: NodeEnv> Acceptor<E> {
                 stored.unwrap_or_default().to_vec()
             }
         };
-        let reply = Ok(Reply::Results(decisions.results));
+        let stored_bytes = u32::try_from(stored.map_or(0, <[u8]>::len)).unwrap_or(u32::MAX);
+        let reply = Ok(Reply::Results { results: decisions.results, stored_bytes });
         store.context().env().spawn(TaskClass::Foreground, async move {
             let lost = ControlMessage::ResponseLost { rpc_id: self.rpc_id };
             match self.store.engine().sync_wal().await {
