@@ -57,10 +57,14 @@ fn refused_script_changes_nothing_and_a_failed_one_retains_its_writes() {
 fn long_scripts_get_a_share_of_the_core_and_short_ones_go_on() {
     let node = TestNode::new(1);
     let conn = connect(&node);
-    // As many as a connection runs at once, so that no time passes between them.
-    let replies = conn.exchange_text(String::from_iter(
-        (0..32).map(|it| format!("EVAL repeat--[[]]until(nil) 1 {it}\r\n")),
-    ));
+    // As many as a connection runs at once. They start in waves, with little time between them.
+    let pipeline = (0..32).map(|it| format!("EVAL repeat--[[]]until(nil) 1 {it}\r\n"));
+    conn.send_bytes(String::from_iter(pipeline).as_bytes());
+    for _ in 0..30 {
+        while node.deliver_messages() {}
+        node.advance_time(Duration::from_millis(1));
+    }
+    let replies = conn.exchange_text("");
     let [ended, busy] = [REFUSAL, "-ERR busy"].map(|it| replies.matches(it).count());
     assert!((1..10).contains(&ended) && ended + busy == 32, "{replies}");
     assert_eq!(eval(&conn, "return redis.call('incr', 'k')"), ":1\r\n");
