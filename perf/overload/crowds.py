@@ -4,8 +4,8 @@
     perf/overload/crowds.py [DIR]
 
 Exits with 1 if a request ends otherwise than served or "busy", if a load has no success, or if a node takes more
-memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variables: PORT (16020),
-SIZE (4000000 bytes), SECONDS_EACH (5). Takes three minutes.
+memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variables:
+PORT (16020), SIZE (4000000 bytes), SECONDS_EACH (5). Takes three minutes.
 """
 
 import collections
