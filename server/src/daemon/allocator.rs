@@ -3,12 +3,14 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_utils::CachePadded;
 use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t};
 use mimalloc::MiMalloc;
 
+use super::huge_blocks::{self, MAX_ORDINARY_BYTES};
 use super::resident::{self, MAX_RETAINED_BLOCK_BYTES};
 
 /// `mi_option_purge_delay`, which the bindings lack: milliseconds until unused memory returns to
@@ -19,6 +21,7 @@ const HUGE_PAGES_OPTION: mi_option_t = 43;
 /// Memory grows through blocks, memtable chunks and buffers. A block ends before the entry that
 /// would exceed its size, so it can have as little as half of that.
 const MIN_COUNTED_BYTES: usize = 2048;
+const COUNTED_BYTES: RangeInclusive<usize> = MIN_COUNTED_BYTES..=MAX_ORDINARY_BYTES;
 /// Like `malloc`, `mi_malloc` aligns a block to 16 bytes unless it is smaller.
 const MALLOC_ALIGNMENT_BYTES: usize = 16;
 /// Threads beyond the first 64 share counters.
@@ -59,7 +62,7 @@ pub(super) fn disable_huge_pages() {
     unsafe { mi_option_set_default(HUGE_PAGES_OPTION, 0) };
 }
 
-/// Bytes in allocations of at least 2 KiB.
+/// Bytes in allocations of at least 2 KiB, except for [`huge_blocks`].
 pub(super) fn bytes_in_use() -> usize {
     // One thread may free a block that another allocated: single counters wrap below zero, their
     // sum does not.
@@ -70,8 +73,8 @@ pub(super) fn bytes_in_use() -> usize {
 }
 
 fn record_usage(freed: usize, allocated: usize) {
-    let freed = if freed >= MIN_COUNTED_BYTES { freed } else { 0 };
-    let allocated = if allocated >= MIN_COUNTED_BYTES { allocated } else { 0 };
+    let freed = if COUNTED_BYTES.contains(&freed) { freed } else { 0 };
+    let allocated = if COUNTED_BYTES.contains(&allocated) { allocated } else { 0 };
     if freed == allocated {
         return;
     }
@@ -87,11 +90,34 @@ fn record_usage(freed: usize, allocated: usize) {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator;
 
+impl Allocator {
+    /// # Safety
+    /// As for [`GlobalAlloc::realloc`].
+    #[allow(unsafe_code)]
+    #[cold]
+    unsafe fn move_block(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: `size` is valid for the alignment, and both blocks have the copied bytes.
+        unsafe {
+            let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, layout.size().min(size));
+                self.dealloc(block, layout);
+            }
+            moved
+        }
+    }
+}
+
 // SAFETY: all calls go to mimalloc; counting neither allocates nor panics.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        record_usage(0, layout.size());
+        if layout.size() >= MIN_COUNTED_BYTES {
+            if layout.size() > MAX_ORDINARY_BYTES {
+                return huge_blocks::allocate(layout);
+            }
+            record_usage(0, layout.size());
+        }
         // `MiMalloc` always takes the path for aligned blocks, which was 2 % of a quorum write.
         if layout.align() <= layout.size().min(MALLOC_ALIGNMENT_BYTES) {
             // SAFETY: the block is aligned enough, and `MiMalloc` frees any block of mimalloc.
@@ -102,24 +128,33 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        record_usage(layout.size(), 0);
-        if layout.size() > MAX_RETAINED_BLOCK_BYTES
-            && let Some(limit) = resident::get_limit()
-        {
-            // SAFETY: the caller has given up the block, and mimalloc does not have it yet.
-            unsafe { limit.return_if_exceeded(block, layout.size()) };
+        if layout.size() >= MIN_COUNTED_BYTES {
+            record_usage(layout.size(), 0);
+            if layout.size() > MAX_RETAINED_BLOCK_BYTES
+                && let Some(limit) = resident::get_limit()
+            {
+                // SAFETY: the caller has given up the block, and mimalloc does not have it yet.
+                unsafe { limit.return_if_exceeded(block, layout.size()) };
+            }
         }
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if layout.size() > MAX_ORDINARY_BYTES {
+            return huge_blocks::allocate_zeroed(layout);
+        }
         record_usage(0, layout.size());
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if layout.size().max(size) > MAX_ORDINARY_BYTES {
+            // SAFETY: the caller upholds the contract of `GlobalAlloc`.
+            return unsafe { self.move_block(block, layout, size) };
+        }
         record_usage(layout.size(), size);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.realloc(block, layout, size) }
@@ -128,6 +163,8 @@ unsafe impl GlobalAlloc for Allocator {
 
 #[cfg(test)]
 mod tests {
+    use std::slice;
+
     use libmimalloc_sys::mi_option_get;
 
     use super::*;
@@ -178,6 +215,28 @@ mod tests {
                     // SAFETY: the block is freed once, with the layout of its allocation.
                     unsafe { Allocator.dealloc(block, layout) };
                 }
+            }
+        }
+    }
+
+    #[test]
+    #[allow(unsafe_code)]
+    fn huge_block_is_cleared_and_retains_its_bytes_when_it_is_resized() {
+        let layout = |size| Layout::from_size_align(size, 4096).unwrap();
+        let sizes = [MAX_ORDINARY_BYTES + 1, 16_000_000, 40_000_000, 1000];
+        // The second block takes the memory of the first.
+        for _ in 0..2 {
+            // SAFETY: each access is within the size of the block, which is freed once.
+            unsafe {
+                let mut block = Allocator.alloc_zeroed(layout(sizes[0]));
+                assert!(*slice::from_raw_parts(block, sizes[0]) == vec![0; sizes[0]]);
+                for (from, to) in sizes.into_iter().zip(sizes.into_iter().skip(1)) {
+                    block.write_bytes(7, from);
+                    block = Allocator.realloc(block, layout(from), to);
+                    assert!(block.addr().is_multiple_of(4096));
+                    assert!(*slice::from_raw_parts(block, from.min(to)) == vec![7; from.min(to)]);
+                }
+                Allocator.dealloc(block, layout(1000));
             }
         }
     }

@@ -14,6 +14,7 @@ mod drain;
 mod error;
 mod former_cluster;
 mod handler;
+mod huge_blocks;
 mod join;
 pub mod legacy;
 mod local_memory;

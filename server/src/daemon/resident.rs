@@ -12,9 +12,7 @@ use rustix::param::page_size;
 /// A look at the resident memory takes far less time than filling a larger block.
 pub(super) const MAX_RETAINED_BLOCK_BYTES: usize = 1 << 20;
 /// For the holes that no block has reused since the process has reached the limit.
-const MIN_MARGIN_BYTES: u64 = 288 << 20;
-/// Larger blocks fit fewer holes, and a crowd of clients takes dozens of them at once.
-const BLOCKS_PER_MARGIN: u64 = 48;
+const MARGIN_BYTES: u64 = 288 << 20;
 
 static LIMIT: OnceLock<ResidentLimit> = OnceLock::new();
 
@@ -34,13 +32,14 @@ pub(super) fn get_limit() -> Option<&'static ResidentLimit> {
 pub(super) struct ResidentLimit {
     statm: File,
     page_bytes: usize,
-    sized_bytes: u64,
+    max_bytes: u64,
 }
 
 impl ResidentLimit {
     fn open(sized_bytes: u64) -> Option<Self> {
         let statm = File::open("/proc/self/statm").ok()?;
-        Some(ResidentLimit { statm, page_bytes: page_size(), sized_bytes })
+        let max_bytes = sized_bytes.saturating_sub(MARGIN_BYTES);
+        Some(ResidentLimit { statm, page_bytes: page_size(), max_bytes })
     }
 
     fn read_resident_bytes(&self) -> Option<u64> {
@@ -50,36 +49,33 @@ impl ResidentLimit {
         pages.checked_mul(self.page_bytes as u64)
     }
 
-    /// Above so many resident bytes, a block of this size goes back.
-    fn compute_max_bytes(&self, block_bytes: usize) -> u64 {
-        let margin = MIN_MARGIN_BYTES.max(BLOCKS_PER_MARGIN.saturating_mul(block_bytes as u64));
-        self.sized_bytes.saturating_sub(margin)
-    }
-
     /// # Safety
     /// The caller owns the `bytes` at `block`, which may become zeros.
     #[allow(unsafe_code)]
     #[cold]
     pub(super) unsafe fn return_if_exceeded(&self, block: *mut u8, bytes: usize) {
-        if self.read_resident_bytes() > Some(self.compute_max_bytes(bytes)) {
-            let head = block.addr().next_multiple_of(self.page_bytes) - block.addr();
-            let len = bytes.saturating_sub(head) / self.page_bytes * self.page_bytes;
-            // SAFETY: the pages lie wholly within the block, and stay mapped.
-            unsafe { libc::madvise(block.wrapping_add(head).cast(), len, libc::MADV_DONTNEED) };
+        if self.read_resident_bytes() > Some(self.max_bytes) {
+            // SAFETY: the caller owns the block.
+            unsafe { return_pages(block, bytes, self.page_bytes) };
         }
     }
+}
+
+/// Returns the whole pages of a block to the system.
+///
+/// # Safety
+/// The caller owns the `bytes` at `block`, which may become zeros.
+#[allow(unsafe_code)]
+pub(super) unsafe fn return_pages(block: *mut u8, bytes: usize, page_bytes: usize) {
+    let head = block.addr().next_multiple_of(page_bytes) - block.addr();
+    let len = bytes.saturating_sub(head) / page_bytes * page_bytes;
+    // SAFETY: the pages lie wholly within the block, and stay mapped.
+    unsafe { libc::madvise(block.wrapping_add(head).cast(), len, libc::MADV_DONTNEED) };
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn larger_blocks_are_returned_earlier() {
-        let limit = ResidentLimit::open(1408 << 20).unwrap();
-        let limits = [2, 4, 16, 64].map(|mib| limit.compute_max_bytes(mib << 20) >> 20);
-        assert_eq!(limits, [1120, 1120, 640, 0]);
-    }
 
     #[test]
     #[allow(unsafe_code)]
