@@ -8,6 +8,8 @@ use crate::TypedValue;
 
 /// Flags, timestamp and length of a sibling.
 const SIBLING_HEADER_BYTES: usize = 1 + 8 + 4;
+/// So much of a value's size is reserved behind it. Otherwise the context would double the buffer.
+const CONTEXT_ROOM_DIVISOR: usize = 1024;
 const FLAG_TOMBSTONE: u8 = 1;
 /// Flag of a sibling whose expiry follows its timestamp.
 const FLAG_EXPIRES: u8 = 2;
@@ -92,7 +94,7 @@ impl<'a> GetReplyWriter<'a> {
             self.count
         );
         self.count += 1;
-        self.body.reserve(SIBLING_HEADER_BYTES + len);
+        self.body.reserve(SIBLING_HEADER_BYTES + len + len / CONTEXT_ROOM_DIVISOR);
         let expires = sibling.expiry != Expiry::NEVER;
         let flags = if sibling.tombstone { FLAG_TOMBSTONE } else { 0 };
         let flags = flags | if sibling.typed { FLAG_TYPED } else { 0 };

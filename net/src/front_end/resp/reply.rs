@@ -5,6 +5,9 @@ use std::io::Write;
 use crate::codec::DecodeError;
 use crate::front_end::text::write_decimal;
 
+/// The type, the length and two ends of lines.
+const MAX_BULK_OVERHEAD_BYTES: usize = 1 + 20 + 2 * 2;
+
 /// Appends values to the output of a connection.
 #[derive(Debug)]
 pub(super) struct Encoder<'a> {
@@ -36,6 +39,8 @@ impl Encoder<'_> {
     }
 
     pub(super) fn write_bulk(&mut self, bytes: &[u8]) {
+        // Otherwise the end of the line would double the buffer of a large value.
+        self.out.reserve(bytes.len() + MAX_BULK_OVERHEAD_BYTES);
         self.out.push(b'$');
         write_decimal(self.out, bytes.len());
         self.out.extend_from_slice(b"\r\n");

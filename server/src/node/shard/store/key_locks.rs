@@ -28,6 +28,8 @@ use crate::node::map::{Map, new_map};
 const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A typed value of this size takes about 0.1 ms to decode and encode.
 const MIN_SLOW_BYTES: usize = 16 << 10;
+/// The buffer of a larger stored copy is not reused.
+const MAX_RETAINED_COPY_BYTES: usize = 1 << 20;
 /// One turn of the event loop may get only 20 of the waiting events from the kernel. A yield costs
 /// nothing once there are none.
 const YIELDS_BEFORE_SLOW_UPDATE: usize = 64;
@@ -206,7 +208,9 @@ impl<E: NodeEnv> Store<E> {
             Ok(None) => self.update_after_read(keyspace, key, replacement, Box::new(update)),
             Err(error) => drop(update(self, key, Err(&error))),
         }
-        self.key_locks.stored_copy.set(copy);
+        if copy.capacity() <= MAX_RETAINED_COPY_BYTES {
+            self.key_locks.stored_copy.set(copy);
+        }
     }
 
     /// Runs an update once its object, which is locked or not in memory, was read.
