@@ -54,6 +54,8 @@ pub struct Ballots {
     congested_until: Micros,
     /// Likewise for forwarded operations, which show no progress of any replica.
     forwarding_until: Micros,
+    /// Until then, operations count as waiting for the rounds of large values.
+    backlog_until: Micros,
     /// Moving average over about 16 promises of other nodes.
     promise_time: Micros,
     interpreter: Option<Arc<dyn Interpreter>>,
@@ -70,6 +72,7 @@ impl Ballots {
             advances_until: 0,
             congested_until: 0,
             forwarding_until: 0,
+            backlog_until: 0,
             promise_time: 0,
             interpreter: None,
         }
@@ -84,6 +87,16 @@ impl Ballots {
     #[doc(hidden)]
     pub fn is_advancing(&self, now: Micros) -> bool {
         now < self.advances_until.max(self.congested_until)
+    }
+
+    /// Operations wait because the running rounds move as many bytes as they may.
+    #[doc(hidden)]
+    pub fn record_backlog(&mut self, now: Micros) {
+        self.backlog_until = now.saturating_add(MAX_CONGESTION_TIME);
+    }
+
+    pub(super) fn has_backlog(&self, now: Micros) -> bool {
+        now < self.backlog_until
     }
 
     pub(super) fn estimate_round_time(&self) -> Micros {

@@ -536,6 +536,20 @@ fn silent_leader_is_passed_later_only_behind_large_rounds_and_for_a_bounded_time
 }
 
 #[test]
+fn silent_leader_is_not_passed_while_operations_wait_for_large_rounds() {
+    with_proposer(|_, world| {
+        world.me = NodeId(9);
+        let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
+        while effects.is_empty() {
+            world.now = proposer.next_tick().unwrap();
+            world.ballots.record_backlog(world.now.min(5_000_000));
+            proposer.tick(world, &mut effects);
+        }
+        assert_eq!(world.now / 1000, 8200);
+    });
+}
+
+#[test]
 fn silent_leader_is_passed_later_behind_large_forwarded_writes_unless_it_is_suspected() {
     for (bytes, is_alive, expected_millis) in
         [(30_000, true, 1000), (40_000, true, 3000), (40_000, false, 1000)]

@@ -53,8 +53,9 @@ impl Proposer {
     /// Whether a leader may be silent only because the request still waits for the link. Another leader
     /// would do the same work again, and its refusal would leave a write in doubt.
     pub(super) fn can_be_behind_large_rounds(&self, leader: NodeId, world: &World<'_>) -> bool {
-        world.ballots.can_delay_forwards(world.now)
-            && world.now < self.silent_since + FORWARD_TIMEOUT + MAX_CONGESTION_TIME
+        let is_congested = world.ballots.can_delay_forwards(world.now)
+            && world.now < self.silent_since + FORWARD_TIMEOUT + MAX_CONGESTION_TIME;
+        (is_congested || world.ballots.has_backlog(world.now))
             && world.replicas.replicas.iter().any(|peer| peer.node == leader && peer.alive)
     }
 

@@ -41,6 +41,15 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
+    pub(super) fn tick_round_window(&mut self) {
+        let now = to_micros(self.env.now());
+        self.round_window.tick(now, self.turns.is_advancing(now));
+        self.grant_turns();
+        if !self.round_window.has_room() && self.turns.has_granted() {
+            self.turns.ballots(&self.env).record_backlog(now);
+        }
+    }
+
     fn step_proposer(&mut self, id: u64, cue: Cue) -> Vec<Effect> {
         let Some(info) = self.requests.get(id) else { return Vec::new() };
         let RequestInfo { keyspace, n, leaf: Some(leaf), .. } = *info else { return Vec::new() };

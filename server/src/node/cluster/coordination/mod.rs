@@ -48,7 +48,7 @@ use crate::node::counters::CoordinationCounters;
 use crate::node::message::{ControlBatch, LinkPlan};
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
-use crate::node::{ControlId, NodeEnv, to_micros};
+use crate::node::{ControlId, NodeEnv};
 pub(super) use admission::Admission;
 use crowds::Crowds;
 use departure::Departures;
@@ -245,8 +245,7 @@ impl<E: NodeEnv> Coordination<E> {
         self.outbox.tick();
         self.confirm_departures();
         self.notify_forwarders();
-        self.round_window.tick(to_micros(now), self.turns.is_advancing(to_micros(now)));
-        self.grant_turns();
+        self.tick_round_window();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
             self.latencies.decay_averages();

@@ -182,6 +182,11 @@ impl Turns {
         }
     }
 
+    /// Whether a request has been granted its turn, and has not started.
+    pub(super) fn has_granted(&self) -> bool {
+        !self.granted.is_empty() || !self.urgent.is_empty()
+    }
+
     pub(super) fn list_holders(&self) -> Vec<u64> {
         let holders = self.queues.values().filter_map(|queue| match queue.turn {
             Turn::HeldBy(id) => Some(id),
