@@ -18,6 +18,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import PORT, start_empty_nodes
@@ -30,17 +31,25 @@ PAUSE_SECONDS = 0.5
 SIZE = int(os.environ.get("SIZE", "4000000"))
 VALUE = b"$%d\r\n%b\r\n" % (SIZE, os.urandom(SIZE))
 STORED_KEYS = [f"k{number}" for number in range(100)]
+# A node expects the replies of a connection to be as large as its recent ones.
+AFTER_SMALL = " after small replies"
+SMALL_READS = 120
 SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB", "CORONET_MEMORY_CLIENT_BUFFERS": "192MiB"}
 MAX_MIB = 1024 + 192 + 192
 
 
-def run_client(node: int, command: str, keys: Iterator[str], end: float) -> list[str]:
+def run_client(node: int, command: str, keys: Iterator[str], start: Barrier) -> list[str]:
     """Returns how each request has ended. A client that is refused pauses."""
     outcomes: list[str] = []
     value = bytearray(len(VALUE))
-    name, *arguments = command.split()
+    name, *arguments = command.removesuffix(AFTER_SMALL).split()
     has_value = command in ("SET", "SETNX")
     with socket.create_connection(("127.0.0.1", RESP_PORT + 10 * node), 60) as client, client.makefile("rb") as replies:
+        for _ in range(SMALL_READS * command.endswith(AFTER_SMALL)):
+            client.sendall(b"GET absent\r\n")
+            replies.readline()
+        start.wait(60)
+        end = time.monotonic() + SECONDS
         for key in itertools.takewhile(lambda _: time.monotonic() < end, keys):
             try:
                 words = [f"${len(word)}\r\n{word}\r\n" for word in (name, key, *arguments)]
@@ -64,6 +73,7 @@ def measure(build: pathlib.Path, count: int) -> bool:
     loads: dict[tuple[str, str], Iterator[str]] = {
         ("GET", "one"): itertools.repeat(STORED_KEYS[0]),
         ("GET", "many"): itertools.cycle(STORED_KEYS),
+        ("GET" + AFTER_SMALL, "many"): itertools.cycle(STORED_KEYS),
         ("SET", "one"): itertools.repeat(STORED_KEYS[0]),
         ("SET", "many"): itertools.cycle(STORED_KEYS),
         ("SETNX", "many"): map(str, itertools.count()),
@@ -73,11 +83,15 @@ def measure(build: pathlib.Path, count: int) -> bool:
     }
     is_right = True
     with start_empty_nodes(build, count, settings=SETTINGS, options=["--resp", str(RESP_PORT)]) as nodes:
-        run_client(0, "SET", iter(STORED_KEYS), time.monotonic() + 120)
+        for key in STORED_KEYS:
+            # An engine is busy while its flushes lag.
+            while (stored := run_client(0, "SET", iter([key]), Barrier(1))) != ["served"]:
+                if stored != ["busy"]:
+                    sys.exit(f"SET {key}: {stored}")
         for (command, spread), keys in loads.items():
-            end = time.monotonic() + SECONDS
+            start = Barrier(CLIENTS)
             with ThreadPoolExecutor(CLIENTS) as pool:
-                runs = [pool.submit(run_client, number % count, command, keys, end) for number in range(CLIENTS)]
+                runs = [pool.submit(run_client, number % count, command, keys, start) for number in range(CLIENTS)]
             outcomes = collections.Counter(outcome for run in runs for outcome in run.result())
             memory = max(map(read_peak_mib, nodes.pids))
             text = "; ".join(f"{kind}: {number}" for kind, number in sorted(outcomes.items()))

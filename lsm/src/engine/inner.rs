@@ -53,6 +53,8 @@ pub(crate) struct EngineInner<E: Env> {
     pub keyspace_changes: Mutex<()>,
     /// Point reads of huge blobs hold one of these, which bounds the memory of half-read values.
     pub huge_reads: [Mutex<()>; 4],
+    /// The values of the reads that hold or await one of those.
+    pub huge_read_bytes: Cell<usize>,
     /// Point reads of other blobs hold one of these: at most 64 MiB, and enough to saturate a device.
     pub blob_reads: [Mutex<()>; 64],
     pub locations: RecentLocations<E>,

@@ -211,6 +211,17 @@ impl<E: Env> Keyspace<E> {
         self.tree.get(key, self.engine.visible_seq()).await
     }
 
+    /// Like [`Self::get`], but fails with [`Error::Busy`](crate::Error::Busy) if the value is a blob
+    /// above 1 MiB, and the engine has more than `max_queued_bytes` of those to read.
+    #[doc(hidden)]
+    pub async fn get_or_refuse(
+        &self,
+        key: &[u8],
+        max_queued_bytes: usize,
+    ) -> Result<Option<Vec<u8>>> {
+        self.tree.get_or_refuse(key, self.engine.visible_seq(), max_queued_bytes).await
+    }
+
     /// See [`Engine::get_with`].
     pub async fn get_with<R, F>(&self, key: &[u8], f: F) -> Result<R>
     where

@@ -194,6 +194,7 @@ async fn recover_engine<E: Env>(
         keyspace_changes: Mutex::default(),
         blob_reads: std::array::from_fn(|_| Mutex::new(())),
         huge_reads: Default::default(),
+        huge_read_bytes: Cell::new(0),
         locations: RecentLocations::new(),
         active_bytes: Cell::new(0),
         backlog_bytes: Cell::new(0),

@@ -14,11 +14,13 @@ use crate::version::{LiveTable, Version};
 use crate::{EntryKind, Error, Millis, Result, Seq, key_hash};
 use futures_util::lock::Mutex;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// Keys of one [`KeyspaceTree::multi_get`] that read from disk concurrently: enough to saturate a
 /// device, and a bound on the memory for their blocks.
 const MAX_CONCURRENT_READS: usize = 64;
+const READ_RETRY_MS: u32 = 100;
 
 /// Reads the newest version, even if it is not committed yet.
 const LATEST_SEQ: Seq = Seq(u64::MAX);
@@ -75,9 +77,36 @@ enum DiskRead<E: Env> {
 
 /// A read sees the entries up to `at` that have not expired at `now`.
 #[derive(Clone, Copy)]
-struct ReadTime {
+struct ReadTerms {
     at: Seq,
     now: Millis,
+    /// A huge blob is refused behind more bytes of others.
+    max_queued_bytes: usize,
+}
+
+impl ReadTerms {
+    fn new(at: Seq, now: Millis) -> Self {
+        ReadTerms { at, now, max_queued_bytes: usize::MAX }
+    }
+}
+
+/// Counts the bytes of a read until it ends or is dropped.
+struct QueuedBytes<'a> {
+    total: &'a Cell<usize>,
+    bytes: usize,
+}
+
+impl<'a> QueuedBytes<'a> {
+    fn add(total: &'a Cell<usize>, bytes: usize) -> Self {
+        total.update(|total| total + bytes);
+        QueuedBytes { total, bytes }
+    }
+}
+
+impl Drop for QueuedBytes<'_> {
+    fn drop(&mut self) {
+        self.total.update(|total| total - self.bytes);
+    }
 }
 
 /// What a read found on disk.
@@ -211,18 +240,29 @@ impl<E: Env> KeyspaceTree<E> {
         match self.try_get(key, at, || now, OnMiss::Read, f)? {
             Attempt::Done(result) => Ok(result),
             Attempt::NeedsIo(f, read) => {
-                Ok(f(self.finish_get(key, ReadTime { at, now }, read).await?.as_visible(now)))
+                Ok(f(self.finish_get(key, ReadTerms::new(at, now), read).await?.as_visible(now)))
             }
         }
     }
 
     /// The newest value as of `at`. A blob from disk is not copied again.
     pub async fn get(&self, key: &[u8], at: Seq) -> Result<Option<Vec<u8>>> {
+        self.get_or_refuse(key, at, usize::MAX).await
+    }
+
+    /// See [`crate::Keyspace::get_or_refuse`].
+    pub async fn get_or_refuse(
+        &self,
+        key: &[u8],
+        at: Seq,
+        max_queued_bytes: usize,
+    ) -> Result<Option<Vec<u8>>> {
         let now = self.engine.now();
         match self.try_get(key, at, || now, OnMiss::Read, |value| value.map(<[u8]>::to_vec))? {
             Attempt::Done(value) => Ok(value),
             Attempt::NeedsIo(_, read) => {
-                Ok(self.finish_get(key, ReadTime { at, now }, read).await?.into_visible(now))
+                let terms = ReadTerms { at, now, max_queued_bytes };
+                Ok(self.finish_get(key, terms, read).await?.into_visible(now))
             }
         }
     }
@@ -233,29 +273,29 @@ impl<E: Env> KeyspaceTree<E> {
         key: &[u8],
         is_enough: &dyn Fn(&[u8]) -> bool,
     ) -> Result<(Option<Vec<u8>>, bool)> {
-        let time = ReadTime { at: LATEST_SEQ, now: self.engine.now() };
+        let terms = ReadTerms::new(LATEST_SEQ, self.engine.now());
         let to_vec = |value: Option<&[u8]>| value.map(<[u8]>::to_vec);
-        let read = match self.try_get(key, time.at, || time.now, OnMiss::Read, to_vec)? {
+        let read = match self.try_get(key, terms.at, || terms.now, OnMiss::Read, to_vec)? {
             Attempt::Done(value) => return Ok((value, false)),
             Attempt::NeedsIo(_, read) => read,
         };
         let version = self.versions.current();
         let started_at = self.env.now();
-        let found = self.search_on_disk(&version, key, time.at, read).await?;
-        let visible = found.as_ref().filter(|(_, hit)| hit.visible(time.now).is_some());
+        let found = self.search_on_disk(&version, key, terms.at, read).await?;
+        let visible = found.as_ref().filter(|(_, hit)| hit.visible(terms.now).is_some());
         let head = visible.and_then(|(_, hit)| read_head(hit)).filter(|head| is_enough(head));
         let read = match head {
             Some(head) => (Some(head.to_vec()), true),
-            None => (self.read_value(found, key, time.now).await?.into_visible(time.now), false),
+            None => (self.read_value(found, key, terms).await?.into_visible(terms.now), false),
         };
         self.record_disk_read(started_at, |stats| &mut stats.read_latency);
         Ok(read)
     }
 
-    async fn finish_get(&self, key: &[u8], time: ReadTime, read: DiskRead<E>) -> Result<Value> {
+    async fn finish_get(&self, key: &[u8], terms: ReadTerms, read: DiskRead<E>) -> Result<Value> {
         let version = self.versions.current();
         let started_at = self.env.now();
-        let value = self.read_value_from_disk(&version, key, time, read).await;
+        let value = self.read_value_from_disk(&version, key, terms, read).await;
         self.record_disk_read(started_at, |stats| &mut stats.read_latency);
         value
     }
@@ -288,7 +328,8 @@ impl<E: Env> KeyspaceTree<E> {
         let version = self.versions.current();
         let started_at = self.env.now();
         let reads = missing.into_iter().map(|(n, read)| {
-            let value = self.read_value_from_disk(&version, &keys[n], ReadTime { at, now }, read);
+            let value =
+                self.read_value_from_disk(&version, &keys[n], ReadTerms::new(at, now), read);
             async move { value.await.map(|value| (n, value)) }
         });
         let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS);
@@ -317,23 +358,28 @@ impl<E: Env> KeyspaceTree<E> {
         &self,
         version: &Rc<Version<E>>,
         key: &[u8],
-        time: ReadTime,
+        terms: ReadTerms,
         read: DiskRead<E>,
     ) -> Result<Value> {
-        let found = self.search_on_disk(version, key, time.at, read).await?;
-        self.read_value(found, key, time.now).await
+        let found = self.search_on_disk(version, key, terms.at, read).await?;
+        self.read_value(found, key, terms).await
     }
 
     async fn read_value(
         &self,
         found: Option<(Rc<Table<E>>, Hit)>,
         key: &[u8],
-        now: Millis,
+        terms: ReadTerms,
     ) -> Result<Value> {
-        let Some((table, hit)) = found.filter(|(_, hit)| hit.visible(now).is_some()) else {
+        let Some((table, hit)) = found.filter(|(_, hit)| hit.visible(terms.now).is_some()) else {
             return Ok(Value::Absent);
         };
         let Some(blob) = table.find_blob(&hit.entry(key))? else { return Ok(Value::Inline(hit)) };
+        let queued = &self.engine.huge_read_bytes;
+        if blob.is_huge() && queued.get() > terms.max_queued_bytes {
+            return Err(Error::Busy { retry_after_ms: READ_RETRY_MS });
+        }
+        let _queued = blob.is_huge().then(|| QueuedBytes::add(queued, blob.handle.value_bytes));
         let (locks, free) = if blob.is_huge() {
             (&self.engine.huge_reads[..], None)
         } else {

@@ -15,7 +15,8 @@ use coronet_lsm::env::Env;
 use coronet_lsm::inspect::check_blob_file;
 use coronet_lsm::reshard::link_into;
 use coronet_lsm::{
-    CachedRead, Codec, CompactionFilter, Engine, FilterDecision, Options, ScanOptions, ScanRange,
+    CachedRead, Codec, CompactionFilter, Engine, Error, FilterDecision, KeyspaceId, Options,
+    ScanOptions, ScanRange,
 };
 use coronet_sim::{Sim, SimEnv};
 use std::path::{Path, PathBuf};
@@ -185,5 +186,26 @@ fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
         assert!(found == vec![Some(make_value(2, 2 << 20)); 8]);
         // Concurrent reads would each miss all 31 pieces.
         assert!(engine.stats().cache_misses < 2 * 31);
+    });
+}
+
+#[test]
+fn only_huge_blobs_are_refused_and_only_behind_others() {
+    run_simulation(async |env| {
+        let options = Options { max_value_bytes: 2 << 20, ..build_options() };
+        let engine = open_engine(env, options.clone()).await;
+        put_entry(env, &engine, b"large", &make_value(1, 1 << 20)).await;
+        put_entry(env, &engine, b"huge", &make_value(2, 2 << 20)).await;
+        flush_and_compact(env, &engine).await;
+        let tree = engine.keyspace(KeyspaceId::DEFAULT).unwrap();
+        // The second wave finds the queue empty again.
+        for _ in 0..2 {
+            let keys = ["huge", "huge", "huge", "huge", "large"];
+            let reads = keys.map(|key| tree.get_or_refuse(key.as_bytes(), 3 << 20));
+            let results = futures_util::future::join_all(reads).await;
+            let lens = results.iter().flatten().flatten().map(|value| value.len() >> 20);
+            assert_eq!(Vec::from_iter(lens), [2, 2, 1]);
+            assert!(results.iter().all(|it| matches!(it, Ok(_) | Err(Error::Busy { .. }))));
+        }
     });
 }

@@ -19,6 +19,8 @@ use super::{ControlMessage, CoreId, CoreMessage, NodeEnv};
 pub(super) const MIN_COUNTED_BYTES: usize = 2 << 10;
 /// Per receiving core; the last value of each sender may exceed the limit.
 const MAX_TRANSIT_BYTES: usize = 64 << 20;
+/// Per data core, of the large values that wait for the disk. More could not be read in time.
+const MAX_QUEUED_BYTES: usize = 256 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl CoreMessage {
@@ -102,14 +104,14 @@ impl<E: NodeEnv> WaitingReads<E> {
         WaitingReads { env, turns: (0..cores).map(|_| Mutex::new(())).collect() }
     }
 
-    /// Returns the value once it may be sent to the core `to`.
+    /// Returns the value once it may be sent to the core `to`, or "busy" if the disk is far behind.
     pub(super) async fn read(
         &self,
         tree: &Keyspace<E>,
         key: &[u8],
         to: CoreId,
     ) -> coronet_lsm::Result<Option<Vec<u8>>> {
-        let value = tree.get(key).await?;
+        let value = tree.get_or_refuse(key, MAX_QUEUED_BYTES).await?;
         if has_room(&self.env, value.as_deref(), || to) {
             return Ok(value);
         }
@@ -118,6 +120,6 @@ impl<E: NodeEnv> WaitingReads<E> {
         while self.env.transit_bytes(to) >= MAX_TRANSIT_BYTES {
             self.env.sleep(POLL_INTERVAL).await;
         }
-        tree.get(key).await
+        tree.get_or_refuse(key, MAX_QUEUED_BYTES).await
     }
 }

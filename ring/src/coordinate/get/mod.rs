@@ -250,8 +250,8 @@ impl GetCoordinator {
             self.request.hedge_at = self.request.deadline;
             if self.hedged {
                 mark(Mark::Hedge);
-                // Request the whole copy: the slow node may be the one that was to send it.
-                self.full_copy_requested = false;
+                // The slow node may be the one that was to send the whole copy.
+                self.full_copy_requested = self.slots.has_long_copy();
                 self.read_next(effects);
             }
         }
@@ -274,13 +274,12 @@ impl GetCoordinator {
         (!self.phase.is_done()).then_some(next)
     }
 
-    /// Requests whole copies from the replicas that have not received the read: each of the pending
-    /// ones may be stuck.
+    /// Reads all replicas that have not received the read: each of the pending ones may be stuck.
     fn fail_over(&mut self, effects: &mut Vec<Effect>) {
         for at in 0..self.slots.replica_count() {
             if self.slots[at].state == SlotState::Unsent {
                 self.hedged = true;
-                self.full_copy_requested = false;
+                self.full_copy_requested = self.slots.has_long_copy();
                 self.send_read(at, effects);
             }
         }

@@ -12,6 +12,8 @@ use crate::coordinate::message::hash_object;
 use crate::coordinate::quorum::{Peer, QuorumMode, ReplicaSet};
 use crate::ids::NodeId;
 
+const MIN_LONG_BYTES: usize = 64 << 10;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum SlotState {
     Unsent,
@@ -146,6 +148,14 @@ impl ReadSlots {
 
     pub(super) fn has_copy(&self) -> bool {
         self.slots.iter().any(|slot| matches!(slot.state, SlotState::Copy(_)))
+    }
+
+    /// Whether a copy has arrived that costs more than the round trip after a differing digest.
+    pub(super) fn has_long_copy(&self) -> bool {
+        let is_long = |copy: &[u8]| copy.len() >= MIN_LONG_BYTES;
+        self.slots
+            .iter()
+            .any(|it| matches!(&it.state, SlotState::Copy(Some(copy)) if is_long(copy)))
     }
 
     /// Whether a replica has responded, or a fallback has a copy.

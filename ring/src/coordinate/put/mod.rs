@@ -88,10 +88,19 @@ pub struct PutCoordinator {
     maybe_applied: bool,
     /// The apply requests, except for those that were refused as too old.
     open_applies: usize,
+    /// Until then, the reply also waits for the replicas beyond W.
+    awaits_all_until: Option<Micros>,
     phase: Phase,
 }
 
 impl PutCoordinator {
+    /// Holds the client to the pace of the slowest replica, for at most half of the write's time.
+    #[doc(hidden)]
+    pub fn await_all_replicas(&mut self, now: Micros) {
+        let time = LATE_RESPONSE_TIMEOUT.min(self.options.deadline.saturating_sub(now) / 2);
+        self.awaits_all_until = Some(now + time);
+    }
+
     pub fn on_response(
         &mut self,
         from: NodeId,
@@ -221,6 +230,9 @@ impl PutCoordinator {
             }
             return self.finish_request(effects);
         }
+        if self.awaits_all_until.take_if(|until| now >= *until).is_some() {
+            return self.advance_request(now, effects);
+        }
         if self.round == Round::Probe {
             self.advance_probe(now, effects);
         } else if self.can_retry_apply() && now >= self.apply_deadline {
@@ -237,7 +249,7 @@ impl PutCoordinator {
     }
 
     pub fn next_tick(&self) -> Option<Micros> {
-        let mut next = self.options.deadline;
+        let mut next = self.options.deadline.min(self.awaits_all_until.unwrap_or(Micros::MAX));
         if self.applied.is_none() && (self.round == Round::Probe || self.can_retry_apply()) {
             next = next.min(self.apply_deadline);
         }
@@ -462,6 +474,7 @@ impl PutCoordinator {
                 && !self.spread_reservation(effects);
             let is_possible = is_acknowledged || self.is_quorum(SlotState::is_usable);
             match &self.applied {
+                Some(_) if is_acknowledged && self.awaits_slow_replica() => {}
                 Some(applied) if is_acknowledged => {
                     let acks = self.slots.summarize_acks();
                     effects.push(Effect::Reply(RequestOutcome::Written {
@@ -502,6 +515,10 @@ impl PutCoordinator {
             self.slots[at].successor = Some(successor);
             self.send_merge(at, effects);
         }
+    }
+
+    fn awaits_slow_replica(&self) -> bool {
+        self.awaits_all_until.is_some() && self.slots.has_state(SlotState::is_pending)
     }
 
     fn is_acknowledged(&self) -> bool {

@@ -129,6 +129,7 @@ impl PutCoordinator {
             was_full: false,
             maybe_applied: false,
             open_applies: 0,
+            awaits_all_until: None,
             phase: Phase::AwaitingQuorum,
             options,
         }

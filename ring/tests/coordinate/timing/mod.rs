@@ -113,6 +113,27 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
 }
 
 #[test]
+fn put_that_awaits_all_replies_with_the_last_one_or_after_half_of_its_time() {
+    for has_response in [true, false] {
+        let mut effects = Vec::new();
+        let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+        let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
+        put.await_all_replicas(0);
+        put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
+        put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
+        assert_eq!((take_sent(&mut effects).1, put.next_tick()), (None, Some(DEADLINE / 2)));
+        match has_response {
+            true => put.on_response(NodeId(3), ReplicaResponse::Stored, 3, &mut effects),
+            false => put.tick(DEADLINE / 2, &mut effects),
+        }
+        let Some(RequestOutcome::Written { acks, .. }) = take_sent(&mut effects).1 else {
+            panic!("no reply");
+        };
+        assert_eq!(acks.acknowledgments, 2 + u8::from(has_response));
+    }
+}
+
+#[test]
 fn put_replies_at_w_and_late_replicas_get_hints() {
     let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);

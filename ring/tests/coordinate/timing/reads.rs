@@ -56,6 +56,34 @@ fn slow_read_is_hedged_once_within_the_budget() {
     }
 }
 
+#[test]
+fn hedge_and_failover_fetch_no_second_long_copy() {
+    for (tokens, value_bytes, is_whole) in
+        [(5, 1000, true), (0, 1000, true), (5, 64 << 10, false), (0, 64 << 10, false)]
+    {
+        let (mut effects, mut budgets) = (Vec::new(), build_budgets(tokens));
+        let mut object = Object::decode(&encode_object(1)).unwrap();
+        object.siblings[0].value = vec![1; value_bytes];
+        let mut own = Vec::new();
+        object.encode(&mut own).unwrap();
+        let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
+        let (at, replicas) = (request.failover_at, build_replica_set(3, 0));
+        let mut get = GetCoordinator::start_with_copy(
+            request,
+            &replicas,
+            Some(own),
+            0,
+            &mut budgets,
+            &mut effects,
+        );
+        effects.clear();
+        get.tick(at, &mut budgets, &mut effects);
+        let request =
+            ReplicaRequest::Read { max_inline_bytes: if is_whole { u32::MAX } else { 512 } };
+        assert_eq!(effects, [Effect::Send { to: NodeId(3), request }]);
+    }
+}
+
 /// A fallback that serves its copy stops the collection of tombstones for six cycles.
 #[test]
 fn slow_read_is_never_sent_to_a_fallback() {

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use crate::hot_keys::{put_all, start};
 use crate::script::{Script, build_keys};
 
-fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> Vec<String> {
+pub fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> Vec<String> {
     let header = RequestHeader { w: Quorum::ALL, ..RequestHeader::new(Op::Put, 0) };
     keys.chunks(4).for_each(|keys| drop(put_all(script, keys, bytes, &header)));
     keys.into_iter().flat_map(String::from_utf8).collect()

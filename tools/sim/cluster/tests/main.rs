@@ -20,6 +20,7 @@ mod idle;
 mod keyspaces;
 mod large_rounds;
 mod large_sets;
+mod large_values;
 mod linear_peer;
 mod links;
 mod losses;

@@ -228,7 +228,7 @@ impl<E: NodeEnv> Coordination<E> {
         let turn = ExplainedTurn::new(&self.env, &info);
         let turn = turn.map(|turn| turn.with_start(self.me, &operation));
         let mut commit_rpc = None;
-        let coordinator = match operation {
+        let mut coordinator = match operation {
             Operation::Get { request, own_copy: Some(copy) }
                 if self.replica_sets.contains_me(&replicas) =>
             {
@@ -276,6 +276,11 @@ impl<E: NodeEnv> Coordination<E> {
                 Coordinator::List(ListCoordinator::start(list, &placement, now, &mut effects))
             }
         };
+        if let Coordinator::Put(put) = &mut coordinator
+            && self.requests.needs_all_replicas(bytes)
+        {
+            put.await_all_replicas(now);
+        }
         self.requests.insert(id, info, coordinator, bytes);
         if let Some(rpc_id) = commit_rpc {
             let node = self.me;

@@ -39,10 +39,16 @@ const MAX_WATCHES: usize = 128;
 /// Bounds the running requests and their responses. New requests, and reads whose responses do not
 /// fit, are refused as "busy".
 const MAX_RUNNING_BYTES: usize = 512 << 20;
+/// A read gets a large copy only while the other requests hold at most this. A queue of a peer link fits.
+const MAX_BYTES_BESIDE_READ: usize = MAX_QUEUED_BYTES + MAX_UNANSWERED_BYTES;
+const MIN_LARGE_COPY_BYTES: usize = 1 << 20;
 /// Bytes of client requests without a reply; beyond 64 MiB, new requests are refused as "busy". The
 /// accepted requests fit into the queue of each peer link, so a write that was accepted reaches its
 /// replicas.
 const MAX_UNANSWERED_BYTES: usize = MAX_QUEUED_BYTES / 2;
+/// A write with a larger value waits for all replicas while [`MAX_ANSWERED_BYTES`] wait for the slow ones.
+const MAX_SMALL_BYTES: usize = 4 << 20;
+const MAX_ANSWERED_BYTES: usize = 16 << 20;
 
 pub(super) enum Coordinator {
     Put(PutCoordinator),
@@ -164,6 +170,11 @@ impl Coordinators {
             && self.bytes.saturating_add(bytes) <= MAX_RUNNING_BYTES
             // A request above the limit is accepted alone.
             && (unanswered <= MAX_UNANSWERED_BYTES || self.unanswered_bytes == 0)
+    }
+
+    /// Whether a write of this size would leave a slow replica too far behind.
+    pub(super) fn needs_all_replicas(&self, bytes: usize) -> bool {
+        bytes > MAX_SMALL_BYTES && self.bytes - self.unanswered_bytes >= MAX_ANSWERED_BYTES
     }
 
     pub(super) fn has_room_for_watch(&self) -> bool {
@@ -395,7 +406,11 @@ impl Coordinators {
         let Some(request) = self.running.get_mut(&id) else { return Vec::new() };
         if let Input::Response { response, .. } = &input {
             let bytes = response.count_object_bytes();
-            if bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES {
+            let is_excess_copy = bytes >= MIN_LARGE_COPY_BYTES
+                && matches!(request.coordinator, Coordinator::Get(_))
+                && self.bytes - request.bytes > MAX_BYTES_BESIDE_READ;
+            if is_excess_copy || (bytes > 0 && self.bytes.saturating_add(bytes) > MAX_RUNNING_BYTES)
+            {
                 let Coordinator::Put(put) = &mut request.coordinator else {
                     let error = CoordinationError::Refused(ReplicaError::Busy);
                     return vec![Effect::Reply(RequestOutcome::Failed(error)), Effect::Done];

@@ -73,6 +73,13 @@ impl<E: NodeEnv> Connections<E> {
         self.context.env().output_ready();
     }
 
+    /// Replicas refuse reads of large values, so the next ones of the connection wait for their window.
+    pub fn expect_large_reply(&self, to: &ReplyAddress) {
+        if let Some(mut conn) = self.table.get(to.conn).filter(|_| to.op == Op::Get.to_u8()) {
+            conn.record_reply_size(to, 2 * MIN_LARGE_BYTES);
+        }
+    }
+
     pub fn send_error(&self, reply: &PendingReply, error: &RequestError) {
         self.send_reply(reply, |out| reply.write_error(error, out));
     }

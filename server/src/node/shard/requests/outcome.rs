@@ -39,6 +39,10 @@ impl<E: NodeEnv> Requests<E> {
         if matches!(&outcome, RequestOutcome::Failed(CoordinationError::InDoubt { .. })) {
             count(&self.context.counters().in_doubt);
         }
+        if matches!(outcome, RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy)))
+        {
+            self.connections.expect_large_reply(client.address());
+        }
         self.connections
             .finish_request(client.address(), |out| self.write_outcome(&client, &outcome, out));
     }

@@ -386,7 +386,11 @@ impl<E: NodeEnv> Reads<E> {
         let view =
             self.build_object_view(reply, client.hash, client.conflicts, self.context.env().now());
         self.connections.send_reply(reply, |out| {
-            let written = stored.map_err(RequestError::from).and_then(|stored| {
+            let to_error = |error| match error {
+                coronet_lsm::Error::Busy { .. } => RequestError::overloaded(),
+                other => other.into(),
+            };
+            let written = stored.map_err(to_error).and_then(|stored| {
                 let stored =
                     self.cut_excerpt(client.hash, stored.as_deref(), &client.prefix).or(stored);
                 write_reply(reply, &reply.build_header(Status::Ok), view, stored.as_deref(), out)

@@ -31,6 +31,7 @@ use crate::node::counters::count;
 use crate::node::expected_size::ExpectedSize;
 use crate::node::map::{Map, new_map};
 use crate::node::message::{ClientReply, Operation};
+use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::requests::backlog::measure_timeout;
@@ -47,6 +48,8 @@ pub(in crate::node::shard::requests) const SHARED_CONN: ConnId = ConnId(u64::MAX
 const MAX_HOLD_TIME: Duration = Duration::from_millis(250);
 /// The last read may exceed the window, so that one of any size runs.
 const WINDOW_BYTES: usize = 32 << 20;
+/// Hedges and failovers wait for the running reads to pass at 20 MB/s, or they would triple their load.
+const TRANSFER_NANOS_PER_BYTE: u64 = 50;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Series {
@@ -186,6 +189,13 @@ impl<E: NodeEnv> SharedReads<E> {
         self.running_bytes.get() < WINDOW_BYTES
     }
 
+    /// The bytes that a read takes of the window. Only a connection with small replies says more of
+    /// them than the recent reads do; a new one says nothing.
+    fn estimate_bytes(&self, reply: &PendingReply) -> usize {
+        let recent = self.expected_size.borrow().bytes();
+        if reply.to.cost < MIN_LARGE_BYTES { recent.min(reply.to.cost) } else { recent }
+    }
+
     /// The running reads count too, because a full window can take longer than a short timeout.
     fn estimate_wait(&self, reply: &PendingReply, reads_ahead: usize, now: Nanos) -> Duration {
         let bytes = self.running_bytes.get() + reads_ahead * self.expected_size.borrow().bytes();
@@ -267,14 +277,16 @@ impl<E: NodeEnv> Reads<E> {
         let to = ReplyAddress { core, conn: SHARED_CONN, request_id: id, ..client.reply.to };
         let reply = PendingReply { to, is_forwarded: false, ..client.reply };
         let hold_time = MAX_HOLD_TIME.min(measure_timeout(&reply) / 4);
+        let nanos = self.shared.running_bytes.get() as u64 * TRANSFER_NANOS_PER_BYTE;
+        let transfer_time = Duration::from_nanos(nanos).min(measure_timeout(&reply) / 8);
         let request = GetRequest {
             deadline: read.members.iter().fold(0, |latest, it| latest.max(it.request.deadline)),
-            hedge_at: to_micros(env.now().after(HEDGE_DELAY)),
-            failover_at: to_micros(env.now().after(READ_FAILOVER_DELAY)),
+            hedge_at: to_micros(env.now().after(HEDGE_DELAY + transfer_time)),
+            failover_at: to_micros(env.now().after(READ_FAILOVER_DELAY + transfer_time)),
             ..*request
         };
         let proxy = ClientReply { reply, prefix: client.prefix.clone(), ..*client };
-        let expected_bytes = self.shared.expected_size.borrow().bytes().min(client.reply.to.cost);
+        let expected_bytes = self.shared.estimate_bytes(&client.reply);
         self.shared.running_bytes.update(|total| total + expected_bytes);
         let mut running = Running { expected_bytes, started_at: env.now(), ..Running::default() };
         match self.ask_replicas(&read, proxy, request) {
