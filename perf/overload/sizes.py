@@ -27,8 +27,10 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import Nodes, start_empty_nodes
 
 SIZES = [100, 65_536, 1_000_000, 4_000_000]
-# By size, the percentage of a CPU that each node gets where one generator could not offer ten times their peak.
-QUOTAS = {100: 15, 65_536: 25}
+# With values up to this size, each node gets a percentage of a CPU. One generator could not offer ten times their
+# peak otherwise, and on a virtual machine a busy generator takes time from the nodes' CPU.
+MAX_LIMITED_BYTES = 65_536
+QUOTA_PERCENT = 15
 QUOTA_PERIOD_MICROS = 20_000
 KINDS = ["plain", "linearizable", "conditional"]
 MANY_KEYS = 100_000
@@ -112,9 +114,9 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: in
         flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
         # New nodes spend most of their time on first touches of memory, and have nothing to compact.
         run_bench(nodes, f"{flood} --seconds 8")
-        if size in QUOTAS and (keys == 1 or (size, kind) == (100, "plain")):
+        if size <= MAX_LIMITED_BYTES:
             for pid in nodes.pids:
-                limits.enter_context(limit_cpu(pid, QUOTAS[size]))
+                limits.enter_context(limit_cpu(pid, QUOTA_PERCENT))
         # The data grows and the machine's speed drifts, so each overload lies between two peaks.
         peaks, runs = [run_bench(nodes, closed)["throughput"]], []
         for _ in range(ROUNDS):

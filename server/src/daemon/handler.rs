@@ -83,10 +83,8 @@ impl ConnectionHandler for CoreHandler {
         self.core.shard()?.measure_rest(conn)
     }
 
-    fn charge_batch(&self, conn: ConnId, time: Duration, resting: usize) {
-        if let Some(shard) = self.core.shard() {
-            shard.charge_batch(conn, time, resting);
-        }
+    fn charge_batch(&self, conn: ConnId, time: Duration, resting: usize) -> Duration {
+        self.core.shard().map_or(Duration::ZERO, |shard| shard.charge_batch(conn, time, resting))
     }
 
     fn is_paused(&self, conn: ConnId) -> bool {

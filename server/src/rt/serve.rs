@@ -83,8 +83,11 @@ pub trait ConnectionHandler: 'static {
     }
 
     /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
+    /// Returns the rest that is due even if more input waits.
     #[doc(hidden)]
-    fn charge_batch(&self, _conn: ConnId, _time: Duration, _resting: usize) {}
+    fn charge_batch(&self, _conn: ConnId, _time: Duration, _resting: usize) -> Duration {
+        Duration::ZERO
+    }
 
     /// Ends such a batch, before [`Self::take_output`] reports the pause.
     #[doc(hidden)]

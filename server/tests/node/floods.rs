@@ -66,8 +66,10 @@ fn start_flood(node: &TestNode, request: &Request<'_>, latency: Duration) {
 /// Returns the rest after the batch, in milliseconds.
 fn charge_batch(conn: &Conn<'_>, time: Duration, resting: usize) -> u128 {
     let shard = conn.core().shard().unwrap();
-    shard.charge_batch(conn.id, time, resting);
-    (shard.measure_rest(conn.id).unwrap().as_micros() + 100) / 1000
+    let debt = shard.charge_batch(conn.id, time, resting);
+    let rest = shard.measure_rest(conn.id).unwrap();
+    assert!(debt == rest || (debt < rest && rest <= Duration::from_millis(20)), "{debt:?}");
+    (rest.as_micros() + 100) / 1000
 }
 
 #[test]
@@ -95,7 +97,7 @@ fn time_of_refusals_lengthens_a_rest_up_to_the_wait_of_an_admitted_request_and_a
 }
 
 #[test]
-fn served_requests_and_refused_uploads_lengthen_no_rest() {
+fn served_requests_lengthen_no_rest_and_refused_uploads_at_most_to_400_ms() {
     let mut config = build_config(2);
     config.limits.max_value_bytes = 60 << 10;
     config.limits.max_buffered_bytes = 256 << 10;
@@ -103,7 +105,7 @@ fn served_requests_and_refused_uploads_lengthen_no_rest() {
     let key = &node.find_key(1, 0);
     let put = |value| Request::Put(PutBody { key, context: &[], value });
     let (mixed, uploaders) = (node.connect_client(0), [(); 5].map(|()| node.connect_client(0)));
-    start_flood(&node, &put(b"v"), LATENCY);
+    start_flood(&node, &put(b"v"), 10 * LATENCY);
 
     assert_eq!(send_requests(&mixed, &put(b"v"), 10), 10);
     send_requests(&mixed, &Request::Ping(b""), 30);
@@ -114,7 +116,7 @@ fn served_requests_and_refused_uploads_lengthen_no_rest() {
         put(&[7; 60_000]).encode(&conn.header(), None, &mut frame);
         conn.send_bytes(&frame[..1000]);
     }
-    assert_eq!(charge_batch(&uploaders[4], Duration::from_secs(1), 1), 10);
+    assert_eq!(charge_batch(&uploaders[4], Duration::from_secs(1), 1), 400);
 }
 
 #[test]

@@ -102,9 +102,10 @@ impl<E: NodeEnv> Shard<E> {
     }
 
     /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
+    /// Returns the rest that is due even if more input waits.
     #[doc(hidden)]
-    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) {
-        self.inner.intake.charge_batch(id, time, resting);
+    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) -> Duration {
+        self.inner.intake.charge_batch(id, time, resting)
     }
 
     /// Whether further input would only be buffered. The next output reports the same.

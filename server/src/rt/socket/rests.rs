@@ -75,7 +75,7 @@ impl Sockets {
         let batch = self.read_batch(core, id);
         // `now` stands still during a batch.
         let (time, resting) = (core.read_clock().since(core.now()), self.rests.ends.len() + 1);
-        self.handler.iter().for_each(|handler| handler.charge_batch(id, time, resting));
+        let debt = self.handler.as_ref().map(|handler| handler.charge_batch(id, time, resting));
         let Some(connection) = find_connection(&mut self.connections, id) else { return };
         connection.receive = ReceiveState::Off;
         match batch {
@@ -83,7 +83,7 @@ impl Sockets {
             Batch::Complete => self.reconcile_connection(core, id),
             Batch::Unfinished => {
                 connection.receive = ReceiveState::Resting;
-                self.rests.start(core, id, Duration::ZERO);
+                self.rests.start(core, id, debt.unwrap_or_default());
             }
         }
     }

@@ -33,8 +33,9 @@ impl ConnectionHandler for Refuser {
         }
     }
 
-    fn charge_batch(&self, _: ConnId, time: Duration, resting: usize) {
+    fn charge_batch(&self, _: ConnId, time: Duration, resting: usize) -> Duration {
         self.charges.iter().for_each(|charges| charges.send((time, resting)).unwrap());
+        Duration::ZERO
     }
 
     fn measure_rest(&self, _: ConnId) -> Option<Duration> {

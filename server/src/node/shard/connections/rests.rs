@@ -14,8 +14,8 @@ pub(in crate::node::shard) struct RestState {
 
 #[derive(Debug, Default)]
 pub(in crate::node::shard) struct Tally {
-    /// Those that were read whole, so no refused uploads.
     pub requests: u64,
     /// So many of them were refused.
     pub refusals: u64,
+    pub has_refused_upload: bool,
 }

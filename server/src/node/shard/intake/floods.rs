@@ -22,6 +22,8 @@ const MAX_REST: Duration = Duration::from_millis(20);
 const REFUSAL_TIME_DIVISOR: f64 = 32.0;
 /// The node cannot see how long requests have waited in their socket.
 const MAX_REFUSAL_DEBT: Duration = Duration::from_secs(1);
+/// A socket holds few uploads, so one of a long pipeline waits for many rests.
+const MAX_UPLOAD_DEBT: Duration = Duration::from_millis(400);
 /// The cost of a refusal is that of about 64 batches, because one may have lost its CPU for a while.
 const BATCH_WEIGHT: f64 = 1.0 / 64.0;
 
@@ -86,8 +88,12 @@ impl Flood {
     }
 }
 
-/// Lengthens the next rest. It never exceeds the `wait` of an admitted request.
-pub(super) fn add_debt(rests: &mut RestState, price: Duration, wait: Duration, now: Nanos) {
-    let latest = now.after(wait.min(MAX_REFUSAL_DEBT));
-    rests.in_debt_until = rests.in_debt_until.max(now).after(price).min(latest);
+/// A rest never exceeds the `wait` of an admitted request.
+pub(super) fn limit_debt(tally: &Tally, wait: Duration) -> Duration {
+    wait.min(if tally.has_refused_upload { MAX_UPLOAD_DEBT } else { MAX_REFUSAL_DEBT })
+}
+
+/// Lengthens the next rest, to at most `limit`.
+pub(super) fn add_debt(rests: &mut RestState, price: Duration, limit: Duration, now: Nanos) {
+    rests.in_debt_until = rests.in_debt_until.max(now).after(price).min(now.after(limit));
 }

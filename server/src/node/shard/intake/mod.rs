@@ -32,7 +32,7 @@ use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
 use crate::node::shard::store::EngineReader;
 use crate::node::{ConnId, NodeEnv, OutputState};
-use floods::{Flood, add_debt};
+use floods::{Flood, add_debt, limit_debt};
 use resp::RespClients;
 
 pub(super) struct Intake<E: NodeEnv> {
@@ -196,19 +196,21 @@ impl<E: NodeEnv> Intake<E> {
             self.flood.record_refusals(conn, refusals, counters.requests.get(), now);
         }
         if now < conn.rests.wary_until {
-            conn.rests.uncharged.requests += counters.requests.get() - old_requests;
-            // A socket holds few uploads, so each would wait for many long rests.
-            conn.rests.uncharged.refusals += refusals - refused_uploads;
+            let tally = &mut conn.rests.uncharged;
+            tally.requests += counters.requests.get() - old_requests + refused_uploads;
+            tally.refusals += refusals;
+            tally.has_refused_upload |= refused_uploads > 0;
         }
         at
     }
 
-    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) {
-        let Some(mut conn) = self.connections.table().get(id) else { return };
+    pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) -> Duration {
+        let Some(mut conn) = self.connections.table().get(id) else { return Duration::ZERO };
         let now = self.context.env().now();
         let tally = std::mem::take(&mut conn.rests.uncharged);
         let price = self.flood.price_batch(&tally, time, resting);
-        add_debt(&mut conn.rests, price, self.estimate_wait(now), now);
+        add_debt(&mut conn.rests, price, limit_debt(&tally, self.estimate_wait(now)), now);
+        self.flood.compute_rest(&conn.rests, Duration::ZERO, now)
     }
 
     /// That of an admitted request under an overload.
