@@ -302,3 +302,19 @@ fn large_read_that_has_spent_its_time_in_a_pipeline_is_busy() {
         assert_eq!(Vec::from_iter(replies.map(|reply| reply.status())), expected);
     }
 }
+
+/// A delay ends the stall without any input, so the upload is not admitted again.
+#[test]
+fn upload_that_stalls_again_after_a_delay_is_busy_and_not_evicted() {
+    let node = start_node(1);
+    let stalled = start_uploads(&node, ROOM);
+    node.tick_after(Duration::from_secs(1));
+    stalled.iter().for_each(|(conn, _)| conn.core().shard().unwrap().on_input_delayed(conn.id));
+    node.tick_after(Duration::from_secs(1));
+    start_uploads(&node, ROOM);
+    assert_eq!(count_evictions(&node), 0);
+    for (conn, last) in stalled {
+        conn.send_bytes(&[last]);
+        assert_eq!(take_statuses(&node, &conn), [BUSY]);
+    }
+}

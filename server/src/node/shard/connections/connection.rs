@@ -251,10 +251,9 @@ impl Connection {
     }
 
     /// Whether the input is only the start of an upload, from a client that would read a refusal.
-    pub(super) fn has_stalled_upload(&self, limits: &Limits) -> bool {
-        self.is_stalled
-            && self.has_partial_request()
-            && self.input.len() < self.upload_bytes
+    pub(super) fn has_only_upload(&self, limits: &Limits) -> bool {
+        self.has_partial_request()
+            && (1..=self.upload_bytes).contains(&self.input.len())
             && self.output_len() + self.sending_bytes < MIN_LARGE_BYTES
             && !self.is_paused(limits)
     }

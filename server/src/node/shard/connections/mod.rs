@@ -228,11 +228,11 @@ impl<E: NodeEnv> Connections<E> {
     }
 
     /// The client gets no error: it would follow the replies that the client does not read. Stops at
-    /// a connection with a stalled upload and returns it, because the intake can refuse that.
+    /// a connection with only an upload and returns it, because the intake can refuse that.
     pub fn evict_connections(&self) -> Option<ConnId> {
         loop {
             let id = self.table.choose_eviction()?;
-            if self.table.get(id)?.has_stalled_upload(self.table.current_limits()) {
+            if self.table.get(id)?.has_only_upload(self.table.current_limits()) {
                 return Some(id);
             }
             let conn = self.remove_connection(id);

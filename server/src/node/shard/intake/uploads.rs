@@ -42,12 +42,12 @@ impl<E: NodeEnv> Intake<E> {
     #[inline]
     pub fn reclaim_buffers(&self) {
         while let Some(id) = self.connections.evict_connections() {
-            self.drop_stalled_upload(id);
+            self.drop_upload(id);
         }
     }
 
     #[cold]
-    fn drop_stalled_upload(&self, id: ConnId) {
+    fn drop_upload(&self, id: ConnId) {
         let Some(mut conn) = self.connections.table().get(id) else { return };
         let (input, now) = (conn.take_input(), self.context.env().now());
         conn.finish_upload();
