@@ -5,7 +5,8 @@
 
 Exits with 1 if a request ends otherwise than served or "busy", if a load has no success, or if a node takes more
 memory than the sizing rule gives it. DIR (target/release) has coronetd and coronet. Environment variables:
-PORT (16020), SIZE (4000000 bytes), SECONDS_EACH (5). Takes three minutes.
+PORT (16020), SIZE (4000000 bytes), SECONDS_EACH (5), APART (1 gives the nodes one CPU, and the clients the others).
+Takes three minutes.
 """
 
 import collections
@@ -22,12 +23,14 @@ from threading import Barrier
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from local_nodes import PORT, start_empty_nodes
-from sizes import read_peak_mib
+from sizes import list_cpus, read_peak_mib
 
 RESP_PORT = int(PORT) + 7
 CLIENTS = 300
 SECONDS = int(os.environ.get("SECONDS_EACH", "5"))
 PAUSE_SECONDS = 0.5
+CPUS = list_cpus()
+IS_APART = os.environ.get("APART") == "1"
 SIZE = int(os.environ.get("SIZE", "4000000"))
 VALUE = b"$%d\r\n%b\r\n" % (SIZE, os.urandom(SIZE))
 STORED_KEYS = [f"k{number}" for number in range(100)]
@@ -82,7 +85,9 @@ def measure(build: pathlib.Path, count: int) -> bool:
         ("EXPIRE 1000", "many"): itertools.cycle(STORED_KEYS),
     }
     is_right = True
+    os.sched_setaffinity(0, CPUS[:1] if IS_APART else CPUS)
     with start_empty_nodes(build, count, settings=SETTINGS, options=["--resp", str(RESP_PORT)]) as nodes:
+        os.sched_setaffinity(0, CPUS[1:] if IS_APART else CPUS)
         for key in STORED_KEYS:
             # An engine is busy while its flushes lag.
             while (stored := run_client(0, "SET", iter([key]), Barrier(1))) != ["served"]:
