@@ -136,7 +136,7 @@ fn connection_in_debt_rests_although_more_input_waits() {
     let ((input, _pieces), (charges, _charged)) = (mpsc::channel(), mpsc::channel());
     let (address, cores) = start_server(1, 10, move |_| Refuser {
         charges: Some(charges.clone()),
-        debt: Duration::from_secs(3600),
+        debt: Duration::from_secs(3),
         ..Refuser::new(&input)
     });
     let mut stream = connect(address);
