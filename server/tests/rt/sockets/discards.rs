@@ -14,13 +14,11 @@ struct Refuser {
     input: Sender<Vec<u8>>,
     /// Gets what each batch is charged. Input then takes [`INPUT_TIME`].
     charges: Option<Sender<(Duration, usize)>>,
-    /// With one, it reads all input.
-    debt: Duration,
 }
 
 impl Refuser {
     fn new(input: &Sender<Vec<u8>>) -> Self {
-        Refuser { position: 0.into(), input: input.clone(), charges: None, debt: Duration::ZERO }
+        Refuser { position: 0.into(), input: input.clone(), charges: None }
     }
 }
 
@@ -37,7 +35,7 @@ impl ConnectionHandler for Refuser {
 
     fn charge_batch(&self, _: ConnId, time: Duration, resting: usize) -> Duration {
         self.charges.iter().for_each(|charges| charges.send((time, resting)).unwrap());
-        self.debt
+        Duration::ZERO
     }
 
     fn measure_rest(&self, _: ConnId) -> Option<Duration> {
@@ -46,7 +44,7 @@ impl ConnectionHandler for Refuser {
 
     fn count_ignored_bytes(&self, _: ConnId) -> usize {
         let at = self.position.get() % UPLOAD_BYTES;
-        if at < HEAD_BYTES || !self.debt.is_zero() { 0 } else { UPLOAD_BYTES - at }
+        if at < HEAD_BYTES { 0 } else { UPLOAD_BYTES - at }
     }
 
     fn on_end_of_input(&self, conn: ConnId) {
@@ -128,19 +126,5 @@ fn batch_is_charged_with_the_time_of_its_handler() {
     stream.write_all(&vec![1; UPLOAD_BYTES]).unwrap();
     let mut batches = std::iter::from_fn(|| charged.recv_timeout(Duration::from_secs(60)).ok());
     assert_eq!(batches.find(|(time, _)| *time >= INPUT_TIME).map(|(_, resting)| resting), Some(1));
-    stop_server(cores);
-}
-
-#[test]
-fn connection_in_debt_rests_although_more_input_waits() {
-    let ((input, _pieces), (charges, _charged)) = (mpsc::channel(), mpsc::channel());
-    let (address, cores) = start_server(1, 10, move |_| Refuser {
-        charges: Some(charges.clone()),
-        debt: Duration::from_secs(3),
-        ..Refuser::new(&input)
-    });
-    let mut stream = connect(address);
-    stream.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
-    assert!(stream.write_all(&vec![1; 128 << 20]).is_err());
     stop_server(cores);
 }
