@@ -23,8 +23,8 @@ pub struct Request {
 /// Size of one read, and the minimum capacity of `Connection::partial`.
 pub const READ_BUFFER_BYTES: usize = 256 * 1024;
 
-/// Beyond it an open loop waits for the socket: to encode all overdue large values would take seconds,
-/// in which it sends and reads nothing.
+/// Beyond it the generator waits for the socket: to encode a whole pipeline of large values would take
+/// seconds, in which it sends and reads nothing.
 const MAX_UNSENT_BYTES: usize = 1 << 20;
 
 pub struct Connection<D: Driver> {

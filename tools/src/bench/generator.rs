@@ -290,7 +290,7 @@ impl<D: Driver> Generator<D> {
     fn refill_connection(&mut self, index: usize, phase: &mut Phase) {
         if phase.plan.rate.is_none() && self.pool.has_room(index) {
             let now = self.now();
-            while self.issue_request(index, now, now, phase) {}
+            while self.try_decongest(index, phase) && self.issue_request(index, now, now, phase) {}
         }
         self.flush_connection(index, phase);
     }

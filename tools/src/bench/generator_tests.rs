@@ -159,16 +159,21 @@ fn open_loop_sleeps_between_its_requests() {
 }
 
 #[test]
-fn open_loop_encodes_large_values_only_as_fast_as_they_are_sent() {
-    let (addr, store) = start_server(0);
-    let setup = Setup { connections: 1, depth: 60, ..build_setup(10, 2 << 20) };
-    let plan = Plan { rate: Some(1e6), only_overwrites: true, ..plan_requests(60) };
-    assert_eq!(run_plan(&addr, setup.clone(), plan).window.successes, 60);
-    let mut phase = Phase::new(plan, setup.part, || 0);
-    let mut generator = Generator::open(RespDriver::new(&addr), setup).unwrap();
-    let _stopped_server = store.lock().unwrap();
-    generator.send_due_requests(1e6, 1_000_000_000, &mut phase);
-    assert!((1..40).contains(&phase.issued), "{}", phase.issued);
+fn large_values_are_encoded_only_as_fast_as_they_are_sent() {
+    for rate in [Some(1e6), None] {
+        let (addr, store) = start_server(0);
+        let setup = Setup { connections: 1, depth: 60, ..build_setup(10, 2 << 20) };
+        let plan = Plan { rate, only_overwrites: true, ..plan_requests(60) };
+        assert_eq!(run_plan(&addr, setup.clone(), plan).window.successes, 60);
+        let mut phase = Phase::new(plan, setup.part, || 0);
+        let mut generator = Generator::open(RespDriver::new(&addr), setup).unwrap();
+        let _stopped_server = store.lock().unwrap();
+        match rate {
+            Some(rate) => generator.send_due_requests(rate, 1_000_000_000, &mut phase),
+            None => generator.refill_connection(0, &mut phase),
+        }
+        assert!((1..40).contains(&phase.issued), "{}", phase.issued);
+    }
 }
 
 #[test]
