@@ -13,6 +13,7 @@ mod feed;
 mod fence;
 mod floods;
 mod hints;
+mod holdups;
 mod http;
 mod ingestion;
 mod keyspaces;

@@ -11,6 +11,7 @@ use coronet_net::{ErrorCode, Op, ReplyHeader, RequestFlags, RequestHeader};
 use super::access::{ClientSession, PendingLogin};
 use super::batches::MAX_BATCH_BYTES;
 use super::explain::PendingExplanation;
+use super::holdup::Holdup;
 use super::read_ahead::ReadAhead;
 use super::rests::RestState;
 use crate::node::expected_size::ExpectedSize;
@@ -72,6 +73,7 @@ pub(in crate::node::shard) struct Connection {
     pub takes_dismissal: bool,
     pub has_ascending_ids: bool,
     pub rests: RestState,
+    pub holdup: Holdup,
     pub last_request_id: u64,
     /// Requests wait, because the node has just started.
     pub is_held: bool,
@@ -129,6 +131,7 @@ impl Connection {
             takes_dismissal: false,
             has_ascending_ids: false,
             rests: RestState::default(),
+            holdup: Holdup::default(),
             last_request_id: 0,
             is_held: false,
             session: None,
@@ -180,8 +183,32 @@ impl Connection {
 
     pub(super) fn is_full(&self, limits: &Limits) -> bool {
         self.in_flight >= limits.max_in_flight
-            || self.in_flight_bytes >= limits.max_in_flight_bytes
+            || (self.is_out_of_bytes(limits) && !self.holdup.is_refusing())
+    }
+
+    fn is_out_of_bytes(&self, limits: &Limits) -> bool {
+        self.in_flight_bytes >= limits.max_in_flight_bytes
             || self.output.len() >= limits.max_output_bytes
+    }
+
+    /// Returns whether the connection is to be read beyond its limits. Redis and HTTP clients expect a
+    /// pipeline to wait.
+    pub(super) fn check_holdup(&mut self, limits: &Limits, now: Nanos) -> bool {
+        if self.front_end.is_none() && self.is_out_of_bytes(limits) {
+            return self.holdup.extend(now, self.is_stalled);
+        }
+        if self.input.is_empty() && self.skipped_frame.is_none() && self.read_ahead.is_off() {
+            self.holdup.end();
+        }
+        false
+    }
+
+    /// Whether the next request was read only to be refused.
+    #[inline]
+    pub fn try_refuse_held_up(&mut self, limits: &Limits, deadline_us: u32) -> bool {
+        self.holdup.is_refusing()
+            && self.is_out_of_bytes(limits)
+            && self.holdup.try_refuse(deadline_us)
     }
 
     /// Whether the shell can take output now. Replies that wait in the front end do not count: the

@@ -12,6 +12,7 @@ mod access;
 mod batches;
 mod connection;
 mod explain;
+mod holdup;
 mod known_users;
 mod monitor;
 mod proxies;
@@ -272,6 +273,9 @@ impl<E: NodeEnv> Connections<E> {
         self.table.sweep_next_batch(|id, conn| {
             conn.check_progress(now);
             self.table.count_buffers(conn);
+            if conn.check_holdup(self.table.current_limits(), now) {
+                self.table.mark_dirty(conn, id);
+            }
             if reject_failed_login(conn, now) {
                 return self.table.mark_dirty(conn, id);
             }

@@ -67,8 +67,8 @@ impl<E: NodeEnv> Intake<E> {
         bytes: &[u8],
         now: Nanos,
     ) -> usize {
-        let mut at = if conn.skipped_frame.is_some() { self.skip_frame(conn, bytes) } else { 0 };
-        let mut partial = false;
+        let skipped = if conn.skipped_frame.is_some() { self.skip_frame(conn, bytes) } else { 0 };
+        let (mut at, mut partial) = (skipped, false);
         while conn.can_accept_requests(self.connections.table().current_limits())
             && at < bytes.len()
             && !partial
@@ -107,6 +107,10 @@ impl<E: NodeEnv> Intake<E> {
             }
         }
         conn.record_partial_frame(partial, at > 0, now);
+        // The shell may end a read with a skipped frame although more input waits.
+        if at == bytes.len() && at > skipped && conn.read_ahead.is_off() {
+            conn.holdup.record_empty_input();
+        }
         at
     }
 
@@ -225,7 +229,15 @@ impl<E: NodeEnv> Intake<E> {
             cost: conn.estimate_cost(&frame.header, received.bytes.len()),
             tag: RequestTag::default(),
         };
-        let mut reply = self.context.new_reply(reply_to, frame.header.deadline_us);
+        let deadline_us = frame.header.deadline_us;
+        let mut reply = self.context.new_reply(reply_to, deadline_us);
+        let is_admitted_upload = received.bytes.len() == conn.upload_bytes();
+        if !is_admitted_upload
+            && conn.try_refuse_held_up(self.connections.table().current_limits(), deadline_us)
+        {
+            count(&self.context.counters().requests_shed);
+            return reply.write_error(&RequestError::overloaded(), &mut conn.output);
+        }
         if !conn.has_greeted && !matches!(frame.header.op, Op::Hello | Op::Ping) {
             count(&self.context.counters().protocol_errors);
             let error =
@@ -252,15 +264,20 @@ impl<E: NodeEnv> Intake<E> {
                 let request = DecodedRequest { header, token, body, frame: received.bytes, now };
                 reply.to.tag = self.connections.observe_request(conn, &request);
                 let start = conn.output.len();
+                conn.holdup.deadline_us = 0;
                 match self.requests.execute_request(&request, &mut reply, &mut conn.output) {
                     ReplyState::Written => {
                         self.connections.observe_reply(conn, &reply.to, start, ReplyState::Written);
                         // The next read of a pipeline must not be granted the same room.
                         if conn.output.len() >= start + MIN_LARGE_BYTES {
                             self.connections.table().count_buffers(conn);
+                            conn.holdup.deadline_us = deadline_us;
                         }
                     }
                     ReplyState::Pending => {
+                        if reply_to.cost >= MIN_LARGE_BYTES {
+                            conn.holdup.deadline_us = deadline_us;
+                        }
                         self.connections.table().start_request(conn, reply_to.cost)
                     }
                 }

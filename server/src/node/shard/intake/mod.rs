@@ -6,7 +6,7 @@
 //! After a start, [`Startup`] holds requests back until the node can serve them.
 //!
 //! Invariant: the requests of a connection start in the order of their arrival, and none starts
-//! while the connection is at one of its limits.
+//! while the connection is at one of its limits, except the one that ends the refusals of a holdup.
 
 mod floods;
 mod frames;

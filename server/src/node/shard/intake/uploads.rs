@@ -28,7 +28,9 @@ impl<E: NodeEnv> Intake<E> {
         let deadline_us = frame.as_ref().map_or(0, |frame| frame.deadline_us);
         // A Redis command or a chunked body announces its length in steps.
         let has_begun = conn.upload_bytes() > 0;
-        if self.connections.table().has_room_for(bytes - conn.upload_bytes())
+        let table = self.connections.table();
+        if !conn.try_refuse_held_up(table.current_limits(), deadline_us)
+            && table.has_room_for(bytes - conn.upload_bytes())
             && (has_begun || self.requests.try_admit_upload(bytes, deadline_us, now))
         {
             conn.reserve_upload(bytes, now);
