@@ -13,9 +13,9 @@ use super::address::Addresses;
 use super::builder::ClientBuilder;
 use super::clock::ClockReading;
 use super::cluster::{Cluster, ClusterView};
-use super::host::{Instant, sleep_until, timeout_at};
+use super::host::{Instant, TimedOut, sleep_until, timeout_at};
 use super::layout::Layout;
-use super::link::{LinkError, Replies};
+use super::link::{Link, LinkError, Replies, Turn};
 use super::node::Node;
 use super::options::{RequestOptions, TokenChoice};
 use super::stamp::Stamper;
@@ -72,7 +72,10 @@ struct Call<'a> {
     request: &'a Request<'a>,
     options: &'a RequestOptions,
     token: Option<[u8; TOKEN_BYTES]>,
+    began: Instant,
     deadline: Instant,
+    /// A request that has only waited gives up here: with less time it would likely time out.
+    latest_start: Instant,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
     /// The first attempt that may have been applied, by the servers' clock and by this client's.
@@ -170,13 +173,17 @@ impl ClientInner {
             TokenChoice::Given(token) => Some(token),
             TokenChoice::None => None,
         };
-        let deadline = Instant::now() + options.timeout.unwrap_or(settings.request_timeout);
+        let (now, timeout) = (Instant::now(), options.timeout.unwrap_or(settings.request_timeout));
+        let deadline = now + timeout;
+        let reserve = settings.attempt_timeout.min(timeout / 4);
         let mut call = Call {
             target,
             request,
             options,
             token,
+            began: now,
             deadline,
+            latest_start: now + (timeout - reserve),
             in_doubt: false,
             first_attempt: None,
         };
@@ -242,11 +249,11 @@ impl ClientInner {
                     Some(self.add_jitter(delay.max(backoff)))
                 }
             };
-            let is_free = matches!(retry, RetryDecision::Busy(_)) && options.max_retries.is_none();
+            let is_busy = matches!(retry, RetryDecision::Busy(_));
+            let is_free = is_busy && options.max_retries.is_none();
+            let latest = if is_busy { call.limit_wait() } else { call.compute_retry_deadline() };
             match delay.map(|delay| Instant::now() + delay) {
-                Some(next)
-                    if (retries_left > 0 || is_free) && next < call.compute_retry_deadline() =>
-                {
+                Some(next) if (retries_left > 0 || is_free) && next < latest => {
                     sleep_until(next).await
                 }
                 _ => {
@@ -283,7 +290,7 @@ impl ClientInner {
         let is_repeatable = (!is_write || call.token.is_some()) && !defines_keyspace(call.request);
         let has_effect =
             is_write || matches!(call.request, Request::Cluster(ClusterRequest::Change(_)));
-        let deadline = match has_alternative && is_repeatable {
+        let mut deadline = match has_alternative && is_repeatable {
             true => {
                 // A stuck node must leave time for another one.
                 let time_left = call.deadline.saturating_duration_since(Instant::now());
@@ -310,9 +317,9 @@ impl ClientInner {
             ttl: call.options.ttl,
             is_linearizable,
         };
+        let turn = call.take_turn(&stamper, settings, &mut deadline).await?;
         let mut first_attempt = call.first_attempt.filter(|_| call.in_doubt);
         let epoch = view.epoch().or_else(|| Some(node.layout()?.epoch())).unwrap_or_default();
-        let mut queued = false;
         let encode = |id, out: &mut _| {
             let mut header = RequestHeader {
                 partition,
@@ -326,11 +333,7 @@ impl ClientInner {
             header.flags.set(RequestFlags::LINEARIZABLE, is_linearizable);
             call.request.encode(&header, call.token.as_ref(), out);
         };
-        let reply = async {
-            stamper.refresh_reading(settings).await?;
-            link.call(&mut queued, encode).await
-        };
-        let result = timeout_at(deadline, pin!(reply)).await;
+        let result = timeout_at(deadline, pin!(link.send(turn, encode))).await;
         call.first_attempt = first_attempt;
         match result {
             Ok(Ok(mut replies)) => {
@@ -338,21 +341,8 @@ impl ClientInner {
                 stamper.observe_reply(&replies);
                 check_status(replies, is_repeatable, has_effect, deadline < call.deadline)
             }
-            Ok(Err(LinkError { sent })) => {
-                let error = ClientError::ConnectionLost { possibly_applied: sent && has_effect };
-                Err(AttemptError {
-                    error,
-                    retry: RetryDecision::from_node_failure(!sent || is_repeatable),
-                })
-            }
-            Err(_) => {
-                link.close_if_stalled(settings.stall_timeout);
-                let error = ClientError::Timeout { possibly_applied: queued && has_effect };
-                Err(AttemptError {
-                    error,
-                    retry: RetryDecision::from_node_failure(deadline < call.deadline),
-                })
-            }
+            Ok(Err(LinkError { sent })) => Err(to_loss(sent && has_effect, !sent || is_repeatable)),
+            Err(_) => Err(to_timeout(&link, settings, has_effect, deadline < call.deadline)),
         }
     }
 
@@ -389,6 +379,38 @@ impl Call<'_> {
         }
     }
 
+    fn limit_wait(&self) -> Instant {
+        if self.in_doubt { self.compute_retry_deadline() } else { self.latest_start }
+    }
+
+    /// Waits until an attempt can be sent. The time behind other requests is added to its `deadline`.
+    async fn take_turn(
+        &self,
+        stamper: &Stamper<'_>,
+        settings: &ClientBuilder,
+        deadline: &mut Instant,
+    ) -> Result<Turn, AttemptError> {
+        let (link, has_time) = (stamper.link, *deadline < self.deadline);
+        let fail = |TimedOut| to_timeout(link, settings, false, has_time);
+        let refreshed = timeout_at(*deadline, pin!(stamper.refresh_reading(settings))).await;
+        refreshed.map_err(fail)?.map_err(|_| to_loss(false, true))?;
+        if let Some(turn) = link.try_take_turn() {
+            return Ok(turn);
+        }
+        let began = Instant::now();
+        let mut turn = pin!(link.wait_for_turn());
+        let is_replying =
+            || link.has_received_within(settings.attempt_timeout.min(self.began.elapsed()));
+        let waited = match timeout_at(self.limit_wait().min(*deadline), turn.as_mut()).await {
+            Err(TimedOut) if is_replying() => return Err(refuse_unsent()),
+            // The node may hang.
+            Err(TimedOut) => timeout_at(*deadline, turn).await,
+            waited => waited,
+        };
+        *deadline = self.deadline.min(*deadline + began.elapsed());
+        waited.map_err(fail)?.map_err(|_| to_loss(false, true))
+    }
+
     fn build_header(&self, id: u64, deadline: Instant) -> RequestHeader {
         let time_left = deadline.saturating_duration_since(Instant::now());
         let time_left = time_left - (time_left / 8).min(MAX_REPLY_RESERVE);
@@ -407,6 +429,33 @@ impl Call<'_> {
             ..RequestHeader::new(self.request.op(), id)
         }
     }
+}
+
+fn to_loss(possibly_applied: bool, can_retry: bool) -> AttemptError {
+    let error = ClientError::ConnectionLost { possibly_applied };
+    AttemptError { error, retry: RetryDecision::from_node_failure(can_retry) }
+}
+
+fn to_timeout(
+    link: &Link,
+    settings: &ClientBuilder,
+    possibly_applied: bool,
+    has_time: bool,
+) -> AttemptError {
+    link.close_if_stalled(settings.stall_timeout);
+    let error = ClientError::Timeout { possibly_applied };
+    AttemptError { error, retry: RetryDecision::from_node_failure(has_time) }
+}
+
+#[cold]
+fn refuse_unsent() -> AttemptError {
+    let text = "other requests of this client fill its connection: retry later, or send fewer";
+    let error = ClientError::Server {
+        code: ErrorCode::Busy,
+        text: text.to_owned(),
+        possibly_applied: false,
+    };
+    AttemptError { error, retry: RetryDecision::Busy(Duration::ZERO) }
 }
 
 /// A node of an earlier release would only report an unknown flag.

@@ -23,7 +23,7 @@ impl Client {
             command.write(frame.body());
             frame.finish();
         };
-        let replies = timeout_at(deadline, pin!(link.call(&mut false, encode)))
+        let replies = timeout_at(deadline, pin!(link.call(encode)))
             .await
             .map_err(|_| ClientError::Timeout { possibly_applied: false })?
             .map_err(|_| ClientError::ConnectionLost { possibly_applied: false })?;

@@ -198,8 +198,7 @@ impl Node {
             None => self.acquire_link(settings, CoreId(0), deadline).await?,
         };
         let timeout_us = u32::try_from(settings.connect_timeout.as_micros()).unwrap_or(u32::MAX);
-        let mut queued = false;
-        let call = link.call(&mut queued, |id, out| {
+        let call = link.call(|id, out| {
             let request = Request::Topology;
             let mut header = RequestHeader::new(request.op(), id);
             header.deadline_us = timeout_us.max(1);

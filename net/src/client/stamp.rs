@@ -58,7 +58,7 @@ impl Stamper<'_> {
         let encode = |id, out: &mut _| {
             hello.encode(&RequestHeader::new(Op::Hello, id), None, out);
         };
-        let replies = self.link.call(&mut false, encode).await.ok();
+        let replies = self.link.call(encode).await.ok();
         let reply = replies.filter(|replies| replies.status() == Status::Ok)?.last;
         Some(HelloReply::decode(&reply.body).ok()?.wall_micros)
     }

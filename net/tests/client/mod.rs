@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod conditional;
+mod queues;
 mod retries;
 
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coronet_net::ErrorCode;
 use coronet_net::client::{Client, RequestOptions};
+use coronet_net::{ErrorCode, Op};
 use coronet_ring::NodeId;
 
 use super::cluster::{Action, Cluster, find_key_on};
@@ -111,4 +111,24 @@ async fn change_of_a_keyspace_that_may_have_arrived_is_not_repeated() {
     let cluster = Cluster::start(2, |_, _| Action::Disconnect).await;
     cluster.connect(1).await.alter_keyspace("carts", &[("ttl", "1h")]).await.unwrap_err();
     assert_eq!(cluster.list_receivers(), [1]);
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods)]
+async fn wait_behind_other_requests_takes_no_time_from_an_attempt() {
+    let (attempt, wait) = (Duration::from_secs(100), Duration::from_secs(1));
+    let cluster = Cluster::start(2, move |_, request| {
+        if request.header.op == Op::Get {
+            std::thread::sleep(wait);
+        }
+        Action::Serve
+    })
+    .await;
+    let builder = Client::builder().max_in_flight(1).request_timeout(4 * attempt);
+    let client = builder.attempt_timeout(attempt).connect(&cluster.nodes[0].address).await.unwrap();
+    client.put(b"k", b"v").await.unwrap();
+    let (read, write) = tokio::join!(biased; client.get(b"k"), client.put(b"k", b"v"));
+    assert!(read.is_ok() && write.is_ok());
+    let timeout = Duration::from_micros(cluster.log.lock().unwrap()[2].1.header.deadline_us.into());
+    assert!((attempt - wait..attempt).contains(&timeout), "{timeout:?}");
 }

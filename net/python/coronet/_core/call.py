@@ -3,7 +3,7 @@
 import os
 from dataclasses import dataclass
 from enum import Enum, auto
-from math import ceil
+from math import ceil, inf
 from random import SystemRandom
 
 from ..errors import ConnectError, CoronetError, ErrorCode, ServerError
@@ -76,7 +76,10 @@ class Call:
         self._clock = clock
         self._attempt_timeout = settings.attempt_timeout
         timeout = settings.request_timeout if options.timeout is None else options.timeout
+        self._began = now
         self.deadline = now + timeout
+        # A request that has only waited gives up here: with less time it would likely time out.
+        self._latest_start = self.deadline - min(settings.attempt_timeout, timeout / 4)
         self._retries_left = (
             settings.max_retries if options.max_retries is None else options.max_retries
         )
@@ -107,6 +110,23 @@ class Call:
             deadline = min(deadline, now + min(self._attempt_timeout, share))
         self._attempt = _Attempt(deadline, has_alternative)
         return deadline
+
+    def limit_wait(self) -> float:
+        """Until when the request waits for a busy node, or behind others of its connection."""
+        return self._limit_retries() if self._is_in_doubt else self._latest_start
+
+    def _limit_retries(self) -> float:
+        horizon = self._first_attempt.at + _MAX_RETRY_AGE if self._is_in_doubt else inf
+        return min(self.deadline, horizon)
+
+    def compute_silence_start(self, now: float) -> float:
+        """A node that has sent nothing since then may hang."""
+        return max(self._began, now - self._attempt_timeout)
+
+    def extend_attempt(self, waited: float) -> float:
+        """Returns the attempt's deadline without the time behind other requests."""
+        self._attempt.deadline = min(self.deadline, self._attempt.deadline + waited)
+        return self._attempt.deadline
 
     def encode_attempt(
         self, request_id: int, epoch: int, node_clock: NodeClock, now: float
@@ -199,9 +219,7 @@ class Call:
     def plan_retry(self, failure: Failure, error: CoronetError, now: float) -> float:
         """Returns the delay before the next attempt, or raises the request's final error."""
         delay = self._choose_delay(failure, error)
-        last_retry_at = self.deadline
-        if self._is_in_doubt:
-            last_retry_at = min(last_retry_at, self._first_attempt.at + _MAX_RETRY_AGE)
+        last_retry_at = self.limit_wait() if failure is Failure.BUSY else self._limit_retries()
         if failure is not Failure.BUSY or self.operation.options.max_retries is not None:
             self._retries_left -= 1
         if delay is None or self._retries_left < 0 or now + delay >= last_retry_at:

@@ -93,9 +93,26 @@ class Link(asyncio.Protocol):
         return ip_address(peer[0]).is_loopback
 
     async def send_request(self, request: Request) -> Reply:
+        await self.take_turn()
         return await self.send_frame(
             lambda request_id: encode_request(request, RequestHeader(request_id))
         )
+
+    def has_room(self) -> bool:
+        return self._writable.is_set() and not self._permits.locked()
+
+    def has_received_since(self, start: float) -> bool:
+        return self._received_at > start
+
+    async def take_turn(self) -> None:
+        """Waits for room and a permit. `send_frame` must follow at once."""
+        await self._permits.acquire()
+        try:
+            while not self._writable.is_set():
+                await self._writable.wait()
+        except BaseException:
+            self._permits.release()
+            raise
 
     async def send_frame(self, encode: Callable[[int], bytes]) -> Reply:
         """Calls `encode` with the request id once the request can no longer be withdrawn.
@@ -103,10 +120,7 @@ class Link(asyncio.Protocol):
         The permit is held until the reply arrives, even if the caller is canceled: the node still
         counts the request as in flight.
         """
-        await self._permits.acquire()
         try:
-            while not self._writable.is_set():
-                await self._writable.wait()
             if not self.is_open:
                 raise self._describe_loss()
             frame = encode(self._next_id)

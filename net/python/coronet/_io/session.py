@@ -11,9 +11,18 @@ from .._core.clock import ServerClock
 from .._core.frame import Op, Reply
 from .._core.routing import find_core
 from .._core.settings import ClientSettings
-from ..errors import ClientClosedError, ConnectionLostError, CoronetError
+from ..errors import (
+    ClientClosedError,
+    ConnectionLostError,
+    CoronetError,
+    ErrorCode,
+    create_server_error,
+)
 from .cluster import Cluster, connect_cluster
+from .link import Link
 from .node import Node
+
+_FULL_LINK_TEXT = "other requests of this client fill its connection: retry later, or send fewer"
 
 
 class Session:
@@ -103,6 +112,21 @@ class Session:
                 await self._cluster.close()
 
 
+async def _wait_for_turn(call: Call, link: Link, deadline: float) -> float:
+    """Returns the new deadline of the attempt."""
+    began = monotonic()
+    try:
+        async with asyncio.timeout(min(call.limit_wait(), deadline) - began):
+            await link.take_turn()
+    except TimeoutError:
+        if link.has_received_since(call.compute_silence_start(monotonic())):
+            raise create_server_error(ErrorCode.BUSY, _FULL_LINK_TEXT) from None
+        # The node may hang.
+        async with asyncio.timeout(deadline - monotonic()):
+            await link.take_turn()
+    return call.extend_attempt(monotonic() - began)
+
+
 async def _run_attempt(
     call: Call, cluster: Cluster, node: Node, deadline: float, settings: ClientSettings
 ) -> Reply:
@@ -111,12 +135,18 @@ async def _run_attempt(
     if core is None:
         core = find_core(target.partition, cluster.layout.partitions, node.cores)
     try:
-        async with asyncio.timeout(deadline - monotonic()):
+        async with asyncio.timeout(deadline - monotonic()) as timeout:
             link = await node.ensure_link(core)
             if call.operation.request.is_linearizable:
                 link.layout.require_conditions()
             if call.is_write:
                 await link.refresh_clock(settings, has_ttl=call.operation.options.ttl is not None)
+            if link.has_room():
+                await link.take_turn()
+            else:
+                timeout.reschedule(None)
+                time_left = await _wait_for_turn(call, link, deadline) - monotonic()
+                timeout.reschedule(asyncio.get_running_loop().time() + time_left)
             reply = await link.send_frame(
                 lambda request_id: call.encode_attempt(
                     request_id, cluster.epoch, link.clock, monotonic()

@@ -130,6 +130,7 @@ async fn write_requests(mut socket: impl AsyncWrite + Unpin, shared: &LinkInner)
         }
         socket.write_all(&batch).await?;
         socket.flush().await?;
+        shared.finish_batch();
         if batch.capacity() > MAX_IDLE_BUFFER_BYTES {
             batch = Vec::new();
         }
@@ -186,7 +187,7 @@ mod tests {
             node: coronet_ring::NodeId(1),
             state: Default::default(),
             output_ready: Notify::new(),
-            output_taken: Notify::new(),
+            output_written: Notify::new(),
             in_flight: Arc::new(Semaphore::new(1)),
             max_reply: 1000,
         });
@@ -196,7 +197,9 @@ mod tests {
         let broken_output = tokio::io::duplex(1).0;
         let stream = tokio::io::join(input, broken_output);
         tokio::spawn(run_connection(stream, Vec::new(), Arc::clone(&shared)));
-        shared.output_taken.notified().await;
+        while crate::client::lock(&shared.state).taken_bytes == 0 {
+            tokio::task::yield_now().await;
+        }
         let status = Status::Error(ErrorCode::ShuttingDown);
         let mut dismissal = Vec::new();
         FrameWriter::reply(&mut dismissal, &ReplyHeader::new(0, 0, status)).finish();

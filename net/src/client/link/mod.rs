@@ -22,7 +22,7 @@ use super::clock::NodeClock;
 use super::host::{Instant, OwnedTask};
 use super::{ClientError, lock};
 
-/// Further requests wait while the output buffer exceeds this size.
+/// Further requests wait while the socket has not taken so much. Once encoded, one cannot be withdrawn.
 const MAX_OUTPUT_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +83,8 @@ struct State {
     output: Vec<u8>,
     /// Bytes that the connection's task has taken so far: the stream offset of `output`.
     taken_bytes: u64,
+    /// The part of them that it is still writing.
+    batch_bytes: usize,
     pending: HashMap<u64, PendingRequest>,
     next_id: u64,
     is_closed: bool,
@@ -90,11 +92,18 @@ struct State {
 }
 
 impl State {
+    fn has_output_space(&self) -> bool {
+        self.batch_bytes + self.output.len() < MAX_OUTPUT_BYTES
+    }
+
     fn is_stalled(&self, timeout: Duration) -> bool {
         self.last_received.is_none_or(|at| at.elapsed() >= timeout)
             && self.pending.values().any(|pending| pending.queued_at.elapsed() >= timeout)
     }
 }
+
+/// The right to [send](Link::send) one request at once.
+pub(super) struct Turn(OwnedSemaphorePermit);
 
 /// State shared by the handle and the connection's task.
 #[derive(Debug)]
@@ -103,8 +112,8 @@ struct LinkInner {
     state: Mutex<State>,
     /// Notified when there is output or the link was closed.
     output_ready: Notify,
-    /// Notified when the output buffer was emptied or the link was closed.
-    output_taken: Notify,
+    /// Notified when a batch was written or the link was closed.
+    output_written: Notify,
     in_flight: Arc<Semaphore>,
     max_reply: u32,
 }
@@ -135,7 +144,7 @@ impl Link {
             node: reply.node_id,
             state: Mutex::new(State { next_id: 1, ..State::default() }),
             output_ready: Notify::new(),
-            output_taken: Notify::new(),
+            output_written: Notify::new(),
             in_flight: Arc::new(Semaphore::new(permits as usize)),
             max_reply: reply.limits.max_reply,
         });
@@ -155,19 +164,32 @@ impl Link {
         !lock(&self.shared.state).is_closed
     }
 
-    /// Sends a request and waits for all its replies. `encode` appends the frame with the given
-    /// request id. Sets `queued` once the request can no longer be withdrawn.
-    pub async fn call(
-        &self,
-        queued: &mut bool,
-        encode: impl FnOnce(u64, &mut Vec<u8>),
-    ) -> CallResult {
+    /// Waits for a turn, and then [sends](Self::send) a request.
+    pub async fn call(&self, encode: impl FnOnce(u64, &mut Vec<u8>)) -> CallResult {
+        self.send(self.wait_for_turn().await?, encode).await
+    }
+
+    pub fn try_take_turn(&self) -> Option<Turn> {
+        let permit = Arc::clone(&self.shared.in_flight).try_acquire_owned().ok()?;
+        lock(&self.shared.state).has_output_space().then_some(Turn(permit))
+    }
+
+    pub async fn wait_for_turn(&self) -> Result<Turn, LinkError> {
         let in_flight = Arc::clone(&self.shared.in_flight);
         let permit = in_flight.acquire_owned().await.map_err(|_| LinkError { sent: false })?;
         self.wait_for_output_space().await;
-        let result = self.shared.enqueue_request(permit, encode)?;
-        *queued = true;
+        Ok(Turn(permit))
+    }
+
+    /// Waits for all replies. `encode` appends the frame with the given request id. From the first
+    /// poll on, the request can no longer be withdrawn.
+    pub async fn send(&self, turn: Turn, encode: impl FnOnce(u64, &mut Vec<u8>)) -> CallResult {
+        let result = self.shared.enqueue_request(turn.0, encode)?;
         result.await.unwrap_or(Err(LinkError { sent: true }))
+    }
+
+    pub fn has_received_within(&self, time: Duration) -> bool {
+        lock(&self.shared.state).last_received.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Closes the connection if nothing arrived for `timeout` while a request was pending for as
@@ -187,15 +209,15 @@ impl Link {
 
     async fn wait_for_output_space(&self) {
         loop {
-            let mut taken = std::pin::pin!(self.shared.output_taken.notified());
-            taken.as_mut().enable();
+            let mut written = std::pin::pin!(self.shared.output_written.notified());
+            written.as_mut().enable();
             {
                 let state = lock(&self.shared.state);
-                if state.is_closed || state.output.len() < MAX_OUTPUT_BYTES {
+                if state.is_closed || state.has_output_space() {
                     return;
                 }
             }
-            taken.await;
+            written.await;
         }
     }
 }
@@ -242,12 +264,13 @@ impl LinkInner {
         batch.clear();
         std::mem::swap(&mut state.output, batch);
         state.taken_bytes += batch.len() as u64;
-        let is_open = !state.is_closed;
-        drop(state);
-        if !batch.is_empty() {
-            self.output_taken.notify_waiters();
-        }
-        is_open
+        state.batch_bytes = batch.len();
+        !state.is_closed
+    }
+
+    fn finish_batch(&self) {
+        lock(&self.state).batch_bytes = 0;
+        self.output_written.notify_waiters();
     }
 
     /// Passes a reply to its request. Drops replies with an unknown request id.
@@ -289,7 +312,7 @@ impl LinkInner {
         drop(state);
         self.in_flight.close();
         self.output_ready.notify_one();
-        self.output_taken.notify_waiters();
+        self.output_written.notify_waiters();
         // In the order of the requests, so that a simulation replays.
         for request in BTreeMap::from_iter(pending).into_values() {
             let sent = request.stream_offset < taken_bytes;

@@ -1,0 +1,42 @@
+"""Requests that wait for a busy node, or behind others of their connection."""
+
+import asyncio
+
+from coronet import BusyError, ErrorCode
+
+from .fake import NodeConfig, Received, follow_script, refuse_with
+from .support import WAIT_TIMEOUT, ScriptedTest
+
+
+class QueueTest(ScriptedTest):
+    async def test_write_behind_others_is_busy_while_the_node_replies(self) -> None:
+        client = await self.connect(await self.start_node(Received.ignore, NodeConfig(in_flight=1)))
+        first = asyncio.create_task(client.put("k", "v"))
+        await self.wait_for_requests(1)
+        second = asyncio.create_task(client.put("k", "v", timeout=2))
+        self.log[0].header.request_id += 100
+        while not second.done():
+            self.log[0].serve()
+            await asyncio.sleep(0.005)
+        error = await self.expect_error(BusyError, second)
+        self.assertEqual((error.possibly_applied, len(self.log)), (False, 1))
+        first.cancel()
+
+    async def test_wait_behind_other_requests_takes_no_time_from_an_attempt(self) -> None:
+        nodes = await self.start_cluster(2, follow_script(Received.serve, Received.ignore))
+        client = await self.connect(nodes[0], max_in_flight=1, attempt_timeout=100, request_timeout=400)
+        await client.put("k", "v")
+        writes = asyncio.gather(client.put("k", "v"), client.put("k", "v"))
+        await self.wait_for_requests(2)
+        await asyncio.sleep(1)
+        self.log[1].serve()
+        await writes
+        self.assertTrue(99e6 < self.log[2].header.deadline_us < 100e6)
+
+    async def test_busy_is_not_retried_in_the_last_quarter_of_the_time(self) -> None:
+        """With its jitter, half of the pauses would end within the last quarter."""
+        node = await self.start_node(refuse_with(ErrorCode.BUSY, 1_000_000))
+        client = await self.connect(node, attempt_timeout=1000)
+        async with asyncio.timeout(WAIT_TIMEOUT):
+            for _ in range(20):
+                await self.expect_error(BusyError, client.put("k", "v", timeout=1000))
