@@ -14,11 +14,13 @@ struct Refuser {
     input: Sender<Vec<u8>>,
     /// Gets what each batch is charged. Input then takes [`INPUT_TIME`].
     charges: Option<Sender<(Duration, usize)>>,
+    /// The rest after each batch. With one, the handler reads all input.
+    debt: Duration,
 }
 
 impl Refuser {
     fn new(input: &Sender<Vec<u8>>) -> Self {
-        Refuser { position: 0.into(), input: input.clone(), charges: None }
+        Refuser { position: 0.into(), input: input.clone(), charges: None, debt: Duration::ZERO }
     }
 }
 
@@ -35,16 +37,16 @@ impl ConnectionHandler for Refuser {
 
     fn charge_batch(&self, _: ConnId, time: Duration, resting: usize) -> Duration {
         self.charges.iter().for_each(|charges| charges.send((time, resting)).unwrap());
-        Duration::ZERO
+        self.debt
     }
 
     fn measure_rest(&self, _: ConnId) -> Option<Duration> {
-        (self.position.get() > 0).then_some(Duration::from_millis(2))
+        (self.position.get() > 0).then_some(self.debt.max(Duration::from_millis(2)))
     }
 
     fn count_ignored_bytes(&self, _: ConnId) -> usize {
         let at = self.position.get() % UPLOAD_BYTES;
-        if at < HEAD_BYTES { 0 } else { UPLOAD_BYTES - at }
+        if at < HEAD_BYTES || !self.debt.is_zero() { 0 } else { UPLOAD_BYTES - at }
     }
 
     fn on_end_of_input(&self, conn: ConnId) {
@@ -126,5 +128,30 @@ fn batch_is_charged_with_the_time_of_its_handler() {
     stream.write_all(&vec![1; UPLOAD_BYTES]).unwrap();
     let mut batches = std::iter::from_fn(|| charged.recv_timeout(Duration::from_secs(60)).ok());
     assert_eq!(batches.find(|(time, _)| *time >= INPUT_TIME).map(|(_, resting)| resting), Some(1));
+    stop_server(cores);
+}
+
+/// A rest can be shortened by half, and no timer is early.
+#[test]
+fn connection_in_debt_rests_although_more_input_waits() {
+    let debt = Duration::from_millis(400);
+    let ((input, _pieces), (charges, charged)) = (mpsc::channel(), mpsc::channel());
+    let (address, cores) = start_server(1, 10, move |_| Refuser {
+        charges: Some(charges.clone()),
+        debt,
+        ..Refuser::new(&input)
+    });
+    let (stream, start) = (connect(address), std::time::Instant::now());
+    let elapsed = std::thread::scope(|scope| {
+        scope.spawn(|| while (&stream).write_all(&[1; 1 << 16]).is_ok() {});
+        let count =
+            (0..6).filter(|_| charged.recv_timeout(Duration::from_secs(60)).is_ok()).count();
+        stream.shutdown(std::net::Shutdown::Both).unwrap();
+        assert_eq!(count, 6);
+        start.elapsed()
+    });
+    assert!(elapsed >= 5 * debt / 2, "{elapsed:?}");
+    rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
+    drop(stream);
     stop_server(cores);
 }
