@@ -13,6 +13,8 @@ pub struct Budget {
 }
 
 const UNITS_PER_TOKEN: u64 = 1_000_000;
+const MAX_SMALL_BYTES: usize = 4 << 20;
+const BYTES_PER_MICRO: u64 = 20;
 
 impl Budget {
     /// A full bucket of `burst` tokens.
@@ -32,6 +34,17 @@ impl Budget {
         let is_enough = self.balance >= UNITS_PER_TOKEN;
         if is_enough {
             self.balance -= UNITS_PER_TOKEN;
+        }
+        is_enough
+    }
+
+    /// Like [`Self::try_withdraw`], for a request that carries an object. A large one stops the
+    /// budget for as long as it takes at 20 MB/s: the replica may lack it only because it is slow.
+    pub(super) fn try_withdraw_for(&mut self, bytes: usize, now: Micros) -> bool {
+        let is_enough = self.try_withdraw(now);
+        if is_enough && bytes > MAX_SMALL_BYTES {
+            self.balance = 0;
+            self.last_refill = self.last_refill.saturating_add(bytes as u64 / BYTES_PER_MICRO);
         }
         is_enough
     }

@@ -211,6 +211,11 @@ impl ReplicaSets {
         self.cache_set(counts, index, self.compute_replicas(subpartition, replication))
     }
 
+    /// The replica to which the client libraries send a key, and the same on all nodes.
+    pub fn find_first_replica(&self, subpartition: Subpartition) -> Option<NodeId> {
+        self.placement_table()?.list(subpartition).next().map(|it| it.id)
+    }
+
     #[cold]
     fn cache_set(&self, counts: (u8, u8), index: usize, unranked: ReplicaSet) -> Rc<ReplicaSet> {
         let rank = |unranked: ReplicaSet| {

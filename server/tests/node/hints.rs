@@ -83,15 +83,37 @@ fn hints_of_a_relay_become_partition_hints_at_the_limit() {
     assert!((20..30).contains(&overflows), "{overflows} of 30 hints were replaced");
 }
 
-#[test]
-fn stopping_node_waits_until_a_refused_hint_is_stored() {
+fn start_with_unreachable_replica() -> TestNode {
     let mut config = build_config(1);
     config.replicas = 2;
+    config.limits.max_value_bytes = 8 << 20;
+    config.engine = coronet_lsm::Options { reserve_segments: 0, ..Default::default() };
     let nodes =
         [config.node_id, NodeId(101)].map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
     let table = PlacementTable::create(Epoch(2), config.partitions, 2, nodes.into()).unwrap();
     let node = TestNode::with(config).restart_with_topology(Topology::first(table));
     node.settle_and_tick();
+    node
+}
+
+#[test]
+fn large_hints_wait_while_16_mib_of_them_are_not_stored() {
+    let node = start_with_unreachable_replica();
+    let (conn, value) = (node.connect_client(0), &vec![7; 6 << 20]);
+    for key in 0..4 {
+        let header = RequestHeader { w: Quorum(1), ..conn.header() };
+        conn.send(&header, &Request::Put(PutBody { key: &[key], context: b"", value }));
+    }
+    node.deliver_messages();
+    assert_eq!(node.refuse_hints(), 3);
+    node.settle_and_tick();
+    assert_eq!(node.cores[0].in_flight(), 0);
+    assert_eq!(node.cores[0].shard().unwrap().stats().node.hint_overflows, 0);
+}
+
+#[test]
+fn stopping_node_waits_until_a_refused_hint_is_stored() {
+    let node = start_with_unreachable_replica();
     let conn = node.connect_client(0);
     let header = RequestHeader { w: Quorum(1), ..conn.header() };
     conn.send(&header, &Request::Put(PutBody { key: b"k", context: b"", value: b"v" }));

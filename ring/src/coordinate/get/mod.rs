@@ -432,7 +432,10 @@ impl GetCoordinator {
                 let is_stale = has_responded
                     && !self.slots.has_object(slot, &merged)
                     && slot.write_back == WriteBackState::Unsent;
-                if is_stale && !seeded(Bug::RepairSkipped) && budgets.repair.try_withdraw(now) {
+                if is_stale
+                    && !seeded(Bug::RepairSkipped)
+                    && budgets.repair.try_withdraw_for(merged.len(), now)
+                {
                     mark(Mark::ReadRepair);
                     effects.push(Effect::Repair { to: slot.peer.node, object: merged.to_vec() });
                 }

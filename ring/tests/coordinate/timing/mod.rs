@@ -34,6 +34,10 @@ fn build_replica_set(replicas: u128, fallbacks: u128) -> ReplicaSet {
 }
 
 fn encode_object(counter: u64) -> Vec<u8> {
+    encode_sized_object(counter, 1)
+}
+
+fn encode_sized_object(counter: u64, bytes: usize) -> Vec<u8> {
     let dot = Dot::new(Actor(1), counter);
     let context = CausalContext::new([dot].into_iter().collect());
     let sibling = Sibling {
@@ -44,7 +48,7 @@ fn encode_object(counter: u64) -> Vec<u8> {
         typed: false,
         token: None,
         expiry: Expiry::NEVER,
-        value: vec![counter as u8],
+        value: vec![counter as u8; bytes],
     };
     let mut bytes = Vec::new();
     Object { context, siblings: vec![sibling], ..Object::default() }.encode(&mut bytes).unwrap();

@@ -237,6 +237,29 @@ fn stale_copy_that_arrives_after_the_reply_is_repaired() {
 }
 
 #[test]
+fn large_values_are_repaired_at_20_mb_per_second() {
+    for (bytes, expected) in [(1 << 20, [true; 3]), (8_000_000, [true, false, true])] {
+        let mut budgets = Budgets { repair: Budget::new(2000, 200), ..build_budgets(0) };
+        let are_repaired = [0, 390_000, 410_000].map(|now| {
+            let mut effects = Vec::new();
+            let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
+            let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
+            for (node, copy) in [(1, Some(encode_sized_object(1, bytes))), (2, None)] {
+                get.on_response(
+                    NodeId(node),
+                    ReplicaResponse::Copy(copy),
+                    now,
+                    &mut budgets,
+                    &mut effects,
+                );
+            }
+            effects.iter().any(|effect| matches!(effect, Effect::Repair { .. }))
+        });
+        assert_eq!(are_repaired, expected);
+    }
+}
+
+#[test]
 fn empty_fallback_does_not_count_while_a_replica_can_respond() {
     let mut effects = Vec::new();
     let mut budgets = build_budgets(5);

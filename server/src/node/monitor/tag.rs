@@ -24,8 +24,8 @@ pub struct RequestTag {
     pub(crate) is_plain: bool,
     /// A majority has the mutation already.
     pub(crate) is_agreed: bool,
-    /// The leader of the key is to issue the write, so that it does not collide.
-    pub(crate) is_for_leader: bool,
+    /// The first replica of the key is to issue the write, so that it does not collide.
+    pub(crate) is_for_first_replica: bool,
     /// A replica could apply the mutation together with others.
     pub(crate) can_delegate: bool,
     /// The client has not sent the request before. Set only for a coordinator.

@@ -180,12 +180,14 @@ fn forwarded_operations_retain_their_places_in_a_long_queue() {
 fn blind_writes_of_a_contended_key_are_combined_and_leave_no_siblings() {
     for (bytes, crowd) in [(10, 60), (40 << 10, 18)] {
         let script = start("N=3", None);
+        // Each node's crowd arrives during its first write, so it stores two values on three replicas.
+        set_delay(&script, 5000);
         let commands = Vec::from_iter((0..crowd).map(|it| format!("SET hot {it:0bytes$}")));
         rush(&script, 3, &commands, "engine.writes");
         let siblings = sum_counter(&script, "node.siblings_left");
         let (replies, writes) = rush(&script, 3, &commands, "engine.writes");
         assert!(replies.iter().all(|reply| reply == "OK"));
-        assert!(writes <= 3 * crowd / 2, "{bytes}: {writes}");
+        assert!(writes <= 21, "{bytes}: {writes}");
         assert_eq!(sum_counter(&script, "node.siblings_left"), siblings);
         assert_eq!(count_values(&script, b"hot"), 1);
     }

@@ -4,12 +4,12 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::Request;
+use coronet_net::codec::{PutBody, Request};
 use coronet_net::{ErrorCode, Op, RequestHeader, Status};
 use coronet_sim_cluster::cluster::requests::connect;
 use futures_util::future::join_all;
 
-use crate::hot_keys::{put_all, start};
+use crate::hot_keys::{count_values, put_all, set_delay, start, sum_counter};
 use crate::large_rounds::store_large_values;
 use crate::script::{Script, build_keys};
 
@@ -74,4 +74,17 @@ fn crowd_of_connections_with_small_replies_so_far_is_served_or_busy() {
     };
     let served = [read_all(), read_all()];
     assert!(served[1] >= 100, "{served:?}");
+}
+
+#[test]
+fn writes_through_all_nodes_are_issued_by_the_first_replica_and_do_not_collide() {
+    let script = start("N=3", None);
+    set_delay(&script, 20_000);
+    let (value, header) = (&vec![7; 1 << 20], RequestHeader::new(Op::Put, 0));
+    let request = Request::Put(PutBody { key: b"k", context: &[], value });
+    let replies = script.world.sim.block_on(join_all((0..3).map(async |host| {
+        script.send(host, &request, &header, Some(&[host as u8; 16])).await.header.status
+    })));
+    assert_eq!(replies, [Status::Ok; 3]);
+    assert_eq!((count_values(&script, b"k"), sum_counter(&script, "node.siblings_left")), (1, 0));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
 use coronet_ring::Replication;
-use coronet_ring::consensus::{self, Proposer, find_leader};
+use coronet_ring::consensus::{self, Proposer};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -172,7 +172,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
     }
 
-    /// Whether the leader of its key is to coordinate a mutation, together with those beside it.
+    /// Whether the first replica of its key is to coordinate a mutation, together with those beside it.
     fn choose_delegation(&mut self, id: u64, reply_to: &ReplyTo, replicas: &ReplicaSet) -> bool {
         let ReplyTo::Client(client) = reply_to else { return false };
         let is_running = |id| self.requests.get(id).is_some_and(|info| info.reply_to.is_some());
@@ -205,12 +205,10 @@ impl<E: NodeEnv> Coordination<E> {
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
         let is_delegated = self.choose_delegation(id, &reply_to, &replicas);
-        let is_for_leader =
-            matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_leader);
-        if matches!(operation, Operation::Put(_)) && (is_delegated || is_for_leader) {
-            let peers = &mut Rc::make_mut(&mut replicas).replicas;
-            let leader = find_leader(&key, peers.iter().map(|peer| peer.node));
-            peers.sort_by_key(|peer| Some(peer.node) != leader);
+        let is_for_first_replica = matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_first_replica);
+        if matches!(operation, Operation::Put(_)) && (is_delegated || is_for_first_replica) {
+            let first = self.replica_sets.find_first_replica(leaf);
+            Rc::make_mut(&mut replicas).replicas.sort_by_key(|peer| Some(peer.node) != first);
         }
         let info = RequestInfo {
             reply_to: Some(reply_to),

@@ -218,7 +218,7 @@ impl<E: NodeEnv> Coordination<E> {
     pub(super) fn count_in_flight(&self) -> usize {
         self.requests.len()
             + self.fast_requests.count_requests()
-            + self.requests.count_unstored_hints()
+            + self.requests.list_unstored_hints().count()
             + self.refused_hints.count_hints()
             + self.departures.count_awaited(self.env.now())
     }

@@ -19,6 +19,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 use smallvec::SmallVec;
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};
+use super::rpc::OutgoingRequest;
 use crate::node::cluster::peers::{LaneId, MAX_QUEUED_BYTES};
 use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
@@ -345,8 +346,11 @@ impl Coordinators {
         sent.any(|rpc| matches!(rpc.purpose, RpcPurpose::Request { .. }))
     }
 
-    pub(super) fn count_unstored_hints(&self) -> usize {
-        self.rpcs.values().filter(|rpc| matches!(rpc.purpose, RpcPurpose::StoreHint(_))).count()
+    pub(super) fn list_unstored_hints(&self) -> impl Iterator<Item = &OutgoingRequest> {
+        self.rpcs.values().filter_map(|rpc| match &rpc.purpose {
+            RpcPurpose::StoreHint(hint) => Some(&**hint),
+            _ => None,
+        })
     }
 
     /// Forgets the requests of a node; returns their size.

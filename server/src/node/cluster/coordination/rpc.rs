@@ -23,6 +23,10 @@ use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros
 use crate::node::message::{ConsensusRequest, DataBatch, MAX_RECORD_BYTES};
 use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest, to_micros};
 
+/// Beyond this, a large hint waits as if its data core had refused it. Each is in memory twice.
+const MAX_UNSTORED_HINT_BYTES: usize = 16 << 20;
+const MIN_LARGE_HINT_BYTES: usize = 1 << 20;
+
 #[derive(Clone)]
 pub struct OutgoingRequest {
     pub keyspace: KeyspaceId,
@@ -409,6 +413,12 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
+        if hint.size() >= MIN_LARGE_HINT_BYTES
+            && self.requests.list_unstored_hints().map(OutgoingRequest::size).sum::<usize>()
+                >= MAX_UNSTORED_HINT_BYTES
+        {
+            return self.refused_hints.push(hint, self.me);
+        }
         let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
         let rpc = PendingRpc { node: self.me, purpose, sent_at: self.env.now() };
         let request =

@@ -20,7 +20,6 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::find_leader;
 use coronet_ring::{CausalContext, Conflicts};
 use futures_util::future::{maybe_done, select};
 
@@ -45,8 +44,8 @@ const MAX_WAITING_BYTES: usize = 128 << 20;
 const MAX_OVERDUE_TIME: Duration = Duration::from_secs(3);
 /// A write that is too old after a shorter wait has come so, as from a client whose clock lags.
 const MIN_AGING_TIME: Duration = Duration::from_millis(500);
-/// Redis and HTTP clients do not choose a node by the key, so their writes from this size on go to its
-/// leader before any collision. The reports and twins of a single one take seconds at 4 MB.
+/// Writes from this size on go to the first replica before any collision. The reports and twins of a
+/// single one take seconds at 4 MB.
 const MIN_ORDERED_BYTES: usize = 1 << 20;
 
 pub(super) struct Backlog(RefCell<WriteQueue<Client>>);
@@ -207,10 +206,10 @@ impl<E: NodeEnv> Requests<E> {
 
     /// Whether another replica is to issue a write. It needs a token to fail over, and one that asks
     /// for a single copy waits for no other node.
-    fn is_for_leader(&self, routed: &RoutedRequest<'_, E>, reply: &PendingReply) -> bool {
+    fn is_for_first_replica(&self, routed: &RoutedRequest<'_, E>, reply: &PendingReply) -> bool {
         let RoutedRequest { request, keyspace, key } = *routed;
         let is_ordered = self.context.contention().is_contended(key.hash, request.now)
-            || (reply.to.tag.is_translated && request.frame.len() >= MIN_ORDERED_BYTES);
+            || request.frame.len() >= MIN_ORDERED_BYTES;
         if !is_ordered || request.token.is_none() || !self.is_blind_overwrite(routed, reply) {
             return false;
         }
@@ -219,7 +218,7 @@ impl<E: NodeEnv> Requests<E> {
         let peers = &self.context.replicas(key.leaf, keyspace.replication()).replicas;
         quorum.count_required(peers.len()) > Some(1)
             && peers.iter().all(|peer| peer.alive)
-            && find_leader(key.key, peers.iter().map(|peer| peer.node))
+            && self.context.replica_sets().find_first_replica(key.leaf)
                 != Some(self.context.config().node_id)
     }
 
@@ -285,7 +284,8 @@ impl<E: NodeEnv> Requests<E> {
             let key =
                 request.body.key().and_then(|key| self.router.route_key(keyspace, key, proxy));
             let routed = key.map(|key| RoutedRequest { request, keyspace, key });
-            proxy.to.tag.is_for_leader = routed.is_some_and(|it| self.is_for_leader(&it, proxy));
+            proxy.to.tag.is_for_first_replica =
+                routed.is_some_and(|it| self.is_for_first_replica(&it, proxy));
             proxy.to.tag.is_first_attempt = find_repetition(request.header).is_none();
             self.route_request(request, keyspace, proxy, &mut output)
         });

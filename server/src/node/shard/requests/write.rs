@@ -171,7 +171,7 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::First if self.store.is_incomplete(key.leaf.partition, keyspace) => None,
             // The coordinator looks for an earlier attempt first.
             WritePath::First if write.repetition.is_some() => None,
-            WritePath::First if reply.to.tag.is_for_leader => None,
+            WritePath::First if reply.to.tag.is_for_first_replica => None,
             WritePath::First => {
                 match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
                     Issued::NeedsRead

@@ -146,3 +146,18 @@ fn background_rpc_without_a_response_times_out() {
     assert_eq!(requests.take_expired_rpcs(timeout).len(), 2);
     assert_eq!(requests.rpcs.len(), 1, "the request still waits");
 }
+
+#[test]
+fn read_gets_no_large_copy_while_the_others_hold_192_mib() {
+    for (held, bytes, is_refused) in
+        [(192 << 20, 1 << 20, false), (193 << 20, 1 << 20, true), (193 << 20, 1000, false)]
+    {
+        let mut requests = Coordinators::new(ControlId::PRIMARY);
+        let (_, read) = (start_get(&mut requests, held), start_get(&mut requests, 0));
+        let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
+        let (from, partition) = (NodeId(1), PartitionId(0));
+        let input = Input::Response { from, partition, kind: CallKind::Read, response };
+        let effects = requests.handle_input(read, input, &ThreeReplicas, Nanos(1));
+        assert_eq!(effects.contains(&Effect::Done), is_refused);
+    }
+}

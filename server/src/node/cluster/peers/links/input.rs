@@ -29,7 +29,7 @@ impl PeerLinks {
             return;
         }
         link.consumed.received += bytes.len() as u64;
-        let mut input = std::mem::take(&mut link.input);
+        let (mut input, is_known) = (std::mem::take(&mut link.input), link.node.is_some());
         if input.is_empty() {
             let used = self.handle_frames(conn, bytes, take);
             input.extend_from_slice(&bytes[used..]);
@@ -37,6 +37,14 @@ impl PeerLinks {
             input.extend_from_slice(bytes);
             let used = self.handle_frames(conn, &input, take);
             input.drain(..used);
+        }
+        // Growing by steps would copy a large frame again, and take up to twice its size.
+        if is_known
+            && !input.is_empty()
+            && let Ok(ParseOutcome::Incomplete { need }) = Frame::parse(&input, MAX_FRAME_BYTES)
+            && need > input.capacity()
+        {
+            input.reserve(need + need / 32 - input.len());
         }
         if let Some(link) = self.links.get_mut(&conn) {
             link.input = input;
