@@ -97,15 +97,15 @@ fn start_with_unreachable_replica() -> TestNode {
 }
 
 #[test]
-fn large_hints_wait_while_16_mib_of_them_are_not_stored() {
+fn large_hints_wait_while_32_mib_of_them_are_not_stored() {
     let node = start_with_unreachable_replica();
     let (conn, value) = (node.connect_client(0), &vec![7; 6 << 20]);
-    for key in 0..4 {
+    for key in 0..7 {
         let header = RequestHeader { w: Quorum(1), ..conn.header() };
         conn.send(&header, &Request::Put(PutBody { key: &[key], context: b"", value }));
     }
     node.deliver_messages();
-    assert_eq!(node.refuse_hints(), 3);
+    assert_eq!(node.refuse_hints(), 6);
     node.settle_and_tick();
     assert_eq!(node.cores[0].in_flight(), 0);
     assert_eq!(node.cores[0].shard().unwrap().stats().node.hint_overflows, 0);

@@ -23,8 +23,8 @@ use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros
 use crate::node::message::{ConsensusRequest, DataBatch, MAX_RECORD_BYTES};
 use crate::node::{ConnId, CoreMessage, NodeEnv, PartitionHint, ShardRequest, to_micros};
 
-/// Beyond this, a large hint waits as if its data core had refused it. Each is in memory twice.
-const MAX_UNSTORED_HINT_BYTES: usize = 16 << 20;
+/// Two windows of large writes. Beyond this, a large hint waits as if its data core had refused it.
+const MAX_UNSTORED_HINT_BYTES: usize = 32 << 20;
 const MIN_LARGE_HINT_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -413,18 +413,20 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     pub(super) fn store_hint(&mut self, hint: OutgoingRequest) {
-        if hint.size() >= MIN_LARGE_HINT_BYTES
-            && self.requests.list_unstored_hints().map(OutgoingRequest::size).sum::<usize>()
-                >= MAX_UNSTORED_HINT_BYTES
-        {
+        let core = self.partition_map.core_of(hint.partition);
+        let measure_ahead = || -> usize {
+            let unstored = self.requests.list_unstored_hints();
+            let ahead = unstored.filter(|it| self.partition_map.core_of(it.partition) == core);
+            ahead.map(OutgoingRequest::size).sum()
+        };
+        if hint.size() >= MIN_LARGE_HINT_BYTES && measure_ahead() >= MAX_UNSTORED_HINT_BYTES {
             return self.refused_hints.push(hint, self.me);
         }
         let purpose = RpcPurpose::StoreHint(Box::new(hint.clone()));
         let rpc = PendingRpc { node: self.me, purpose, sent_at: self.env.now() };
         let request =
             hint.into_shard_request(self.requests.add_rpc(rpc), self.replica_sets.version());
-        self.env
-            .send(self.partition_map.core_of(request.partition), CoreMessage::StoreHint(request));
+        self.env.send(core, CoreMessage::StoreHint(request));
     }
 
     pub(super) fn store_refused_hints(&mut self) {
