@@ -33,7 +33,8 @@ CLIENTS = ["library", "bench", "bench --deadline 4s"]
 
 def run_library(nodes: Nodes, read_percent: int, tasks: int) -> Counter[str]:
     arguments = [f"127.0.0.1:{nodes.port}", *map(str, (tasks, SIZE, KEYS, read_percent, SECONDS))]
-    return Counter(subprocess.check_output([nodes.build / "examples/library_crowd", *arguments], text=True).splitlines())
+    output = subprocess.check_output([nodes.build / "examples/library_crowd", *arguments], text=True)
+    return Counter(output.splitlines())
 
 
 def run_load(nodes: Nodes, client: str, read_percent: int) -> Counter[str]:
@@ -47,7 +48,8 @@ def run_load(nodes: Nodes, client: str, read_percent: int) -> Counter[str]:
 
 
 def main(build: pathlib.Path) -> bool:
-    print(f"| client | reads, % | served per s | peak memory so far, of {MAX_MIB} MiB | requests |\n" + "|---" * 5 + "|")
+    print(f"| client | reads, % | served per s | peak memory so far, of {MAX_MIB} MiB | requests |")
+    print("|---" * 5 + "|")
     is_right, cpus = True, list_cpus()
     os.sched_setaffinity(0, cpus[:1])
     with start_empty_nodes(build, 3, settings=SETTINGS) as nodes:

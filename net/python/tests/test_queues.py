@@ -1,8 +1,12 @@
 """Requests that wait for a busy node, or behind others of their connection."""
 
 import asyncio
+import time
+from unittest.mock import patch
 
-from coronet import BusyError, ErrorCode
+from coronet import AsyncClient, BusyError, ErrorCode
+from coronet._core.frame import encode_request
+from coronet._io.link import Link
 
 from .fake import NodeConfig, Received, follow_script, refuse_with
 from .support import WAIT_TIMEOUT, ScriptedTest
@@ -11,6 +15,9 @@ from .support import WAIT_TIMEOUT, ScriptedTest
 class QueueTest(ScriptedTest):
     async def test_write_behind_others_is_busy_while_the_node_replies(self) -> None:
         client = await self.connect(await self.start_node(Received.ignore, NodeConfig(in_flight=1)))
+        await self.check_second_write_is_busy(client)
+
+    async def check_second_write_is_busy(self, client: AsyncClient) -> None:
         first = asyncio.create_task(client.put("k", "v"))
         await self.wait_for_requests(1)
         second = asyncio.create_task(client.put("k", "v", timeout=2))
@@ -22,9 +29,16 @@ class QueueTest(ScriptedTest):
         self.assertEqual((error.possibly_applied, len(self.log)), (False, 1))
         first.cancel()
 
+    async def test_write_whose_reading_of_the_clock_waits_behind_others_is_busy(self) -> None:
+        client = await self.connect(await self.start_node(Received.ignore, NodeConfig(in_flight=1)))
+        with patch.object(Link, "needs_clock", side_effect=[False, True]):
+            await self.check_second_write_is_busy(client)
+
     async def test_wait_behind_other_requests_takes_no_time_from_an_attempt(self) -> None:
         nodes = await self.start_cluster(2, follow_script(Received.serve, Received.ignore))
-        client = await self.connect(nodes[0], max_in_flight=1, attempt_timeout=100, request_timeout=400)
+        client = await self.connect(
+            nodes[0], max_in_flight=1, attempt_timeout=100, request_timeout=400
+        )
         await client.put("k", "v")
         writes = asyncio.gather(client.put("k", "v"), client.put("k", "v"))
         await self.wait_for_requests(2)
@@ -32,6 +46,27 @@ class QueueTest(ScriptedTest):
         self.log[1].serve()
         await writes
         self.assertTrue(99e6 < self.log[2].header.deadline_us < 100e6)
+
+    async def test_reply_that_waits_for_a_blocked_event_loop_is_no_timeout(self) -> None:
+        client = await self.connect(await self.start_node(Received.ignore))
+        write = asyncio.create_task(client.put("k", "v", timeout=1))
+        await self.wait_for_requests(1)
+        self.log[0].serve()
+        time.sleep(1)
+        self.assertEqual((await write).hlc, 7)
+
+    async def test_event_loop_runs_between_bursts_of_requests(self) -> None:
+        client = await self.connect(await self.start_node())
+        await client.put("k", "v")
+        # As if the socket took all at once.
+        with (
+            patch.object(Link, "pause_writing"),
+            patch("coronet._core.call.encode_request", wraps=encode_request) as encode,
+        ):
+            writes = asyncio.gather(*(client.put("k", bytes(300_000)) for _ in range(12)))
+            await asyncio.sleep(0)
+            self.assertEqual(encode.call_count, 4)
+            await writes
 
     async def test_busy_is_not_retried_in_the_last_quarter_of_the_time(self) -> None:
         """With its jitter, half of the pauses would end within the last quarter."""

@@ -391,14 +391,12 @@ impl Call<'_> {
         deadline: &mut Instant,
     ) -> Result<Turn, AttemptError> {
         let (link, has_time) = (stamper.link, *deadline < self.deadline);
-        let fail = |TimedOut| to_timeout(link, settings, false, has_time);
-        let refreshed = timeout_at(*deadline, pin!(stamper.refresh_reading(settings))).await;
-        refreshed.map_err(fail)?.map_err(|_| to_loss(false, true))?;
-        if let Some(turn) = link.try_take_turn() {
-            return Ok(turn);
-        }
         let began = Instant::now();
-        let mut turn = pin!(link.wait_for_turn());
+        // A new reading of the clock waits behind the other requests, too.
+        let mut turn = pin!(async {
+            stamper.refresh_reading(settings).await?;
+            link.wait_for_turn().await
+        });
         let is_replying =
             || link.has_received_within(settings.attempt_timeout.min(self.began.elapsed()));
         let waited = match timeout_at(self.limit_wait().min(*deadline), turn.as_mut()).await {
@@ -408,7 +406,8 @@ impl Call<'_> {
             waited => waited,
         };
         *deadline = self.deadline.min(*deadline + began.elapsed());
-        waited.map_err(fail)?.map_err(|_| to_loss(false, true))
+        let turn = waited.map_err(|TimedOut| to_timeout(link, settings, false, has_time))?;
+        turn.map_err(|_| to_loss(false, true))
     }
 
     fn build_header(&self, id: u64, deadline: Instant) -> RequestHeader {

@@ -16,11 +16,14 @@ async fn write_behind_others_is_busy_while_the_node_replies() {
     .await;
     let client = Client::connect(&node.address).await.unwrap();
     let options = RequestOptions::new().timeout(Duration::from_secs(2));
-    let put = || client.put_with(b"k", b"v", &options);
-    let (first, second) = tokio::join!(biased; put(), put());
+    // For a lifetime, the client first reads the clock of this node.
+    let expiring = options.clone().ttl(Duration::from_secs(60));
+    let put = |options| client.put_with(b"k", b"v", options);
+    let (first, second, third) = tokio::join!(biased; put(&options), put(&options), put(&expiring));
     assert!(first.unwrap_err().possibly_applied());
-    let error = second.unwrap_err();
-    assert_eq!((error.code(), error.possibly_applied()), (Some(ErrorCode::Busy), false));
+    for error in [second.unwrap_err(), third.unwrap_err()] {
+        assert_eq!((error.code(), error.possibly_applied()), (Some(ErrorCode::Busy), false));
+    }
 }
 
 #[tokio::test]

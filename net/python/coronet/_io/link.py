@@ -5,6 +5,7 @@ import ssl
 import time
 from collections.abc import Callable
 from ipaddress import ip_address
+from math import inf
 from time import monotonic
 from typing import NamedTuple, cast
 
@@ -20,12 +21,19 @@ from .tls_failure import describe_tls_failure
 
 # More output is written at once, without waiting for the requests of other tasks.
 _MAX_UNFLUSHED_BYTES = 64 << 10
+# Encoding blocks the event loop. After so much, further requests wait until it has read replies.
+_MAX_BURST_BYTES = 1 << 20
 
 
 class _PendingRequest(NamedTuple):
     reply: asyncio.Future[Reply | None]
     """`None` if the connection closed first."""
     queued_at: float
+
+
+def _expire(reply: asyncio.Future[Reply | None]) -> None:
+    if not reply.done():
+        reply.set_exception(TimeoutError())
 
 
 class Link(asyncio.Protocol):
@@ -48,6 +56,8 @@ class Link(asyncio.Protocol):
         self._reading_clock = asyncio.Lock()
         self._writable = asyncio.Event()
         self._writable.set()
+        self._is_paused = False
+        self._burst_bytes = 0
         self._received_at = monotonic()
         self._close_cause: Exception | None = None
 
@@ -72,15 +82,18 @@ class Link(asyncio.Protocol):
             max(1, min(settings.max_in_flight, self.layout.in_flight))
         )
 
-    async def refresh_clock(self, settings: ClientSettings, *, has_ttl: bool) -> None:
-        """Repeats HELLO if the reading may be wrong. Concurrent writes share one reading."""
+    def needs_clock(self, *, has_ttl: bool) -> bool:
         known = self.clock
         # An older node would accept an expiry that a step of its clock has put into the past.
-        if (has_ttl and not known.has_lifetimes) or known.is_outdated(monotonic(), time.time()):
-            async with self._reading_clock:
-                if self.clock is known:
-                    reply = await self.send_request(build_hello(ANY_CORE, settings))
-                    self._set_clock(decode_layout(reply))
+        return (has_ttl and not known.has_lifetimes) or known.is_outdated(monotonic(), time.time())
+
+    async def refresh_clock(self, settings: ClientSettings) -> None:
+        """Repeats HELLO. Concurrent writes share one reading."""
+        known = self.clock
+        async with self._reading_clock:
+            if self.clock is known:
+                reply = await self.send_request(build_hello(ANY_CORE, settings))
+                self._set_clock(decode_layout(reply))
 
     def _set_clock(self, hello: Layout) -> None:
         reading = ClockReading(hello.clock_us, monotonic())
@@ -114,9 +127,10 @@ class Link(asyncio.Protocol):
             self._permits.release()
             raise
 
-    async def send_frame(self, encode: Callable[[int], bytes]) -> Reply:
+    async def send_frame(self, encode: Callable[[int], bytes], deadline: float = inf) -> Reply:
         """Calls `encode` with the request id once the request can no longer be withdrawn.
 
+        Raises `TimeoutError` at the deadline, unless the reply waits for a busy event loop.
         The permit is held until the reply arrives, even if the caller is canceled: the node still
         counts the request as in flight.
         """
@@ -127,7 +141,12 @@ class Link(asyncio.Protocol):
         except BaseException:
             self._permits.release()
             raise
-        reply = await self._queue_frame(frame)
+        pending = self._queue_frame(frame)
+        timer = self._loop.call_later(deadline - monotonic(), _expire, pending)
+        try:
+            reply = await pending
+        finally:
+            timer.cancel()
         if reply is None:
             raise self._describe_loss()
         return reply
@@ -145,7 +164,16 @@ class Link(asyncio.Protocol):
             # Lets all ready tasks add their requests, so that one write carries them.
             # A timer runs after the next read: a write that fails would discard a dismissal.
             self._loop.call_later(0, self._flush_output)
+        self._burst_bytes += len(frame)
+        if self._burst_bytes >= _MAX_BURST_BYTES:
+            self._writable.clear()
+            self._loop.call_later(0, self._end_burst)
         return pending.reply
+
+    def _end_burst(self) -> None:
+        self._burst_bytes = 0
+        if not self._is_paused:
+            self._writable.set()
 
     def _flush_output(self) -> None:
         if self._output and not self._transport.is_closing():
@@ -201,9 +229,11 @@ class Link(asyncio.Protocol):
         self.close()
 
     def pause_writing(self) -> None:
+        self._is_paused = True
         self._writable.clear()
 
     def resume_writing(self) -> None:
+        self._is_paused = False
         self._writable.set()
 
 

@@ -112,18 +112,41 @@ class Session:
                 await self._cluster.close()
 
 
-async def _wait_for_turn(call: Call, link: Link, deadline: float) -> float:
-    """Returns the new deadline of the attempt."""
-    began = monotonic()
+async def _take_turn(call: Call, link: Link, deadline: float, settings: ClientSettings) -> float:
+    """Waits for the node's clock and the link. Returns the new deadline of the attempt.
+
+    Stays in line while the node replies: a crowd that began anew would block the event loop.
+    """
+    needs_clock = call.is_write and link.needs_clock(has_ttl=call.operation.options.ttl is not None)
+    if link.has_room() and not needs_clock:
+        await link.take_turn()
+        return deadline
+    loop, began = asyncio.get_running_loop(), monotonic()
+    is_replying = False
+    timer: asyncio.TimerHandle
+
+    def check_node() -> None:
+        nonlocal is_replying, timer
+        now = monotonic()
+        is_replying = link.has_received_since(call.compute_silence_start(now))
+        until = min(call.limit_wait(), now + deadline - began) if is_replying else deadline
+        if now < until:
+            timer = loop.call_later(until - now, check_node)
+        else:
+            timeout.reschedule(loop.time())
+
+    timer = loop.call_later(min(call.limit_wait(), deadline) - began, check_node)
     try:
-        async with asyncio.timeout(min(call.limit_wait(), deadline) - began):
+        async with asyncio.timeout(None) as timeout:
+            if needs_clock:
+                await link.refresh_clock(settings)
             await link.take_turn()
     except TimeoutError:
-        if link.has_received_since(call.compute_silence_start(monotonic())):
+        if is_replying:
             raise create_server_error(ErrorCode.BUSY, _FULL_LINK_TEXT) from None
-        # The node may hang.
-        async with asyncio.timeout(deadline - monotonic()):
-            await link.take_turn()
+        raise
+    finally:
+        timer.cancel()
     return call.extend_attempt(monotonic() - began)
 
 
@@ -135,23 +158,15 @@ async def _run_attempt(
     if core is None:
         core = find_core(target.partition, cluster.layout.partitions, node.cores)
     try:
-        async with asyncio.timeout(deadline - monotonic()) as timeout:
+        async with asyncio.timeout(deadline - monotonic()):
             link = await node.ensure_link(core)
-            if call.operation.request.is_linearizable:
-                link.layout.require_conditions()
-            if call.is_write:
-                await link.refresh_clock(settings, has_ttl=call.operation.options.ttl is not None)
-            if link.has_room():
-                await link.take_turn()
-            else:
-                timeout.reschedule(None)
-                time_left = await _wait_for_turn(call, link, deadline) - monotonic()
-                timeout.reschedule(asyncio.get_running_loop().time() + time_left)
-            reply = await link.send_frame(
-                lambda request_id: call.encode_attempt(
-                    request_id, cluster.epoch, link.clock, monotonic()
-                )
-            )
+        if call.operation.request.is_linearizable:
+            link.layout.require_conditions()
+        deadline = await _take_turn(call, link, deadline, settings)
+        reply = await link.send_frame(
+            lambda number: call.encode_attempt(number, cluster.epoch, link.clock, monotonic()),
+            deadline,
+        )
     except TimeoutError:
         raise node.record_timeout() from None
     reply.node = link.layout.node

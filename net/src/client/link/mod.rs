@@ -169,11 +169,6 @@ impl Link {
         self.send(self.wait_for_turn().await?, encode).await
     }
 
-    pub fn try_take_turn(&self) -> Option<Turn> {
-        let permit = Arc::clone(&self.shared.in_flight).try_acquire_owned().ok()?;
-        lock(&self.shared.state).has_output_space().then_some(Turn(permit))
-    }
-
     pub async fn wait_for_turn(&self) -> Result<Turn, LinkError> {
         let in_flight = Arc::clone(&self.shared.in_flight);
         let permit = in_flight.acquire_owned().await.map_err(|_| LinkError { sent: false })?;
