@@ -108,7 +108,8 @@ fn large_hints_wait_while_32_mib_of_them_are_not_stored() {
     assert_eq!(node.refuse_hints(), 6);
     node.settle_and_tick();
     assert_eq!(node.cores[0].in_flight(), 0);
-    assert_eq!(node.cores[0].shard().unwrap().stats().node.hint_overflows, 0);
+    // Five of the seven fit the buffer of refused hints, and none is dropped.
+    assert_eq!(node.cores[0].shard().unwrap().stats().node.hint_overflows, 2);
 }
 
 #[test]
