@@ -22,6 +22,15 @@ fn explain_request(addr: &str, args: &[&str]) -> String {
 }
 
 #[test]
+fn explain_shows_the_round_of_a_conditional_write() {
+    let cluster = Cluster::start::<3>(3);
+    let addr = &cluster.addresses()[0];
+    let text = explain_request(addr, &["put", "seat", "ann", "--if-absent"]);
+    assert!(text.contains("promised: no copy") || text.contains("leader has written"), "{text}");
+}
+
+/// All replicas must have acknowledged each write before the kill, or it leaves a further hint.
+#[test]
 fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     let mut cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
@@ -30,8 +39,6 @@ fn explain_and_top_show_a_node_that_is_down_and_its_hints() {
     assert!(text.matches("  stored").count() >= 3, "{text}");
     let text = explain_request(addr, &["get", "key", "--r", "all"]);
     assert!(text.matches("values 1, clock").count() >= 3, "{text}");
-    let text = explain_request(addr, &["put", "seat", "ann", "--if-absent"]);
-    assert!(text.contains("promised: no copy") || text.contains("leader has written"), "{text}");
     for (r, events) in [(Quorum(1), &["local"][..]), (Quorum::ALL, &["request", "response"])] {
         let (sender, explanations) = std::sync::mpsc::channel();
         let options = RequestOptions::default().r(r).explain(move |found| drop(sender.send(found)));
