@@ -177,6 +177,7 @@ impl<E: NodeEnv> Shard<E> {
         inner.startup.advance_startup();
         let now = inner.context.env().now();
         inner.store.tick(now, |waiter| inner.expire_write(waiter));
+        inner.requests.refuse_late_requests(now);
         inner.connections.tick(now);
         inner.damage_repair.repair_damage();
         inner.sweeper.tick();

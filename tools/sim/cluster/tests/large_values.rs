@@ -7,7 +7,7 @@ use coronet_lsm::env::Env;
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{ErrorCode, Op, RequestHeader, Status};
 use coronet_sim_cluster::cluster::requests::connect;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use crate::hot_keys::{count_values, put_all, set_delay, start, sum_counter};
 use crate::large_rounds::store_large_values;
@@ -87,4 +87,58 @@ fn writes_through_all_nodes_are_issued_by_the_first_replica_and_do_not_collide()
     })));
     assert_eq!(replies, [Status::Ok; 3]);
     assert_eq!((count_values(&script, b"k"), sum_counter(&script, "node.siblings_left")), (1, 0));
+}
+
+/// Sends a request through host 0 after a delay. Returns its status, if that has come in time.
+async fn send_later(
+    script: &Script,
+    request: &Request<'_>,
+    delay_millis: u64,
+    timeout_millis: u32,
+) -> Option<Status> {
+    let env = script.world.sim.node_env("clients");
+    env.sleep(Duration::from_millis(delay_millis)).await;
+    let header =
+        RequestHeader { deadline_us: timeout_millis * 1000, ..RequestHeader::new(request.op(), 0) };
+    let sent = env.now();
+    let status = script.send(0, request, &header, None).await.header.status;
+    (env.now().since(sent) < Duration::from_millis(timeout_millis.into())).then_some(status)
+}
+
+/// The first write fills the window for longer than the next two have. The last one absorbs the third.
+#[test]
+fn writes_behind_a_slow_one_are_busy_before_their_deadlines() {
+    let mut script = start("N=3", None);
+    set_delay(&script, 400_000);
+    let writes = [
+        ("slow", 2 << 20, 0, 30_000),
+        ("alone", 40 << 10, 50, 400),
+        ("hot", 40 << 10, 60, 400),
+        ("hot", 50 << 10, 70, 30_000),
+    ];
+    let statuses = script.world.sim.block_on(join_all(writes.map(async |it| {
+        let (key, bytes, delay, timeout) = it;
+        let put = PutBody { key: key.as_bytes(), context: &[], value: &vec![7; bytes] };
+        send_later(&script, &Request::Put(put), delay, timeout).await
+    })));
+    assert_eq!(statuses, [Status::Ok, BUSY, BUSY, Status::Ok].map(Some));
+    script.heal();
+    assert!(!script.has_value(b"alone"));
+    assert_eq!(script.redis(1, "STRLEN hot"), (50 << 10).to_string());
+}
+
+/// The disks turn slow after the node has learned its pace, so it admits the last read.
+#[test]
+fn read_behind_slow_ones_is_busy_before_its_deadline() {
+    let mut script = start("N=3", None);
+    let keys = store_on_disks(&mut script, 16, 4000);
+    let read = async |key: &String, delay, timeout| {
+        send_later(&script, &Request::Get { key: key.as_bytes() }, delay, timeout).await
+    };
+    script.world.sim.block_on(join_all(keys[..7].iter().map(|key| read(key, 0, 30_000))));
+    let bandwidth = NonZeroU64::new(8 << 20);
+    script.world.hosts.iter().for_each(|host| host.env.disk().set_bandwidth(bandwidth));
+    let slow = join_all(keys[7..15].iter().map(|key| read(key, 0, 30_000)));
+    let (slow, last) = script.world.sim.block_on(join(slow, read(&keys[15], 10, 400)));
+    assert_eq!((slow, last), (vec![Some(Status::Ok); 8], Some(BUSY)));
 }

@@ -68,6 +68,11 @@ impl Backlog {
     pub(super) fn new(limits: &Limits) -> Self {
         Backlog(RefCell::new(WriteQueue::new(limit_waiting_bytes(limits))))
     }
+
+    pub(super) fn take_late_writes(&self, now: Nanos) -> Vec<PendingReply> {
+        let late = self.0.borrow_mut().take_late(|pace, it| pace.is_late(&it.reply, now));
+        late.into_iter().map(|client| client.reply).collect()
+    }
 }
 
 /// The writes that wait for the locks of their keys have as much.
@@ -229,10 +234,8 @@ impl<E: NodeEnv> Requests<E> {
             let Some((write, permit)) = self.backlog.0.borrow_mut().pop(env.now()) else { return };
             let HeldWrite { frame, reply: client, absorbed, .. } = write;
             let mut proxy = self.connections.open_proxy(&client.reply);
-            let max_wait =
-                self.backlog.0.borrow().pace().limit_wait(measure_timeout(&client.reply));
             let is_started = frame.len() < MIN_LARGE_BYTES
-                || env.now().since(client.reply.to.arrived) < max_wait;
+                || !self.backlog.0.borrow().pace().is_late(&client.reply, env.now());
             if is_started {
                 self.execute_held_write(&frame, &mut proxy);
             } else {

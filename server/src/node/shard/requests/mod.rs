@@ -31,12 +31,15 @@ mod write;
 
 use std::rc::Rc;
 
+use coronet_lsm::env::Nanos;
 use coronet_net::front_end::KeyOrder;
 use coronet_ring::KeyspaceId;
 
+use crate::node::counters::count;
 use crate::node::message::KeyReads;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::Context;
+use crate::node::shard::error::RequestError;
 use crate::node::shard::store::Store;
 use crate::node::{NodeEnv, ShardRequest};
 use backlog::Backlog;
@@ -101,6 +104,15 @@ impl<E: NodeEnv> Requests<E> {
     pub fn are_writes_ordered(&self) -> bool {
         self.context.replica_sets().member_count() == 1
             && !self.store.keyspaces().can_have_linearizable()
+    }
+
+    /// A request that waits for a window must be "busy" in time, however long the running ones take.
+    pub fn refuse_late_requests(&self, now: Nanos) {
+        let reads = self.reads.shared().take_late_reads(now);
+        for reply in self.backlog.take_late_writes(now).iter().chain(&reads) {
+            count(&self.context.counters().requests_shed);
+            self.connections.send_error(reply, &RequestError::overloaded());
+        }
     }
 
     pub fn execute_delegated(&self, call: ShardRequest) {

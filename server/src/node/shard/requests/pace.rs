@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use coronet_lsm::env::Nanos;
+
+use super::backlog::measure_timeout;
+use crate::node::PendingReply;
+
 /// Weight of one request in the moving average.
 const SAMPLE_WEIGHT: f64 = 1.0 / 8.0;
 
@@ -27,6 +32,10 @@ impl Pace {
     /// A request that has waited so long does not start, because it could miss its deadline.
     pub(super) fn limit_wait(&self, timeout: Duration) -> Duration {
         timeout - (3 * self.running_time).clamp(timeout / 4, timeout * 3 / 4)
+    }
+
+    pub(super) fn is_late(&self, reply: &PendingReply, now: Nanos) -> bool {
+        now.since(reply.to.arrived) >= self.limit_wait(measure_timeout(reply))
     }
 
     /// Leaves a margin, so that few requests are refused only after their wait. A slow one already

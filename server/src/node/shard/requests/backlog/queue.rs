@@ -184,6 +184,51 @@ impl<R> WriteQueue<R> {
         }
     }
 
+    /// Removes the late ones of the large writes that wait, and of the requests that these have absorbed.
+    /// A write that is removed takes all its absorbed ones along.
+    pub(super) fn take_late(&mut self, is_late: impl Fn(&Pace, &R) -> bool) -> Vec<R> {
+        let (mut late, mut removed) = (Vec::new(), Vec::new());
+        if self.waiting_bytes == 0 {
+            return late;
+        }
+        let mut check = |write: &mut HeldWrite<R>| {
+            if write.count_bytes() == 0 {
+                return false;
+            }
+            late.extend(write.absorbed.extract_if(.., |reply| is_late(&self.pace, reply)));
+            is_late(&self.pace, &write.reply)
+        };
+        removed.extend(self.series.values_mut().filter_map(|write| write.take_if(&mut check)));
+        for place in std::mem::take(&mut self.line) {
+            match place {
+                Place::Single(mut write) => match check(&mut write) {
+                    true => removed.push(write),
+                    false => self.line.push_back(Place::Single(write)),
+                },
+                next => self.line.push_back(next),
+            }
+        }
+        self.end_empty_series();
+        for write in removed {
+            self.waiting_bytes -= write.count_bytes();
+            late.extend(write.absorbed.into_iter().chain([write.reply]));
+        }
+        late
+    }
+
+    /// Ends each series that has a place, but no write for it.
+    fn end_empty_series(&mut self) {
+        for places in [&mut self.line, &mut self.small] {
+            places.retain(|place| match place {
+                Place::Next(series) if matches!(self.series.get(series), Some(None)) => {
+                    self.series.remove(series);
+                    false
+                }
+                _ => true,
+            });
+        }
+    }
+
     /// The next write that may start. The caller [returns](Self::release) its permit.
     pub(super) fn pop(&mut self, now: Nanos) -> Option<(HeldWrite<R>, Permit)> {
         // The last write may exceed the window, so that one of any size runs.
@@ -284,6 +329,27 @@ mod tests {
         assert_eq!(queue.pop(Nanos(0)).unwrap().0.reply, 9);
         running.into_iter().for_each(|(_, it)| queue.release(it, RAN, Nanos(500_000_000)));
         assert_eq!(pop_all(&mut queue, Nanos(0)).len(), 1);
+    }
+
+    #[test]
+    fn late_writes_leave_their_places_and_take_their_absorbed_ones_along() {
+        let mut queue = WriteQueue::new(128 * MIB);
+        queue.push(build_write(0, 2 * MIB, Some("running")));
+        let (_, permit) = queue.pop(Nanos(0)).unwrap();
+        let keys =
+            [Some("running"), None, None, Some("a"), Some("a"), Some("b"), Some("b"), Some("c")];
+        (1..).zip(keys).for_each(|(id, key)| queue.push(build_write(id, MIB, key)));
+        queue.push(build_write(9, 10, Some("small")));
+        let mut late = queue.take_late(|_, id| [1, 2, 5, 6, 9].contains(id));
+        late.sort_unstable();
+        assert_eq!((late, queue.waiting_bytes), (vec![1, 2, 4, 5, 6], 3 * MIB));
+        queue.release(permit, RAN, Nanos(0));
+        let mut started = Vec::new();
+        while let Some((write, permit)) = queue.pop(Nanos(0)) {
+            started.extend(write.absorbed.into_iter().chain([write.reply]));
+            queue.release(permit, RAN, Nanos(0));
+        }
+        assert_eq!((started, queue.series.len()), (vec![9, 3, 7, 8], 0));
     }
 
     #[test]

@@ -172,6 +172,14 @@ impl<E: NodeEnv> SharedReads<E> {
         .await;
     }
 
+    /// A series that loses all its requests ends when it is its turn.
+    pub fn take_late_reads(&self, now: Nanos) -> Vec<PendingReply> {
+        let (pace, mut waiting) = (self.pace.borrow(), self.waiting.borrow_mut());
+        let is_late = |member: &mut Member| pace.is_late(&member.client.reply, now);
+        let late = waiting.values_mut().flat_map(|members| members.extract_if(.., is_late));
+        late.map(|member| member.client.reply).collect()
+    }
+
     fn take_waiting(&self, series: &Series) -> Vec<Member> {
         self.waiting.borrow_mut().get_mut(series).map(std::mem::take).unwrap_or_default()
     }
