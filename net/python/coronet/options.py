@@ -22,7 +22,11 @@ class ClientOptions(TypedDict, total=False):
     connect_timeout: float | timedelta
     """Longest time to open a connection, handshakes included. Default 5."""
     attempt_timeout: float | timedelta
-    """Longest wait for one node while another could serve the request. Default 2."""
+    """Longest wait for one node while another could serve the request. Default 2.
+
+    A write from 32 KiB on gets it once more for each 512 KiB or part of them, up to half of its
+    whole timeout.
+    """
     stall_timeout: float | timedelta
     """A timeout closes the connection if it has owed a reply and been silent so long. Default 5."""
     topology_max_age: float | timedelta

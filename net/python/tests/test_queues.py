@@ -75,3 +75,17 @@ class QueueTest(ScriptedTest):
         async with asyncio.timeout(WAIT_TIMEOUT):
             for _ in range(20):
                 await self.expect_error(BusyError, client.put("k", "v", timeout=1000))
+
+    async def test_attempt_of_a_write_grows_with_its_size_up_to_half_of_its_timeout(self) -> None:
+        nodes = await self.start_cluster(2, Received.serve)
+        client = await self.connect(nodes[0], attempt_timeout=100, request_timeout=1000)
+        for size in (30_000, 40_000, 1_000_000, 4_000_000):
+            await client.put("k", bytes(size))
+        self.assertEqual([round(it.header.deadline_us / 1e8) for it in self.log], [1, 2, 3, 5])
+
+    async def test_large_write_is_not_retried_after_busy_in_the_last_half_of_the_time(self) -> None:
+        node = await self.start_node(refuse_with(ErrorCode.BUSY, 1_000_000))
+        client = await self.connect(node, attempt_timeout=500)
+        async with asyncio.timeout(WAIT_TIMEOUT):
+            for _ in range(20):
+                await self.expect_error(BusyError, client.put("k", bytes(1 << 20), timeout=1490))

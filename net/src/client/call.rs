@@ -33,6 +33,11 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// needs 100 ms to fail over to another replica.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
 
+/// A node lets writes from this size on wait for others, so their attempts get more time.
+const MIN_LARGE_BYTES: usize = 32 << 10;
+/// Such a write gets a further attempt timeout for so many bytes, or a part of them.
+const BYTES_PER_ATTEMPT_TIMEOUT: usize = 512 << 10;
+
 /// The node gets 1/8 less time than the client has, but at most this much less, so that a reply
 /// sent at its deadline still arrives in time.
 const MAX_REPLY_RESERVE: Duration = Duration::from_millis(50);
@@ -76,6 +81,8 @@ struct Call<'a> {
     deadline: Instant,
     /// A request that has only waited gives up here: with less time it would likely time out.
     latest_start: Instant,
+    /// The least time of an attempt, from when it is sent.
+    min_attempt_time: Duration,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
     /// The first attempt that may have been applied, by the servers' clock and by this client's.
@@ -175,7 +182,8 @@ impl ClientInner {
         };
         let (now, timeout) = (Instant::now(), options.timeout.unwrap_or(settings.request_timeout));
         let deadline = now + timeout;
-        let reserve = settings.attempt_timeout.min(timeout / 4);
+        let min_attempt_time = allow_for_size(request, settings).min(timeout / 2);
+        let reserve = settings.attempt_timeout.min(timeout / 4).max(min_attempt_time);
         let mut call = Call {
             target,
             request,
@@ -184,6 +192,7 @@ impl ClientInner {
             began: now,
             deadline,
             latest_start: now + (timeout - reserve),
+            min_attempt_time,
             in_doubt: false,
             first_attempt: None,
         };
@@ -405,7 +414,9 @@ impl Call<'_> {
             Err(TimedOut) => timeout_at(*deadline, turn).await,
             waited => waited,
         };
-        *deadline = self.deadline.min(*deadline + began.elapsed());
+        let now = Instant::now();
+        let extended = *deadline + now.saturating_duration_since(began);
+        *deadline = self.deadline.min(extended.max(now + self.min_attempt_time));
         let turn = waited.map_err(|TimedOut| to_timeout(link, settings, false, has_time))?;
         turn.map_err(|_| to_loss(false, true))
     }
@@ -428,6 +439,18 @@ impl Call<'_> {
             ..RequestHeader::new(self.request.op(), id)
         }
     }
+}
+
+/// The attempt timeout of a large write; zero for all other requests.
+fn allow_for_size(request: &Request<'_>, settings: &ClientBuilder) -> Duration {
+    let (Request::Put(write) | Request::Mutate(write) | Request::Restore(write)) = request else {
+        return Duration::ZERO;
+    };
+    if write.value.len() < MIN_LARGE_BYTES {
+        return Duration::ZERO;
+    }
+    let steps = write.value.len().div_ceil(BYTES_PER_ATTEMPT_TIMEOUT) as u32; // below 4 GiB
+    settings.attempt_timeout.saturating_mul(1 + steps)
 }
 
 fn to_loss(possibly_applied: bool, can_retry: bool) -> AttemptError {

@@ -44,20 +44,22 @@ async fn write_behind_a_large_one_that_the_node_does_not_read_is_not_in_doubt() 
     }
 }
 
-/// With its jitter, half of the pauses would end within the last quarter.
+/// With its jitter, about half of the pauses would end within that part: a quarter, or half for the large one.
 #[tokio::test]
-async fn busy_is_not_retried_in_the_last_quarter_of_the_time() {
+async fn busy_is_not_retried_in_the_last_part_of_the_time() {
     let node = FakeNode::start(NodeConfig::default(), |mut conn| async move {
         while let Some(request) = conn.next().await {
             conn.reply_error(&request, ErrorCode::Busy, 1_000_000).await;
         }
     })
     .await;
-    let time = Duration::from_secs(1000);
-    let builder = Client::builder().request_timeout(time).attempt_timeout(time);
-    let client = builder.connect(&node.address).await.unwrap();
-    for _ in 0..20 {
-        let result = tokio::time::timeout(Duration::from_secs(60), client.put(b"k", b"v")).await;
-        assert_eq!(result.unwrap().unwrap_err().code(), Some(ErrorCode::Busy));
+    for (value, seconds) in [(vec![7], 1000), (vec![7; 1 << 20], 1490)] {
+        let time = Duration::from_secs(seconds);
+        let builder = Client::builder().request_timeout(time).attempt_timeout(time);
+        let client = builder.connect(&node.address).await.unwrap();
+        for _ in 0..20 {
+            let put = tokio::time::timeout(Duration::from_secs(60), client.put(b"k", &value));
+            assert_eq!(put.await.unwrap().unwrap_err().code(), Some(ErrorCode::Busy));
+        }
     }
 }

@@ -73,3 +73,17 @@ async fn unresponsive_node_is_abandoned_after_the_attempt_timeout() {
     assert_eq!(first.token, second.token);
     assert!(second.is_retry());
 }
+
+#[tokio::test]
+async fn attempt_of_a_write_grows_with_its_size_up_to_half_of_its_timeout() {
+    let cluster = Cluster::start(2, |_, _| Action::Serve).await;
+    let attempt = Duration::from_secs(100);
+    let builder = Client::builder().attempt_timeout(attempt).request_timeout(10 * attempt);
+    let client = builder.connect(&cluster.nodes[0].address).await.unwrap();
+    for bytes in [30_000, 40_000, 1_000_000, 4_000_000] {
+        client.put(b"k", &vec![7; bytes]).await.unwrap();
+    }
+    let log = cluster.log.lock().unwrap();
+    let attempts = log.iter().map(|(_, write)| write.header.deadline_us.div_ceil(100_000_000));
+    assert_eq!(Vec::from_iter(attempts), [1, 2, 3, 5]);
+}

@@ -18,6 +18,10 @@ _MIN_BACKOFF = 0.005
 _MAX_BACKOFF = 0.5
 # A shorter attempt would fail on healthy nodes, which need 100 ms to turn to another replica.
 _MIN_ATTEMPT_TIME = 0.2
+# A node lets writes from this size on wait for others, so their attempts get more time.
+_MIN_LARGE_BYTES = 32 << 10
+# Such a write gets a further attempt timeout for so many bytes, or a part of them.
+_BYTES_PER_ATTEMPT_TIMEOUT = 512 << 10
 # The node gets 1/8 less time, but at most this much less, so that its reply arrives in time.
 _MAX_REPLY_RESERVE = 0.05
 # Nodes recognize a repeated write for 60 s, and the last attempt takes time.
@@ -30,6 +34,13 @@ _RANDOM = SystemRandom()
 
 def add_jitter(delay: float) -> float:
     return delay * _RANDOM.uniform(0.75, 1.25)
+
+
+def _allow_for_size(size: int, settings: ClientSettings) -> float:
+    """The attempt timeout of a large write; zero for a small one."""
+    if size < _MIN_LARGE_BYTES:
+        return 0
+    return settings.attempt_timeout * (1 + ceil(size / _BYTES_PER_ATTEMPT_TIMEOUT))
 
 
 class Failure(Enum):
@@ -78,8 +89,12 @@ class Call:
         timeout = settings.request_timeout if options.timeout is None else options.timeout
         self._began = now
         self.deadline = now + timeout
+        size = len(operation.request.body) if self.is_write else 0
+        # The least time of an attempt, from when it is sent.
+        self._min_attempt_time = min(_allow_for_size(size, settings), timeout / 2)
+        reserve = max(min(settings.attempt_timeout, timeout / 4), self._min_attempt_time)
         # A request that has only waited gives up here: with less time it would likely time out.
-        self._latest_start = self.deadline - min(settings.attempt_timeout, timeout / 4)
+        self._latest_start = self.deadline - reserve
         self._retries_left = (
             settings.max_retries if options.max_retries is None else options.max_retries
         )
@@ -123,9 +138,10 @@ class Call:
         """A node that has sent nothing since then may hang."""
         return max(self._began, now - self._attempt_timeout)
 
-    def extend_attempt(self, waited: float) -> float:
-        """Returns the attempt's deadline without the time behind other requests."""
-        self._attempt.deadline = min(self.deadline, self._attempt.deadline + waited)
+    def extend_attempt(self, waited: float, now: float) -> float:
+        """Returns the deadline of an attempt that has its turn, without the time behind others."""
+        extended = max(self._attempt.deadline + waited, now + self._min_attempt_time)
+        self._attempt.deadline = min(self.deadline, extended)
         return self._attempt.deadline
 
     def encode_attempt(

@@ -120,7 +120,7 @@ async def _take_turn(call: Call, link: Link, deadline: float, settings: ClientSe
     needs_clock = call.is_write and link.needs_clock(has_ttl=call.operation.options.ttl is not None)
     if link.has_room() and not needs_clock:
         await link.take_turn()
-        return deadline
+        return call.extend_attempt(0, monotonic())
     loop, began = asyncio.get_running_loop(), monotonic()
     is_replying = False
     timer: asyncio.TimerHandle
@@ -147,7 +147,8 @@ async def _take_turn(call: Call, link: Link, deadline: float, settings: ClientSe
         raise
     finally:
         timer.cancel()
-    return call.extend_attempt(monotonic() - began)
+    now = monotonic()
+    return call.extend_attempt(now - began, now)
 
 
 async def _run_attempt(
