@@ -223,3 +223,18 @@ impl MutateReply {
         Ok(Self { hlc: reply.hlc, result: i64::from_le_bytes(result) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn context_behind_a_large_value_does_not_double_the_buffer() {
+        let (mut body, value) = (Vec::new(), &vec![7; 1 << 20]);
+        let mut reply = GetReplyWriter::new(&mut body);
+        let (hlc, expiry) = (Hlc(1), Expiry::NEVER);
+        reply.push(ReplySibling { hlc, tombstone: false, typed: false, expiry, value });
+        reply.finish(|context| context.extend([0; 1000]));
+        assert!(body.capacity() < body.len() / 10 * 11);
+    }
+}

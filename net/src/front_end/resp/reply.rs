@@ -88,6 +88,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn large_value_does_not_double_the_buffer() {
+        let mut out = Vec::new();
+        Encoder { out: &mut out, is_resp3: false }.write_bulk(&vec![7; 1 << 20]);
+        assert!(out.capacity() < out.len() + 100);
+    }
+
+    #[test]
     fn types_of_resp3_have_a_form_in_resp2() {
         let encode = |is_resp3| {
             let mut out = Vec::new();

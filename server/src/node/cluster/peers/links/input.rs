@@ -173,3 +173,28 @@ impl PeerLinks {
         self.links.remove(&conn).map(|link| link.input).unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use coronet_lsm::env::Nanos;
+    use coronet_ring::{Epoch, Incarnation};
+
+    use super::*;
+
+    #[test]
+    fn large_frame_gets_its_buffer_at_once_but_only_from_a_known_node() {
+        let (conn, mut frame) = (ConnId(1), Vec::new());
+        let mut sender = PeerLink::new(LinkDirection::Outbound("127.0.0.1:1".to_owned()), Nanos(1));
+        sender.send_message(|into| PeerMessage::Gossip(vec![0; 5 << 20]).write(into));
+        sender.take_output(&mut frame);
+        for (node, expected_mib) in [(Some(NodeId(2)), 5), (None, 0)] {
+            let handshake = PeerHandshake::new(7, NodeId(1), Incarnation(1), Epoch(1));
+            let mut links = PeerLinks::new(handshake);
+            let mut link = PeerLink::new(LinkDirection::Inbound, Nanos(1));
+            link.node = node;
+            links.links.insert(conn, link);
+            links.receive(conn, &frame[..1000]);
+            assert_eq!(links.links[&conn].input.capacity() >> 20, expected_mib);
+        }
+    }
+}
