@@ -17,9 +17,11 @@ pub fn store_large_values(script: &Script, keys: Vec<Vec<u8>>, bytes: usize) -> 
     keys.into_iter().flat_map(String::from_utf8).collect()
 }
 
-fn expire_all(script: &Script, keys: &[String]) -> Vec<String> {
-    let expire = async |key| script.exchange_redis(0, &format!("EXPIRE {key} 1000")).await;
-    script.world.sim.block_on(join_all(keys.iter().map(expire)))
+/// Sends the commands in turn through the first `hosts` nodes.
+fn expire_all(script: &Script, keys: &[String], hosts: usize) -> Vec<String> {
+    script.world.sim.block_on(join_all(keys.iter().enumerate().map(async |(at, key)| {
+        script.exchange_redis(at % hosts, &format!("EXPIRE {key} 1000")).await
+    })))
 }
 
 fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], min_served: usize) {
@@ -32,16 +34,18 @@ fn check_served_or_busy(script: &Script, keys: &[String], replies: &[String], mi
 }
 
 /// The links carry the values of only some of the rounds in time. On the slower ones, a full window
-/// takes longer than rounds that are stuck may hold it.
+/// takes longer than rounds that are stuck may hold it. On the slowest, a leader is silent for seconds.
 #[test]
 fn short_requests_about_large_values_are_served_or_busy_and_not_applied() {
-    for (mib_per_second, count, min_served) in [(24, 180, 40), (8, 80, 12)] {
+    for (mib_per_second, count, hosts, min_served) in
+        [(24, 180, 1, 40), (12, 90, 3, 40), (8, 80, 1, 12), (6, 60, 1, 12)]
+    {
         let mut script = start("N=3", None);
         let keys = store_large_values(&script, build_keys("k", count), 1 << 20);
         let mut slow = script.world.normal_conditions;
         slow.bandwidth = Some(mib_per_second << 20);
         script.world.peer_network.set_conditions(slow);
-        let replies = expire_all(&script, &keys);
+        let replies = expire_all(&script, &keys, hosts);
         script.heal();
         check_served_or_busy(&script, &keys, &replies, min_served);
     }
@@ -57,7 +61,7 @@ fn single_replica_starts_only_the_rounds_that_it_can_finish() {
         hosts.for_each(|host| host.env.disk().set_bandwidth(NonZeroU64::new(bandwidth)));
     };
     set_bandwidth(12 << 20);
-    let replies = expire_all(&script, &keys);
+    let replies = expire_all(&script, &keys, 1);
     set_bandwidth(0);
     check_served_or_busy(&script, &keys, &replies, 12);
 }
@@ -73,7 +77,7 @@ fn rounds_on_the_largest_values_wait_for_a_slow_replica() {
     script.world.peer_network.slow_down(2, 0, 4500);
     let env = script.world.sim.node_env("clients");
     let before = env.now();
-    let replies = expire_all(&script, &keys);
+    let replies = expire_all(&script, &keys, 1);
     assert!(replies.iter().all(|reply| reply.starts_with(":1")), "{replies:?}");
     assert!(env.now().since(before) > Duration::from_millis(900));
 }

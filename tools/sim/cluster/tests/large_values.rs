@@ -49,6 +49,18 @@ fn crowd_of_new_connections_is_served_by_the_size_of_the_recent_reads() {
     assert_eq!(lengths, vec![(6 << 20).to_string(); 48]);
 }
 
+/// Each read takes longer than the usual delays of a hedge and a failover, because of the others.
+#[test]
+fn reads_that_are_slow_behind_others_ask_no_further_replica() {
+    let mut script = start("N=3", None);
+    let keys = store_on_disks(&mut script, 16, 800);
+    let measure = async |key| script.send_redis(0, &format!("STRLEN {key}")).await;
+    keys[..4].iter().for_each(|key| drop(script.world.sim.block_on(measure(key))));
+    script.world.sim.block_on(join_all(keys[4..].iter().map(measure)));
+    // The first one of the crowd has no others ahead of it.
+    assert!(sum_counter(&script, "node.hedged_reads") <= 2);
+}
+
 /// The replicas refuse most of the first wave, so the second one waits for the window.
 #[test]
 fn crowd_of_connections_with_small_replies_so_far_is_served_or_busy() {
@@ -106,6 +118,7 @@ async fn send_later(
 }
 
 /// The first write fills the window for longer than the next two have. The last one absorbs the third.
+/// Both keys belong to one core.
 #[test]
 fn writes_behind_a_slow_one_are_busy_before_their_deadlines() {
     let mut script = start("N=3", None);
@@ -113,8 +126,8 @@ fn writes_behind_a_slow_one_are_busy_before_their_deadlines() {
     let writes = [
         ("slow", 2 << 20, 0, 30_000),
         ("alone", 40 << 10, 50, 400),
-        ("hot", 40 << 10, 60, 400),
-        ("hot", 50 << 10, 70, 30_000),
+        ("slow", 40 << 10, 60, 400),
+        ("slow", 50 << 10, 70, 30_000),
     ];
     let statuses = script.world.sim.block_on(join_all(writes.map(async |it| {
         let (key, bytes, delay, timeout) = it;
@@ -124,7 +137,7 @@ fn writes_behind_a_slow_one_are_busy_before_their_deadlines() {
     assert_eq!(statuses, [Status::Ok, BUSY, BUSY, Status::Ok].map(Some));
     script.heal();
     assert!(!script.has_value(b"alone"));
-    assert_eq!(script.redis(1, "STRLEN hot"), (50 << 10).to_string());
+    assert_eq!(script.redis(1, "STRLEN slow"), (50 << 10).to_string());
 }
 
 /// The disks turn slow after the node has learned its pace, so it admits the last read.
