@@ -25,7 +25,7 @@ class ClientOptions(TypedDict, total=False):
     """Longest wait for one node while another could serve the request. Default 2.
 
     A write from 32 KiB on gets it once more for each 512 KiB or part of them, up to half of its
-    whole timeout.
+    whole timeout or of its time to live.
     """
     stall_timeout: float | timedelta
     """A timeout closes the connection if it has owed a reply and been silent so long. Default 5."""

@@ -2,10 +2,13 @@
 
 import asyncio
 import time
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
-from coronet import AsyncClient, BusyError, ErrorCode
-from coronet._core.frame import encode_request
+from coronet import AsyncClient, BusyError, ConnectError, ErrorCode
+from coronet._core.call import Call, Operation
+from coronet._core.clock import ServerClock
+from coronet._core.frame import Op, Request, encode_request
+from coronet._core.settings import ClientSettings, RequestSettings
 from coronet._io.link import Link
 
 from .fake import NodeConfig, Received, follow_script, refuse_with
@@ -81,7 +84,18 @@ class QueueTest(ScriptedTest):
         client = await self.connect(nodes[0], attempt_timeout=100, request_timeout=1000)
         for size in (30_000, 40_000, 1_000_000, 4_000_000):
             await client.put("k", bytes(size))
-        self.assertEqual([round(it.header.deadline_us / 1e8) for it in self.log], [1, 2, 3, 5])
+        await client.put("k", bytes(4_000_000), ttl=400)
+        self.assertEqual([round(it.header.deadline_us / 1e8) for it in self.log], [1, 2, 3, 5, 2])
+
+    async def test_large_write_waits_as_long_as_others_once_a_node_has_failed(self) -> None:
+        options = RequestSettings(timeout=10)
+        write = Operation(Request(Op.PUT, bytes(1 << 20)), Mock(), Mock(), options)
+        call = Call(write, ClientSettings(), ServerClock(), 0)
+        call.begin_attempt(True, 0)
+        self.assertEqual(call.limit_wait(), 5)
+        error = ConnectError("refused")
+        call.plan_retry(call.record_failure(error), error, 5)
+        self.assertEqual(call.limit_wait(), 8)
 
     async def test_large_write_is_not_retried_after_busy_in_the_last_half_of_the_time(self) -> None:
         node = await self.start_node(refuse_with(ErrorCode.BUSY, 1_000_000))

@@ -18,6 +18,7 @@ use super::layout::Layout;
 use super::link::{Link, LinkError, Replies, Turn};
 use super::node::Node;
 use super::options::{RequestOptions, TokenChoice};
+use super::patience::Patience;
 use super::stamp::Stamper;
 use super::token::TokenGenerator;
 use super::types::PutResponse;
@@ -32,11 +33,6 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Lower bound when an attempt is shortened to leave time for another node. A healthy coordinator
 /// needs 100 ms to fail over to another replica.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
-
-/// A node lets writes from this size on wait for others, so their attempts get more time.
-const MIN_LARGE_BYTES: usize = 32 << 10;
-/// Such a write gets a further attempt timeout for so many bytes, or a part of them.
-const BYTES_PER_ATTEMPT_TIMEOUT: usize = 512 << 10;
 
 /// The node gets 1/8 less time than the client has, but at most this much less, so that a reply
 /// sent at its deadline still arrives in time.
@@ -79,10 +75,7 @@ struct Call<'a> {
     token: Option<[u8; TOKEN_BYTES]>,
     began: Instant,
     deadline: Instant,
-    /// A request that has only waited gives up here: with less time it would likely time out.
-    latest_start: Instant,
-    /// The least time of an attempt, from when it is sent.
-    min_attempt_time: Duration,
+    patience: Patience,
     /// Whether an earlier attempt may have been applied.
     in_doubt: bool,
     /// The first attempt that may have been applied, by the servers' clock and by this client's.
@@ -182,8 +175,6 @@ impl ClientInner {
         };
         let (now, timeout) = (Instant::now(), options.timeout.unwrap_or(settings.request_timeout));
         let deadline = now + timeout;
-        let min_attempt_time = allow_for_size(request, settings).min(timeout / 2);
-        let reserve = settings.attempt_timeout.min(timeout / 4).max(min_attempt_time);
         let mut call = Call {
             target,
             request,
@@ -191,8 +182,7 @@ impl ClientInner {
             token,
             began: now,
             deadline,
-            latest_start: now + (timeout - reserve),
-            min_attempt_time,
+            patience: Patience::new(request, options.ttl, settings.attempt_timeout, timeout),
             in_doubt: false,
             first_attempt: None,
         };
@@ -231,6 +221,7 @@ impl ClientInner {
             let mut retry = if is_late { RetryDecision::After(Duration::ZERO) } else { retry };
             call.in_doubt |= error.possibly_applied() && !is_late;
             if retry == RetryDecision::NodeFailed {
+                call.patience.record_node_failure();
                 node.back_off(&error);
                 self.cluster.refresh_if_stale(&view, None, true);
             }
@@ -389,7 +380,11 @@ impl Call<'_> {
     }
 
     fn limit_wait(&self) -> Instant {
-        if self.in_doubt { self.compute_retry_deadline() } else { self.latest_start }
+        if self.in_doubt {
+            self.compute_retry_deadline()
+        } else {
+            self.began + self.patience.max_wait
+        }
     }
 
     /// Waits until an attempt can be sent. The time behind other requests is added to its `deadline`.
@@ -416,7 +411,7 @@ impl Call<'_> {
         };
         let now = Instant::now();
         let extended = *deadline + now.saturating_duration_since(began);
-        *deadline = self.deadline.min(extended.max(now + self.min_attempt_time));
+        *deadline = self.deadline.min(extended.max(now + self.patience.min_attempt_time));
         let turn = waited.map_err(|TimedOut| to_timeout(link, settings, false, has_time))?;
         turn.map_err(|_| to_loss(false, true))
     }
@@ -439,18 +434,6 @@ impl Call<'_> {
             ..RequestHeader::new(self.request.op(), id)
         }
     }
-}
-
-/// The attempt timeout of a large write; zero for all other requests.
-fn allow_for_size(request: &Request<'_>, settings: &ClientBuilder) -> Duration {
-    let (Request::Put(write) | Request::Mutate(write) | Request::Restore(write)) = request else {
-        return Duration::ZERO;
-    };
-    if write.value.len() < MIN_LARGE_BYTES {
-        return Duration::ZERO;
-    }
-    let steps = write.value.len().div_ceil(BYTES_PER_ATTEMPT_TIMEOUT) as u32; // below 4 GiB
-    settings.attempt_timeout.saturating_mul(1 + steps)
 }
 
 fn to_loss(possibly_applied: bool, can_retry: bool) -> AttemptError {

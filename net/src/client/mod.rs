@@ -78,6 +78,7 @@ mod multi;
 mod mutate;
 mod node;
 mod options;
+mod patience;
 mod probe;
 mod raw;
 mod region;

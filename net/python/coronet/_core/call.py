@@ -90,11 +90,13 @@ class Call:
         self._began = now
         self.deadline = now + timeout
         size = len(operation.request.body) if self.is_write else 0
+        # A retry late in the life of its value would be "too old".
+        limit = min(timeout, options.ttl or inf) / 2
         # The least time of an attempt, from when it is sent.
-        self._min_attempt_time = min(_allow_for_size(size, settings), timeout / 2)
-        reserve = max(min(settings.attempt_timeout, timeout / 4), self._min_attempt_time)
+        self._min_attempt_time = min(_allow_for_size(size, settings), limit)
+        self._usual_start = self.deadline - min(settings.attempt_timeout, timeout / 4)
         # A request that has only waited gives up here: with less time it would likely time out.
-        self._latest_start = self.deadline - reserve
+        self._latest_start = min(self._usual_start, self.deadline - self._min_attempt_time)
         self._retries_left = (
             settings.max_retries if options.max_retries is None else options.max_retries
         )
@@ -234,6 +236,9 @@ class Call:
 
     def plan_retry(self, failure: Failure, error: CoronetError, now: float) -> float:
         """Returns the delay before the next attempt, or raises the request's final error."""
+        if failure is Failure.NODE_FAILED:
+            # It may have taken half of the time, and the request must still get a turn elsewhere.
+            self._latest_start = self._usual_start
         delay = self._choose_delay(failure, error)
         last_retry_at = self.limit_wait() if failure is Failure.BUSY else self._limit_retries()
         if failure is not Failure.BUSY or self.operation.options.max_retries is not None:
