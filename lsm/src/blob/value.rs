@@ -5,13 +5,13 @@ use crate::block::{Block, BlockKey};
 use crate::env::Env;
 use crate::patch::apply_patch;
 use crate::{BlockCache, Error, Result, Seq, TableUid};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Pieces of one value that are read at the same time.
-const MAX_CONCURRENT_PIECES: usize = 4;
-/// Pieces that a read from the cache concatenates without a yield: 1 MiB, about 0.1 to 0.3 ms.
+/// Pieces of one value that are read at the same time, unless a step has more.
+const CONCURRENT_PIECES: usize = 4;
+/// Pieces that a point read concatenates without a yield: 1 MiB, about 0.1 to 0.3 ms.
 const MAX_PIECES_PER_STEP: usize = 16;
 
 pub(crate) struct BlobValue<'a, E: Env> {
@@ -108,7 +108,7 @@ impl<E: Env> BlobValue<'_, E> {
         }
     }
 
-    /// Reads and verifies the value; yields after each piece.
+    /// Reads and verifies the value; yields in between.
     pub async fn read(&self, caching: Caching<'_>) -> Result<Vec<u8>> {
         let base = self.without_patch().read_pieces(caching).await?;
         match self.handle.patch {
@@ -123,12 +123,18 @@ impl<E: Env> BlobValue<'_, E> {
         {
             return Ok(joined.entries().to_vec());
         }
+        // Few of these run at once, and on a loaded core each yield takes milliseconds. With one per
+        // piece, those that wait would miss their deadlines.
+        let is_urgent = self.is_huge() && matches!(caching, Caching::Fill(_));
+        let step = if is_urgent { MAX_PIECES_PER_STEP } else { 1 };
         let reads = self.handle.pieces().map(|range| self.file.fetch_piece(range, caching));
-        let mut pieces = stream::iter(reads).buffered(MAX_CONCURRENT_PIECES);
+        let mut pieces = stream::iter(reads).buffered(step.max(CONCURRENT_PIECES)).enumerate();
         let mut value = Vec::with_capacity(self.handle.value_bytes);
-        while let Some(piece) = pieces.try_next().await? {
-            value.extend_from_slice(self.extract_value(&piece)?);
-            self.file.env.coop().await;
+        while let Some((at, piece)) = pieces.next().await {
+            value.extend_from_slice(self.extract_value(&piece?)?);
+            if (at + 1) % step == 0 {
+                self.file.env.coop().await;
+            }
         }
         if value.len() != self.handle.value_bytes {
             let expected = self.handle.value_bytes;

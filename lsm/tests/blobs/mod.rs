@@ -18,7 +18,7 @@ use coronet_lsm::{
     CachedRead, Codec, CompactionFilter, Engine, Error, FilterDecision, KeyspaceId, Options,
     ScanOptions, ScanRange,
 };
-use coronet_sim::{Sim, SimEnv};
+use coronet_sim::{Latency, Sim, SimEnv};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -186,6 +186,21 @@ fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
         assert!(found == vec![Some(make_value(2, 2 << 20)); 8]);
         // Concurrent reads would each miss all 31 pieces.
         assert!(engine.stats().cache_misses < 2 * 31);
+    });
+}
+
+/// With four at a time, its 61 pieces would wait for the disk 16 times.
+#[test]
+fn point_read_of_a_huge_blob_waits_for_the_disk_once_per_mib() {
+    run_simulation(async |env| {
+        let options = Options { max_value_bytes: 4 << 20, ..build_options() };
+        let (engine, value) = (open_engine(env, options).await, make_value(1, 4 << 20));
+        put_entry(env, &engine, b"huge", &value).await;
+        flush_and_compact(env, &engine).await;
+        let (read, before) = (Duration::from_millis(10), env.now());
+        env.disk().set_latency(Latency { read, slow: 0, ..Latency::default() });
+        assert!(engine.get(b"huge").await.unwrap() == Some(value));
+        assert!((3 * read..12 * read).contains(&env.now().since(before)));
     });
 }
 
