@@ -33,16 +33,13 @@ use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
 use crate::node::object_view::resolve_conflict_policy;
-use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
+use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
-
-/// A large write goes to another issuing replica only after the time that it takes at 4 MB/s, too.
-const APPLIED_BYTES_PER_MICRO: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
@@ -118,9 +115,6 @@ impl<E: NodeEnv> Writes<E> {
             }
         };
         let mut write = self.parse_write(routed, context, reply)?;
-        if request.frame.len() >= MIN_LARGE_BYTES {
-            write.options.apply_timeout += request.frame.len() as u64 / APPLIED_BYTES_PER_MICRO;
-        }
         if must_bind_token(&self.context, request.header, reply) {
             write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
         }
