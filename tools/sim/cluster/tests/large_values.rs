@@ -156,13 +156,14 @@ fn read_behind_slow_ones_is_busy_before_its_deadline() {
     assert_eq!((slow, last), (vec![Some(Status::Ok); 8], Some(BUSY)));
 }
 
-/// Host 1 gets each message after 4 s. It is the first replica of some of the keys.
+/// Host 1 gets each message after 2 to 6 s. It is the first replica of some of the keys.
 #[test]
 fn large_write_leaves_a_lagging_first_replica_in_time() {
     let mut script = start("N=3", None);
     let header = RequestHeader { deadline_us: 1_500_000, ..RequestHeader::new(Op::Put, 0) };
     let (env, value) = (script.world.sim.node_env("clients"), &vec![7; 4_000_000]);
-    let failovers = build_keys("k", 8).into_iter().zip(0..).filter(|(key, number)| {
+    let failovers = (0..12).filter(|number| {
+        let key = &[*number];
         script.world.peer_network.slow_down(0, 1, 20_000);
         let (request, before) = (Request::Put(PutBody { key, context: &[], value }), env.now());
         let reply = script.call_with_token(0, &request, &header, Some(&[*number; 16]));
