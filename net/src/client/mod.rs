@@ -34,7 +34,8 @@
 //!
 //! * if it was never sent, or the node refused it before doing anything (shutdown);
 //! * if the cluster is busy: the request backs off, which does not count as a retry. It gives up
-//!   once only the attempt timeout or a quarter of its time is left, whichever is less;
+//!   once only the attempt timeout or a quarter of its time is left, whichever is less. A large
+//!   write gives up earlier, because its [attempts](ClientBuilder::attempt_timeout) are longer;
 //! * if the connection broke, the node took longer than [`ClientBuilder::attempt_timeout`], or the
 //!   outcome is in doubt, and a repetition is harmless: for every read, and for every write that
 //!   carries an idempotency token.
