@@ -11,8 +11,11 @@ use std::rc::Rc;
 
 /// Pieces of one value that are read at the same time, unless a step has more.
 const CONCURRENT_PIECES: usize = 4;
-/// Pieces that a point read concatenates without a yield: 1 MiB, about 0.1 to 0.3 ms.
-const MAX_PIECES_PER_STEP: usize = 16;
+/// Pieces that the cache joins to one block: 1 MiB, about 0.1 to 0.3 ms.
+const MAX_JOINED_PIECES: usize = 16;
+/// Pieces that a point read of a larger value concatenates without a yield: 4 MiB. Few of these run
+/// at once, and on a loaded core each yield takes as long as a turn of all other requests.
+const PIECES_PER_HUGE_STEP: usize = 64;
 
 pub(crate) struct BlobValue<'a, E: Env> {
     pub file: &'a Rc<BlobFile<E>>,
@@ -33,9 +36,9 @@ impl<E: Env> BlobValue<'_, E> {
         apply_patch(base, patch).map(|(_, value)| value).ok_or_else(unfit)
     }
 
-    /// Whether copying the value takes too long for one step.
+    /// Whether the value is too large to be joined during a lookup.
     pub fn is_huge(&self) -> bool {
-        self.handle.frames.len() > MAX_PIECES_PER_STEP
+        self.handle.frames.len() > MAX_JOINED_PIECES
     }
 
     fn piece_keys(&self) -> impl Iterator<Item = BlockKey> {
@@ -123,10 +126,8 @@ impl<E: Env> BlobValue<'_, E> {
         {
             return Ok(joined.entries().to_vec());
         }
-        // Few of these run at once, and on a loaded core each yield takes milliseconds. With one per
-        // piece, those that wait would miss their deadlines.
         let is_urgent = self.is_huge() && matches!(caching, Caching::Fill(_));
-        let step = if is_urgent { MAX_PIECES_PER_STEP } else { 1 };
+        let step = if is_urgent { PIECES_PER_HUGE_STEP } else { 1 };
         let reads = self.handle.pieces().map(|range| self.file.fetch_piece(range, caching));
         let mut pieces = stream::iter(reads).buffered(step.max(CONCURRENT_PIECES)).enumerate();
         let mut value = Vec::with_capacity(self.handle.value_bytes);

@@ -19,6 +19,7 @@ use coronet_lsm::{
     ScanOptions, ScanRange,
 };
 use coronet_sim::{Latency, Sim, SimEnv};
+use futures_util::FutureExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -189,18 +190,24 @@ fn huge_blobs_are_read_in_steps_and_few_at_a_time() {
     });
 }
 
-/// With four at a time, its 61 pieces would wait for the disk 16 times.
+/// With four at a time, its pieces would wait for the disk 15 times.
 #[test]
-fn point_read_of_a_huge_blob_waits_for_the_disk_once_per_mib() {
+fn point_read_of_4_mb_waits_for_its_pieces_together_and_copies_them_in_one_step() {
     run_simulation(async |env| {
-        let options = Options { max_value_bytes: 4 << 20, ..build_options() };
-        let (engine, value) = (open_engine(env, options).await, make_value(1, 4 << 20));
+        let options =
+            Options { max_value_bytes: 4 << 20, cache_bytes: 16 << 20, ..build_options() };
+        let (engine, value) = (open_engine(env, options).await, make_value(1, 4_000_000));
         put_entry(env, &engine, b"huge", &value).await;
         flush_and_compact(env, &engine).await;
         let (read, before) = (Duration::from_millis(10), env.now());
         env.disk().set_latency(Latency { read, slow: 0, ..Latency::default() });
-        assert!(engine.get(b"huge").await.unwrap() == Some(value));
-        assert!((3 * read..12 * read).contains(&env.now().since(before)));
+        assert!(engine.get(b"huge").await.unwrap().as_ref() == Some(&value));
+        assert!((read / 2..6 * read).contains(&env.now().since(before)));
+        // The simulation grants only half of the yields.
+        for _ in 0..10 {
+            let cached = engine.get(b"huge").now_or_never().expect("no yield");
+            assert!(cached.unwrap().as_ref() == Some(&value));
+        }
     });
 }
 
