@@ -112,7 +112,7 @@ impl Collector {
                         concerns: &concerns,
                         voters: &cluster.voters,
                         storage: &usage.list_storage(),
-                        users: status::sum_users(&cores).as_ref(),
+                        users: status::sum_users(cores.iter().map(|it| &it.users)).as_ref(),
                         rebuilding: &rebuilding.copied().collect::<Vec<_>>(),
                         history: &History::sum_cores(histories, cluster.now),
                         machine: env

@@ -36,6 +36,8 @@ pub struct CoreReport {
 #[derive(Debug, Default)]
 pub(crate) struct UsersReport {
     pub status: UsersStatus,
+    /// When the core has last got other users.
+    pub adopted_at: Nanos,
     /// The present file of users cannot be used.
     pub is_outdated: bool,
 }

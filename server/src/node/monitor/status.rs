@@ -9,7 +9,9 @@ use coronet_net::report::{
 
 use super::hot_keys::{CountedKey, MAX_REPORTED_KEYS};
 use super::slow_log::{MAX_SLOW_REQUESTS, SlowEntry};
-use super::{ClusterReport, CoreReport, Health, LargestValues, NodeUsage, RequestResult};
+use super::{
+    ClusterReport, CoreReport, Health, LargestValues, NodeUsage, RequestResult, UsersReport,
+};
 use crate::node::counters::TimedOp;
 use crate::node::to_micros;
 
@@ -49,12 +51,15 @@ pub(crate) fn summarize_reports(
     }
 }
 
-/// All cores adopt new users within one tick, so the first stands for the node.
-pub(crate) fn sum_users(cores: &[CoreReport]) -> Option<UsersStatus> {
-    let (first, others) = cores.split_first()?;
-    let mut sum = first.users.status.clone();
-    for (name, usage) in others.iter().flat_map(|core| &core.users.status.old_passwords) {
-        sum.old_passwords.entry(name.clone()).or_default().add(*usage);
+/// Each core adopts new users with its own tick. The one with the oldest stands for the node, so a
+/// change shows only when it holds for every connection.
+pub(crate) fn sum_users<'a>(cores: impl Iterator<Item = &'a UsersReport>) -> Option<UsersStatus> {
+    let mut cores = Vec::from_iter(cores);
+    cores.sort_by_key(|core| core.adopted_at);
+    let (oldest, others) = cores.split_first()?;
+    let mut sum = oldest.status.clone();
+    for (name, usage) in others.iter().flat_map(|core| &core.status.old_passwords) {
+        sum.old_passwords.entry(name.clone()).and_modify(|sum| sum.add(*usage));
     }
     Some(sum)
 }
@@ -138,4 +143,35 @@ fn combine_slow_logs(cores: &[CoreReport], cluster: &ClusterReport) -> Vec<SlowR
         requests: requests.count.into(),
     };
     entries.into_iter().take(MAX_SLOW_REQUESTS).map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use coronet_lsm::env::Nanos;
+    use coronet_net::report::PasswordUse;
+
+    use super::*;
+
+    /// `connections`: those with the old password, if the user has two.
+    fn build_report(adopted_at: u64, file: &str, connections: Option<u64>) -> UsersReport {
+        let usage =
+            connections.map(|connections| PasswordUse { connections, ..Default::default() });
+        let old_passwords = usage.map(|usage| ("shop".to_owned(), usage)).into_iter().collect();
+        let status = UsersStatus { fingerprint: Some(file.to_owned()), old_passwords };
+        UsersReport { status, adopted_at: Nanos(adopted_at), is_outdated: false }
+    }
+
+    #[test]
+    fn change_of_users_shows_once_all_cores_have_it() {
+        for (cores, expected) in [
+            ([(5, "two", Some(3)), (1, "one", None)], ("one", None)),
+            ([(5, "two", Some(3)), (6, "two", Some(4))], ("two", Some(7))),
+            ([(9, "retired", None), (6, "two", Some(4))], ("two", Some(4))),
+        ] {
+            let cores = cores.map(|(at, file, connections)| build_report(at, file, connections));
+            let sum = sum_users(cores.iter()).unwrap();
+            let connections = sum.old_passwords.get("shop").map(|usage| usage.connections);
+            assert_eq!((&*sum.fingerprint.unwrap(), connections), expected);
+        }
+    }
 }

@@ -148,8 +148,6 @@ fn password_changes_under_load_as_the_manual_says_and_no_request_fails() {
         let status =
             wait_for_status(site, 0, quote_manual("shop has two passwords on 3 of 3 nodes"));
         assert!(!status.contains("has 0 connections") && status.contains("last login"), "{status}");
-        // The status is that of one core, and the other adopts the file with its next tick.
-        wait_for_whole_round(&old_rounds);
         let _new_load = cluster.start_load(scope, new.trim(), &new_rounds);
         wait_for_whole_round(&old_rounds);
         drop(old_load);

@@ -90,7 +90,7 @@ pub(super) struct AccessControl<E> {
 impl<E: NodeEnv> AccessControl<E> {
     pub(super) fn new(env: E, node: NodeId, directory: Box<dyn UserDirectory>) -> Self {
         let mut users = KnownUsers::default();
-        users.adopt_users(directory.current_users());
+        users.adopt_users(directory.current_users(), env.now());
         AccessControl {
             env,
             node,
@@ -313,14 +313,18 @@ impl<E: NodeEnv> AccessControl<E> {
                 self.env.log(&line);
             }
         }
-        if self.users.borrow_mut().adopt_users(self.directory.current_users()) {
+        if self.users.borrow_mut().adopt_users(self.directory.current_users(), self.env.now()) {
             connections.for_each(|id, conn| self.refresh_user(connections, id, conn));
         }
     }
 
     pub(super) fn build_report(&self, connections: &ConnectionTable) -> UsersReport {
-        let status = self.users.borrow().build_status(connections, self.env.now());
-        UsersReport { status, is_outdated: self.directory.is_outdated() }
+        let users = self.users.borrow();
+        UsersReport {
+            status: users.build_status(connections, self.env.now()),
+            adopted_at: users.adopted_at(),
+            is_outdated: self.directory.is_outdated(),
+        }
     }
 
     /// Closes the connection if its user or its password was removed.

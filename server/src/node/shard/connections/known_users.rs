@@ -12,6 +12,7 @@ use crate::node::access::{User, Users, compute_fingerprint, find_entries, list_u
 #[derive(Default)]
 pub(super) struct KnownUsers {
     users: Arc<Users>,
+    adopted_at: Nanos,
     fingerprint: String,
     /// By user name.
     old_passwords: BTreeMap<String, OldPassword>,
@@ -24,7 +25,7 @@ struct OldPassword {
 
 impl KnownUsers {
     /// Returns whether these are other users than before.
-    pub(super) fn adopt_users(&mut self, users: Arc<Users>) -> bool {
+    pub(super) fn adopt_users(&mut self, users: Arc<Users>, now: Nanos) -> bool {
         if Arc::ptr_eq(&users, &self.users) {
             return false;
         }
@@ -35,8 +36,12 @@ impl KnownUsers {
         });
         self.old_passwords = old_passwords.collect();
         self.fingerprint = compute_fingerprint(&users);
-        self.users = users;
+        (self.users, self.adopted_at) = (users, now);
         true
+    }
+
+    pub(super) fn adopted_at(&self) -> Nanos {
+        self.adopted_at
     }
 
     pub(super) fn list_entries(&self, name: &str) -> Vec<Arc<User>> {
