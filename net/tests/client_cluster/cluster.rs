@@ -19,6 +19,8 @@ pub enum Action {
     /// Replies with this body.
     Reply(Vec<u8>),
     Refuse(ErrorCode),
+    /// "Busy", for so many milliseconds.
+    Postpone(u32),
     Ignore,
     Disconnect,
 }
@@ -132,6 +134,7 @@ async fn perform_action(action: Action, conn: &mut FakeConn, request: &ReceivedR
         Action::Serve => conn.reply_written(request).await,
         Action::Reply(reply) => conn.reply(request, Status::Ok, |body| body.extend(reply)).await,
         Action::Refuse(code) => conn.reply_error(request, code, 0).await,
+        Action::Postpone(millis) => conn.reply_error(request, ErrorCode::Busy, millis).await,
         Action::Ignore | Action::Disconnect => {}
     }
 }

@@ -64,6 +64,24 @@ async fn server_error_takes_precedence_over_unreachable_node() {
     assert!(!error.possibly_applied());
 }
 
+/// With its jitter, each pause ends after half of the timeout, and three of four before its last quarter.
+#[tokio::test]
+async fn large_write_waits_for_a_busy_node_beyond_half_of_its_time_if_another_has_failed() {
+    let cluster = Cluster::start(2, |_, _| Action::Postpone(1_000_000)).await;
+    cluster.nodes[1].set_config(NodeConfig { node_id: NodeId(99), ..NodeConfig::default() });
+    let (key, time) = (find_key_on(&[1, 0], 2), Duration::from_secs(1490));
+    for _ in 0..20 {
+        let builder = Client::builder().request_timeout(time).attempt_timeout(time);
+        let client = builder.connect(&cluster.nodes[0].address).await.unwrap();
+        let put = client.put(&key, &[7; 64 << 10]);
+        match tokio::time::timeout(Duration::from_secs(1), put).await {
+            Ok(result) => assert_eq!(result.unwrap_err().code(), Some(ErrorCode::Busy)),
+            Err(_still_waits) => return,
+        }
+    }
+    panic!("each write has given up");
+}
+
 /// The first coordinator may wait for a slow replica that another coordinator does not need.
 #[tokio::test]
 async fn read_that_timed_out_on_one_node_is_retried_on_another() {
