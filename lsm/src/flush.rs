@@ -323,9 +323,12 @@ impl<E: Env> TableFlush<E> {
                 Some(&tree.cache),
             )
         };
+        // On a saturated core each operation takes a turn. The WAL needs only one for the value, so
+        // a flush with more would fall behind and stall the writers.
+        let value_bytes = memtable.borrow().entry(pos).value.len();
         let handle = match try_share_blob(tree, &mut self.output, memtable, pos).await {
             Some(patched) => patched,
-            None => self.output.write_blob(tree, push_piece).await?,
+            None => self.output.write_blob(tree, value_bytes, push_piece).await?,
         };
         let kind = EntryKind::Blob;
         self.output

@@ -99,10 +99,12 @@ impl<E: Env> Output<E> {
     }
 
     /// Writes a new blob and returns its handle. `push_piece` calls [`BlobWriter::push_piece`]; it
-    /// is a closure because a memtable must not stay borrowed during a wait.
+    /// is a closure because a memtable must not stay borrowed during a wait. No write to the file is
+    /// smaller than `min_write_bytes`, except its last.
     pub async fn write_blob(
         &mut self,
         tree: &KeyspaceTree<E>,
+        min_write_bytes: usize,
         mut push_piece: impl FnMut(&mut BlobWriter<E>) -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>> {
         let writer = match &mut self.new_blobs {
@@ -111,7 +113,7 @@ impl<E: Env> Output<E> {
         };
         loop {
             let handle = push_piece(writer);
-            writer.drain(self.engine.max_io_bytes()).await?;
+            writer.drain(self.engine.max_io_bytes().max(min_write_bytes)).await?;
             tree.env.coop().await;
             if let Some(handle) = handle {
                 return Ok(handle);

@@ -311,7 +311,7 @@ impl<E: Env> StepState<'_, E> {
             None => entry.visible(Millis(0)).unwrap_or_default(),
         };
         let handle =
-            output.write_blob(tree, |writer| writer.push_piece(&entry, value, None)).await?;
+            output.write_blob(tree, 0, |writer| writer.push_piece(&entry, value, None)).await?;
         let is_warm = self.cursor.is_warm();
         output.push(EntryRef { kind: EntryKind::Blob, value: &handle, ..entry }, is_warm)?;
         output.drain().await?;

@@ -215,7 +215,7 @@ impl<E: Env> IngestedTable<E> {
         let entry = if self.output.is_large(&entry) {
             let value = entry.visible(Millis(0)).unwrap_or_default();
             let written =
-                self.output.write_blob(tree, |writer| writer.push_piece(&entry, value, None));
+                self.output.write_blob(tree, 0, |writer| writer.push_piece(&entry, value, None));
             handle = written.await?;
             EntryRef { kind: EntryKind::Blob, value: &handle, ..entry }
         } else {

@@ -32,8 +32,8 @@ const MIN_URGENT_DOUBLINGS: u32 = 3;
 /// Largest flush or compaction I/O while no point read goes to the disk, bytes: needs fewer
 /// operations per byte.
 const MAX_IO_BYTES: usize = 512 << 10;
-/// Largest flush or compaction I/O under debt, bytes. On a saturated core each operation waits for a
-/// turn of the event loop, so small ones limit compactions to 20 MB/s.
+/// Largest flush or compaction I/O under debt or with full memtables, bytes. On a saturated core each
+/// operation waits for a turn of the event loop, so small ones limit compactions to 20 MB/s.
 const MAX_URGENT_IO_BYTES: usize = 2 << 20;
 /// Halfway from the debt that starts a compaction to the debt that slows writers.
 const MIN_URGENCY_FOR_LARGE_IO: f64 = 0.5;
@@ -76,7 +76,7 @@ impl Pacer {
             let least = if self.urgency() < 1.0 { 0 } else { MIN_URGENT_DOUBLINGS };
             MAX_IO_BYTES_WITH_READS
                 << ((pressure / PRESSURE_PER_DOUBLING) as u32).clamp(least, most)
-        } else if self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
+        } else if pressure > 0.0 || self.urgency() >= MIN_URGENCY_FOR_LARGE_IO {
             MAX_URGENT_IO_BYTES
         } else {
             MAX_IO_BYTES
@@ -180,6 +180,11 @@ mod tests {
         let indebted = build_pacer(100, 8);
         indebted.record_disk_read(100, NOW);
         assert_eq!(indebted.max_io_bytes(0.0, NOW), 256 << 10);
+    }
+
+    #[test]
+    fn io_is_large_while_full_memtables_slow_writers() {
+        assert_eq!(build_pacer(100, 0).max_io_bytes(0.1, NOW), MAX_URGENT_IO_BYTES);
     }
 
     #[test]

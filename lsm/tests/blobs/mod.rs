@@ -211,6 +211,26 @@ fn point_read_of_4_mb_waits_for_its_pieces_together_and_copies_them_in_one_step(
     });
 }
 
+/// In operations of 512 KiB, it would wait for the disk 46 times.
+#[test]
+fn flush_writes_each_large_value_in_one_operation() {
+    run_simulation(async |env| {
+        let options =
+            Options { max_value_bytes: 8 << 20, memtable_bytes: 64 << 20, ..build_options() };
+        let engine = open_engine(env, options).await;
+        for n in 0..3 {
+            put_entry(env, &engine, &make_key(n), &make_value(n, 8_000_000)).await;
+        }
+        let (write, before) = (Duration::from_secs(1), env.now());
+        env.disk().set_latency(Latency { write, slow: 0, ..Latency::default() });
+        engine.flush().await.unwrap();
+        assert!((write..15 * write).contains(&env.now().since(before)));
+        for n in 0..3 {
+            assert!(engine.get(&make_key(n)).await.unwrap() == Some(make_value(n, 8_000_000)));
+        }
+    });
+}
+
 #[test]
 fn only_huge_blobs_are_refused_and_only_behind_others() {
     run_simulation(async |env| {
