@@ -10,7 +10,10 @@ use std::path::{Path, PathBuf};
 /// first holds the writes that were already accepted.
 pub const TARGET_SPARE_SEGMENTS: usize = 2;
 /// Bytes zeroed per write while a segment is prepared.
-const PREPARE_CHUNK_BYTES: usize = 1 << 20;
+pub const PREPARE_CHUNK_BYTES: usize = 1 << 20;
+/// The same while the writer waits, or uses up the spares. On a saturated core each write takes a
+/// turn, so smaller ones than those of the writer would not keep pace with it.
+pub const URGENT_CHUNK_BYTES: usize = 8 << 20;
 
 /// Spare segments kept for reuse; further ones are deleted. The prepared ones are refilled at once,
 /// and one flush may release the whole WAL: without room for both, every segment is zeroed anew.
@@ -106,12 +109,13 @@ pub async fn prepare_segment<E: Env>(
     dir: &Path,
     id: u64,
     len: u64,
+    chunk_bytes: usize,
     zeros: &Cell<AlignedBuf>,
 ) -> Result<Segment<E::File>> {
     let path = build_segment_path(dir, id);
     let file =
         env.open(&path, OpenMode::CreateNew).await.map_err(|e| Error::io("create", &path, &e))?;
-    let prepared = match fill_with_zeros(env, &file, len, zeros).await {
+    let prepared = match fill_with_zeros(env, &file, len, chunk_bytes, zeros).await {
         Ok(()) => env.sync_dir(dir).await,
         failed => failed,
     };
@@ -131,16 +135,17 @@ async fn fill_with_zeros<E: Env>(
     env: &E,
     file: &E::File,
     len: u64,
+    chunk_bytes: usize,
     zeros: &Cell<AlignedBuf>,
 ) -> std::io::Result<()> {
-    let chunk_bytes = len.min(PREPARE_CHUNK_BYTES as u64) as usize;
+    let chunk_bytes = len.min(chunk_bytes as u64) as usize;
     let mut buf = zeros.take();
-    if buf.len() < chunk_bytes {
+    if buf.len() != chunk_bytes {
         buf = AlignedBuf::zeroed(chunk_bytes);
     }
     let mut at = 0;
     while at < len {
-        buf.truncate(usize::try_from(len - at).unwrap_or(PREPARE_CHUNK_BYTES));
+        buf.truncate(usize::try_from(len - at).unwrap_or(chunk_bytes));
         let chunk = buf.len() as u64;
         let (written, returned) = file.write_at(at, buf).await;
         written?;

@@ -8,7 +8,9 @@
 //! again.
 
 use super::handle::Wal;
-use super::segments::{Segment, TARGET_SPARE_SEGMENTS, prepare_segment};
+use super::segments::{
+    PREPARE_CHUNK_BYTES, Segment, TARGET_SPARE_SEGMENTS, URGENT_CHUNK_BYTES, prepare_segment,
+};
 use super::state::{Phase, WalInner, WalState};
 use crate::env::{Env, Nanos};
 use crate::{Error, Result};
@@ -89,7 +91,12 @@ impl<E: Env> WalInner<E> {
             state.next_id += 1;
             state.next_id - 1
         };
-        let prepared = prepare_segment(&self.env, &self.dir, id, len, &self.zeros).await;
+        // The writer waits for an oversized segment.
+        let is_urgent = len > self.options.wal_segment_bytes
+            || self.state.borrow().spare_segments.len() + 1 < self.target_spares();
+        let chunk_bytes = if is_urgent { URGENT_CHUNK_BYTES } else { PREPARE_CHUNK_BYTES };
+        let prepared =
+            prepare_segment(&self.env, &self.dir, id, len, chunk_bytes, &self.zeros).await;
         if prepared.is_ok() {
             self.stats.update(|stats| stats.wal_preallocated_bytes += len);
         }

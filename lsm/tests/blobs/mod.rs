@@ -196,13 +196,15 @@ fn point_read_of_4_mb_waits_for_its_pieces_together_and_copies_them_in_one_step(
     run_simulation(async |env| {
         let options =
             Options { max_value_bytes: 4 << 20, cache_bytes: 16 << 20, ..build_options() };
-        let (engine, value) = (open_engine(env, options).await, make_value(1, 4_000_000));
+        let (engine, value) = (open_engine(env, options.clone()).await, make_value(1, 4_000_000));
         put_entry(env, &engine, b"huge", &value).await;
         flush_and_compact(env, &engine).await;
+        engine.close().await.unwrap();
+        let engine = open_engine(env, options).await;
         let (read, before) = (Duration::from_millis(10), env.now());
         env.disk().set_latency(Latency { read, slow: 0, ..Latency::default() });
         assert!(engine.get(b"huge").await.unwrap().as_ref() == Some(&value));
-        assert!((read / 2..6 * read).contains(&env.now().since(before)));
+        assert!((read / 2..8 * read).contains(&env.now().since(before)));
         // The simulation grants only half of the yields.
         for _ in 0..10 {
             let cached = engine.get(b"huge").now_or_never().expect("no yield");

@@ -9,7 +9,7 @@ use coronet_lsm::{
     CachedRead, CompactionFilter, Engine, Error, FilterDecision, Options, ScanRange, SyncMode,
     WriteBatch,
 };
-use coronet_sim::Sim;
+use coronet_sim::{Latency, Sim};
 use engine_support::{
     DIR, collect_entries, delete_key, list_files, make_key, make_value, open_engine, put_entry,
 };
@@ -322,6 +322,31 @@ fn write_is_accepted_while_a_large_batch_takes_a_spare_segment() {
         batch.put(b"next", &make_value(3, 4_000));
         engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
         large.await.unwrap();
+    });
+}
+
+/// As on a saturated core, each write takes the same time, whatever its size.
+#[test]
+fn new_segments_keep_pace_with_full_commit_groups() {
+    let sim = Sim::new(14);
+    let env = sim.node_env("a");
+    sim.block_on(async {
+        let options = Options { wal_segment_bytes: 16 << 20, ..Options::default() };
+        let engine = open_engine(&env, options).await;
+        env.sleep(Duration::from_secs(1)).await;
+        let write = Duration::from_millis(50);
+        env.disk().set_latency(Latency { write, slow: 0, ..Latency::default() });
+        let mut batch = WriteBatch::new();
+        batch.put(b"k", &vec![7; 4_000_000]);
+        for _ in 0..40 {
+            engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
+        }
+        assert!(engine.stats().wal_preallocated_bytes >= 160 << 20);
+        env.sleep(Duration::from_secs(60)).await;
+        (0..4).for_each(|n| batch.put(&make_key(n), &vec![7; 4_000_000]));
+        let before = env.now();
+        engine.write(&batch, SyncMode::Durable).unwrap().await.unwrap();
+        assert!(env.now().since(before) < 12 * write, "a batch with a segment of its own");
     });
 }
 
