@@ -9,7 +9,7 @@
 //! After a mutation the replicas get a delta, and the whole object only if they lack its base.
 //!
 //! A busy replica gets the object again after a backoff while the quorum needs it, otherwise a
-//! hint.
+//! hint. Likewise, a second step goes to busy replicas again: its write can no longer be refused.
 //!
 //! While a partition moves it has two sets of replicas. The write goes to all of them and needs W
 //! acknowledgments from each set, so that it survives whichever set serves reads next. A sloppy
@@ -162,7 +162,10 @@ impl PutCoordinator {
             Reply::Refused(ReplicaError::Busy)
                 if self.applied.is_some() && !self.phase.has_replied() =>
             {
-                self.postpone_merge(at, now);
+                self.postpone_request(at, now);
+            }
+            Reply::Refused(ReplicaError::Busy) if self.can_repeat_second_step(at) => {
+                self.postpone_second_step(at, now, effects);
             }
             Reply::Refused(ReplicaError::Busy) if self.needs_busy_issuer(at) => {
                 self.was_busy = true;
@@ -192,10 +195,10 @@ impl PutCoordinator {
         self.advance_request(now, effects);
     }
 
-    fn postpone_merge(&mut self, at: usize, now: Micros) {
+    fn postpone_request(&mut self, at: usize, now: Micros) {
         if self.slots[at].state == SlotState::Pending {
             self.slots[at].state = SlotState::Busy;
-            let bytes = self.applied.as_ref().map_or(0, |applied| applied.object.len() as u64);
+            let bytes = self.find_object().map_or(0, |object| object.len() as u64);
             let backoff = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
             self.busy_retry_at = now.saturating_add(backoff.max(bytes / RESENT_BYTES_PER_MICRO));
         }
@@ -243,7 +246,7 @@ impl PutCoordinator {
         }
         if now >= self.busy_retry_at && self.slots.has_state(SlotState::is_busy) {
             self.busy_retries += 1;
-            self.retry_busy_replicas(effects);
+            self.retry_busy_replicas(now, effects);
             self.advance_request(now, effects);
         }
     }
@@ -301,8 +304,8 @@ impl PutCoordinator {
         }
     }
 
-    /// Sends the object again, or leaves hints once the client has its reply.
-    fn retry_busy_replicas(&mut self, effects: &mut Vec<Effect>) {
+    /// Sends the object or the second step again, or leaves hints once the client has its reply.
+    fn retry_busy_replicas(&mut self, now: Micros, effects: &mut Vec<Effect>) {
         for at in 0..self.slots.len() {
             if self.slots[at].state != SlotState::Busy {
                 continue;
@@ -310,9 +313,14 @@ impl PutCoordinator {
             if self.phase.has_replied() {
                 self.slots[at].state = SlotState::Failed;
                 self.send_hint(at, effects);
-            } else {
+            } else if self.applied.is_some() {
                 self.send_merge(at, effects);
+            } else {
+                self.slots[at].state = SlotState::Unsent;
             }
+        }
+        if self.applied.is_none() && !self.is_apply_pending() && !self.phase.has_replied() {
+            self.send_apply(now, effects);
         }
     }
 
@@ -446,9 +454,13 @@ impl PutCoordinator {
         }
     }
 
+    /// The latest object that has the write.
+    fn find_object(&self) -> Option<&Vec<u8>> {
+        self.applied.as_ref().map(|applied| &applied.object).or(self.first_object.as_ref())
+    }
+
     fn send_hint(&self, at: usize, effects: &mut Vec<Effect>) {
-        let applied = self.applied.as_ref().map(|applied| &applied.object);
-        if let Some(object) = applied.or(self.first_object.as_ref()) {
+        if let Some(object) = self.find_object() {
             let target = self.slots[at].replica.node;
             effects.push(Effect::Hint { target, object: object.clone() });
         }

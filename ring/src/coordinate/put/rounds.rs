@@ -215,6 +215,27 @@ impl PutCoordinator {
         true
     }
 
+    /// Whether a node that has answered "busy" may get the second step later. If it owes a further
+    /// response, it may still be executing that step.
+    pub(super) fn can_repeat_second_step(&self, at: usize) -> bool {
+        matches!(self.round, Round::SecondStep { .. })
+            && !self.phase.has_replied()
+            && !self.slots[at].is_in_doubt()
+    }
+
+    /// Tries the next node. One that was not asked has refused the object of the first step.
+    pub(super) fn postpone_second_step(
+        &mut self,
+        at: usize,
+        now: Micros,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.slots[at].state.is_pending() {
+            self.postpone_request(at, now);
+            self.send_apply(now, effects);
+        }
+    }
+
     /// Starts the second step of a write that has its acknowledgments, if it needs one.
     pub(super) fn start_second_step(&mut self, now: Micros, effects: &mut Vec<Effect>) -> bool {
         let Some(applied) = &self.applied else { return false };

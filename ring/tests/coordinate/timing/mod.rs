@@ -2,6 +2,7 @@
 
 mod first_round;
 mod reads;
+mod second_step;
 mod split_listing;
 
 use coronet_ring::causality::resolve::Conflicts;

@@ -1,0 +1,72 @@
+//! The second step of a blind write beside busy replicas.
+
+use coronet_ring::causality::second_step::FirstStep;
+use coronet_ring::causality::update::{Change, apply};
+use coronet_ring::coordinate::preface::Note;
+use coronet_ring::rpc::{AppliedWrite, Reply, WriteResult};
+
+use super::*;
+
+const BUSY: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+
+fn build_step(is_second_step: bool) -> ReplicaResponse {
+    let change = Change { value: Some(b"v"), replace: true, ..Change::default() };
+    let mut object = Vec::new();
+    let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
+    let first_step = FirstStep::describe(&change, &applied).unwrap();
+    let build_note = if is_second_step { Note::after_second_step } else { Note::after_first_step };
+    let note = Some(build_note(first_step).into());
+    let result = WriteResult::Context(vec![1]);
+    let write = AppliedWrite { object, delta: None, note, result, hlc: Hlc(1), siblings: 1 };
+    Reply::Applied { write, is_stored: true }.encode()
+}
+
+/// Node 1 has got the second step. Node 3 has not answered the first.
+fn start_second_step(effects: &mut Vec<Effect>) -> PutCoordinator {
+    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, effects);
+    put.on_response(NodeId(1), build_step(false), 1, effects);
+    put.on_response(NodeId(2), Reply::Report(encode_object(7)).encode(), 1, effects);
+    put.on_response(NodeId(2), ReplicaResponse::Stored, 1, effects);
+    assert_eq!(take_sent(effects), (vec![1, 2, 3, 1], None));
+    put
+}
+
+fn refuse_on_all_replicas(put: &mut PutCoordinator, now: u64, effects: &mut Vec<Effect>) {
+    for (node, next) in [(1, vec![2]), (2, vec![3]), (3, vec![])] {
+        put.on_response(NodeId(node), BUSY, now, effects);
+        assert_eq!(take_sent(effects), (next, None));
+    }
+}
+
+#[test]
+fn second_step_that_all_replicas_refuse_as_busy_succeeds_later() {
+    let effects = &mut Vec::new();
+    let mut put = start_second_step(effects);
+    put.on_response(NodeId(3), BUSY, 2, effects);
+    refuse_on_all_replicas(&mut put, 2, effects);
+    let now = put.next_tick().unwrap();
+    put.tick(now, effects);
+    assert_eq!(take_sent(effects), (vec![1], None));
+    put.on_response(NodeId(1), build_step(true), now, effects);
+    assert_eq!(take_sent(effects), (vec![2, 3], None));
+    put.on_response(NodeId(3), ReplicaResponse::Stored, now, effects);
+    assert!(matches!(take_sent(effects).1, Some(RequestOutcome::Written { .. })));
+}
+
+#[test]
+fn second_step_that_is_refused_until_its_deadline_is_in_doubt_and_leaves_hints() {
+    let effects = &mut Vec::new();
+    let mut put = start_second_step(effects);
+    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    let mut now = 2;
+    while now < DEADLINE {
+        take_sent(effects);
+        refuse_on_all_replicas(&mut put, now, effects);
+        now = put.next_tick().unwrap();
+        put.tick(now, effects);
+    }
+    assert_eq!(effects.iter().filter(|it| matches!(it, Effect::Hint { .. })).count(), 3);
+    let reply = take_sent(effects).1;
+    assert!(matches!(reply, Some(RequestOutcome::Failed(CoordinationError::InDoubt { .. }))));
+}
