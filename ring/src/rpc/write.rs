@@ -46,6 +46,10 @@ impl Copies {
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
+
+    pub(crate) fn count_bytes(&self) -> usize {
+        self.ranges.iter().map(Range::len).sum()
+    }
 }
 
 impl<'a> FromIterator<&'a [u8]> for Copies {

@@ -198,7 +198,10 @@ impl PutCoordinator {
     fn postpone_request(&mut self, at: usize, now: Micros) {
         if self.slots[at].state == SlotState::Pending {
             self.slots[at].state = SlotState::Busy;
-            let bytes = self.find_object().map_or(0, |object| object.len() as u64);
+            let bytes = match &self.applied {
+                Some(applied) => applied.object.len() as u64,
+                None => self.preface.copies.count_bytes() as u64,
+            };
             let backoff = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
             self.busy_retry_at = now.saturating_add(backoff.max(bytes / RESENT_BYTES_PER_MICRO));
         }
@@ -319,9 +322,7 @@ impl PutCoordinator {
                 self.slots[at].state = SlotState::Unsent;
             }
         }
-        if self.applied.is_none() && !self.is_apply_pending() && !self.phase.has_replied() {
-            self.send_apply(now, effects);
-        }
+        self.resume_second_step(now, effects);
     }
 
     /// Sends the client's write to the first node that has not received it, replicas before
@@ -435,6 +436,7 @@ impl PutCoordinator {
             return;
         }
         let had_apply = self.applied.is_none() && self.slots[at].state == SlotState::Pending;
+        let was_postponed = self.slots[at].state.is_busy();
         self.maybe_applied |= had_apply && is_unreachable;
         self.slots.assign_fallback(at);
         if self.applied.is_some() {
@@ -451,16 +453,14 @@ impl PutCoordinator {
             let error = self.build_in_doubt_error();
             self.fail_request(error, effects);
             self.finish_request(effects);
+        } else if was_postponed && !self.slots.has_state(SlotState::is_busy) {
+            self.resume_second_step(now, effects);
         }
     }
 
-    /// The latest object that has the write.
-    fn find_object(&self) -> Option<&Vec<u8>> {
-        self.applied.as_ref().map(|applied| &applied.object).or(self.first_object.as_ref())
-    }
-
     fn send_hint(&self, at: usize, effects: &mut Vec<Effect>) {
-        if let Some(object) = self.find_object() {
+        let applied = self.applied.as_ref().map(|applied| &applied.object);
+        if let Some(object) = applied.or(self.first_object.as_ref()) {
             let target = self.slots[at].replica.node;
             effects.push(Effect::Hint { target, object: object.clone() });
         }

@@ -223,15 +223,30 @@ impl PutCoordinator {
             && !self.slots[at].is_in_doubt()
     }
 
-    /// Tries the next node. One that was not asked has refused the object of the first step.
+    /// Tries the next node, unless that owes a response: it may hang.
     pub(super) fn postpone_second_step(
         &mut self,
         at: usize,
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
+        // Otherwise the node has refused the object of the first step.
         if self.slots[at].state.is_pending() {
             self.postpone_request(at, now);
+            if self.slots.find_unsent().is_none_or(|next| !self.slots[next].is_in_doubt()) {
+                self.send_apply(now, effects);
+            }
+        }
+    }
+
+    /// Sends a postponed second step again, unless a node may still be about to apply it.
+    pub(super) fn resume_second_step(&mut self, now: Micros, effects: &mut Vec<Effect>) {
+        if self.applied.is_some() || self.phase.has_replied() {
+            return;
+        }
+        // No failover is planned after one that has found all other nodes busy.
+        let is_overdue = self.can_retry_apply() && self.apply_deadline >= self.options.deadline;
+        if is_overdue || !self.is_apply_pending() {
             self.send_apply(now, effects);
         }
     }

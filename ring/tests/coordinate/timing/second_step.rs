@@ -7,10 +7,12 @@ use coronet_ring::rpc::{AppliedWrite, Reply, WriteResult};
 
 use super::*;
 
+const APPLY_TIMEOUT: u64 = DEADLINE / 4;
 const BUSY: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
 
 fn build_step(is_second_step: bool) -> ReplicaResponse {
-    let change = Change { value: Some(b"v"), replace: true, ..Change::default() };
+    let change =
+        Change { value: Some(b"v"), token: Some(&[1; 16]), replace: true, ..Change::default() };
     let mut object = Vec::new();
     let applied = apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
     let first_step = FirstStep::describe(&change, &applied).unwrap();
@@ -23,10 +25,16 @@ fn build_step(is_second_step: bool) -> ReplicaResponse {
 
 /// Node 1 has got the second step. Node 3 has not answered the first.
 fn start_second_step(effects: &mut Vec<Effect>) -> PutCoordinator {
-    let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
-    let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, effects);
+    start_with_report(1, effects)
+}
+
+/// There are two fallbacks.
+fn start_with_report(bytes: usize, effects: &mut Vec<Effect>) -> PutCoordinator {
+    let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Sloppy);
+    request.options.apply_timeout = APPLY_TIMEOUT;
+    let mut put = PutCoordinator::start(request, &build_replica_set(3, 2), 0, effects);
     put.on_response(NodeId(1), build_step(false), 1, effects);
-    put.on_response(NodeId(2), Reply::Report(encode_object(7)).encode(), 1, effects);
+    put.on_response(NodeId(2), Reply::Report(encode_sized_object(7, bytes)).encode(), 1, effects);
     put.on_response(NodeId(2), ReplicaResponse::Stored, 1, effects);
     assert_eq!(take_sent(effects), (vec![1, 2, 3, 1], None));
     put
@@ -69,4 +77,47 @@ fn second_step_that_is_refused_until_its_deadline_is_in_doubt_and_leaves_hints()
     assert_eq!(effects.iter().filter(|it| matches!(it, Effect::Hint { .. })).count(), 3);
     let reply = take_sent(effects).1;
     assert!(matches!(reply, Some(RequestOutcome::Failed(CoordinationError::InDoubt { .. }))));
+}
+
+fn tick(put: &mut PutCoordinator, effects: &mut Vec<Effect>) -> (u64, Vec<u128>) {
+    let now = put.next_tick().unwrap();
+    put.tick(now, effects);
+    (now, take_sent(effects).0)
+}
+
+#[test]
+fn second_step_avoids_a_replica_that_owes_a_response_and_pauses_for_all_its_bytes() {
+    let effects = &mut Vec::new();
+    let mut put = start_with_report(400_000, effects);
+    put.on_response(NodeId(1), BUSY, 2, effects);
+    put.on_response(NodeId(2), BUSY, 2, effects);
+    assert_eq!(take_sent(effects), (vec![2], None));
+    let (now, sent) = tick(&mut put, effects);
+    assert_eq!((now / 1000, sent), (20, vec![1]));
+}
+
+#[test]
+fn second_step_returns_to_busy_replicas_while_another_hangs() {
+    let effects = &mut Vec::new();
+    let mut put = start_second_step(effects);
+    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    [1, 2].into_iter().for_each(|node| put.on_response(NodeId(node), BUSY, 2, effects));
+    assert_eq!(take_sent(effects), (vec![2, 3], None));
+    assert_eq!(tick(&mut put, effects).1, []);
+    for _ in 0..2 {
+        let (now, sent) = tick(&mut put, effects);
+        assert_eq!(sent, [1]);
+        [1, 2].into_iter().for_each(|node| put.on_response(NodeId(node), BUSY, now, effects));
+        assert_eq!(take_sent(effects), (vec![2], None));
+    }
+}
+
+#[test]
+fn second_step_goes_to_a_fallback_once_all_busy_replicas_have_failed() {
+    let effects = &mut Vec::new();
+    let mut put = start_second_step(effects);
+    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    refuse_on_all_replicas(&mut put, 2, effects);
+    (1..=3).for_each(|node| put.on_failed(NodeId(node), 3, effects));
+    assert_eq!(take_sent(effects), (vec![4], None));
 }
