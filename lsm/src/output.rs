@@ -99,8 +99,8 @@ impl<E: Env> Output<E> {
     }
 
     /// Writes a new blob and returns its handle. `push_piece` calls [`BlobWriter::push_piece`]; it
-    /// is a closure because a memtable must not stay borrowed during a wait. No write to the file is
-    /// smaller than `min_write_bytes`, except its last.
+    /// is a closure because a memtable must not stay borrowed during a wait. The buffer is written
+    /// only once it has `min_write_bytes`.
     pub async fn write_blob(
         &mut self,
         tree: &KeyspaceTree<E>,

@@ -102,8 +102,8 @@ impl<F: File> ActiveSegment<F> {
     }
 }
 
-/// Creates a segment of `len` zero bytes, synced together with its name. `zeros` retains the
-/// buffer for the next one.
+/// Creates a segment of `len` zero bytes, synced together with its name. `zeros` retains a
+/// small buffer for the next one.
 pub async fn prepare_segment<E: Env>(
     env: &E,
     dir: &Path,
@@ -140,7 +140,7 @@ async fn fill_with_zeros<E: Env>(
 ) -> std::io::Result<()> {
     let chunk_bytes = len.min(chunk_bytes as u64) as usize;
     let mut buf = zeros.take();
-    if buf.len() != chunk_bytes {
+    if buf.len() < chunk_bytes {
         buf = AlignedBuf::zeroed(chunk_bytes);
     }
     let mut at = 0;
@@ -153,7 +153,9 @@ async fn fill_with_zeros<E: Env>(
         at += chunk;
         env.coop().await;
     }
-    zeros.set(buf);
+    if chunk_bytes <= PREPARE_CHUNK_BYTES {
+        zeros.set(buf);
+    }
     file.sync().await
 }
 
