@@ -6,7 +6,8 @@
 The writes are of a KIND: plain, linearizable (plain ones in such a keyspace) or conditional, on one key or many.
 The nodes share one CPU, and the generator has another. A row also fails if a write ends otherwise than served or
 "busy", or if the generator is too slow for the load. DIR (target/release) has coronetd and coronet. Needs root, for
-the cgroups. Environment variable: PORT (16020). Takes about 8 minutes per size.
+the cgroups. Environment variables: PORT (16020), QUOTA (15, percent of a CPU per node with values up to 64 KiB).
+Takes about 8 minutes per size.
 """
 
 import contextlib
@@ -30,7 +31,7 @@ SIZES = [100, 65_536, 1_000_000, 4_000_000]
 # With values up to this size, each node gets a percentage of a CPU. One generator could not offer ten times their
 # peak otherwise, and on a virtual machine a busy generator takes time from the nodes' CPU.
 MAX_LIMITED_BYTES = 65_536
-QUOTA_PERCENT = 15
+QUOTA_PERCENT = int(os.environ.get("QUOTA", "15"))
 QUOTA_PERIOD_MICROS = 20_000
 KINDS = ["plain", "linearizable", "conditional"]
 MANY_KEYS = 100_000
