@@ -120,12 +120,13 @@ fn waiting_transactions_share_their_rounds_and_each_gets_its_own_number() {
     }
 }
 
-/// The first transaction waits for a slow promise, while a plain write passes it.
+/// The first transaction waits for a slow promise, while a plain write passes it. That happens for about
+/// one key in ten.
 #[test]
 fn operation_joins_no_round_that_has_begun() {
     check_trap("N=3", Bug::RiderJoinsLate, |script| {
         [0, 1].into_iter().for_each(|to| script.world.peer_network.slow_down(2, to, 40));
-        (0..12).all(|key| {
+        (0..150).all(|key| {
             script.redis(0, &format!("SET {key} old"));
             script.world.run_for(Duration::from_millis(100));
             let (first, last) = (format!("SET {key} x IFEQ none"), format!("SET {key} x NX GET"));
