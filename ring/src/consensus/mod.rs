@@ -63,7 +63,7 @@ pub use operation::{Operation, PlainRules, Verdict, Write, Written};
 pub use promises::Promises;
 pub use proposer::Proposer;
 #[doc(hidden)]
-pub use proposer::{Succession, find_leader};
+pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
 #[doc(hidden)]
 pub use record::RecordValue;
 pub use register::{Ballot, Content, Register};

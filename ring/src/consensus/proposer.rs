@@ -28,9 +28,10 @@ use crate::{Cycle, NodeId};
 
 /// Longest wait for a leader before the next one gets the operation.
 const FORWARD_TIMEOUT: Micros = 1_000_000;
-/// A leader returns an operation as "busy" after this wait, so that it does not look stuck, unless
-/// it has [extended](Proposer::extend_wait) the wait.
-const QUEUE_TIMEOUT: Micros = 400_000;
+/// A leader that sends no notices for so long must [end the wait](Proposer::end_wait) of forwarded
+/// operations, so that it does not look stuck.
+#[doc(hidden)]
+pub const QUEUE_TIMEOUT: Micros = 400_000;
 /// Of the first round; doubles with each timeout.
 const ROUND_TIMEOUT: Micros = 500_000;
 /// Both timeouts grow by the time that the value takes at 4 MB/s.
@@ -143,12 +144,13 @@ impl Proposer {
         matches!(self.phase, Phase::Routing)
     }
 
-    /// The node that has forwarded the operation has learned that it still waits.
+    /// Returns whether the operation is queued. The next tick then refuses it as "busy".
     #[doc(hidden)]
-    pub fn extend_wait(&mut self, now: Micros) {
-        if matches!(self.phase, Phase::Queued | Phase::Riding) {
-            self.wakes_at = self.latest_start.min(now + QUEUE_TIMEOUT);
+    pub fn end_wait(&mut self) -> bool {
+        if self.is_queued() {
+            self.wakes_at = 0;
         }
+        self.is_queued()
     }
 
     /// Whether the current step lacks the response of this node.

@@ -375,12 +375,27 @@ fn forwarded_operation_is_busy_after_half_of_its_time_or_if_it_comes_too_late() 
             while let Some(next) = proposer.next_tick() {
                 world.now = next.max(arrival);
                 proposer.tick(world, &mut effects);
-                proposer.extend_wait(world.now);
             }
             let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
             assert_eq!((world.now, &effects[0]), (refusal, &Effect::Reply(busy)));
         });
     }
+}
+
+#[test]
+fn end_of_the_wait_refuses_only_an_operation_that_is_queued() {
+    with_proposer(|running, world| {
+        let effects = &mut Vec::new();
+        assert!(!running.end_wait());
+        running.tick(world, effects);
+        let mut queued = Proposer::new(b"key".to_vec(), Operation::default(), true, 10_000_000);
+        queued.tick(world, effects);
+        assert_eq!((queued.next_tick(), effects.len()), (Some(5_000_000), 0));
+        assert!(queued.end_wait());
+        queued.tick(world, effects);
+        let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+        assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
+    });
 }
 
 #[test]

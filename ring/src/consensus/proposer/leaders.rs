@@ -31,7 +31,7 @@ impl Proposer {
         self.latest_start = latest_start;
         (self.phase, self.wakes_at) = match leader {
             _ if world.now >= self.deadline => return self.give_up(world, effects),
-            _ if self.is_inbound => (Phase::Queued, latest_start.min(world.now + QUEUE_TIMEOUT)),
+            _ if self.is_inbound => (Phase::Queued, latest_start),
             None => return self.give_up(world, effects),
             Some(leader) if leader == world.me => (Phase::Queued, latest_start),
             Some(_) if can_bypass && world.replicas.is_serving(world.me) => {

@@ -20,9 +20,9 @@ use coronet_ring::upgrade::ClusterVersion;
 use super::Coordination;
 use super::explain::ExplainedTurn;
 use super::fast::Slot;
+use super::forwarders::Forwarder;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Coordinator, Input, RequestInfo};
-use super::turns::Forwarder;
 use crate::node::message::{ConsensusRequest, CoordinatedRequest, DataBatch, Operation, ReplyTo};
 use crate::node::replica_sets::KeyspacePlacement;
 use crate::node::{NodeEnv, to_micros};
@@ -103,7 +103,10 @@ impl<E: NodeEnv> Coordination<E> {
             let is_inquiry = operation.write.is_none()
                 && !operation.is_sweep
                 && self.replica_sets.is_write_target(forwarder.node, leaf, replication);
-            self.turns.add_forwarder(id, forwarder, is_inquiry);
+            if is_inquiry {
+                self.turns.add_inquiry(id);
+            }
+            self.forwarders.add(id, forwarder, to_micros(self.env.now()));
         }
         let proposer = Proposer::new(key, operation, forwarder.is_some(), deadline);
         self.requests.insert(id, info, Coordinator::Consensus(proposer), bytes);

@@ -15,10 +15,11 @@ use coronet_ring::upgrade::ClusterVersion;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
+use super::forwarders::Forwarder;
 use super::pending_rpc::RpcPurpose;
 use super::requests::{Cue, Input, RequestInfo};
 use super::rpc::OutgoingRequest;
-use super::turns::{Forwarder, Leaf};
+use super::turns::Leaf;
 use crate::node::cluster::peers::limit_response;
 use crate::node::message::ReplyTo;
 use crate::node::replica_sets::KeyspacePlacement;
@@ -128,16 +129,24 @@ impl<E: NodeEnv> Coordination<E> {
         self.turns.leave(leaf, id, succession, (to_micros(self.env.now()), self.env.random()));
     }
 
-    /// Lets the operations of other nodes retain their places in a long queue.
-    pub(super) fn notify_forwarders(&mut self) {
-        if self.replica_sets.cluster_version() < ClusterVersion::THIRD {
-            return;
-        }
+    pub(super) fn tick_forwarders(&mut self) {
         let now = to_micros(self.env.now());
-        for (id, Forwarder { lane, node, rpc_id }) in self.turns.list_due_notices(now) {
-            self.requests.find_proposer_mut(id).into_iter().for_each(|it| it.extend_wait(now));
-            let response = Reply::Waiting.encode();
-            self.lanes[lane].links_mut().send(node, &PeerMessage::Response { rpc_id, response });
+        let has_notices = self.replica_sets.cluster_version() >= ClusterVersion::THIRD;
+        if has_notices && self.turns.is_advancing(now) {
+            for Forwarder { lane, node, rpc_id } in self.forwarders.take_due_notices(now) {
+                let notice = PeerMessage::Response { rpc_id, response: Reply::Waiting.encode() };
+                self.lanes[lane].links_mut().send(node, &notice);
+            }
+        }
+        self.refuse_queued(self.forwarders.list_overdue(now));
+    }
+
+    /// Ends those of the operations that still wait for their turn, as "busy".
+    pub(super) fn refuse_queued(&mut self, ids: Vec<u64>) {
+        for id in ids {
+            if self.requests.find_proposer_mut(id).is_some_and(Proposer::end_wait) {
+                self.handle_input(id, Input::Tick);
+            }
         }
     }
 
@@ -225,8 +234,10 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn reply_to_client(&mut self, id: u64, outcome: RequestOutcome) {
         if let Some(reply_to) = self.requests.take_reply_address(id) {
-            self.send_outcome(reply_to, outcome);
-        } else if let Some(Forwarder { lane, node, rpc_id }) = self.turns.take_forwarder(id) {
+            return self.send_outcome(reply_to, outcome);
+        }
+        self.turns.remove_inquiry(id);
+        if let Some(Forwarder { lane, node, rpc_id }) = self.forwarders.take(id) {
             let links = self.lanes[lane].links_mut();
             let response = match Reply::encode_outcome(outcome) {
                 refusal @ ReplicaResponse::Refused(_) => refusal,

@@ -11,7 +11,8 @@
 //! in total or 64 MiB without a reply, a request is refused as "busy", and so is a read whose
 //! copies exceed the 512 MiB. [`admission`] checks the requests of other nodes. Healthy requests
 //! need no coordinator: they take the [`fast`] path. The proposers of conditional operations
-//! wait for their [`turns`] and for the [`round_window`], or ride with one that has both.
+//! wait for their [`turns`] and for the [`round_window`], or ride with one that has both. The
+//! [`forwarders`] of such operations learn whether these still wait.
 //!
 //! Guarantees: a client request gets one outcome. Only the node that got a request can respond to
 //! it. An RPC of a background job ends with its response, its timeout or its link. Coordination
@@ -24,6 +25,7 @@ mod departure;
 mod effects;
 mod explain;
 mod fast;
+mod forwarders;
 mod latency;
 mod pending_rpc;
 mod refused_hints;
@@ -53,6 +55,7 @@ pub(super) use admission::Admission;
 use crowds::Crowds;
 use departure::Departures;
 use fast::{InboundRecords, OwnRequests};
+use forwarders::Forwarders;
 use latency::Latencies;
 pub(super) use pending_rpc::{BACKGROUND_RPC_TIMEOUT, InventoryRpc, RpcPurpose, SessionRpc};
 use refused_hints::RefusedHints;
@@ -101,6 +104,7 @@ pub(super) struct Coordination<E: NodeEnv> {
     lanes: Lanes,
     requests: Coordinators,
     turns: Turns,
+    forwarders: Forwarders,
     round_window: RoundWindow,
     crowds: Crowds,
     fast_requests: OwnRequests<E>,
@@ -134,6 +138,7 @@ impl<E: NodeEnv> Coordination<E> {
             lanes: Lanes::new(control, config.to_control_layout(partition_map), handshake),
             requests: Coordinators::new(control),
             turns: Turns::default(),
+            forwarders: Forwarders::default(),
             round_window: RoundWindow::new(),
             crowds: Crowds::new(),
             latencies: Latencies::default(),
@@ -244,7 +249,7 @@ impl<E: NodeEnv> Coordination<E> {
         }
         self.outbox.tick();
         self.confirm_departures();
-        self.notify_forwarders();
+        self.tick_forwarders();
         self.tick_round_window();
         if now >= self.next_maintenance {
             self.next_maintenance = now.after(MAINTENANCE_INTERVAL);
@@ -328,7 +333,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn on_link_lost(&mut self, node: NodeId) {
         self.events.push_back(CoordinationEvent::LinksChanged);
         self.events.push_back(CoordinationEvent::RpcsFailed(node));
-        self.turns.drop_forwarders(node);
+        let abandoned = self.forwarders.drop_node(node);
         self.promote_all(self.fast_requests.list_awaiting(node));
         let mut failed = self.requests.fail_rpcs(node);
         failed.extend(self.turns.list_holders());
@@ -337,6 +342,7 @@ impl<E: NodeEnv> Coordination<E> {
         for id in failed {
             self.handle_input(id, Input::NodeFailed(node));
         }
+        self.refuse_queued(abandoned);
     }
 
     /// Notifies the shell of output. Returns whether the caller must start the timer task.

@@ -15,9 +15,9 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::admission::to_shard_request;
 use super::fast::{Arrival, Origin};
+use super::forwarders::Forwarder;
 use super::pending_rpc::{PendingRpc, RpcPurpose};
 use super::requests::{Input, RequestInfo};
-use super::turns::Forwarder;
 use super::{Coordination, CoordinationEvent};
 use crate::node::cluster::peers::{InboundRequest, LaneId, compute_timeout_micros, limit_response};
 use crate::node::message::{ConsensusRequest, DataBatch, MAX_RECORD_BYTES};

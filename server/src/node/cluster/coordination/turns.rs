@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coronet_ring::consensus::{Ballots, Succession};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::{Actor, KeyspaceId, NodeId, Subpartition};
+use coronet_ring::{Actor, KeyspaceId, Subpartition};
 
 use crate::node::NodeEnv;
-use crate::node::cluster::peers::LaneId;
 use crate::node::scripts::new_interpreter;
 
 /// Further rounds would only wait for the replicas, where their timers would start them again.
@@ -20,18 +19,8 @@ const LOTTERY_SIZE: usize = 32;
 const GATHERING_TIME: Micros = 2_000;
 /// So many oldest requests of a leaf are offered a ride.
 const MAX_CANDIDATES: usize = 1024;
-/// A request gets its first notice within two intervals, before it would return to its forwarder.
-const NOTICE_INTERVAL: Micros = 125_000;
 
 pub(super) type Leaf = (KeyspaceId, Subpartition);
-
-/// The node that has forwarded an operation.
-#[derive(Clone, Copy)]
-pub struct Forwarder {
-    pub lane: LaneId,
-    pub node: NodeId,
-    pub rpc_id: u64,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
@@ -64,15 +53,12 @@ pub(super) struct Turns {
     stuck: usize,
     /// Since when the limit has been reached without any progress.
     full_since: Option<Micros>,
-    forwarders: BTreeMap<u64, Forwarder>,
     /// The reads that other replicas have forwarded. A write that has had its wait may be in doubt until
     /// such a read ends, so they get every other turn.
     inquiries: BTreeSet<u64>,
     /// Like `granted`, for inquiries and the requests that they wait for.
     urgent: VecDeque<(Leaf, u64)>,
     was_urgent: bool,
-    /// When the forwarders get their next notice, and the newest request at the last one.
-    next_notice: (Micros, u64),
 }
 
 impl Turns {
@@ -231,31 +217,12 @@ impl Turns {
         self.ballots.as_ref().is_some_and(|ballots| ballots.is_advancing(now))
     }
 
-    pub(super) fn add_forwarder(&mut self, id: u64, forwarder: Forwarder, is_inquiry: bool) {
-        self.inquiries.extend(is_inquiry.then_some(id));
-        self.forwarders.insert(id, forwarder);
+    pub(super) fn add_inquiry(&mut self, id: u64) {
+        self.inquiries.insert(id);
     }
 
-    pub(super) fn take_forwarder(&mut self, id: u64) -> Option<Forwarder> {
+    pub(super) fn remove_inquiry(&mut self, id: u64) {
         self.inquiries.remove(&id);
-        self.forwarders.remove(&id)
-    }
-
-    /// The forwarded requests whose nodes are due to learn that this leader is at work. Without
-    /// progress they learn nothing, and turn to another one.
-    pub(super) fn list_due_notices(&mut self, now: Micros) -> Vec<(u64, Forwarder)> {
-        let (due_at, newest) = self.next_notice;
-        if now < due_at || !self.is_advancing(now) {
-            return Vec::new();
-        }
-        let last = self.forwarders.last_key_value().map_or(newest, |(id, _)| *id);
-        self.next_notice = (now + NOTICE_INTERVAL, last.max(newest));
-        self.forwarders.range(..=newest).map(|(id, forwarder)| (*id, *forwarder)).collect()
-    }
-
-    /// After a restart the node would take a response for that to another request.
-    pub(super) fn drop_forwarders(&mut self, node: NodeId) {
-        self.forwarders.retain(|_, forwarder| forwarder.node != node);
     }
 }
 
@@ -309,9 +276,8 @@ mod tests {
         turns.join(to_leaf(1), 1);
         pop_all(&mut turns);
         (2..=7).for_each(|id| turns.join(to_leaf(id), id.into()));
-        let forwarder = Forwarder { lane: LaneId::FIRST, node: NodeId(2), rpc_id: 0 };
         for (leaf, id) in [(1, 11), (7, 17), (8, 18)] {
-            turns.add_forwarder(id, forwarder, true);
+            turns.add_inquiry(id);
             turns.join(to_leaf(leaf), id);
         }
         turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
@@ -325,7 +291,7 @@ mod tests {
         let mut turns = Turns::default();
         turns.join(to_leaf(1), 1);
         pop_all(&mut turns);
-        turns.add_forwarder(4, Forwarder { lane: LaneId::FIRST, node: NodeId(2), rpc_id: 0 }, true);
+        turns.add_inquiry(4);
         [(2, 2), (1, 3), (1, 4)].into_iter().for_each(|(leaf, id)| turns.join(to_leaf(leaf), id));
         turns.leave(to_leaf(1), 1, Succession::Oldest, (0, 0));
         assert_eq!(pop_all(&mut turns), [3, 2]);
