@@ -6,11 +6,12 @@
 The writes are of a KIND: plain, linearizable (plain ones in such a keyspace) or conditional, on one key or many.
 The nodes share one CPU, and the generator has another. A row also fails if a write ends otherwise than served or
 "busy", or if the generator is too slow for the load. DIR (target/release) has coronetd and coronet. Needs root, for
-the cgroups. Environment variables: PORT (16020), QUOTA (15, percent of a CPU per node with values up to 64 KiB).
-Takes about 8 minutes per size.
+the cgroups and a network namespace. Takes about 10 minutes per size. Environment variables: PORT (16020), QUOTA (15,
+percent of a CPU per node with values up to 64 KiB), CONGESTION (reno, the congestion control of TCP).
 """
 
 import contextlib
+import ctypes
 import itertools
 import json
 import os
@@ -33,6 +34,9 @@ SIZES = [100, 65_536, 1_000_000, 4_000_000]
 MAX_LIMITED_BYTES = 65_536
 QUOTA_PERCENT = int(os.environ.get("QUOTA", "15"))
 QUOTA_PERIOD_MICROS = 20_000
+# On loopback, a node's read sends the generator's next segments. BBR would also pace them there, on the node's quota.
+CONGESTION = os.environ.get("CONGESTION", "reno")
+CLONE_NEWNET = 0x4000_0000
 KINDS = ["plain", "linearizable", "conditional"]
 MANY_KEYS = 100_000
 # Conditional writes need their keys stored first.
@@ -49,6 +53,10 @@ SETTINGS = {"CORONET_MEMORY_BLOCK_CACHE": "192MiB"}
 OVERLOAD_SECONDS = 20
 ROUNDS = 2
 MIN_SHARE = 0.8
+# A share varies by this between runs. One that is so close to the limit, on either side, gets more rounds. All count.
+# Without a quota, these would fill the disk.
+NOISE = 0.1
+CLOSE_ROUNDS = 5
 # Below this multiple of the peak, the nodes must be the ones that hold the load back.
 MIN_ANSWERED = 9
 MAX_GENERATOR_PERCENT = 90
@@ -74,6 +82,17 @@ def list_cpus() -> list[int]:
     """
     counts = re.findall(r"BLOCK:(.*)", pathlib.Path("/proc/softirqs").read_text())[0].split()
     return sorted(os.sched_getaffinity(0), key=lambda cpu: -int(counts[cpu]))
+
+
+def enter_own_network() -> None:
+    """The machine's congestion control stays as it is."""
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
+        sys.exit(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    try:
+        pathlib.Path("/proc/sys/net/ipv4/tcp_congestion_control").write_text(CONGESTION)
+    except OSError:
+        sys.exit(f"CONGESTION={CONGESTION} is not in net.ipv4.tcp_allowed_congestion_control")
 
 
 @contextlib.contextmanager
@@ -120,12 +139,14 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: in
                 limits.enter_context(limit_cpu(pid, QUOTA_PERCENT))
         # The data grows and the machine's speed drifts, so each overload lies between two peaks.
         peaks, runs = [run_bench(nodes, closed)["throughput"]], []
-        for _ in range(ROUNDS):
+        for count in range(1, CLOSE_ROUNDS + 1):
             runs.append(run_bench(nodes, f"{flood} --rate {10 * peaks[-1]:.0f} --seconds {OVERLOAD_SECONDS}"))
             peaks.append(run_bench(nodes, closed)["throughput"])
+            peak: float = mean(map(mean, itertools.pairwise(peaks)))
+            share: float = mean(run["throughput"] for run in runs) / peak
+            if count == ROUNDS and (abs(share - MIN_SHARE) > NOISE or size > MAX_LIMITED_BYTES):
+                break
         memory = max(map(read_peak_mib, nodes.pids))
-    peak: float = mean(map(mean, itertools.pairwise(peaks)))
-    share: float = mean(run["throughput"] for run in runs) / peak
     answered: float = mean(run["requests"] / run["seconds"] for run in runs) / peak
     generator: float = max(run["generator"]["percent"] for run in runs)
     counts = sum((Counter[str](run["errors"]) for run in runs), Counter[str]())
@@ -143,6 +164,7 @@ def main(arguments: list[str]) -> bool:
     sizes = [size for size in SIZES if str(size) in arguments[1:]] or SIZES
     kinds = [kind for kind in KINDS if kind in arguments[1:]] or KINDS
     cpus = list_cpus()
+    enter_own_network()
     figures = "peak per s | answered / peak | served / peak | generator, % of a CPU | memory, MiB"
     print(f"| bytes | writes | keys | {figures} | errors |\n" + "|---" * 9 + "|")
     rows = [measure(build, cpus, *case) for case in itertools.product(sizes, kinds, (1, MANY_KEYS))]
