@@ -11,6 +11,7 @@ use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::ObjectRef;
 use coronet_server::node::RespSettings;
+use coronet_sim::Latency;
 use coronet_sim_cluster::Reply;
 use coronet_sim_cluster::cluster::conditions::run_crowds;
 use coronet_sim_cluster::cluster::requests::connect;
@@ -175,6 +176,21 @@ fn forwarded_operations_retain_their_places_in_a_long_queue() {
     // The way to the leader and back lets its own clients pass a few of the others.
     let passed = |client: usize| ends[..client].iter().filter(|end| **end > ends[client]).count();
     assert!((6..60).all(|client| passed(client) <= 6), "{ends:?}");
+}
+
+/// A forwarder that gave up on a silent leader could not tell whether its write was applied.
+#[test]
+fn leader_without_progress_returns_forwarded_operations_as_busy() {
+    let script = &start("N=3", None);
+    let hung = Latency { sync: Duration::from_secs(60), slow: 0, ..Latency::default() };
+    script.world.hosts.iter().for_each(|host| host.env.disk().set_latency(hung.clone()));
+    let env = &script.world.sim.node_env("clients");
+    let replies = script.world.sim.block_on(join_all((0..15_u32).map(async |client| {
+        env.sleep(Duration::from_millis(1) * client).await;
+        script.exchange_redis(client as usize % 3, "SET hot y NX").await
+    })));
+    // The first write of each node has started a round.
+    assert!(replies[3..].iter().all(|reply| reply.contains("busy")), "{replies:#?}");
 }
 
 #[test]
