@@ -35,6 +35,7 @@ mod draft;
 #[cfg(test)]
 mod duel_tests;
 mod handover;
+mod latest;
 mod maxima;
 pub(crate) mod message;
 pub(crate) mod operation;

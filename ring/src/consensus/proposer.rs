@@ -307,7 +307,10 @@ impl Proposer {
             }
             _ => {
                 self.has_lost_attempt |= self.task.operation.write.is_some();
-                self.release_riders(|_, _| Fate::InDoubt);
+                let sent = self.task.count_lone_operations();
+                self.release_riders(
+                    |_, at| if at < sent { Fate::InDoubt } else { Fate::Undecided },
+                );
                 self.give_up(world, effects);
             }
         }
@@ -336,7 +339,7 @@ impl Proposer {
             && !seeded(Bug::LoneRoundHasSteps)
         {
             let ballot = world.ballots.take_next(&self.task);
-            let operations = self.task.list_operations();
+            let operations = self.task.list_operations().take(self.task.count_lone_operations());
             let request = Call::encode_decide(world.ballots.actor, ballot, operations);
             self.task.has_prepared = true;
             effects.push(Effect::Send { to: world.me, request });

@@ -85,6 +85,14 @@ impl<'a> ConditionalWrite<'a> {
         }
     }
 
+    /// Whether the write replaces any value that it finds, and looks at none.
+    pub(super) fn is_overwrite(&self) -> bool {
+        matches!(self.condition, Condition::Always | Condition::Present)
+            && matches!(self.action, Action::Put(_))
+            && !self.returns_previous
+            && !self.needs_string
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let (condition, operand): (u8, &[u8]) = match self.condition {
             Condition::Always => (0, &[]),

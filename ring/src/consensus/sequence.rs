@@ -1,15 +1,14 @@
 //! Decides the operations of a round in turn, each on the object that the previous one has left.
 
-use coronet_probe::{Bug, seeded};
-
 use super::action::Stamp;
-use super::decision::{Decision, decide_write};
+use super::decision::Decision;
+use super::latest::{Latest, find_omissible};
 use super::operation::{LoneRound, Operation, Results, Verdict};
 use super::register::{Refusal, Register};
-use super::request::{Action, Condition, ConditionalWrite};
+use super::request::{Action, ConditionalWrite};
 use super::script::Interpreter;
 use crate::causality::token_clock::TokenClock;
-use crate::{Dot, Hlc, ObjectError, ObjectRef};
+use crate::{Dot, Hlc, ObjectError};
 
 /// Bounds the time for which a round occupies its core, and the size of its verdicts. Each
 /// operation counts with its own bytes and those of the object that it finds.
@@ -18,7 +17,7 @@ pub(super) const MAX_ROUND_BYTES: usize = 512 << 10;
 const OPERATION_OVERHEAD_BYTES: usize = 1 << 10;
 /// Or 64 scripts.
 const SCRIPT_OVERHEAD_BYTES: usize = 8 << 10;
-/// An overwrite only copies its bytes, and its verdict has no object. So a round takes 8 MiB of them.
+/// An overwrite at most copies its bytes, and its verdict has no object. So a round copies 8 MiB of them.
 /// Most conditions hold for only one write of a crowd, so the others would join a round in vain.
 const OVERWRITE_DIVISOR: usize = 16;
 
@@ -40,14 +39,18 @@ impl Operation {
             Some(ConditionalWrite { action: Action::Script(_), .. }) => {
                 bytes + found_bytes + SCRIPT_OVERHEAD_BYTES
             }
-            Some(ConditionalWrite {
-                condition: Condition::Always | Condition::Present,
-                action: Action::Put(_),
-                returns_previous: false,
-                needs_string: false,
-                ..
-            }) => bytes.max(found_bytes) / OVERWRITE_DIVISOR + OPERATION_OVERHEAD_BYTES,
+            Some(request) if request.is_overwrite() => {
+                bytes.max(found_bytes) / OVERWRITE_DIVISOR + OPERATION_OVERHEAD_BYTES
+            }
             _ => bytes + found_bytes + OPERATION_OVERHEAD_BYTES,
+        }
+    }
+
+    /// The weight before the round, which is expected to [leave out](super::latest) the values that it can.
+    pub(super) fn estimate_weight(&self) -> usize {
+        match self.write.as_ref().and_then(find_omissible) {
+            Some(_) => OPERATION_OVERHEAD_BYTES,
+            None => self.weigh(0),
         }
     }
 
@@ -88,47 +91,39 @@ pub(super) fn decide_in_turn<'a>(
     mut stamp: Stamp<'_>,
     refusals: &mut Vec<Refusal>,
 ) -> Result<Decisions, ObjectError> {
-    let mut all = Decisions { results: Vec::new(), object: None, is_reservation: false };
-    let mut bytes = 0;
-    for (operation, must_reserve) in operations {
-        let is_first = all.results.is_empty();
-        let found = all.object.as_deref().filter(|_| !seeded(Bug::RiderSeesOldObject)).or(current);
-        let weight = operation.weigh(found.map_or(0, <[u8]>::len));
+    let (mut latest, mut results, mut bytes) = (Latest::new(current), Vec::new(), 0);
+    let mut operations = operations.peekable();
+    while let Some((operation, must_reserve)) = operations.next() {
+        let own = Stamp { must_reserve, ..stamp };
+        stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(operation.count_dots());
+        let is_first = results.is_empty();
+        if (!is_first || operations.peek().is_some())
+            && bytes + OPERATION_OVERHEAD_BYTES <= MAX_ROUND_BYTES
+            && let Some(verdict) = latest.overwrite(operation, own, refusals)?
+        {
+            bytes += OPERATION_OVERHEAD_BYTES;
+            results.push(Ok(verdict));
+            continue;
+        }
+        let weight = operation.weigh(latest.count_bytes());
         bytes += weight;
         if bytes > MAX_ROUND_BYTES && !is_first {
             break;
         }
-        let decision = decide(operation, found, Stamp { must_reserve, ..stamp }, refusals)?;
-        if decision.is_reservation && !is_first {
+        let Decision { result, object, is_reservation } =
+            latest.decide(operation, own, refusals)?;
+        if is_reservation && is_first {
+            return Ok(Decisions { results: vec![result], object, is_reservation });
+        } else if is_reservation {
             break;
         }
-        if let Ok(Verdict { written, found, .. }) = &decision.result {
+        if let Ok(Verdict { written, found, .. }) = &result {
             bytes += written.as_ref().map_or(0, |written| written.script_reply.len());
             // An overwrite whose condition fails returns the object, which may have expired values.
             bytes += found.as_ref().map_or(0, |found| found.len().saturating_sub(weight));
         }
-        all.results.push(decision.result);
-        all.object = decision.object.or(all.object);
-        all.is_reservation = decision.is_reservation;
-        if all.is_reservation {
-            break;
-        }
-        stamp.last_dot.counter = stamp.last_dot.counter.saturating_add(operation.count_dots());
+        results.push(result);
+        object.into_iter().for_each(|object| latest.replace(object));
     }
-    Ok(all)
-}
-
-fn decide(
-    operation: &Operation,
-    found: Option<&[u8]>,
-    stamp: Stamp<'_>,
-    refusals: &mut Vec<Refusal>,
-) -> Result<Decision, ObjectError> {
-    let Some(write) = &operation.write else {
-        let found = found.filter(|_| !operation.is_sweep).map(<[u8]>::to_vec);
-        let tested_at = stamp.clock.wall_micros / 1000;
-        return Ok(Decision::without_change(Ok(Verdict { written: None, found, tested_at })));
-    };
-    let found = found.map_or(Ok(ObjectRef::default()), ObjectRef::decode)?;
-    Ok(decide_write(write, found, stamp, refusals))
+    Ok(Decisions { results, object: latest.finish()?, is_reservation: false })
 }

@@ -62,11 +62,11 @@ impl Task {
 
     /// Returns false if the two cannot share a round.
     pub(super) fn add_rider(&mut self, id: u64, other: &Task) -> bool {
-        let bytes = self.rider_bytes + other.operation.weigh(0);
+        let bytes = self.rider_bytes + other.operation.estimate_weight();
         let fits = other.key == self.key
             && other.operation.n == self.operation.n
             && [&*self, other].iter().all(|it| it.operation.can_share() && it.proposed.is_empty())
-            && self.operation.weigh(0) + bytes <= MAX_ROUND_BYTES;
+            && self.operation.estimate_weight() + bytes <= MAX_ROUND_BYTES;
         if fits {
             self.riders.push((id, Arc::clone(&other.operation)));
             self.rider_bytes = bytes;
@@ -77,7 +77,7 @@ impl Task {
     /// Whether a rider as large as the average one would fit.
     pub(super) fn has_room(&self) -> bool {
         let mean = self.rider_bytes / self.riders.len().max(1);
-        self.operation.weigh(0) + self.rider_bytes + mean <= MAX_ROUND_BYTES
+        self.operation.estimate_weight() + self.rider_bytes + mean <= MAX_ROUND_BYTES
     }
 
     /// Returns the ids of the riders, whose places begin at 1.
@@ -87,6 +87,16 @@ impl Task {
 
     pub(super) fn list_operations(&self) -> impl Iterator<Item = &Operation> + Clone {
         [&*self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| &**operation))
+    }
+
+    /// So many first operations go into a [`LoneRound`](super::LoneRound), which copies all its values.
+    pub(super) fn count_lone_operations(&self) -> usize {
+        let mut bytes = 0;
+        let fitting = self.list_operations().take_while(|operation| {
+            bytes += operation.weigh(0);
+            bytes <= MAX_ROUND_BYTES
+        });
+        fitting.count().max(1)
     }
 
     pub(super) fn count_dots(&self) -> u64 {

@@ -339,6 +339,8 @@ crate::named_enum! {
         EvictedRefusalIgnored = "evicted-refusal-ignored",
         /// The operations of a round are all decided on the object that it has read.
         RiderSeesOldObject = "rider-sees-old-object",
+        /// An operation of a round finds the object without the value of the overwrite before it.
+        RiderSeesHollowObject = "rider-sees-hollow-object",
         /// An operation joins a round whose replicas have read their copies already.
         RiderJoinsLate = "rider-joins-late",
         /// A round does not recognize an earlier proposal that has several dots.

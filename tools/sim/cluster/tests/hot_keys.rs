@@ -39,9 +39,12 @@ fn crowds_get_one_order() {
 #[cfg(debug_assertions)]
 #[test]
 fn crowds_find_seeded_bugs() {
-    for (bug, first) in
-        [(Bug::RiderSeesOldObject, 0), (Bug::SharedProposalMissed, 29), (Bug::RiderNotInDoubt, 87)]
-    {
+    for (bug, first) in [
+        (Bug::RiderSeesOldObject, 0),
+        (Bug::RiderSeesHollowObject, 0),
+        (Bug::SharedProposalMissed, 29),
+        (Bug::RiderNotInDoubt, 87),
+    ] {
         let finds = |seed: &u64| !run_crowds(*seed, Some(bug)).violations.is_empty();
         let seed = (first..300).chain(0..first).find(finds);
         let seed = seed.unwrap_or_else(|| panic!("{bug} is not found"));
