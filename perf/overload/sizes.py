@@ -7,7 +7,8 @@ The writes are of a KIND: plain, linearizable (plain ones in such a keyspace) or
 The nodes share one CPU, and the generator has another. A row also fails if a write ends otherwise than served or
 "busy", or if the generator is too slow for the load. DIR (target/release) has coronetd and coronet. Needs root, for
 the cgroups and a network namespace. Takes about 10 minutes per size. Environment variables: PORT (16020), QUOTA (15,
-percent of a CPU per node with values up to 64 KiB), CONGESTION (reno, the congestion control of TCP).
+percent of a CPU per node: with values up to 64 KiB, and in a second row if the generator was too slow for the first),
+CONGESTION (reno, the congestion control of TCP).
 """
 
 import contextlib
@@ -114,8 +115,9 @@ def limit_cpu(pid: str, percent: int) -> Iterator[None]:
         group.rmdir()
 
 
-def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: int) -> bool:
-    """Prints one row, and returns whether it is right."""
+def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: int, has_quota: bool = False) -> bool:
+    """Prints one row, and a second one with the quota if the generator was too slow. Returns whether all is right."""
+    has_quota |= size <= MAX_LIMITED_BYTES
     os.sched_setaffinity(0, cpus[:1])
     with start_empty_nodes(build, 3, settings=SETTINGS) as nodes, contextlib.ExitStack() as limits:
         os.sched_setaffinity(0, cpus[1:])
@@ -134,7 +136,7 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: in
         flood = f"{load} --connections {CONNECTIONS} --depth {depth} --deadline {DEADLINE}"
         # New nodes spend most of their time on first touches of memory, and have nothing to compact.
         run_bench(nodes, f"{flood} --seconds 8")
-        if size <= MAX_LIMITED_BYTES:
+        if has_quota:
             for pid in nodes.pids:
                 limits.enter_context(limit_cpu(pid, QUOTA_PERCENT))
         # The data grows and the machine's speed drifts, so each overload lies between two peaks.
@@ -144,16 +146,18 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: in
             peaks.append(run_bench(nodes, closed)["throughput"])
             peak: float = mean(map(mean, itertools.pairwise(peaks)))
             share: float = mean(run["throughput"] for run in runs) / peak
-            if count == ROUNDS and (abs(share - MIN_SHARE) > NOISE or size > MAX_LIMITED_BYTES):
+            if count == ROUNDS and (abs(share - MIN_SHARE) > NOISE or not has_quota):
                 break
         memory = max(map(read_peak_mib, nodes.pids))
     answered: float = mean(run["requests"] / run["seconds"] for run in runs) / peak
     generator: float = max(run["generator"]["percent"] for run in runs)
     counts = sum((Counter[str](run["errors"]) for run in runs), Counter[str]())
     errors = "; ".join(f"{error}: {count:,}" for error, count in counts.items())
-    figures = f"{peak:,.0f} | {answered:.1f} | {share:.2f} | {generator:.0f} | {memory}"
+    figures = f"{QUOTA_PERCENT if has_quota else ''} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {generator:.0f} | {memory}"
     print(f"| {size:,} | {kind} | {keys:,} | {figures} | {errors} |", flush=True)
     is_offered = answered >= MIN_ANSWERED or generator < MAX_GENERATOR_PERCENT
+    if not is_offered and not has_quota:
+        is_offered = measure(build, cpus, size, kind, keys, has_quota=True)
     return share >= MIN_SHARE and is_offered and set(counts) <= {BUSY}
 
 
@@ -165,8 +169,8 @@ def main(arguments: list[str]) -> bool:
     kinds = [kind for kind in KINDS if kind in arguments[1:]] or KINDS
     cpus = list_cpus()
     enter_own_network()
-    figures = "peak per s | answered / peak | served / peak | generator, % of a CPU | memory, MiB"
-    print(f"| bytes | writes | keys | {figures} | errors |\n" + "|---" * 9 + "|")
+    figures = "quota, % | peak per s | answered / peak | served / peak | generator, % of a CPU | memory, MiB"
+    print(f"| bytes | writes | keys | {figures} | errors |\n" + "|---" * 10 + "|")
     rows = [measure(build, cpus, *case) for case in itertools.product(sizes, kinds, (1, MANY_KEYS))]
     return all(rows)
 
