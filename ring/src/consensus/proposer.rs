@@ -308,9 +308,10 @@ impl Proposer {
             _ => {
                 self.has_lost_attempt |= self.task.operation.write.is_some();
                 let sent = self.task.count_lone_operations();
-                self.release_riders(
-                    |_, at| if at < sent { Fate::InDoubt } else { Fate::Undecided },
-                );
+                self.release_riders(|_, place| match place < sent {
+                    true => Fate::InDoubt,
+                    false => Fate::Undecided,
+                });
                 self.give_up(world, effects);
             }
         }

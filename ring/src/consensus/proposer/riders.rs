@@ -69,7 +69,9 @@ impl Proposer {
             Fate::Decided(result, acks) => {
                 return self.reply_with(vec![result], acks, world, effects);
             }
-            Fate::Undecided => return self.phase = Phase::Queued,
+            Fate::Undecided if world.now < self.latest_start => return self.phase = Phase::Queued,
+            // It would join each further round before its next tick, and be in doubt at its deadline.
+            Fate::Undecided => CoordinationError::Refused(ReplicaError::Busy),
             Fate::Failed(error) => error,
             Fate::InDoubt => {
                 self.has_lost_attempt |= self.task.operation.write.is_some();

@@ -166,6 +166,23 @@ fn round_takes_large_writes_by_the_bytes_that_it_copies() {
 }
 
 #[test]
+fn rider_without_a_result_is_busy_after_half_of_its_time() {
+    for (now, is_refused) in [(1 << 38, false), (1 << 39, true)] {
+        with_proposer(|_, world| {
+            let put = ConditionalWrite::new(Condition::Always, Action::Put(b"new"));
+            let [mut holder, mut rider] = [1, 2].map(|token| queue_write(world, &put, token));
+            assert!(holder.take_rider(1, &mut rider, 0));
+            world.now = now;
+            let mut effects = Vec::new();
+            rider.end_ride(Fate::Undecided, world, &mut effects);
+            let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
+            assert_eq!(effects.first() == Some(&Effect::Reply(busy)), is_refused);
+            assert_eq!(rider.is_queued(), !is_refused);
+        });
+    }
+}
+
+#[test]
 fn only_replica_gets_8_mib_of_overwrites_and_only_those_can_be_in_doubt() {
     with_proposer(|_, three| {
         let alone =
