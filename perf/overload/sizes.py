@@ -153,7 +153,8 @@ def measure(build: pathlib.Path, cpus: list[int], size: int, kind: str, keys: in
     generator: float = max(run["generator"]["percent"] for run in runs)
     counts = sum((Counter[str](run["errors"]) for run in runs), Counter[str]())
     errors = "; ".join(f"{error}: {count:,}" for error, count in counts.items())
-    figures = f"{QUOTA_PERCENT if has_quota else ''} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {generator:.0f} | {memory}"
+    quota = QUOTA_PERCENT if has_quota else ""
+    figures = f"{quota} | {peak:,.0f} | {answered:.1f} | {share:.2f} | {generator:.0f} | {memory}"
     print(f"| {size:,} | {kind} | {keys:,} | {figures} | {errors} |", flush=True)
     is_offered = answered >= MIN_ANSWERED or generator < MAX_GENERATOR_PERCENT
     if not is_offered and not has_quota:

@@ -1,7 +1,8 @@
-//! Clients that rush for three keys in bursts, through all nodes, and never retry.
+//! Clients that rush for four keys in bursts, through all nodes, and never retry.
 //!
 //! Transactions draw tickets, so that rounds have riders. Blind writes replace a page, so that they
 //! collide and are combined. Plain increments change a large hash, so that they form groups.
+//! Conditional overwrites replace a banner, so that rounds leave values out.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -30,6 +31,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 /// Enough for the hash to be slow to update, and for a page to be admitted by its bytes.
 const HASH_BYTES: usize = 17 << 10;
 const LARGE_PAGE_BYTES: usize = 33 << 10;
+/// A round that returns the banner, and creates the first one.
+const READ_BANNER: &str = "SET banner 0 NX GET";
 const NEVER: Nanos = Nanos(u64::MAX);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,7 @@ enum Key {
     Tickets,
     Page,
     Hash,
+    Banner,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +50,7 @@ struct Call {
     start: Nanos,
     /// [`NEVER`] for a write in doubt.
     end: Nanos,
-    /// The ticket, the count or the number of the page; 0 for none.
+    /// The ticket, the count or the number of the page or banner; 0 for none.
     number: u64,
 }
 
@@ -78,6 +82,7 @@ impl Crowds {
         world
             .sim
             .block_on(crowds.exchange(&format!("HSET hash filler {}", "x".repeat(HASH_BYTES))));
+        world.sim.block_on(crowds.exchange(READ_BANNER));
         crowds.env.spawn(TaskClass::Foreground, Rc::clone(&crowds).start_bursts());
         crowds
     }
@@ -95,7 +100,8 @@ impl Crowds {
 
     async fn start_bursts(self: Rc<Self>) {
         while !self.is_stopped.get() {
-            let key = [Key::Tickets, Key::Tickets, Key::Page, Key::Hash][self.draw(4) as usize];
+            let key = [Key::Tickets, Key::Tickets, Key::Page, Key::Hash, Key::Banner]
+                [self.draw(5) as usize];
             self.bursts.update(|count| count + 1);
             self.env.spawn(TaskClass::Foreground, Rc::clone(&self).run_burst(key));
             self.env.sleep(Duration::from_micros(self.draw(MAX_PAUSE_MICROS))).await;
@@ -161,24 +167,24 @@ impl Crowds {
     async fn call(&self, key: Key, is_write: bool) -> bool {
         self.last_page.update(|page| page + 1);
         let page = self.last_page.get();
+        let pad = || "0".repeat(if self.draw(12) == 0 { LARGE_PAGE_BYTES } else { 0 });
         let command = match (key, is_write) {
             (Key::Tickets, true) => "MULTI\nINCR tickets\nEXEC".to_owned(),
             // A transaction that only reads would be no round.
             (Key::Tickets, false) => "MULTI\nINCRBY tickets 0\nEXEC".to_owned(),
-            (Key::Page, true) => {
-                let zeros = if self.draw(12) == 0 { LARGE_PAGE_BYTES } else { 0 };
-                format!("SET page {}{page}", "0".repeat(zeros))
-            }
+            (Key::Page, true) => format!("SET page {}{page}", pad()),
             (Key::Page, false) => "GET page".to_owned(),
             (Key::Hash, true) => "HINCRBY hash count 1".to_owned(),
             (Key::Hash, false) => "HGET hash count".to_owned(),
+            (Key::Banner, true) => format!("SET banner {}{page} XX", pad()),
+            (Key::Banner, false) => READ_BANNER.to_owned(),
         };
         let start = self.env.now();
         let reply = self.exchange(&command).await.unwrap_or_else(|| "-lost".to_owned());
         let has_failed = reply.lines().any(|line| line.starts_with('-'));
         let last_line = reply.lines().last().unwrap_or_default().trim_start_matches(':');
-        let number =
-            if key == Key::Page && is_write { page } else { last_line.parse().unwrap_or(0) };
+        let is_overwrite = is_write && matches!(key, Key::Page | Key::Banner);
+        let number = if is_overwrite { page } else { last_line.parse().unwrap_or(0) };
         let is_refused = reply.contains("not applied") || reply.starts_with("-NOREPLICAS");
         if has_failed && (is_refused || !is_write) {
             return false;
@@ -191,7 +197,7 @@ impl Crowds {
     /// Reads every key of the healed cluster, and checks its history.
     pub(super) async fn check_results(&self) {
         let deadline = self.env.now().after(SERVE_TIMEOUT);
-        for key in [Key::Tickets, Key::Page, Key::Hash] {
+        for key in [Key::Tickets, Key::Page, Key::Hash, Key::Banner] {
             let mut violation = None;
             while violation.is_none() && !self.call(key, false).await {
                 let is_late = self.env.now() > deadline;
@@ -203,7 +209,7 @@ impl Crowds {
                 Vec::from_iter(self.calls.borrow().iter().copied().filter(|it| it.key == key));
             let violation = violation.or_else(|| match key {
                 Key::Tickets => check_count(&calls).or_else(|| check_order(&calls)),
-                Key::Page => check_pages(&calls),
+                Key::Page | Key::Banner => check_pages(&calls),
                 Key::Hash => check_count(&calls),
             });
             if let Some(what) = violation {
