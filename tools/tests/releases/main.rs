@@ -15,7 +15,6 @@ mod cluster_bytes;
 mod newer_files;
 mod operator_bytes;
 mod peer_bytes;
-mod programs;
 mod stored_bytes;
 
 use std::process::Command;

@@ -1,7 +1,0 @@
-macro_rules! api { ($item:item) => { const _: () = { $item }; }; }
-fn any<T>() -> T { unreachable!() }
-fn wait<F: Future>(_: F) -> F::Output { unreachable!() }
-include!("ring.rs");
-include!("lsm.rs");
-include!("net.rs");
-include!("server.rs");
