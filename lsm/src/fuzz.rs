@@ -12,8 +12,6 @@ use crate::version::edit::VersionEdit;
 use crate::write::{RecordChange, Records, WriteBatch};
 use crate::{CompactionPolicy, EntryKind, Millis};
 
-pub use crate::legacy::paths::fuzz::*;
-
 pub type Entry = fn(&[u8]);
 
 /// All targets with their names.

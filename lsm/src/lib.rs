@@ -28,8 +28,8 @@ pub mod histogram;
 pub mod inspect;
 mod keyspace;
 mod leaves;
-pub mod legacy;
 mod memtable;
+pub mod migrate;
 mod options;
 mod output;
 mod pacing;
@@ -72,5 +72,3 @@ pub use types::{
     EXPIRY_BYTES, EntryKind, EntryRef, Millis, Seq, SyncMode, TableId, TableUid, key_hash,
 };
 pub use write::{SummedPut, WriteBatch};
-
-pub use crate::legacy::paths::root::*;

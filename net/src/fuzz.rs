@@ -25,8 +25,6 @@ use crate::peer::record::{Answer, Record};
 use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest};
 use crate::report::ReportKind;
 
-pub use crate::legacy::paths::fuzz::*;
-
 pub type Entry = fn(&[u8]);
 
 /// All targets by name; the name is also the corpus directory.

@@ -21,7 +21,6 @@ pub mod error;
 pub mod frame;
 pub mod front_end;
 pub mod fuzz;
-mod legacy;
 pub mod limits;
 pub mod op;
 pub mod peer;
@@ -39,8 +38,6 @@ pub use frame::{
 };
 pub use limits::Limits;
 pub use op::Op;
-
-pub use crate::legacy::paths::root::*;
 
 /// Newest protocol version this crate speaks.
 pub const VERSION: u8 = 1;

@@ -4,8 +4,6 @@ use coronet_ring::causality::context::MAX_CONTEXT_BYTES;
 
 use crate::frame::{HEADER_BYTES, TOKEN_BYTES};
 
-pub use crate::legacy::paths::limits::*;
-
 /// Longest frame a node accepts before HELLO.
 pub const PRE_HELLO_MAX_FRAME_BYTES: u32 = 16 << 10;
 

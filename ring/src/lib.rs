@@ -19,7 +19,7 @@
 //! * [`region`]: asynchronous replication between clusters.
 //! * [`time`]: the time on which the clocks of a majority agree.
 //! * [`upgrade`]: the version of the cluster, which says what formats its nodes may use.
-//! * [`legacy`]: readers of what earlier releases have stored.
+//! * [`migrate`]: readers of what earlier releases have stored.
 //! * [`ids`], [`mod@hash`], [`bytes`], [`extensions`]: identifiers, the key hash, the
 //!   bounds-checked reader, optional fields of formats.
 
@@ -35,10 +35,9 @@ pub mod feed;
 pub mod gossip;
 pub mod hash;
 pub mod ids;
-pub mod legacy;
+pub mod migrate;
 pub mod placement;
 pub mod region;
-#[doc(hidden)]
 pub mod rpc;
 pub mod time;
 pub mod topology;
@@ -61,8 +60,6 @@ pub use placement::partition::{PartitionMap, PartitionMapError};
 pub use placement::subpartition::Subpartition;
 pub use placement::table::{PlacedNode, PlacementTable, PlacementTableError};
 pub use topology::{Replication, Topology};
-
-pub use crate::legacy::paths::root::*;
 
 #[cfg(test)]
 #[path = "../../server/tests/fixed_bytes/mod.rs"]

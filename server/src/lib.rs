@@ -10,8 +10,6 @@ pub mod config;
 pub mod daemon;
 pub mod data_dir;
 pub mod inspect;
-mod legacy;
-#[doc(hidden)]
 pub mod machine;
 pub mod node;
 pub mod rt;

@@ -9,18 +9,15 @@ use crate::table::Hit;
 impl<E: Env> Keyspace<E> {
     /// From now on until the engine closes, the handles of new blobs have the head that `cut_head`
     /// returns. Release 62c3319b cannot read them.
-    #[doc(hidden)]
     pub fn store_heads(&self, cut_head: HeadCutter) {
         self.tree.head_cutter.set(Some(cut_head));
     }
 
-    #[doc(hidden)]
     pub fn can_have_heads(&self) -> bool {
         self.tree.head_cutter.get().is_some() && self.tree.versions.blobs().len() > 0
     }
 
     /// The head of the newest value, committed or not, if it is known without I/O.
-    #[doc(hidden)]
     pub fn find_head_cached(&self, key: &[u8]) -> Option<Vec<u8>> {
         let tree = &*self.tree;
         if tree.check_readable().is_err() || tree.is_in_memtable(key) {
@@ -33,7 +30,6 @@ impl<E: Env> Keyspace<E> {
 
     /// Like [`Keyspace::get_latest`], but returns the head of a blob in place of its value if that
     /// needs I/O and `is_enough` accepts the head. The flag says so.
-    #[doc(hidden)]
     pub async fn get_latest_or_head(
         &self,
         key: &[u8],

@@ -194,14 +194,12 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Leaves the point reads of `repeat` out of the statistics, because they have counted before.
-    #[doc(hidden)]
     pub fn repeat_reads<R>(&self, repeat: impl FnOnce() -> R) -> R {
         self.tree.repeat_reads(repeat)
     }
 
     /// Estimates the sum of `measure(key, value)` over the newest, visible entries in SSTables, from
     /// a sample of 256 blocks. A blob counts with its whole key and value.
-    #[doc(hidden)]
     pub async fn estimate_live_bytes(&self, measure: fn(&[u8], &[u8]) -> usize) -> Result<u64> {
         self.tree.estimate_live_bytes(measure).await
     }
@@ -213,7 +211,6 @@ impl<E: Env> Keyspace<E> {
 
     /// Like [`Self::get`], but fails with [`Error::Busy`](crate::Error::Busy) if the value is a blob
     /// above 1 MiB, and the engine has more than `max_queued_bytes` of those to read.
-    #[doc(hidden)]
     pub async fn get_or_refuse(
         &self,
         key: &[u8],
@@ -328,13 +325,11 @@ impl<E: Env> Keyspace<E> {
 
     /// Lets an empty keyspace without a stored policy follow this one, which must not be FIFO, until
     /// the engine closes. Earlier releases can open it until [`Keyspace::store_proposed_policy`].
-    #[doc(hidden)]
     pub fn propose_policy(&self, policy: CompactionPolicy) {
         self.tree.propose_policy(policy);
     }
 
     /// Does nothing unless the keyspace follows a proposed policy.
-    #[doc(hidden)]
     pub async fn store_proposed_policy(&self) -> Result<()> {
         self.tree.store_proposed_policy().await
     }

@@ -215,7 +215,6 @@ impl<E: Env> Engine<E> {
     }
 
     /// Like [`Engine::prefetch`], for a caller that reads only the first and last bytes of each value.
-    #[doc(hidden)]
     pub fn prefetch_ends(&self, keys: &[&[u8]]) -> PrefetchedGroup {
         self.default_tree.prefetch_keys(keys, ValuePart::Ends)
     }

@@ -26,7 +26,6 @@ impl<E: Env> Keyspace<E> {
     /// From now on until the engine closes, every SSTable has its summaries in a file: new ones at
     /// once, the others after their next scrub. Existing files are loaded in the background. They
     /// have no numbers, so `summarize` must return 0 for those.
-    #[doc(hidden)]
     pub fn keep_summaries(&self, summarize: Summarizer) {
         let tree = &*self.tree;
         if !tree.keeps_summaries() {
@@ -44,7 +43,6 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Whether [`Self::confirm_value`] is likely to confirm the value that the key has.
-    #[doc(hidden)]
     pub fn is_likely_summarized(&self, key: &[u8]) -> bool {
         let is_covered = |table: &Table<E>| {
             let info = table.info();

@@ -18,8 +18,6 @@ pub use table::{BlockReport, TableReport, check_table};
 pub use version::check_file_version;
 pub use wal::{WalContent, WalItem, WalReport, check_segment, check_segment_contents};
 
-pub use crate::legacy::paths::inspect::*;
-
 /// Damage in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {

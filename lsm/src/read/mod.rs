@@ -43,5 +43,3 @@ pub use scan::{Scan, ScanOptions};
 pub use seek::{Direction, Seek};
 pub use table_cursor::TableCursor;
 pub use view::VisibleCursor;
-
-pub use crate::legacy::paths::read::*;

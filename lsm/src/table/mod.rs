@@ -45,8 +45,6 @@ use crate::{BlockCache, Result, Seq, TableUid};
 use std::ops::Range;
 use std::rc::Rc;
 
-pub use crate::legacy::paths::table::*;
-
 /// Properties of an SSTable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableInfo {

@@ -12,7 +12,6 @@ use crate::{FrameWriter, Op, RequestHeader};
 
 impl Client {
     /// Sends the command once, to the node that this client connected to first.
-    #[doc(hidden)]
     pub async fn send_command(&self, command: &OperatorCommand) -> Result<StatsReply, ClientError> {
         let cluster = self.inner.cluster();
         let deadline = Instant::now() + cluster.settings().request_timeout;

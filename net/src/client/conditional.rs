@@ -120,7 +120,6 @@ impl Client {
         self.send_conditional(key, ConditionalWrite::new(condition, action), context, options).await
     }
 
-    #[doc(hidden)]
     pub async fn send_conditional(
         &self,
         key: &[u8],

@@ -69,7 +69,6 @@ mod command;
 mod conditional;
 mod discovery;
 mod error;
-#[doc(hidden)]
 pub mod host;
 mod keyspace;
 mod layout;
@@ -121,8 +120,6 @@ pub use watch::{Change, ChangeBatch, FeedStart, Watch};
 
 use call::{ClientInner, Target};
 use host::Instant;
-
-pub use crate::legacy::paths::client::*;
 
 /// A connection to a cluster or a standalone node. Clones are cheap and share connections.
 ///

@@ -53,7 +53,6 @@ impl Topology {
     }
 
     /// Nodes that hold a key, the preferred one first. Empty until there is a placement table.
-    #[cfg(not(feature = "release-57a38a05"))]
     pub fn replicas_of(&self, key: &[u8]) -> Vec<NodeId> {
         self.locate_key(key).map_or_else(Vec::new, |at| self.preference_list(at))
     }

@@ -98,9 +98,6 @@ pub struct GetResponse {
     /// The current values, in no particular order, and concurrent tombstones. Empty if the key does
     /// not exist.
     pub siblings: Vec<Sibling>,
-    /// A copy of `siblings`.
-    #[cfg(feature = "release-57a38a05")]
-    pub versions: Vec<Sibling>,
     /// Causal context that covers all siblings. Pass it to the next write of this key to replace
     /// them: see [`RequestOptions::context`](super::RequestOptions::context). If the key does not
     /// exist, a write with it replaces nothing that others have written since. Opaque; may be
@@ -122,13 +119,7 @@ impl GetResponse {
                 typed: sibling.decode_typed_value(),
             })
             .collect();
-        Self {
-            #[cfg(feature = "release-57a38a05")]
-            versions: Vec::clone(&siblings),
-            siblings,
-            context,
-            info,
-        }
+        Self { siblings, context, info }
     }
 
     /// The value with the latest timestamp, or `None` if the key has no value. Ignores other

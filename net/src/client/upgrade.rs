@@ -41,14 +41,12 @@ impl Client {
 
     /// Reads the compaction policy and the amplification of each keyspace, on the node that this
     /// client connected to first. Empty if that node runs a release before 0.2.0.
-    #[doc(hidden)]
     pub async fn keyspace_storage(&self) -> Result<Vec<KeyspaceStorage>, ClientError> {
         Ok(self.fetch_status_document().await?.storage.unwrap_or_default())
     }
 
     /// Reads the hardware of the node that this client connected to first. `None` if the release of
     /// that node does not report it.
-    #[doc(hidden)]
     pub async fn machine(&self) -> Result<Option<MachineStatus>, ClientError> {
         Ok(self.fetch_status_document().await?.machine)
     }
@@ -58,7 +56,6 @@ impl Client {
     }
 
     /// Reads the members that `T` names from the status of the node this client connected to first.
-    #[doc(hidden)]
     pub async fn fetch_status_as<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_str(&self.fetch_report(ReportKind::Status).await?)
             .map_err(|error| ClientError::Protocol(format!("invalid status report: {error}")))

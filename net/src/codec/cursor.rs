@@ -6,7 +6,7 @@
 //! is harmless: it only selects where to start.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::legacy::describe_token_version;
+use coronet_ring::migrate::describe_token_version;
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 use thiserror::Error;
 

@@ -32,7 +32,6 @@ mod watch;
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use checkpoint::{CheckpointAction, CheckpointFile, CheckpointRequest};
 pub use cluster::ClusterRequest;
-#[doc(hidden)]
 pub use command::{CommandAction, OperatorCommand};
 pub use conditional::ConditionalReply;
 pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
@@ -55,8 +54,6 @@ pub use watch::{ChangeFormat, ChangedKey, WatchBody, WatchPage};
 use coronet_ring::bytes::Reader;
 
 use crate::limits::Limits;
-
-pub use crate::legacy::paths::codec::*;
 
 /// Reads a key: u32 length, bytes.
 fn read_key<'a>(reader: &mut Reader<'a>, limits: &Limits) -> Result<&'a [u8], DecodeError> {

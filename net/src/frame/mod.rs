@@ -24,11 +24,8 @@ mod writer;
 pub use flags::{Consistency, Quorum, ReplyFlags, RequestFlags};
 pub use header::{HEADER_BYTES, ReplyHeader, RequestHeader};
 pub use parse::{FrameError, FrameSource, ParseOutcome, ReplyFrame, RequestFrame};
-#[doc(hidden)]
 pub use skip::PartialFrame;
 pub use writer::FrameWriter;
-
-pub use crate::legacy::paths::frame::*;
 
 /// Length of an idempotency token.
 pub const TOKEN_BYTES: usize = 16;

@@ -5,7 +5,6 @@ use zerocopy::FromBytes;
 use super::header::{CHECKSUM_START_OFFSET, WireRequest};
 
 /// The header of an incomplete request. Only [`Self::is_intact`] confirms its fields.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PartialFrame {
     pub op: u8,

@@ -25,7 +25,6 @@ use crate::frame::{Quorum, ReplyFrame, RequestHeader};
 use crate::limits::Limits;
 use http::HttpConnection;
 use resp::{NodeState, RespConnection};
-#[doc(hidden)]
 pub use resp::{find_database, is_database, script, view};
 use view::{CommandCounts, FindView};
 
@@ -90,7 +89,6 @@ pub struct ReadContext {
 
 /// Which Redis commands of a keyspace take effect in one order with its conditional writes: at least
 /// deletions and changes of expiry, which become such writes.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyOrder {
     /// W of the keyspace, which those commands retain.
@@ -196,7 +194,6 @@ impl FrontEnd {
 
     /// From now on, requests have the flag LIFETIME in place of an expiry that counts from their
     /// arrival.
-    #[doc(hidden)]
     pub fn pass_on_lifetimes(&mut self) {
         match &mut self.connection {
             Connection::Http(http) => http.passes_lifetimes = true,
@@ -205,7 +202,6 @@ impl FrontEnd {
     }
 
     /// Like [`Self::read_requests`]. Calls `find_order` only for commands that depend on it.
-    #[doc(hidden)]
     pub fn read_ordered_requests(
         &mut self,
         input: &[u8],
@@ -216,7 +212,6 @@ impl FrontEnd {
     }
 
     /// Like [`Self::read_ordered_requests`]. Calls `find_view` only for INFO and CLUSTER.
-    #[doc(hidden)]
     pub fn read_node_requests(
         &mut self,
         input: &[u8],
@@ -253,7 +248,6 @@ impl FrontEnd {
     }
 
     /// Dates the next HTTP responses. `now`: microseconds since the Unix epoch.
-    #[doc(hidden)]
     #[inline]
     pub fn set_time(&mut self, now: u64) {
         if let Connection::Http(http) = &mut self.connection {
@@ -267,7 +261,6 @@ impl FrontEnd {
     }
 
     /// The least length of the incomplete request; 0 if it has announced none.
-    #[doc(hidden)]
     pub fn measure_partial_request(&self) -> usize {
         match &self.connection {
             _ if self.is_closed() => 0,
@@ -277,7 +270,6 @@ impl FrontEnd {
     }
 
     /// How many of the next bytes belong to a refused request, and are only counted.
-    #[doc(hidden)]
     pub fn count_ignored_bytes(&self) -> usize {
         match &self.connection {
             Connection::Http(http) => http.count_ignored_bytes(),
@@ -287,7 +279,6 @@ impl FrontEnd {
 
     /// Refuses as "busy" the request that has announced a length and begins with `input`. The next
     /// reads get it from its start, and drop it.
-    #[doc(hidden)]
     pub fn refuse_partial_request(&mut self, input: &[u8], text: &str) {
         let mut error = Vec::new();
         ErrorReply { retry_after_ms: 0, text }.write(&mut error);
@@ -411,7 +402,6 @@ impl FrontEnd {
     }
 
     /// Starts no further Redis command. Returns whether one is still running.
-    #[doc(hidden)]
     pub fn hold_commands(&mut self) -> bool {
         let Connection::Resp(resp) = &mut self.connection else { return false };
         resp.is_held = true;
@@ -419,7 +409,6 @@ impl FrontEnd {
     }
 
     /// The Redis commands since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn take_counts(&mut self) -> Option<CommandCounts> {
         let Connection::Resp(resp) = &mut self.connection else { return None };

@@ -13,8 +13,6 @@ use thiserror::Error;
 use super::{MIN_PEER_VERSION, PEER_VERSION};
 use crate::frame::ParseOutcome;
 
-pub use crate::legacy::paths::peer_frame::*;
-
 pub const FRAME_HEADER_BYTES: usize = 12;
 /// The CRC covers the frame from this offset.
 const CHECKSUM_START_OFFSET: usize = 8;

@@ -41,10 +41,6 @@ pub use handshake::{HandshakeError, LinkEnds, PeerHandshake};
 pub use message::{MessageError, PeerMessage};
 pub use settings_digest::SettingsDigest;
 
-pub use crate::legacy::paths::peer::*;
-
-pub use crate::legacy::paths::peer_greeting as greeting;
-
 /// Newest peer protocol version this crate speaks.
 pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);
 /// Oldest peer protocol version this crate speaks.
@@ -56,7 +52,6 @@ pub const CLOCK_MESSAGES_SINCE: u8 = 7;
 /// The first version with [prefaces](coronet_ring::coordinate::preface), notes and reports.
 pub const PREFACES_SINCE: u8 = 7;
 /// The first version with numbered calls and replies.
-#[doc(hidden)]
 pub const ENVELOPES_SINCE: u8 = 8;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;

@@ -54,7 +54,6 @@ impl<'a> Record<'a> {
     }
 
     /// `sum`: what the object with the record's head adds to the sums of its leaf.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn write_with_sum(&self, sum: Option<u64>, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
@@ -98,7 +97,6 @@ impl<'a> Record<'a> {
     }
 
     /// Only for a message that is a record.
-    #[doc(hidden)]
     #[inline]
     pub fn parse_key(message: &'a [u8]) -> Option<(KeyspaceId, PartitionId, &'a [u8])> {
         let mut reader = Reader::new(message.get(KEYSPACE_AT..)?);
@@ -106,7 +104,6 @@ impl<'a> Record<'a> {
     }
 
     /// See [`Self::write_with_sum`].
-    #[doc(hidden)]
     #[inline(always)]
     pub fn parse_with_sum(message: &'a [u8]) -> Option<(Self, Option<u64>)> {
         let (header, rest) = message.split_first_chunk::<HEADER_BYTES>()?;

@@ -3,7 +3,6 @@
 use serde::Serialize;
 
 /// The requests of 5 s.
-#[doc(hidden)]
 #[derive(Debug, Clone, Serialize)]
 pub struct HistoryPoint {
     /// Time since the start of the 5 s.

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 /// The hardware of a node. What its kernel does not tell is empty.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MachineStatus {

@@ -20,20 +20,15 @@ mod voters;
 pub use clocks::{ClockOffset, ClockStatus};
 pub use concern::Concern;
 pub use explanation::{ExplainedReplica, Explanation, Step};
-#[doc(hidden)]
 pub use history::HistoryPoint;
-#[doc(hidden)]
 pub use machine::MachineStatus;
 pub use settings::SettingStatus;
 pub use status::{
     HintStatus, HotKey, KeyspaceStatus, LargeValue, MemberStatus, NodeStatus, OpStatus,
     RepairStatus, RingStatus, SlowRequest,
 };
-#[doc(hidden)]
 pub use storage::{KeyspaceStorage, WriteAmplification};
-#[doc(hidden)]
 pub use users::{PasswordUse, UsersStatus};
-#[doc(hidden)]
 pub use versions::StatusDocument;
 pub use versions::{NodeRelease, VersionStatus};
 pub use voters::{Voter, VoterStatus};

@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Counts since the start of the node. A figure is `None` while it has no divisor.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyspaceStorage {
@@ -18,7 +17,6 @@ pub struct KeyspaceStorage {
 }
 
 /// Bytes that a replica writes to its device per byte of keys and values: the sum and its parts.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WriteAmplification {

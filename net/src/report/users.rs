@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsersStatus {
@@ -14,7 +13,6 @@ pub struct UsersStatus {
     pub old_passwords: BTreeMap<String, PasswordUse>,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PasswordUse {

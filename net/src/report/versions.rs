@@ -31,7 +31,6 @@ pub struct NodeRelease {
 }
 
 /// The document of [`ReportKind::Status`](super::ReportKind::Status).
-#[doc(hidden)]
 #[derive(Serialize)]
 pub struct StatusDocument<'a> {
     #[serde(flatten)]

@@ -43,7 +43,6 @@ pub fn escape_controls(output: &[u8]) -> String {
 }
 
 /// Line ends and tabs count; bytes that are not UTF-8 do not.
-#[doc(hidden)]
 pub fn has_controls(bytes: &[u8]) -> bool {
     bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_control))
 }

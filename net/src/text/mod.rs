@@ -10,9 +10,7 @@ mod figures;
 mod time;
 
 pub use decode::{decode_text, explain_syntax_error, find_line_number, read_lines, read_text};
-#[doc(hidden)]
 pub use escape::has_controls;
 pub use escape::{escape_bytes, escape_controls, escape_start};
 pub use figures::{format_bytes, format_count};
-#[doc(hidden)]
 pub use time::{parse_duration, parse_lifetime, parse_seconds, parse_time};

@@ -3,7 +3,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Converts text such as `50 ms`, `1.5h`, `1H 30m` or `2 days`. Only 0 needs no unit.
-#[doc(hidden)]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     let mut sum = Duration::ZERO;
@@ -26,14 +25,12 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// A duration, or any number of seconds.
-#[doc(hidden)]
 pub fn parse_seconds(text: &str) -> Option<Duration> {
     scale_unit(text.trim(), Duration::from_secs(1)).or_else(|| parse_duration(text))
 }
 
 /// A duration, or whole seconds. Accepts `60.0`, as data frames write a column with gaps; `1.000`
 /// would depend on the country.
-#[doc(hidden)]
 pub fn parse_lifetime(text: &str) -> Option<Duration> {
     let text = text.trim();
     let seconds = text.strip_suffix(".0").unwrap_or(text).parse().ok();
@@ -62,7 +59,6 @@ fn scale_unit(number: &str, unit: Duration) -> Option<Duration> {
 
 /// Converts `2030-01-31T12:00:00Z` to the time since the Unix epoch. The zone is required: `Z`,
 /// `UTC`, `+02`, `+0200` or `+02:00`. A space may replace the `T` and precede the zone.
-#[doc(hidden)]
 pub fn parse_time(text: &str) -> Option<Duration> {
     let text = text.trim();
     let fraction = text.get("2030-01-31T12:00:00".len()..)?;

@@ -4,8 +4,6 @@ use super::leaves::{LEAVES, LeafSet, LeafSums};
 use super::log::LogPosition;
 use crate::bytes::Reader;
 
-pub use crate::legacy::carriers::is_transfer_listing;
-
 /// A page of the log covers at most 64 chunks of about 4 KiB.
 pub const MAX_PAGE_CHUNKS: u8 = 64;
 

@@ -17,7 +17,6 @@
 mod alignment;
 mod forgotten;
 mod ghosts;
-#[doc(hidden)]
 pub mod inventory;
 pub mod leaves;
 mod listing;

@@ -30,9 +30,7 @@ use super::dot::{DOT_BYTES, Dot, read_sorted};
 use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::ids::Actor;
-use crate::legacy::describe_token_version;
-
-pub use crate::legacy::paths::causality_context::*;
+use crate::migrate::describe_token_version;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 14;

@@ -4,8 +4,6 @@ use std::fmt;
 
 use thiserror::Error;
 
-pub use crate::legacy::paths::causality_hlc::*;
-
 /// Width of the counter that orders up to 4096 events within one microsecond.
 const LOGICAL_BITS: u32 = 12;
 
@@ -65,7 +63,6 @@ impl HybridClock {
         self.last
     }
 
-    #[doc(hidden)]
     pub fn has_passed(&self, stamp: Hlc) -> bool {
         stamp <= self.last
     }

@@ -20,8 +20,6 @@ use super::superseded::SupersededWrites;
 use crate::CausalContext;
 use crate::data_types::conversion::{encode_deletion, is_plain_deletion, revise_counter};
 
-pub use crate::legacy::paths::causality_merge::*;
-
 /// The result of a merge, from the local copy's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeOutcome {

@@ -37,7 +37,6 @@ pub mod merge;
 pub mod object;
 mod pinned;
 pub mod repetition;
-#[doc(hidden)]
 pub mod replacement;
 pub mod reservation;
 pub mod resolve;
@@ -55,5 +54,3 @@ mod histories;
 mod kv679;
 #[cfg(test)]
 mod retries;
-
-pub use crate::legacy::paths::causality_own as own;

@@ -126,7 +126,6 @@ impl Repetition {
 
 /// Turns a token that an application has chosen into that of one request, and back. So the same
 /// token with another request names another write, and a replica can look for both forms.
-#[doc(hidden)]
 pub fn toggle_binding(token: &Token, change: &Change<'_>) -> Token {
     let mut context = Vec::new();
     // Cannot fail: contexts of clients are within the limits.
@@ -139,7 +138,6 @@ pub fn toggle_binding(token: &Token, change: &Change<'_>) -> Token {
 
 /// The other form of a chosen token, if an earlier attempt has left it in `stored`. Nodes bind
 /// tokens from cluster version 3 on, and the attempts of a write may span the raise.
-#[doc(hidden)]
 pub fn find_other_form(stored: Option<&[u8]>, change: &Change<'_>) -> Option<Token> {
     let other = toggle_binding(change.token?, change);
     knows_token(&ObjectRef::decode(stored?).ok()?, &other).then_some(other)

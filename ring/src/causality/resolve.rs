@@ -8,8 +8,6 @@ use coronet_probe::{Bug, seeded};
 
 use super::object::{self, ObjectError, ObjectRef, SiblingRef};
 
-pub use crate::legacy::paths::causality_resolve::*;
-
 /// A keyspace's policy for concurrent writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Conflicts {

@@ -68,7 +68,6 @@ impl<'a> FirstStep<'a> {
 
 /// Whether the merged copy of a replica has only later writes of the replica that has issued
 /// `written`. The write has then missed nothing, and needs no report.
-#[doc(hidden)]
 pub fn is_overtaken(written: &ObjectRef<'_>, merged: &ObjectRef<'_>) -> bool {
     let Some(own) = written.find_only_sibling() else { return false };
     let actor = own.dot.actor;

@@ -26,8 +26,6 @@ use super::superseded::{RETRY_HORIZON_MICROS, SupersededWrites};
 use crate::data_types::MutationError;
 use crate::data_types::numbers::stamp_value;
 
-pub use crate::legacy::paths::causality_update::*;
-
 /// A client write that would leave more siblings is refused. To resolve them, the client reads the
 /// key and writes with the context of that read. Merges between replicas are never refused.
 pub const MAX_WRITE_SIBLINGS: usize = 64;

@@ -24,7 +24,6 @@ pub struct BatchStep<'a> {
     pub write: ConditionalWrite<'a>,
     pub expiry: Option<Expiry>,
     /// The expiry moves with the time of the batch. Needs cluster version 3.
-    #[doc(hidden)]
     pub is_relative: bool,
 }
 

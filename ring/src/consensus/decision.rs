@@ -49,7 +49,6 @@ impl Write {
     }
 
     /// The token after [`toggle_binding`] with this write.
-    #[doc(hidden)]
     pub fn toggle_binding(&self) -> Token {
         let request = ConditionalWrite::decode(&self.body).filter(|_| self.plain_rules.is_some());
         // A plain write has the same token as with an issuing replica.

@@ -58,23 +58,15 @@ pub use batch::{Batch, BatchStep};
 pub use draft::{Draft, StepError};
 pub(crate) use handover::Handover;
 pub use message::{HandoverRequest, Promise, RegisterPage, Step};
-#[doc(hidden)]
 pub use operation::{LoneRound, Results, Terms};
 pub use operation::{Operation, PlainRules, Verdict, Write, Written};
 pub use promises::Promises;
 pub use proposer::Proposer;
-#[doc(hidden)]
 pub use proposer::{QUEUE_TIMEOUT, Succession, find_leader};
-#[doc(hidden)]
 pub use record::RecordValue;
 pub use register::{Ballot, Content, Register};
 pub use request::{Action, Condition, ConditionalWrite};
 pub use round::{Ballots, World};
-#[doc(hidden)]
 pub use script::{Interpreter, ScriptAccess, ScriptCall, ScriptInput, ScriptResult, ScriptRunner};
-#[doc(hidden)]
 pub use sequence::Decisions;
-#[doc(hidden)]
 pub use task::Fate;
-
-pub use crate::legacy::carriers::Forward;

@@ -46,12 +46,10 @@ pub struct Write {
     pub surroundings: Surroundings,
     pub plain_rules: Option<PlainRules>,
     /// `None` below cluster version 3.
-    #[doc(hidden)]
     pub terms: Option<Terms>,
 }
 
 /// What a write asks of its rounds from cluster version 3 on.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Terms {
     /// Milliseconds from the round that decides. Takes the place of the expiry.
@@ -76,7 +74,6 @@ pub struct Terms {
 }
 
 /// Operations for the only replica of their key, which takes all steps of the round at once.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct LoneRound {
     pub actor: Actor,
@@ -85,7 +82,6 @@ pub struct LoneRound {
 }
 
 /// One for each of the first operations of a round. The others have to wait for the next one.
-#[doc(hidden)]
 pub type Results = Vec<Result<Verdict, ReplicaError>>;
 
 /// The client has sent a plain write.
@@ -271,7 +267,6 @@ pub struct Written {
     /// The number that a mutation returns.
     pub result: Option<i64>,
     /// What a script returns, encoded for its client. Empty for other writes.
-    #[doc(hidden)]
     pub script_reply: Vec<u8>,
 }
 

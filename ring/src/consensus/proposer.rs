@@ -30,7 +30,6 @@ use crate::{Cycle, NodeId};
 const FORWARD_TIMEOUT: Micros = 1_000_000;
 /// A leader that sends no notices for so long must [end the wait](Proposer::end_wait) of forwarded
 /// operations, so that it does not look stuck.
-#[doc(hidden)]
 pub const QUEUE_TIMEOUT: Micros = 400_000;
 /// Of the first round; doubles with each timeout.
 const ROUND_TIMEOUT: Micros = 500_000;
@@ -145,7 +144,6 @@ impl Proposer {
     }
 
     /// Returns whether the operation is queued. The next tick then refuses it as "busy".
-    #[doc(hidden)]
     pub fn end_wait(&mut self) -> bool {
         if self.is_queued() {
             self.wakes_at = 0;
@@ -154,7 +152,6 @@ impl Proposer {
     }
 
     /// Whether the current step lacks the response of this node.
-    #[doc(hidden)]
     pub fn is_awaiting(&self, node: NodeId) -> bool {
         match &self.phase {
             Phase::Running(round) | Phase::Finishing(round) => round.votes().is_pending(node),

@@ -7,7 +7,6 @@ use crate::causality::update::MAX_WRITE_SIBLINGS;
 
 /// A record is a count u8 and its values, the newest last. Each is typed u8, has expiry u8, expiry
 /// u64, and its bytes after their length u32. Only the first may be typed.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordValue<'a> {
     /// The bytes are an encoded [`TypedValue`](crate::data_types::TypedValue).

@@ -45,10 +45,8 @@ pub enum Action<'a> {
     Batch(&'a [u8]),
     /// Replaces all values by those of an encoded [record](super::RecordValue). Needs cluster
     /// version 3.
-    #[doc(hidden)]
     Import(&'a [u8]),
     /// An encoded [call](super::ScriptCall), only from a Redis client. Needs cluster version 3.
-    #[doc(hidden)]
     Script(&'a [u8]),
 }
 

@@ -78,19 +78,16 @@ impl Ballots {
         }
     }
 
-    #[doc(hidden)]
     pub fn with_interpreter(self, interpreter: Arc<dyn Interpreter>) -> Self {
         Ballots { interpreter: Some(interpreter), ..self }
     }
 
     /// Whether the rounds of this core make progress, so that a slow one is only behind others.
-    #[doc(hidden)]
     pub fn is_advancing(&self, now: Micros) -> bool {
         now < self.advances_until.max(self.congested_until)
     }
 
     /// Operations wait because the running rounds move as many bytes as they may.
-    #[doc(hidden)]
     pub fn record_backlog(&mut self, now: Micros) {
         self.backlog_until = now.saturating_add(MAX_CONGESTION_TIME);
     }

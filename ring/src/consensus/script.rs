@@ -91,7 +91,6 @@ pub trait ScriptRunner: Debug {
 }
 
 impl Write {
-    #[doc(hidden)]
     pub fn is_script(&self) -> bool {
         ConditionalWrite::decode(&self.body)
             .is_some_and(|it| matches!(it.action, Action::Script(_)))

@@ -35,8 +35,6 @@ use crate::ids::{NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
 use crate::rpc::{Call, CallKind, Reply};
 
-pub use crate::legacy::paths::coordinate_list::*;
-
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;
 /// A replica of few leaves still sends up to 16 keys, or the whole page if that is less.

@@ -13,8 +13,6 @@ use coronet_probe::{Bug, seeded};
 use super::message::KeySummary;
 use crate::ids::{NodeId, PartitionId};
 
-pub use crate::legacy::carriers::has_lookahead;
-
 /// A replica ends its chunk once keys and summaries reach 256 KiB.
 pub(super) const MAX_CHUNK_BYTES: usize = 256 << 10;
 

@@ -23,8 +23,6 @@ use crate::hash::key_hash;
 use crate::ids::NodeId;
 use crate::region::message::{KeyPage, RelayRequest};
 
-pub use crate::legacy::paths::coordinate_message::*;
-
 /// When a replica acknowledges a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Durability {

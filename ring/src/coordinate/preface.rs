@@ -15,8 +15,6 @@ use crate::causality::repetition::Repetition;
 use crate::causality::second_step::FirstStep;
 use crate::causality::update::AppliedChange;
 
-pub use crate::legacy::carriers::{build_report, downgrade_request, downgrade_response, is_report};
-
 const TAG: u8 = 255;
 const FLAG_INFORMED: u8 = 128;
 const FLAG_RETRY: u8 = 1;

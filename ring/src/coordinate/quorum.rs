@@ -8,8 +8,6 @@ use super::message::ReplicaError;
 use crate::causality::object::ObjectError;
 use crate::ids::NodeId;
 
-pub use crate::legacy::paths::coordinate_quorum::*;
-
 /// R or W of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuorumSize {
@@ -60,7 +58,6 @@ impl QuorumSize {
 
     /// The error if [`Self::count_required`] returns `None` for `n` replicas. With `n` = 0 the
     /// placement is not known yet, so a retry may succeed.
-    #[doc(hidden)]
     pub fn to_out_of_range_error(self, n: usize) -> CoordinationError {
         let requested = match self {
             QuorumSize::Count(count) | QuorumSize::AtMost(count) => count,

@@ -323,7 +323,7 @@ mod tests {
         let longer = touch(&number, 3, 900).unwrap();
         let shorter = touch(&longer, 4, 100).unwrap();
         let mut of_first_version = shorter.clone();
-        crate::legacy::strip_touches(None, &mut of_first_version).unwrap();
+        crate::migrate::strip_touches(None, &mut of_first_version).unwrap();
         pin_bytes("number.touched", &of_first_version);
         let copies = [pin_bytes("number.converted", &counter), longer, shorter];
         let merged = [[0, 1, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1]]

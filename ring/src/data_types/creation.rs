@@ -10,7 +10,6 @@ const STEP_BYTES: usize = 5;
 
 /// Takes an encoded [`TypedValue`](super::TypedValue). No two of the mutations write one path.
 /// Stops at the size limit, so it needs bounded memory for any input.
-#[doc(hidden)]
 pub fn plan_creation(encoded: &[u8]) -> Result<Vec<Mutation>, MutationError> {
     let mut plan = Plan { reader: Reader::new(encoded), mutations: Vec::new(), bytes: 0 };
     match plan.read_value(&mut Vec::new()) {

@@ -44,7 +44,6 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use creation::plan_creation;
 pub use excerpt::ExcerptCutter;
 pub use mutation::{MAX_PATH_FIELDS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
@@ -55,7 +54,6 @@ pub(crate) use removal::has_earlier_targets;
 pub use selection::Selection;
 pub use value::{DataType, TypedValue};
 pub(crate) use write::apply_parts;
-#[doc(hidden)]
 pub use write::{AppliedGroup, apply_together, can_apply_together};
 pub use write::{Issuer, Surroundings, apply, apply_at, apply_in, is_typed_write};
 

@@ -17,7 +17,7 @@ use crate::bytes::Reader;
 use crate::collection::cycles::Horizon;
 use crate::coordinate::quorum::CoordinationError;
 use crate::ids::{NodeId, PartitionId};
-use crate::legacy::describe_token_version;
+use crate::migrate::describe_token_version;
 use crate::topology::Topology;
 
 const VERSION: u8 = 1;

@@ -35,12 +35,10 @@ use super::message::{
 use crate::bytes::Reader;
 use crate::causality::resolve::Conflicts;
 use crate::ids::{Incarnation, NodeId};
-use crate::legacy::describe_version;
+use crate::migrate::describe_version;
 use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
 use crate::topology::codec::MAX_TOPOLOGY_BYTES;
 use crate::upgrade::ClusterVersion;
-
-pub use crate::legacy::paths::gossip_codec::*;
 
 /// Format version of messages, and of the snapshot that a joining node gets.
 pub const VERSION: u8 = 2;

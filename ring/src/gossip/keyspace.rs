@@ -13,8 +13,6 @@ use crate::ids::NodeId;
 use crate::placement::table::MAX_REPLICAS;
 use crate::topology::Replication;
 
-pub use crate::legacy::paths::gossip_keyspace::*;
-
 pub const MAX_NAME_BYTES: usize = 128;
 
 /// Most engine options of a keyspace.

@@ -4,8 +4,6 @@ use crate::ids::{Incarnation, NodeId};
 use crate::placement::table::PlacedNode;
 use crate::topology::Topology;
 
-pub use crate::legacy::paths::gossip_member::*;
-
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
 /// An entry with a higher generation is corrupt: it counts over 255 replacements. Below this bound

@@ -4,8 +4,6 @@ use super::keyspace::{KeyspaceDefinition, KeyspaceId};
 use super::member::{Member, MemberVersion};
 use crate::ids::NodeId;
 
-pub use crate::legacy::paths::gossip_message::*;
-
 /// Most suspects that one probe names.
 pub const MAX_REPORTED_SUSPECTS: usize = 8;
 

@@ -16,8 +16,6 @@ use super::state::{BootstrapConfig, Gossip};
 use crate::ids::NodeId;
 use crate::upgrade::ClusterVersion;
 
-pub use crate::legacy::paths::gossip_snapshot::*;
-
 /// A snapshot cannot be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SnapshotError {

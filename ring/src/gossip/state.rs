@@ -11,8 +11,6 @@ use crate::placement::table::{PlacedNode, PlacementTable};
 use crate::topology::Topology;
 use crate::upgrade::ClusterVersion;
 
-pub use crate::legacy::paths::gossip_state::*;
-
 /// The settings that determine the first placement table. All initial nodes must have the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapConfig {

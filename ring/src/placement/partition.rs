@@ -8,8 +8,6 @@ use super::subpartition::Subpartition;
 use crate::hash::key_hash;
 use crate::ids::{CoreId, PartitionId};
 
-pub use crate::legacy::paths::placement_partition::*;
-
 pub const MAX_PARTITIONS: u32 = 1 << 15;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

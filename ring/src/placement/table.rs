@@ -8,8 +8,6 @@ use super::partition::{MAX_PARTITIONS, PartitionMap};
 use super::subpartition::{MAX_SPLITS, Subpartition};
 use crate::ids::{Epoch, NodeId};
 
-pub use crate::legacy::paths::placement_table::*;
-
 /// Most nodes of a cluster; a node's index must fit a 16-bit slot.
 pub const MAX_NODES: usize = 4096;
 

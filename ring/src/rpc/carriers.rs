@@ -602,7 +602,6 @@ fn split_number(bytes: &[u8]) -> Option<(u16, &[u8])> {
 
 impl ReplicaRequest {
     /// Bytes of the object or delta of a merge, or of the content of a step.
-    #[doc(hidden)]
     pub fn count_object_bytes(&self) -> usize {
         match self {
             ReplicaRequest::Merge { object: bytes, .. }
@@ -614,7 +613,6 @@ impl ReplicaRequest {
 
 impl ReplicaResponse {
     /// Bytes of the objects and keys, which bound the memory of a request.
-    #[doc(hidden)]
     pub fn count_object_bytes(&self) -> usize {
         match self {
             ReplicaResponse::Applied { object, .. } | ReplicaResponse::Copy(Some(object)) => {
@@ -635,7 +633,6 @@ impl ReplicaResponse {
     }
 
     /// Bytes of the stored objects that a repair has fetched with this response.
-    #[doc(hidden)]
     pub fn count_fetched_bytes(&self) -> usize {
         match self {
             ReplicaResponse::Copy(Some(object)) => object.len(),

@@ -34,7 +34,6 @@ const REPLICA_ERRORS: [ReplicaError; 22] = [
 const REFUSED_TOO_LARGE: u8 = 13;
 
 impl ReplicaError {
-    #[doc(hidden)]
     pub fn write(self, into: &mut Vec<u8>) {
         let ReplicaError::TooLarge { bytes, limit } = self else {
             let number = REPLICA_ERRORS.iter().position(|known| *known == self);
@@ -46,7 +45,6 @@ impl ReplicaError {
     }
 
     /// Reads what follows the number. `None` if bytes are missing; `Some(None)` for an unknown number.
-    #[doc(hidden)]
     pub fn read(number: u8, reader: &mut Reader<'_>) -> Option<Option<Self>> {
         if number == REFUSED_TOO_LARGE {
             return Some(Some(ReplicaError::TooLarge {

@@ -16,7 +16,6 @@ impl ClusterVersion {
     /// The formats and messages of release 4d45d51d.
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// Permits the policy `bounded`, and heads in the handles of blobs.
-    #[doc(hidden)]
     pub const THIRD: ClusterVersion = ClusterVersion(3);
     /// The newest version that this release supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::THIRD;

@@ -6,7 +6,6 @@
 //!
 //! Invariants: after a [`Stop`] no further instruction of the script runs; `pcall` cannot catch it.
 //! No table that one script can reach is reachable for another.
-#![doc(hidden)]
 
 mod budget;
 mod commands;

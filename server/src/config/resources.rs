@@ -71,7 +71,6 @@ impl Config {
     }
 
     /// Like [`Self::fit_to_directory`]. Returns the advice of [`Self::suggest_cores`].
-    #[doc(hidden)]
     pub fn fit_to_machine(
         &mut self,
         machine: &Machine,

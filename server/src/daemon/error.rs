@@ -4,7 +4,7 @@ use coronet_net::client::tls::TlsFileError;
 
 use crate::config::ConfigError;
 use crate::data_dir::DataDirError;
-use crate::data_dir::legacy::MigrationError;
+use crate::data_dir::migrate::MigrationError;
 use crate::node::OpenError;
 use crate::rt::RtError;
 use crate::rt::preflight::{StartError, is_disk_full};

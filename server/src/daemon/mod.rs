@@ -32,7 +32,6 @@ pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
 use error::ExitCause;
-#[doc(hidden)]
 pub use local_memory::reserve_local_arena;
 pub use requirements::{derive_requirements, detect_resources, fit_config};
 
@@ -44,8 +43,6 @@ use coronet_net::front_end::FrontEndProtocol;
 
 use crate::config::{Config, describe_unknown_variables, render_example_file};
 use crate::rt::{flush_log, install_log, log_line, log_to_file, log_to_standard_error};
-
-pub use crate::legacy::paths::daemon::*;
 
 /// Runs `coronetd` with these arguments. Call it before other threads start, as it changes
 /// process-wide options of the allocator.

@@ -29,7 +29,7 @@ use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, local_memory};
 use crate::config::resp;
 use crate::config::{Config, ControlCores, LegacyClients};
-use crate::data_dir::legacy::{Converted, MigrationOptions, migrate};
+use crate::data_dir::migrate::{Converted, MigrationOptions, migrate};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::access::NodeName;
 use crate::node::legacy::ClientPolicy;

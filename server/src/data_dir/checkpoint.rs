@@ -12,7 +12,7 @@ use coronet_lsm::env::{Env, File, OpenMode};
 use coronet_net::codec::is_valid_checkpoint_name;
 use coronet_ring::Incarnation;
 
-use super::legacy::OldIdentity;
+use super::migrate::OldIdentity;
 use super::{DataDirError, Identity, identity, layout};
 
 /// A checkpoint nests three levels: generations, engines and files.

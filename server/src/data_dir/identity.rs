@@ -10,7 +10,7 @@ use coronet_ring::{Incarnation, NodeId, PartitionMap};
 
 use super::DataDirError;
 use super::file_error::{FileError, FileErrorKind};
-use super::legacy::OldIdentity;
+use super::migrate::OldIdentity;
 
 pub(crate) const MAGIC: &[u8; 8] = b"CORONETN";
 /// Also covers the formats in the data directory that have no version of their own.

@@ -5,7 +5,7 @@
 //! DIR/LOCK                    flock, held while the node runs (`rt::preflight`)
 //! DIR/node                    identity; names the valid generation of engines
 //! DIR/clean_shutdown          exists after a clean shutdown at cluster version 1
-//! DIR/converted               exists if release 57a38a05 created the directory or its cluster (`legacy`)
+//! DIR/converted               exists if release 57a38a05 created the directory or its cluster (`migrate`)
 //! DIR/gen-000001/core-000/    one engine per data core
 //! DIR/checkpoints/NAME/       a checkpoint, itself a data directory
 //! ```
@@ -23,7 +23,7 @@ mod error;
 mod file_error;
 pub(crate) mod identity;
 mod layout;
-pub mod legacy;
+pub mod migrate;
 mod reshard;
 
 pub use clean_shutdown::CleanShutdown;
@@ -38,8 +38,6 @@ use coronet_lsm::env::Env;
 use coronet_lsm::{Options, remove_spare_segment};
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::{Incarnation, NodeId, PartitionMap};
-
-pub use crate::legacy::paths::data_dir::*;
 
 #[derive(Debug, Clone)]
 pub struct DataDirOptions {
@@ -68,7 +66,7 @@ impl DataDir {
     /// Opens or creates the directory, changes the number of cores if necessary and removes what a
     /// crash left behind. After a crash at any point it can run again.
     ///
-    /// The caller must hold `LOCK`. The directory of an earlier release needs [`legacy::migrate`]
+    /// The caller must hold `LOCK`. The directory of an earlier release needs [`migrate::migrate`]
     /// first.
     pub async fn open<E: Env>(
         env: &E,

@@ -154,7 +154,6 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// Passes the open batches on if one of them may be for this executor.
-    #[doc(hidden)]
     pub fn flush_own_messages(&self) {
         if self.coordination.is_some() {
             self.with_shard(Shard::flush_messages);

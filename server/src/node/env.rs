@@ -77,7 +77,6 @@ pub trait NodeEnv: Env {
     }
 
     /// [`Self::cpu_micros`] for code that cannot hold the environment.
-    #[doc(hidden)]
     fn cpu_clock(&self) -> Option<fn() -> u64> {
         None
     }
@@ -98,7 +97,6 @@ pub trait NodeEnv: Env {
     }
 
     /// The hardware, if the shell knows it.
-    #[doc(hidden)]
     fn machine(&self) -> Option<MachineStatus> {
         None
     }

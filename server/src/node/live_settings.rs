@@ -47,7 +47,6 @@ impl Default for LiveSettings {
 }
 
 /// The settings of RESP that [`LiveSettings`] and the configuration of a core have no room for.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RespSettings {
     /// The operator has chosen the quorum mode. Otherwise Redis clients get strict quorums, because

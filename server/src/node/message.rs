@@ -306,7 +306,6 @@ impl ReplyTo {
 }
 
 /// Not derived, which would offer it.
-#[doc(hidden)]
 impl Clone for ReplyTo {
     fn clone(&self) -> Self {
         match *self {

@@ -14,7 +14,6 @@
 
 pub mod access;
 mod admin;
-#[doc(hidden)]
 pub mod amplification;
 mod cluster;
 mod control;
@@ -54,7 +53,6 @@ pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, DIAL_TIMEOUT, NodeEnv, OutputState};
-#[doc(hidden)]
 pub use live_settings::RespSettings;
 pub use live_settings::{BlindWrites, LiveSettings};
 pub use message::{
@@ -69,8 +67,6 @@ pub use replica_sets::{MemberView, PlacementView};
 pub use shard::{Limits, OpenError, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;
-
-pub use crate::legacy::paths::node::*;
 
 /// Whether this build is fit to be measured. No `cfg` tells the level, so the build script does.
 pub(crate) const IS_OPTIMIZED: bool =

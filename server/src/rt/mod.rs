@@ -80,7 +80,3 @@ pub(crate) use helper::{give_way, spawn_helper_among};
 pub use log::{flush_log, install_log, log_line, log_to_file, log_to_standard_error, reopen_log};
 pub use serve::{ConnectionHandler, NetStats, ServeOptions};
 pub use tls::TlsThread;
-
-pub use crate::legacy::paths::rt_check as check;
-
-pub use crate::legacy::paths::rt_xcore as xcore;

@@ -24,19 +24,13 @@ pub trait ConnectionHandler: 'static {
     /// Follows `connect`. Calling `origin` costs a system call.
     fn identify_client(&self, _conn: ConnId, _origin: &dyn Fn() -> ClientOrigin) {}
 
-    fn on_dial_failed(&self, dial_id: u64) {
-        #[allow(deprecated)]
-        self.dial_failed(dial_id);
-    }
+    fn on_dial_failed(&self, dial_id: u64);
 
     fn receive(&self, conn: ConnId, bytes: &[u8]);
 
     /// The peer closed its sending side and may still read. The handler finishes requests in flight
     /// and then sets [`OutputState::close_after`].
-    fn on_end_of_input(&self, conn: ConnId) {
-        #[allow(deprecated)]
-        self.end_of_input(conn);
-    }
+    fn on_end_of_input(&self, conn: ConnId);
 
     /// The connection is closed; its output is lost.
     fn disconnect(&self, conn: ConnId);
@@ -44,10 +38,7 @@ pub trait ConnectionHandler: 'static {
     /// Removes a connection that moves to another core and returns its unconsumed input.
     fn release(&self, conn: ConnId) -> Vec<u8>;
 
-    fn on_core_message(&self, message: CoreMessage) {
-        #[allow(deprecated)]
-        self.core_message(message);
-    }
+    fn on_core_message(&self, message: CoreMessage);
 
     /// The next connection with output or a changed [`OutputState`], once per change.
     fn next_dirty(&self) -> Option<ConnId>;
@@ -73,36 +64,30 @@ pub trait ConnectionHandler: 'static {
     fn refuse_pipeline(&self, _conn: ConnId) {}
 
     /// Sends the messages that the handler has collected for its own core.
-    #[doc(hidden)]
     fn flush_own_messages(&self) {}
 
     /// If set, the client is read in batches, with up to this time between them.
-    #[doc(hidden)]
     fn measure_rest(&self, _conn: ConnId) -> Option<Duration> {
         None
     }
 
     /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
     /// Returns the rest that is due even if more input waits.
-    #[doc(hidden)]
     fn charge_batch(&self, _conn: ConnId, _time: Duration, _resting: usize) -> Duration {
         Duration::ZERO
     }
 
     /// Ends such a batch, before [`Self::take_output`] reports the pause.
-    #[doc(hidden)]
     fn is_paused(&self, _conn: ConnId) -> bool {
         false
     }
 
     /// So many of the next bytes of such a batch may arrive as zeros, which saves their copy.
-    #[doc(hidden)]
     fn count_ignored_bytes(&self, _conn: ConnId) -> usize {
         0
     }
 
     /// The client's input waits for a receive buffer, so its silence is not its own.
-    #[doc(hidden)]
     fn on_input_delayed(&self, _conn: ConnId) {}
 
     /// Called about every 50 ms, for timeouts.
@@ -116,24 +101,12 @@ pub trait ConnectionHandler: 'static {
 
     /// The drain is over. The connections that the handler now closes still get their output.
     fn dismiss_clients(&self) {}
-
-    #[deprecated(note = "implement `on_dial_failed`")]
-    fn dial_failed(&self, _dial_id: u64) {}
-
-    #[deprecated(note = "implement `on_end_of_input`")]
-    fn end_of_input(&self, _conn: ConnId) {}
-
-    #[deprecated(note = "implement `on_core_message`")]
-    fn core_message(&self, _message: CoreMessage) {}
 }
 
 #[derive(Debug)]
 pub struct ServeOptions {
     /// Accepts clients; on one core only.
     pub client_listener: Option<TcpListener>,
-    /// Used if there is no `client_listener`.
-    #[cfg(feature = "release-57a38a05")]
-    pub listener: Option<TcpListener>,
     /// Accept HTTP and Redis clients, on the core of `client_listener`.
     pub front_end_listeners: Vec<(FrontEndProtocol, TcpListener)>,
     /// Accepts other nodes, whose connections stay on this core.
@@ -148,10 +121,6 @@ pub struct ServeOptions {
 
 impl ServeOptions {
     pub(super) fn take_listeners(&mut self) -> Vec<(ConnKind, TcpListener)> {
-        #[cfg(feature = "release-57a38a05")]
-        if self.client_listener.is_none() {
-            self.client_listener = self.listener.take();
-        }
         let binary = self.client_listener.take().map(|socket| (ConnKind::Client, socket));
         let others = self
             .front_end_listeners
@@ -166,8 +135,6 @@ impl Default for ServeOptions {
     fn default() -> Self {
         Self {
             client_listener: None,
-            #[cfg(feature = "release-57a38a05")]
-            listener: None,
             front_end_listeners: Vec::new(),
             peer_listener: None,
             data_cores: 1,

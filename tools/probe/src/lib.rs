@@ -9,7 +9,6 @@
 //! each other.
 
 mod bugs;
-mod legacy;
 mod marks;
 mod promotion;
 mod watch;
@@ -17,7 +16,6 @@ mod watch;
 pub use bugs::Bug;
 pub use marks::Mark;
 pub use promotion::Promotion;
-#[doc(hidden)]
 pub use watch::count_marks;
 pub use watch::{AVAILABLE, Watch, mark, seeded};
 

@@ -85,7 +85,6 @@ pub fn mark(mark: Mark) {
 }
 
 /// How often the [`Watch`] of this thread has counted the mark so far.
-#[doc(hidden)]
 pub fn count_marks(mark: Mark) -> u64 {
     #[cfg(debug_assertions)]
     return state::MARKS.with_borrow(|all| all.as_ref()?.get(&mark).copied()).unwrap_or(0);

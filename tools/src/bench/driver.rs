@@ -143,7 +143,6 @@ pub trait Driver: Clone + Send + 'static {
     type State: Default;
 
     /// Ids count up from 2, after that of the handshake. Otherwise they stay below the depth.
-    #[doc(hidden)]
     const HAS_ASCENDING_IDS: bool = false;
 
     /// Addresses of the servers.
@@ -170,7 +169,6 @@ pub trait Driver: Clone + Send + 'static {
     fn set_quorums(&mut self, _quorums: Quorums) {}
 
     /// Lets the next PUTs fail if their keys have no value. No request may be in flight.
-    #[doc(hidden)]
     fn set_conditional(&mut self, _is_conditional: bool) {}
 
     fn encode(

@@ -23,7 +23,6 @@ mod rename;
 mod reply;
 mod requests;
 mod scan;
-#[doc(hidden)]
 pub mod script;
 mod select;
 mod session;
@@ -33,7 +32,6 @@ mod table;
 mod task;
 mod transaction;
 mod update;
-#[doc(hidden)]
 pub mod view;
 mod watch;
 

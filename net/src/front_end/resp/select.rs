@@ -16,13 +16,11 @@ pub(super) const DATABASES: i64 = 16;
 const MAX_ROLLOUT_MICROS: u64 = 5_000_000;
 
 /// Whether SELECT can name the keyspace.
-#[doc(hidden)]
 pub fn is_database(keyspace: &str) -> bool {
     find_database(keyspace).is_some()
 }
 
 /// The number by which SELECT names the keyspace.
-#[doc(hidden)]
 pub fn find_database(keyspace: &str) -> Option<i64> {
     if keyspace == DEFAULT_NAME {
         return Some(0);

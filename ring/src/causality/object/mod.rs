@@ -48,7 +48,7 @@ use super::vector::VersionVector;
 use crate::bytes::Reader;
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::ids::Actor;
-use crate::legacy::describe_version;
+use crate::migrate::describe_version;
 use sibling::{SIBLING_HEADER_BYTES, skip_sibling};
 
 const VERSION: u8 = 3;
@@ -184,7 +184,6 @@ impl<'a> ObjectRef<'a> {
         sibling::find_lasting_dot(self.siblings).filter(|_| self.count == 1)
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn has_typed_sibling(&self) -> bool {
         match self.count {

@@ -30,7 +30,6 @@ pub enum Succession {
 impl Proposer {
     /// Call for the waiting operations of the leaf, oldest first, just before [`Self::take_turn`].
     /// Returns whether the other operation now rides with this one.
-    #[doc(hidden)]
     pub fn take_rider(&mut self, id: u64, other: &mut Proposer, now: Micros) -> bool {
         let [own_time, its_time] =
             [self.deadline, other.deadline].map(|at| at.saturating_sub(now).min(AMPLE_TIME));
@@ -46,24 +45,20 @@ impl Proposer {
         is_taken
     }
 
-    #[doc(hidden)]
     pub fn has_room_for_rider(&self) -> bool {
         self.task.has_room()
     }
 
-    #[doc(hidden)]
     pub fn is_riding(&self) -> bool {
         matches!(self.phase, Phase::Riding)
     }
 
     /// Call after the reply, and pass each fate to [`Self::end_ride`] of the rider with that id.
-    #[doc(hidden)]
     pub fn take_fates(&mut self) -> (Vec<(u64, Fate)>, Succession) {
         (std::mem::take(&mut self.fates), self.succession)
     }
 
     /// Replies, or is queued again.
-    #[doc(hidden)]
     pub fn end_ride(&mut self, fate: Fate, world: &World<'_>, effects: &mut Vec<Effect>) {
         self.error = Some(match fate {
             Fate::Decided(result, acks) => {

@@ -35,9 +35,6 @@ use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
 
-pub use crate::legacy::carriers::is_monotonic_read;
-pub use crate::legacy::paths::coordinate_get::*;
-
 /// Copies up to this size are sent whole instead of as a digest.
 const MAX_INLINE_BYTES: u32 = 512;
 

@@ -16,7 +16,6 @@ use crate::rpc::{Call, Coordinated, Reply};
 impl PutCoordinator {
     /// Call with the effects of the start, for the first attempt of a mutation that
     /// [can share a step](crate::data_types::can_apply_together). Needs cluster version 3.
-    #[doc(hidden)]
     pub fn delegate(&mut self, now: Micros, effects: &mut [Effect]) {
         self.awaits_delegate = self.round == Round::Probe;
         let [.., Effect::Send { request, .. }] = effects else { return };

@@ -41,8 +41,6 @@ use crate::rpc::{AppliedWrite, Call, CallKind, OwnedPreface, Reply};
 use rounds::Round;
 use slots::{SlotState, WriteSlots};
 
-pub use crate::legacy::paths::coordinate_put::*;
-
 /// Initial backoff before a busy replica gets the object again; doubles per attempt, up to 640 ms.
 const MIN_BUSY_BACKOFF: Micros = 10_000;
 /// Each repetition adds to the load of a busy replica, so an object is resent at no more than 20 MB/s.
@@ -95,7 +93,6 @@ pub struct PutCoordinator {
 
 impl PutCoordinator {
     /// Holds the client to the pace of the slowest replica, for at most half of the write's time.
-    #[doc(hidden)]
     pub fn await_all_replicas(&mut self, now: Micros) {
         let time = LATE_RESPONSE_TIMEOUT.min(self.options.deadline.saturating_sub(now) / 2);
         self.awaits_all_until = Some(now + time);

@@ -22,7 +22,6 @@ impl Topology {
     }
 
     /// Returns whether the version has risen.
-    #[doc(hidden)]
     pub fn adopt_cluster_version(&mut self, version: ClusterVersion) -> bool {
         let is_newer = version > self.cluster_version;
         self.cluster_version = self.cluster_version.max(version);

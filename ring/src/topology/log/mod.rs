@@ -46,7 +46,6 @@ use crate::ids::NodeId;
 use crate::topology::StaleMark;
 use crate::upgrade::VersionRaise;
 pub use codec::STATE_VERSION;
-#[doc(hidden)]
 pub use codec::check_message;
 use codec::{Payloads, WireMessage};
 use pending::Doubt;

@@ -91,6 +91,6 @@ fn object_for_the_first_cluster_version_lacks_only_the_ancestors() {
     a.replace(&a.clone(), 2);
     let mut expected = a.bytes()[..a.bytes().len() - 9].to_vec();
     expected[1] -= 1; // the number of extensions
-    coronet_ring::legacy::strip_ancestors(a.stored.as_mut().unwrap()).unwrap();
+    coronet_ring::migrate::strip_ancestors(a.stored.as_mut().unwrap()).unwrap();
     assert_eq!(a.bytes(), expected);
 }

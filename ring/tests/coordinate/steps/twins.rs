@@ -119,7 +119,7 @@ fn record_has_fixed_bytes_and_waits_for_the_cluster_version() {
     without[1] -= 1; // the number of extensions
     for (stored, expected) in [(&untouched, &without[..]), (&replica, replica.bytes())] {
         let mut object = replica.bytes().to_vec();
-        coronet_ring::legacy::strip_touches(Some(stored.bytes()), &mut object).unwrap();
+        coronet_ring::migrate::strip_touches(Some(stored.bytes()), &mut object).unwrap();
         assert_eq!(object, expected);
     }
 }

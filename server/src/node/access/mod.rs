@@ -24,7 +24,6 @@ pub(crate) use audit::{describe_request, format_audit_line, is_audited};
 pub use grant::{Grant, GrantError, Right, Scope};
 pub use node_name::{Impersonation, NodeName};
 pub(crate) use passwords::{compute_digest, compute_fingerprint, find_entries};
-#[doc(hidden)]
 pub use passwords::{list_users, to_old_key};
 pub(crate) use sha256::compute_sha256;
 pub use user::{User, Users};
@@ -66,7 +65,6 @@ pub trait UserDirectory {
 
     /// Like [`Self::check_password`], but accepts the password of any of a user's entries. The entry
     /// that has matched then has the password's digest.
-    #[doc(hidden)]
     fn check_passwords(
         &self,
         conn: ConnId,
@@ -79,7 +77,6 @@ pub trait UserDirectory {
     }
 
     /// Whether the users are those of an earlier file, because the present one cannot be used.
-    #[doc(hidden)]
     fn is_outdated(&self) -> bool {
         false
     }

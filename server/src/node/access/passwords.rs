@@ -9,13 +9,11 @@ use std::sync::Arc;
 use super::{User, Users, compute_sha256};
 
 /// The key in [`Users`] of the entry with the old password. No listed user has a colon in its name.
-#[doc(hidden)]
 pub fn to_old_key(name: &str) -> String {
     format!("{name}:old")
 }
 
 /// Each user once, with its newest password.
-#[doc(hidden)]
 pub fn list_users(users: &Users) -> impl Iterator<Item = &Arc<User>> {
     users.iter().filter(|(key, user)| **key != to_old_key(&user.name)).map(|(_, user)| user)
 }

@@ -192,7 +192,6 @@ impl CoreMessage {
         Self::from_summed_record(record, None, deadline)
     }
 
-    #[doc(hidden)]
     pub fn from_summed_record(record: &Record<'_>, sum: Option<u64>, deadline: Nanos) -> Self {
         let mut bytes = Vec::new();
         record.write_with_sum(sum, &mut bytes);

@@ -90,38 +90,32 @@ impl<E: NodeEnv> Shard<E> {
     }
 
     /// Sends the open batches to the control cores, as [`Self::next_dirty`] does.
-    #[doc(hidden)]
     pub fn flush_messages(&self) {
         self.inner.context.flush_batches();
     }
 
     /// If set, the shell should read the client in batches, with up to this time between them.
-    #[doc(hidden)]
     pub fn measure_rest(&self, id: ConnId) -> Option<Duration> {
         self.inner.intake.measure_rest(id)
     }
 
     /// Reading such a batch has taken `time`. `resting`: the clients that are read so, with this one.
     /// Returns the rest that is due even if more input waits.
-    #[doc(hidden)]
     pub fn charge_batch(&self, id: ConnId, time: Duration, resting: usize) -> Duration {
         self.inner.intake.charge_batch(id, time, resting)
     }
 
     /// Whether further input would only be buffered. The next output reports the same.
-    #[doc(hidden)]
     pub fn is_paused(&self, id: ConnId) -> bool {
         self.inner.intake.is_paused(id)
     }
 
     /// So many of the next bytes belong to a refused upload. The shell may pass zeros for them.
-    #[doc(hidden)]
     pub fn count_ignored_bytes(&self, id: ConnId) -> usize {
         self.inner.intake.count_ignored_bytes(id)
     }
 
     /// An upload that the shell has had no buffer for does not count as stalled.
-    #[doc(hidden)]
     pub fn on_input_delayed(&self, id: ConnId) {
         if let Some(mut conn) = self.inner.connections.table().get(id)
             && conn.upload_bytes() > 0

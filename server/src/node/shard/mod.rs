@@ -56,9 +56,7 @@ mod store;
 
 pub use crate::node::OutputState;
 pub use config::{Limits, ShardConfig};
-pub(crate) use store::legacy;
-
-pub use crate::legacy::paths::node_shard::*;
+pub(crate) use store::migrate;
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -157,12 +155,10 @@ impl<E: NodeEnv> Shard<E> {
     }
 
     /// Replaces this core's own cache of scripts by that of the node. `None` turns scripts off.
-    #[doc(hidden)]
     pub fn set_scripts(&self, cache: Option<Arc<ScriptCache>>) {
         self.inner.intake.resp().set_scripts(cache);
     }
 
-    #[doc(hidden)]
     pub fn set_resp_settings(&self, settings: crate::node::RespSettings) {
         self.inner.context.set_resp_settings(settings);
     }

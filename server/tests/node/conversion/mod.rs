@@ -296,7 +296,7 @@ fn member_without_a_placement_needs_the_view_of_another_member() {
 fn member_that_stopped_before_it_stored_the_placement_is_refused() {
     let mut view = Sample::load(MEMBERS[0], 1).start().view.clone();
     view.delta.topology = None;
-    let content = coronet_ring::legacy::encode_view(view);
+    let content = coronet_ring::migrate::encode_view(view);
     let header = [content.len() as u32, crc32c::crc32c(&content)].map(u32::to_le_bytes);
     let mut file = [b"CORONETC", header.as_flattened(), &content].concat();
     file.resize(4096, 0);

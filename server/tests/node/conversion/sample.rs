@@ -9,7 +9,7 @@ use coronet_lsm::env::{Env, OpenMode};
 use coronet_lsm::{Engine, Error, Options, ScanOptions};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::{Hlc, KeyspaceId, ObjectRef, PartitionMap, key_hash};
-use coronet_server::data_dir::legacy::{Converted, MigrationError, MigrationOptions, migrate};
+use coronet_server::data_dir::migrate::{Converted, MigrationError, MigrationOptions, migrate};
 use coronet_server::data_dir::{DataDir, DataDirOptions, Identity};
 use coronet_server::node::read_stored_cluster;
 use coronet_sim::{Sim, SimEnv};

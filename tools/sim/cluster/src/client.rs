@@ -147,7 +147,6 @@ impl Client {
     }
 
     /// Sends the requests in one write, so that they mostly arrive together.
-    #[doc(hidden)]
     pub fn send_pipeline(&self, requests: &[Request<'_>], header: &RequestHeader) -> Vec<Replies> {
         let Some(conn) = self.conn.get() else { return Vec::new() };
         let mut bytes = Vec::new();

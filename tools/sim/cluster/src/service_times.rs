@@ -51,7 +51,6 @@ impl Default for ServiceTimes {
 
 /// The rest of the cost model, for data on disk. Where these are 0, [`ServiceTimes::written_kib`]
 /// includes flushes and compactions.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct DiskTimes {
     /// A data core reads one block.

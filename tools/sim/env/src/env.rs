@@ -86,7 +86,6 @@ impl SimEnv {
     }
 
     /// The environment of one core of the process.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_meter(self, meter: Meter) -> Self {
         SimEnv { meter: Some(meter), ..self }

@@ -50,7 +50,6 @@ mod waker;
 
 pub use disk::{Disk, DiskImage, DiskStats, Faults, Latency, SECTOR_BYTES};
 pub use env::{SimEnv, SimFile};
-#[doc(hidden)]
 pub use meter::{DiskWork, Meter};
 pub use rng::Rng;
 pub use seeds::for_each_seed;

@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub enum DiskWork {
     PointRead,
@@ -16,7 +15,6 @@ pub enum DiskWork {
 }
 
 /// Calls the closure when the core has done the work. The operation starts then.
-#[doc(hidden)]
 pub type Meter = Rc<dyn Fn(DiskWork, Box<dyn FnOnce()>)>;
 
 impl DiskWork {

@@ -5,7 +5,6 @@ mod disk;
 mod rates;
 mod tuning;
 
-#[doc(hidden)]
 pub use {disk::DiskSpeed, rates::estimate_rates, tuning::Inspection};
 
 use std::fmt::{Display, Write as _};

@@ -10,7 +10,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::{Conflicts, PlacementTable, Topology};
-use coronet_server::data_dir::legacy::Converted;
+use coronet_server::data_dir::migrate::Converted;
 use coronet_server::data_dir::{FileError, Identity};
 use coronet_server::inspect::{Content, FileKind};
 use serde::Serialize;

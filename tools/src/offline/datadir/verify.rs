@@ -5,7 +5,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use coronet_lsm::inspect::{EngineFile, Finding};
-use coronet_server::data_dir::legacy::Converted;
+use coronet_server::data_dir::migrate::Converted;
 use coronet_server::data_dir::{FORMER_CLUSTER_PREFIX, Identity, core_dir, generation_dir};
 use coronet_server::inspect::{Content, FileKind};
 

@@ -9,7 +9,7 @@ use coronet_lsm::env::TaskClass;
 use coronet_net::ErrorCode;
 
 use crate::data_dir::checkpoint;
-use crate::data_dir::legacy::CONVERTED;
+use crate::data_dir::migrate::CONVERTED;
 use crate::node::message::{AdminResult, AdminTask, CoreDone};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;

@@ -24,7 +24,7 @@ mod journal;
 mod key_locks;
 mod keyspaces;
 mod leftovers;
-pub(crate) mod legacy;
+pub(crate) mod migrate;
 pub(super) mod prefix_scan;
 mod quarantine;
 mod reader;

@@ -7,8 +7,8 @@
 //! until a listing has counted their residue.
 
 mod ledger;
-mod legacy;
 mod log;
+mod migrate;
 mod tallies;
 mod upkeep;
 

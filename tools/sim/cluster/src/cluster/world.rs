@@ -50,7 +50,6 @@ pub struct World {
     /// Limit of the nodes for one value, in seeds that write values near it.
     pub max_value_bytes: Option<usize>,
     /// Each node gets them before its first client.
-    #[doc(hidden)]
     pub resp_settings: RespSettings,
     pub(super) special_keyspace: Option<SpecialKeyspace>,
     pub(super) nemesis: Nemesis,
@@ -98,7 +97,6 @@ impl World {
     }
 
     /// Gives the nodes room for values of megabytes, before they start.
-    #[doc(hidden)]
     pub fn use_large_engines(&mut self) {
         for host in &mut self.hosts {
             host.membership.max_value_bytes =
@@ -114,7 +112,6 @@ impl World {
     }
 
     /// Overrides the draw of the seed, before the nodes start.
-    #[doc(hidden)]
     pub fn use_default_blind_writes(&mut self) {
         self.hosts.iter_mut().for_each(|host| host.membership.blind_writes = BlindWrites::Replace);
         self.history.borrow_mut().blind_writes_replace = true;

@@ -284,7 +284,6 @@ impl Inbox {
 
 impl NodeTransport {
     /// Has no effect without a [`CpuModel`].
-    #[doc(hidden)]
     pub fn set_disk_times(&self, times: DiskTimes) {
         self.timed_cores.iter().for_each(|cores| cores.disk_times.set(times));
     }

@@ -32,7 +32,6 @@ impl Disk {
     }
 
     /// In bytes per second. By default there is no limit.
-    #[doc(hidden)]
     pub fn set_bandwidth(&self, bandwidth: Option<NonZeroU64>) {
         self.state.borrow_mut().queue = bandwidth.map(|bandwidth| (bandwidth, Nanos(0)));
     }

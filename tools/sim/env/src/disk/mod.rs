@@ -239,7 +239,6 @@ impl Disk {
     }
 
     /// Saves memory if the values of the SSTables repeat, and changes nothing else.
-    #[doc(hidden)]
     pub fn pack_tables(&self) {
         self.state.borrow_mut().packs_tables = true;
     }

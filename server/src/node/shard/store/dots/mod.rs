@@ -29,7 +29,7 @@ use coronet_ring::causality::update::{
 use coronet_ring::causality::{restore, touch};
 use coronet_ring::data_types::{self, AppliedGroup, Issuer};
 use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Dot, Hlc, PartitionId, legacy};
+use coronet_ring::{Dot, Hlc, PartitionId, migrate};
 
 use super::expiring::ExpiringKeyspaces;
 use super::garbage::GarbageIndex;
@@ -195,9 +195,9 @@ impl<E: NodeEnv> Dots<E> {
             }
         };
         if change.context.is_some() && self.context.cluster_version() == ClusterVersion::FIRST {
-            legacy::strip_ancestors(into)?;
+            migrate::strip_ancestors(into)?;
             if touch::is_touch(change) {
-                legacy::strip_touches(stored, into)?;
+                migrate::strip_touches(stored, into)?;
             }
         }
         if is_worn(into) {

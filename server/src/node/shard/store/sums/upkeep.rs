@@ -10,7 +10,7 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_ring::PartitionId;
 use coronet_ring::upgrade::ClusterVersion;
 
-use super::legacy::{begin_partition, search_partitions};
+use super::migrate::{begin_partition, search_partitions};
 use crate::node::NodeEnv;
 use crate::node::shard::store::Store;
 

@@ -47,7 +47,6 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
 }
 
 /// A shorter run, in which many clients rush for the same keys.
-#[doc(hidden)]
 pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
     let mut world = start_small_world(seed, CROWD_TIME, bug);
     let crowds = Crowds::start(&mut world);
@@ -61,7 +60,6 @@ pub fn run_crowds(seed: u64, bug: Option<Bug>) -> Report {
 }
 
 /// A shorter run, in which the clients of `order` also send Lua scripts. Returns how many have written.
-#[doc(hidden)]
 pub fn run_scripts(seed: u64, bug: Option<Bug>) -> (Report, u64) {
     let mut world = start_small_world(seed, SCRIPT_TIME, bug);
     let ordered = OrderedClients::start(&world, true);

@@ -26,11 +26,11 @@ use std::io;
 use std::path::Path;
 
 use coronet_lsm::Options;
-use coronet_lsm::legacy::{ConversionSize, OldEngine};
+use coronet_lsm::migrate::{ConversionSize, OldEngine};
 
 use super::{DataDirError, Identity, layout};
 use crate::node::NodeEnv;
-use crate::node::shard::legacy::index_engine;
+use crate::node::shard::migrate::index_engine;
 use crate::node::state_file::CLUSTER_VIEW;
 use progress::Progress;
 

@@ -11,14 +11,9 @@
 //!
 //! Invariants: damage that the old manifest does not list fails the conversion. The new manifest is
 //! written last, and all files are durable before it.
-//!
-//! `paths`, `methods` and `fields` have the Rust API of that release (`docs/using/RUST_API.md`).
 
-mod fields;
 mod in_place;
 mod manifest;
-mod methods;
-pub(crate) mod paths;
 mod table;
 mod wal;
 mod writer;

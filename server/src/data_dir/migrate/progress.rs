@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_lsm::legacy::{Converter, OldEntry};
+use coronet_lsm::migrate::{Converter, OldEntry};
 use coronet_net::text::format_count;
 
 use crate::node::NodeEnv;
-use crate::node::shard::legacy::convert_value;
+use crate::node::shard::migrate::convert_value;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 

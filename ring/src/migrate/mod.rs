@@ -1,20 +1,10 @@
 //! Readers of what release 57a38a05 has stored: objects, the cluster view and the keyspaces of a
 //! standalone node. They run once, when a node converts its data directory.
-//!
-//! `paths`, `methods` and `fields` have the Rust API of that release (`docs/using/RUST_API.md`),
-//! `carriers` a part of that of 62c3319b.
 
-pub(crate) mod carriers;
 mod extensions;
-mod fields;
-mod methods;
 mod object;
-pub(crate) mod paths;
 mod view;
-mod wrappers;
 
-#[doc(hidden)]
-pub use coronet_probe::alias_fields;
 pub use extensions::{strip_ancestors, strip_touches};
 pub use object::convert_object;
 pub use view::{decode_standalone_keyspaces, decode_view, encode_view};

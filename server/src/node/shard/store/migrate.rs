@@ -1,14 +1,14 @@
-//! What a data core stores, converted from release 57a38a05 ([`crate::data_dir::legacy`]).
+//! What a data core stores, converted from release 57a38a05 ([`crate::data_dir::migrate`]).
 
 use std::path::Path;
 use std::time::Duration;
 
-use coronet_lsm::legacy::OldEntry;
+use coronet_lsm::migrate::OldEntry;
 use coronet_lsm::{Engine, Error, Keyspace, Options, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_ring::anti_entropy::leaves::{LEAVES, leaf_of, sum_lasting_dots};
 use coronet_ring::collection::garbage::has_garbage;
 use coronet_ring::coordinate::message::hash_object;
-use coronet_ring::legacy::convert_object;
+use coronet_ring::migrate::convert_object;
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, key_hash};
 
 use super::expiring::ExpiringKeyspaces;

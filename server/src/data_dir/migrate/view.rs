@@ -9,7 +9,7 @@ use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::message::{ClusterFingerprint, Delta};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::legacy::{decode_standalone_keyspaces, decode_view, encode_view};
+use coronet_ring::migrate::{decode_standalone_keyspaces, decode_view, encode_view};
 
 use super::MigrationError;
 use crate::data_dir::Identity;

@@ -1,5 +1,0 @@
-//! The Rust API of release 57a38a05, as deprecated aliases (`docs/using/RUST_API.md`).
-
-mod fields;
-mod methods;
-pub(crate) mod paths;
