@@ -13,6 +13,7 @@ impl<E: Env> Keyspace<E> {
         self.tree.head_cutter.set(Some(cut_head));
     }
 
+    /// Whether the handle of some blob may have a head.
     pub fn can_have_heads(&self) -> bool {
         self.tree.head_cutter.get().is_some() && self.tree.versions.blobs().len() > 0
     }

@@ -120,6 +120,7 @@ impl Client {
         self.send_conditional(key, ConditionalWrite::new(condition, action), context, options).await
     }
 
+    /// Sends an encoded conditional write, such as a step of an import.
     pub async fn send_conditional(
         &self,
         key: &[u8],

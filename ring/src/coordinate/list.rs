@@ -23,7 +23,7 @@ use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::lookahead::{Chunk, ChunkLimit, Lookaheads, PartitionKeys};
 use super::message::{ReplicaError, ReplicaResponse};
-use super::outcome::{ListPosition, RequestOutcome};
+use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
 use crate::anti_entropy::leaves::{LEAVES, LeafSet};

@@ -24,13 +24,13 @@ pub trait ConnectionHandler: 'static {
     /// Follows `connect`. Calling `origin` costs a system call.
     fn identify_client(&self, _conn: ConnId, _origin: &dyn Fn() -> ClientOrigin) {}
 
-    fn on_dial_failed(&self, dial_id: u64);
+    fn on_dial_failed(&self, _dial_id: u64) {}
 
     fn receive(&self, conn: ConnId, bytes: &[u8]);
 
     /// The peer closed its sending side and may still read. The handler finishes requests in flight
     /// and then sets [`OutputState::close_after`].
-    fn on_end_of_input(&self, conn: ConnId);
+    fn on_end_of_input(&self, _conn: ConnId) {}
 
     /// The connection is closed; its output is lost.
     fn disconnect(&self, conn: ConnId);
@@ -38,7 +38,7 @@ pub trait ConnectionHandler: 'static {
     /// Removes a connection that moves to another core and returns its unconsumed input.
     fn release(&self, conn: ConnId) -> Vec<u8>;
 
-    fn on_core_message(&self, message: CoreMessage);
+    fn on_core_message(&self, _message: CoreMessage) {}
 
     /// The next connection with output or a changed [`OutputState`], once per change.
     fn next_dirty(&self) -> Option<ConnId>;

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
-use coronet_net::peer::{ENVELOPES_SINCE, PREFACES_SINCE, PeerMessage};
+use coronet_net::peer::{ENVELOPES_SINCE, PeerMessage};
 use coronet_probe::Promotion;
 use coronet_ring::coordinate::message::{
     Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
 };
-use coronet_ring::coordinate::preface::{downgrade_request, downgrade_response};
 use coronet_ring::rpc::{Call, CallKind, Envelope, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
@@ -106,7 +105,7 @@ impl<E: NodeEnv> Coordination<E> {
     pub fn send_request(
         &mut self,
         to: NodeId,
-        mut request: OutgoingRequest,
+        request: OutgoingRequest,
         purpose: RpcPurpose,
     ) -> Result<(), ReplicaError> {
         let now = self.env.now();
@@ -126,11 +125,6 @@ impl<E: NodeEnv> Coordination<E> {
             // has gossiped. Transfers rely on that.
             _ => LaneId::FIRST,
         };
-        if CallKind::of(&request.request) == CallKind::Apply
-            && self.is_older(lane, to, PREFACES_SINCE)
-        {
-            downgrade_request(&mut request.request)?;
-        }
         // The other node would close the link.
         if Envelope::find_in_request(&request.request).is_some()
             && self.is_older(lane, to, ENVELOPES_SINCE)
@@ -329,17 +323,13 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// A response from another node, or from a data core of this one (`from` is this node).
-    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: ReplicaResponse) {
+    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, response: ReplicaResponse) {
         let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. })
             && !Reply::is_waiting(&response);
         let is_report = Reply::is_report(&response);
         let Some(rpc) = self.match_response(from, rpc_id, is_report, is_last) else { return };
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
-                if !is_last && self.is_older(lane, rpc.node, PREFACES_SINCE) {
-                    let Some(older) = downgrade_response(response) else { return };
-                    response = older;
-                }
                 self.lanes[lane]
                     .inbound_mut()
                     .record_response(rpc.node, response.count_object_bytes());
