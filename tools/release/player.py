@@ -1,4 +1,4 @@
-"""Runs steps and observes their facts. Frozen transcripts use these verbs, so none may change its meaning."""
+"""Runs steps and observes their facts. Recorded transcripts use these verbs, so none may change its meaning."""
 
 import http.client
 import json
@@ -10,10 +10,9 @@ from collections.abc import Iterable, Iterator
 from io import BufferedRWPair
 from pathlib import Path
 
-import names
 import protocols
 from sandbox import NODES, Sandbox, StepError, wait_until
-from transcript import Step, find_missing, list_members, list_values, parse_documents
+from transcript import Step, list_members, list_values, parse_documents
 
 
 class Player:
@@ -27,21 +26,15 @@ class Player:
     def play(self, step: Step) -> list[str]:
         self.stderr = ""
         try:
-            return list(dict.fromkeys(self._observe(shlex.split(step.line), step.facts)))
+            return list(dict.fromkeys(self._observe(shlex.split(step.line))))
         except (StepError, OSError, ValueError, subprocess.TimeoutExpired, http.client.HTTPException) as error:
             raise StepError(f"{step.line}\n  {error}\n{self.stderr}{self._sandbox.read_logs()}") from error
 
-    def _observe(self, words: list[str], recorded: list[str]) -> Iterable[str]:
+    def _observe(self, words: list[str]) -> Iterable[str]:
         sandbox = self._sandbox
         match words:
             case ["lines" | "members" | "values" | "exit", *_]:
                 return self._observe_program(words)
-            case ["help", *command]:
-                shown = list(names.describe_command(sandbox, command))
-                missing = find_missing(recorded, shown)
-                return shown + [fact for fact in missing if names.is_hidden_option(sandbox, command, fact)]
-            case ["setting", name, value]:
-                return names.describe_setting(sandbox, name, value)
             case ["frame", ranges, request]:
                 self._connection = self._connection or protocols.connect(sandbox.addresses["clients1"])
                 return protocols.exchange_frame(self._connection, bytes.fromhex(request), ranges)
@@ -75,7 +68,6 @@ class Player:
             case ["copy", name]:
                 shutil.copytree(self._release / name, sandbox.directory, dirs_exist_ok=True)
             case ["write", name, text]:
-                (sandbox.directory / name).parent.mkdir(exist_ok=True)
                 (sandbox.directory / name).write_text(text)
             case ["start", node, data_dir, *variables]:
                 sandbox.start_node(node, data_dir, variables)

@@ -5,7 +5,7 @@ import random
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,8 +15,9 @@ TIMEOUT_SECONDS = 120
 """Longest wait for anything; it allows for a host that runs other tests."""
 LISTENERS = ("clients", "peers", "http", "resp")
 NODES = ("1", "2", "3")
-RECORDING_HOST = "127.200.200.200"
-"""Nodes of a frozen cluster still dial this address, so no test may listen on it."""
+TEST_OCTETS = range(100, 200)
+RECORDING_OCTETS = range(200, 255)
+"""Nodes of a sample still dial the address at which they were recorded, so no test may listen there."""
 
 
 class StepError(Exception):
@@ -27,20 +28,19 @@ class StepError(Exception):
 class Programs:
     coronet: Path
     coronetd: Path
-    source: Path
 
 
-def wait_until(what: str, is_reached: Callable[[], bool]) -> None:
+def wait_until(what: str, is_reached: Callable[[], bool], poll_seconds: float = 0.1) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not is_reached():
         if time.monotonic() > deadline:
             raise StepError(f"waited {TIMEOUT_SECONDS} s in vain until {what}")
-        time.sleep(0.1)
+        time.sleep(poll_seconds)
 
 
-def draw_host() -> str:
+def draw_host(octets: range) -> str:
     """All hosts have the same length, so that a reply with an address has a fixed layout."""
-    return "127." + ".".join(str(random.randrange(100, 200)) for _ in range(3))
+    return "127." + ".".join(str(random.choice(octets)) for _ in range(3))
 
 
 def is_free(address: tuple[str, int]) -> bool:
@@ -55,9 +55,7 @@ class Sandbox:
     def __init__(self, programs: Programs, directory: Path, host: str) -> None:
         self.programs = programs
         self.directory = directory
-        # Release 57a38a05 needs the same ports at each start of a cluster.
-        candidates = ((host, port) for port in range(18000, 19000))
-        free = (address for address in candidates if host == RECORDING_HOST or is_free(address))
+        free = filter(is_free, ((host, port) for port in range(18000, 19000)))
         self.addresses = {listener + node: next(free) for node in NODES for listener in LISTENERS}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -69,19 +67,15 @@ class Sandbox:
 
     def _prepare(self, words: list[str]) -> tuple[list[str], dict[str, str]]:
         """As in a shell, variables may precede the program, and `*` matches files."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("CORONET_", "PYTHON"))}
-        environment |= {"PYTHONPATH": str(self.programs.source / "net/python"), "NO_COLOR": "1"}
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("CORONET_")}
+        environment["NO_COLOR"] = "1"
         words = [self.expand(word) for word in words]
         while "=" in words[0]:
             name, _, value = words.pop(0).partition("=")
             environment[name] = value
         if words[0] == "coronet":
             environment.setdefault("CORONET_ADDR", self.expand("{clients1}"))
-        command = {
-            "coronet": [str(self.programs.coronet)],
-            "coronetd": [str(self.programs.coronetd)],
-            "python3": ["python3", "-B"],
-        }[words[0]]
+        command = [str({"coronet": self.programs.coronet, "coronetd": self.programs.coronetd}[words[0]])]
         for word in words[1:]:
             command += sorted(map(str, self.directory.glob(word))) if "*" in word else [word]
         return command, environment
@@ -106,12 +100,16 @@ class Sandbox:
                 command, cwd=self.directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
-    def start_node(self, node: str, data_dir: str, variables: list[str]) -> None:
+    def spawn_node(self, node: str, data_dir: str, variables: list[str]) -> None:
         # The kernel releases the ports of a killed process with a short delay.
         wait_until("the ports are free", lambda: all(is_free(self.addresses[name + node]) for name in LISTENERS))
         common = [f"CORONET_LISTEN_{name.upper()}={{{name}{node}}}" for name in ("clients", "peers", "http")]
         common += ["CORONET_CORES_DATA=1", "CORONET_PARTITIONS=16", "CORONET_LIMITS_CONNECTIONS=100"]
         self.spawn(node, [*common, *variables, "coronetd", "--data-dir", data_dir])
+
+    def start_node(self, node: str, data_dir: str, variables: list[str]) -> None:
+        """Returns when the node listens. It may not serve yet."""
+        self.spawn_node(node, data_dir, variables)
         process = self._processes[node]
         wait_until(f"node {node} is ready", lambda: process.poll() is not None or " ready: " in self._read_log(node))
         if process.poll() is not None:
@@ -121,10 +119,14 @@ class Sandbox:
         self._processes[name].send_signal(signal)
         self._processes[name].wait(TIMEOUT_SECONDS)
 
+    def kill(self, names: Collection[str]) -> set[int]:
+        """Kills the processes at once, and returns their exit codes."""
+        for name in names:
+            self._processes[name].kill()
+        return {self._processes[name].wait() for name in names}
+
     def kill_all(self) -> None:
-        for process in self._processes.values():
-            process.kill()
-            process.wait()
+        self.kill(self._processes)
 
     def _read_log(self, name: str) -> str:
         return (self.directory / f"{name}.out").read_text(errors="replace")
@@ -134,9 +136,9 @@ class Sandbox:
 
 
 @contextmanager
-def open_sandbox(programs: Programs, host: str) -> Iterator[Sandbox]:
+def open_sandbox(programs: Programs, octets: range = TEST_OCTETS) -> Iterator[Sandbox]:
     with TemporaryDirectory() as directory:
-        sandbox = Sandbox(programs, Path(directory), host)
+        sandbox = Sandbox(programs, Path(directory), draw_host(octets))
         try:
             yield sandbox
         finally:
