@@ -4,8 +4,8 @@
     perf/counts/run.py [--update] [DIR]
 
 Exits with code 1 if a count has grown beyond its tolerance; --update records the new counts instead.
-DIR (target/release) has coronetd and coronet. Needs valgrind, strip, and `perf` with the right to count
-tracepoints. Environment variable: PORT (16020). Takes about three minutes.
+DIR (target/release) has coronetd, coronet and coronet-sim. Needs valgrind, strip, and `perf` with the right
+to count tracepoints. Environment variable: PORT (16020). Takes about three minutes.
 
 Instructions and allocations are those of simulated nodes under callgrind, without the simulator's own. They
 depend on the compiler and the instruction set, but not on the speed or load of the machine. System calls are
@@ -47,16 +47,16 @@ def count_allocations(profile):
     return sum(map(int, counts))
 
 
-def count_simulated(coronet, nodes, read_percent, has_keys):
-    profile = coronet.with_name("profile")
+def count_simulated(simulator, nodes, read_percent, has_keys):
+    profile = simulator.with_name("profile")
     callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={profile}"]
     callgrind += ["--dump-instr=yes", "--compress-strings=no", "--compress-pos=no"]
     callgrind += ["--zero-before=*::measure_window", *(f"--toggle-collect={name}" for name in TOGGLES)]
-    load = f"sim load --json --nodes {nodes} --control-cores 0 --keys 1000 --millis 100 --read-percent {read_percent}"
-    command = [*callgrind, coronet, *load.split(), *([] if has_keys else ["--empty"])]
+    load = f"load --json --nodes {nodes} --control-cores 0 --keys 1000 --millis 100 --read-percent {read_percent}"
+    command = [*callgrind, simulator, *load.split(), *([] if has_keys else ["--empty"])]
     window = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
     if window["failed"] or window["misses"] != (0 if has_keys else window["requests"]):
-        sys.exit(f"`coronet {load}` has not served the intended requests: {window}")
+        sys.exit(f"`coronet-sim {load}` has not served the intended requests: {window}")
     text = profile.read_text()
     instructions = int(re.search(r"^totals: (\d+)", text, re.MULTILINE)[1])
     if not all(f"::{name}\n" in text for name in ("run_node_turn", "poll_task")[: 1 if read_percent else 2]):
@@ -80,10 +80,10 @@ def count_requests(build):
     counts = {}
     with tempfile.TemporaryDirectory() as scratch:
         # Valgrind reads debug information slowly.
-        coronet = pathlib.Path(scratch, "coronet")
-        subprocess.run(["strip", "--strip-debug", "-o", coronet, build / "coronet"], check=True)
+        simulator = pathlib.Path(scratch, "coronet-sim")
+        subprocess.run(["strip", "--strip-debug", "-o", simulator, build / "coronet-sim"], check=True)
         for name, request in REQUESTS.items():
-            counts[name] = count_simulated(coronet, *request)
+            counts[name] = count_simulated(simulator, *request)
     for count in (1, 3):
         with start_nodes(build, count) as nodes:
             for name, (_, *load) in filter(lambda item: item[1][0] == count, REQUESTS.items()):

@@ -3,7 +3,7 @@
 
     perf/model/run.py COSTS.json [DIR]
 
-Writes the prices to COSTS.json, for `coronet sim load --costs`. DIR (target/release) has coronetd and coronet.
+Writes the prices to COSTS.json, for `coronet sim load --costs`. DIR (target/release) has the three programs.
 Needs `ss` from iproute2, and two CPUs. Environment variable: PORT (16020). Takes about eight minutes.
 """
 

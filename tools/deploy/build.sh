@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds what is shipped, into target/packages: coronet and coronetd, the Debian package, and their
-# checksums. Both programs get link-time optimization. coronetd is built twice: with counters, which
+# Builds what is shipped, into target/packages: coronet, coronet-sim and coronetd, the Debian package,
+# and their checksums. All get link-time optimization. coronetd is built twice: with counters, which
 # train.sh fills, and then for the profile that they give.
 #
 # Needs binutils, curl, cargo-deb (`cargo install cargo-deb`) and the llvm-profdata of rustc's LLVM
@@ -64,6 +64,7 @@ build_programs() {
     profdata=$(find_profdata)
     command -v curl >/dev/null || fail "curl is missing: install it"
     build_program coronet
+    build_program coronet-sim
     build_program coronetd -Cprofile-generate
     rm -rf "$PROFILES"
     mkdir -p "$PROFILES/data"
@@ -99,7 +100,7 @@ fi
 
 rm -rf "$OUT" "$GENERATED"
 mkdir -p "$OUT" "$GENERATED"
-for program in coronet coronetd; do
+for program in coronet coronet-sim coronetd; do
     # Symbols stay, for backtraces and profiles.
     strip --strip-debug -o "$OUT/$program" "$bin/$program"
     check_libraries "$OUT/$program"

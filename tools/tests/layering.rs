@@ -15,20 +15,29 @@ const TOP_DIRS: [&str; 10] =
     ["ring/", "lsm/", "net/", "server/", "tools/", "benches/", "perf/", "docs/", "fuzz/", ".ci/"];
 
 /// Each after those that it may depend on.
-const LIBRARIES: [&str; 10] =
-    ["probe", "crc", "ring", "lsm", "net", "server", "backup", "relay", "sim", "sim-cluster"];
+const LIBRARIES: [&str; 11] = [
+    "probe",
+    "crc",
+    "ring",
+    "lsm",
+    "net",
+    "server",
+    "backup",
+    "relay",
+    "sim",
+    "sim-cluster",
+    "tools",
+];
 
 /// Each module of `tools/src` except `cli`, and the other modules that it may import.
-const TOOL_IMPORTS: [(&str, &[&str]); 10] = [
+const TOOL_IMPORTS: [(&str, &[&str]); 8] = [
     ("common", &[]),
-    ("legacy", &["common", "bench"]),
-    ("bench", &["common", "legacy"]),
+    ("bench", &["common"]),
     ("files", &["common"]),
     ("records", &["common"]),
-    ("offline", &["common", "legacy"]),
+    ("offline", &["common"]),
     ("lab", &["common", "bench", "fixed_bytes"]),
-    ("sim_load", &["bench"]),
-    ("prove", &["common", "bench", "sim_load"]),
+    ("prove", &["common", "bench"]),
     ("fuzz", &["bench", "files"]),
 ];
 
@@ -110,8 +119,10 @@ fn crates_depend_only_on_the_layers_below() {
         ("backup", ("tools/backup", &["probe", "ring", "lsm", "net"])),
         ("relay", ("tools/relay", &["probe", "ring", "net"])),
         ("sim", ("tools/sim/env", &["lsm"])),
-        ("sim-cluster", ("tools/sim/cluster", &LIBRARIES[..LIBRARIES.len() - 1])),
-        ("tools", ("tools", &LIBRARIES)),
+        ("sim-cluster", ("tools/sim/cluster", &LIBRARIES[..LIBRARIES.len() - 2])),
+        // Without the simulator, which would compile node and engine a second time.
+        ("tools", ("tools", &LIBRARIES[..LIBRARIES.len() - 3])),
+        ("sim-cli", ("tools/sim/cli", &LIBRARIES)),
         ("benches", ("benches", &["ring", "lsm", "net", "server", "sim"])),
     ]);
     for (name, (dir, may_use)) in allowed {

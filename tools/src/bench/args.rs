@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, FromArgMatches};
 use coronet_net::Quorum;
 
 use super::cassandra;
@@ -68,111 +67,7 @@ pub struct CompareArgs {
     pub json: bool,
 }
 
-/// Options of a run beyond the fields of [`RunArgs`], which are released.
-#[derive(Debug, Default)]
-pub(crate) struct AddedArgs {
-    cassandra: Option<String>,
-    if_present: bool,
-    /// With `--steady`, how long the write amplification may take to settle.
-    pub settle_limit: Option<Duration>,
-    pub hosts: HostArgs,
-    /// With `worker`: ssh has started this process, and the login arrives on standard input.
-    pub is_remote: bool,
-}
-
-impl AddedArgs {
-    fn define() -> Vec<clap::Arg> {
-        let cassandra = clap::Arg::new("cassandra")
-            .long("cassandra")
-            .value_name("HOST:PORT,..")
-            .help("Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes")
-            .group("other_server")
-            .conflicts_with_all(REPLICATION_OPTIONS);
-        let steady = clap::Arg::new("steady")
-            .long("steady")
-            .action(clap::ArgAction::SetTrue)
-            .help("Store every key, and overwrite the keys until the write amplification has settled. Exits with code 8 if it does not")
-            .conflicts_with_all(["load_only", "raw"]);
-        let settle_limit = clap::Arg::new("settle_limit")
-            .long("settle-limit")
-            .value_name("TIME")
-            .value_parser(parse_period)
-            .default_value("1h")
-            .help("Wait at most this long for the write amplification to settle")
-            .requires("steady");
-        let if_present = clap::Arg::new("if_present")
-            .long("if-present")
-            .action(clap::ArgAction::SetTrue)
-            .help("Make each write conditional: it fails if its key has no value. Store the keys first, as with --load")
-            .conflicts_with_all(["other_server", "load_only", "w", "quorums", "durability"]);
-        let remote =
-            clap::Arg::new("remote").long("remote").action(clap::ArgAction::SetTrue).hide(true);
-        let hosts = HostArgs::augment_args(clap::Command::new("hosts").next_display_order(None));
-        let added = [steady, settle_limit, if_present, cassandra, remote].into_iter();
-        added.chain(hosts.get_arguments().cloned()).collect()
-    }
-
-    /// `matches` are those of the command that contains [`RunArgs`].
-    pub fn from_matches(matches: &clap::ArgMatches) -> Self {
-        let limit = matches.get_one("settle_limit").filter(|_| matches.get_flag("steady"));
-        AddedArgs {
-            cassandra: matches.get_one("cassandra").cloned(),
-            if_present: matches.get_flag("if_present"),
-            settle_limit: limit.copied().map(Duration::from_secs_f64),
-            hosts: HostArgs::from_arg_matches(matches).unwrap_or_default(),
-            is_remote: matches.get_flag("remote"),
-        }
-    }
-
-    pub fn apply_to(&self, mut job: Job) -> Result<Job, CliError> {
-        let mix = &job.setup.workload.mix;
-        if self.if_present
-            && (mix.insert + mix.delete > 0 || mix.update + mix.read_modify_write == 0)
-        {
-            return Err(CliError::usage(
-                "--if-present needs writes of stored keys: use a workload with updates, and without \
-                 inserts and deletes",
-            ));
-        }
-        job.setup.if_present = self.if_present;
-        let Some(addr) = &self.cassandra else { return Ok(job) };
-        let login = Login::current();
-        if job.setup.workload.mix.scan > 0 {
-            return Err(CliError::usage(NO_SCANS));
-        }
-        if login.tls.is_some() || login.credentials.is_some() {
-            return Err(CliError::usage(
-                "--cassandra supports neither TLS nor users: omit --ca and --user",
-            ));
-        }
-        cassandra::check_depth(job.setup.depth as u32).map_err(CliError::usage)?;
-        job.addr.clone_from(addr);
-        job.setup.is_cassandra = true;
-        Ok(job)
-    }
-}
-
-/// Gives each host the processes of `job`.
-pub(crate) fn spread_job(mut job: Job, hosts: &HostArgs) -> Result<Job, CliError> {
-    hosts.check_target(&job.addr)?;
-    job.setup.part.count *= hosts.hosts.len().max(1) as u64;
-    check_connections(&job.setup)?;
-    Ok(job)
-}
-
-fn check_connections(setup: &Setup) -> Result<(), CliError> {
-    let (connections, processes) = (setup.connections as u64, setup.process_count());
-    if connections < processes {
-        return Err(CliError::usage(format!(
-            "--connections is {connections}, but each process needs a connection: use at least \
-             {processes}"
-        )));
-    }
-    Ok(())
-}
-
 #[derive(Clone, Debug, clap::Args)]
-#[command(args = AddedArgs::define())]
 pub struct RunArgs {
     /// Measure the RESP server (Redis) at this address instead.
     #[arg(long, value_name = "HOST:PORT", group = "other_server")]
@@ -309,6 +204,27 @@ pub struct RunArgs {
     /// Print the report as JSON, one line per measurement.
     #[arg(long)]
     pub json: bool,
+    /// Store every key, and overwrite the keys until the write amplification has settled. Exits
+    /// with code 8 if it does not.
+    #[arg(long, conflicts_with_all = ["load_only", "raw"])]
+    pub steady: bool,
+    /// Wait at most this long for the write amplification to settle.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_period)]
+    #[arg(requires = "steady")]
+    pub settle_limit: f64,
+    /// Make each write conditional: it fails if its key has no value. Store the keys first, as with
+    /// --load.
+    #[arg(long, conflicts_with_all = ["other_server", "load_only", "w", "quorums", "durability"])]
+    pub if_present: bool,
+    /// Measure the Cassandra nodes at these addresses instead, at QUORUM; up to three nodes.
+    #[arg(long, value_name = "HOST:PORT,..", group = "other_server")]
+    #[arg(conflicts_with_all = REPLICATION_OPTIONS)]
+    pub cassandra: Option<String>,
+    /// With `worker`: ssh has started this process, and the login arrives on standard input.
+    #[arg(long, hide = true)]
+    pub remote: bool,
+    #[command(flatten)]
+    pub hosts: HostArgs,
 }
 
 impl RunArgs {
@@ -317,19 +233,25 @@ impl RunArgs {
         let workload = self.resolve_workload()?;
         let (addr, protocol) = self.select_target(addr, keyspace);
         self.check_support(&protocol, &workload).map_err(CliError::usage)?;
+        self.hosts.check_target(addr)?;
+        let processes = u64::from(self.processes) * self.hosts.hosts.len().max(1) as u64;
+        if u64::from(self.connections) < processes {
+            return Err(CliError::usage(format!(
+                "--connections is {}, but each process needs a connection: use at least {processes}",
+                self.connections
+            )));
+        }
         let setup = Setup {
-            part: Part { index: 0, count: self.processes.into() },
+            part: Part { index: 0, count: processes },
             connections: self.connections as usize,
             depth: self.depth as usize,
             workload,
             prefix: self.prefix.clone(),
             seed: self.seed,
             checks_content: self.check,
-            is_cassandra: false,
-            if_present: false,
+            if_present: self.if_present,
             timeout: Duration::from_secs_f64(self.timeout),
         };
-        check_connections(&setup)?;
         Ok(Job { addr: addr.to_owned(), protocol, setup, cpu: None })
     }
 
@@ -340,6 +262,8 @@ impl RunArgs {
             (memcached, Protocol::Memcached)
         } else if let Some(etcd) = &self.etcd {
             (etcd, Protocol::Etcd)
+        } else if let Some(cassandra) = &self.cassandra {
+            (cassandra, Protocol::Cassandra)
         } else if let Some(raw) = &self.raw {
             let request_bytes = self.raw_request as usize;
             (raw, Protocol::Raw { request_bytes, reply_bytes: self.raw_reply as usize })
@@ -356,16 +280,27 @@ impl RunArgs {
 
     /// Refuses a run that the driver of `protocol` cannot perform.
     fn check_support(&self, protocol: &Protocol, workload: &Workload) -> Result<(), String> {
+        let mix = &workload.mix;
+        if self.if_present
+            && (mix.insert + mix.delete > 0 || mix.update + mix.read_modify_write == 0)
+        {
+            let text = "--if-present needs writes of stored keys: use a workload with updates, and \
+                        without inserts and deletes";
+            return Err(text.into());
+        }
         let login = Login::current();
+        let has_login = login.tls.is_some() || login.credentials.is_some();
         match protocol {
             Protocol::Coronet(_) | Protocol::Raw { .. } => Ok(()),
-            _ if workload.mix.scan > 0 => Err(NO_SCANS.into()),
-            Protocol::Memcached | Protocol::Etcd
-                if login.tls.is_some() || login.credentials.is_some() =>
-            {
+            _ if mix.scan > 0 => Err(NO_SCANS.into()),
+            Protocol::Memcached | Protocol::Etcd if has_login => {
                 Err("--memcached and --etcd support neither TLS nor users: omit --ca and --user"
                     .into())
             }
+            Protocol::Cassandra if has_login => {
+                Err("--cassandra supports neither TLS nor users: omit --ca and --user".into())
+            }
+            Protocol::Cassandra => cassandra::check_depth(self.depth),
             Protocol::Memcached => memcached::check_keys(&self.prefix, workload.key_size as usize),
             Protocol::Resp | Protocol::RespWait { .. } | Protocol::Etcd => Ok(()),
         }
@@ -462,7 +397,7 @@ fn parse_quorums(text: &str) -> Result<Quorums, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser};
+    use clap::Parser;
 
     use super::*;
 
@@ -473,11 +408,8 @@ mod tests {
     }
 
     fn build_job(options: &str) -> Option<Job> {
-        let matches =
-            Command::command().try_get_matches_from(format!("bench {options}").split(' ')).ok()?;
-        let job =
-            Command::from_arg_matches(&matches).ok()?.run.build_job("node:1", "default").ok()?;
-        AddedArgs::from_matches(&matches).apply_to(job).ok()
+        let command = Command::try_parse_from(format!("bench {options}").split(' ')).ok()?;
+        command.run.build_job("node:1", "default").ok()
     }
 
     fn select_protocol(options: &str) -> Option<Protocol> {
@@ -488,7 +420,7 @@ mod tests {
     fn option_of_a_server_selects_its_protocol() {
         assert!(matches!(select_protocol("--etcd a:1,b:1"), Some(Protocol::Etcd)));
         let job = build_job("--cassandra a:1,b:1").unwrap();
-        assert!(job.setup.is_cassandra && job.addr == "a:1,b:1");
+        assert!(matches!(job.protocol, Protocol::Cassandra) && job.addr == "a:1,b:1");
         assert!(matches!(select_protocol("--memcached a:1"), Some(Protocol::Memcached)));
         assert!(matches!(select_protocol("--resp a:1"), Some(Protocol::Resp)));
         let waiting = select_protocol("--resp a:1 --wait 2");

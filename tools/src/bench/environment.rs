@@ -50,7 +50,7 @@ impl Environment {
         };
         let Protocol::Coronet(settings) = &job.protocol else { return Ok(environment) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let (Ok(runtime), false) = (runtime, job.setup.is_cassandra) else {
+        let Ok(runtime) = runtime else {
             return Ok(environment);
         };
         environment.writes = Some(format!("{:?}", settings.durability).to_lowercase());

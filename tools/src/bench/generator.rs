@@ -38,12 +38,8 @@ pub struct Setup {
     pub checks_content: bool,
     /// Longest wait for a reply.
     pub timeout: Duration,
-    /// Overrides the protocol of the job: `Protocol` is released without a variant for Cassandra.
-    #[serde(default)]
-    pub(super) is_cassandra: bool,
     /// Writes are conditional on a value, except those that store the keys first.
-    #[serde(default)]
-    pub(super) if_present: bool,
+    pub if_present: bool,
 }
 
 impl Setup {

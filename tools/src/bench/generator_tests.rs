@@ -82,7 +82,6 @@ fn build_setup(keys: u64, value_size: usize) -> Setup {
         part: Part { index: 0, count: 1 },
         connections: 3,
         depth: 4,
-        is_cassandra: false,
         if_present: false,
         workload: Workload {
             keys,

@@ -17,8 +17,7 @@ const MIN_SHARE_OF_BEST: f64 = 0.67;
 const MAX_START_DELAY_SHARE: f64 = 0.05;
 
 #[derive(Clone, Debug, Default, clap::Args)]
-#[group(skip)]
-pub(crate) struct HostArgs {
+pub struct HostArgs {
     /// Run the generators on these machines by ssh, --processes on each.
     #[arg(long, value_name = "[USER@]HOST,..", value_delimiter = ',', value_parser = parse_host)]
     pub hosts: Vec<String>,
@@ -79,7 +78,7 @@ fn parse_ssh(text: &str) -> Result<(String, Vec<String>), &'static str> {
 /// The part of one host in a measurement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HostWork {
+pub struct HostWork {
     pub host: String,
     pub machine: String,
     pub successes: u64,

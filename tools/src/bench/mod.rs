@@ -6,7 +6,7 @@
 //! memcached, etcd, Cassandra or the raw baseline. The processes return histograms, which the
 //! parent adds up, while its `sampler` reads the counters of the nodes. Each measurement becomes a
 //! [`report::Report`], from which text, JSON, the `page` and the verdict of `compare` are derived.
-//! Its `details` add the `environment`, and the `amplification` if `settling` finds that it holds.
+//! It includes the `environment`, and the `amplification` if `settling` finds that it holds.
 //!
 //! With `hosts`, the `link` to a process is ssh, and `remote` adds a greeting, the login and
 //! heartbeats to its messages. The loss of a process fails the measurement.
@@ -18,6 +18,7 @@
 //! Invariant: every request that is sent ends as one success or one error. A connection that breaks
 //! or stays silent fails its requests and is replaced (`pool`, `dialer`); the run continues.
 
+mod advice;
 mod alarm;
 pub(crate) mod amplification;
 pub mod args;
@@ -25,7 +26,6 @@ mod cassandra;
 pub mod compare;
 mod connection;
 mod coronet;
-pub(crate) mod details;
 mod dialer;
 pub mod driver;
 mod environment;
@@ -48,7 +48,7 @@ pub mod report;
 pub mod resp;
 mod resp_wait;
 mod sampler;
-pub(crate) mod search;
+pub mod search;
 mod series;
 pub mod server_side;
 pub mod session;

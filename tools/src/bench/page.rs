@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use coronet_net::text::format_count;
 
 use super::compare::{Comparison, list_distinct_quorums};
-use super::details::Details;
 use super::driver::Op;
 use super::histogram::format_micros;
 use super::hosts;
@@ -25,11 +24,6 @@ const MAX_DRAWN_CORES: usize = 24;
 type Group<'a> = (String, Vec<&'a Report>);
 
 pub fn render_runs(runs: &[Report]) -> String {
-    render_detailed_runs(runs, &vec![Details::default(); runs.len()])
-}
-
-/// `details` has those of each run.
-pub(crate) fn render_detailed_runs(runs: &[Report], details: &[Details]) -> String {
     let mut page = Page::new("Coronet benchmark");
     let loads = runs.iter().map(|run| format!("{}: {}", run.workload.name, run.describe_load()));
     for load in BTreeSet::from_iter(loads) {
@@ -38,43 +32,35 @@ pub(crate) fn render_detailed_runs(runs: &[Report], details: &[Details]) -> Stri
     for command in BTreeSet::from_iter(runs.iter().map(|run| &run.command)) {
         page.add_code(command);
     }
-    if let ([run], [details]) = (runs, details) {
-        add_headline(&mut page, run, details);
+    if let [run] = runs {
+        add_headline(&mut page, run);
     }
-    let pairs = || runs.iter().zip(details);
-    for warning in BTreeSet::from_iter(pairs().flat_map(|(run, its)| its.collect_warnings(run))) {
+    for warning in BTreeSet::from_iter(runs.iter().flat_map(Report::collect_warnings)) {
         page.add_callout(&format!("Warning: {warning}."));
     }
-    for note in BTreeSet::from_iter(pairs().flat_map(|(run, its)| its.collect_notes(run))) {
+    for note in BTreeSet::from_iter(runs.iter().flat_map(Report::collect_notes)) {
         page.add_paragraph(&format!("Note: {note}."));
     }
-    add_measurements(&mut page, runs, details);
+    add_measurements(&mut page, runs);
     page.render()
 }
 
-pub(crate) fn add_measurements(page: &mut Page, runs: &[Report], details: &[Details]) {
+pub(crate) fn add_measurements(page: &mut Page, runs: &[Report]) {
     add_searches(page, runs);
     page.add_heading("Latency").add_table(&build_latency_table(runs));
     add_distributions(page, &group_by_quorums("", runs));
     add_client_series(page, runs);
     add_failures(page, runs);
-    amplification::add_section(page, name_runs(runs).map(|(name, _)| name).zip(details));
+    amplification::add_section(page, name_runs(runs));
     add_servers(page, runs);
     add_overhead(page, runs);
-    for ((name, _), its) in name_runs(runs).zip(details).filter(|(_, its)| !its.hosts.is_empty()) {
-        page.add_heading(&format!("Hosts of {name}")).add_table(&hosts::build_table(&its.hosts));
+    for (name, run) in name_runs(runs).filter(|(_, run)| !run.hosts.is_empty()) {
+        page.add_heading(&format!("Hosts of {name}")).add_table(&hosts::build_table(&run.hosts));
     }
-    add_environments(page, "Environment", details);
+    add_environments(page, "Environment", runs);
 }
 
 pub fn render_comparison(comparison: &Comparison, a: &[Report], b: &[Report]) -> String {
-    render_detailed_comparison(comparison, [(a, &[]), (b, &[])])
-}
-
-pub(crate) fn render_detailed_comparison(
-    comparison: &Comparison,
-    [(a, a_details), (b, b_details)]: [(&[Report], &[Details]); 2],
-) -> String {
     let mut page = Page::new("Coronet benchmark: B against A");
     page.add_callout(&format!("Verdict: {}", comparison.describe_verdict()))
         .add_table(&comparison.build_table());
@@ -93,16 +79,16 @@ pub(crate) fn render_detailed_comparison(
     page.add_chart(&throughput);
     add_distributions(&mut page, &groups);
     let name = |side| (1..).map(move |number| format!("{side} {number}"));
-    amplification::add_section(&mut page, name("A").zip(a_details).chain(name("B").zip(b_details)));
-    add_environments(&mut page, "Environment of A", a_details);
-    add_environments(&mut page, "Environment of B", b_details);
+    amplification::add_section(&mut page, name("A").zip(a).chain(name("B").zip(b)));
+    add_environments(&mut page, "Environment of A", a);
+    add_environments(&mut page, "Environment of B", b);
     page.render()
 }
 
 /// Each fact is listed with all values that the runs have.
-fn add_environments(page: &mut Page, title: &str, details: &[Details]) {
+fn add_environments(page: &mut Page, title: &str, runs: &[Report]) {
     let mut facts: Vec<(&str, Vec<String>)> = Vec::new();
-    for (name, value) in details.iter().flat_map(Details::list_facts) {
+    for (name, value) in runs.iter().flat_map(Report::list_facts) {
         match facts.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) if values.contains(&value) => {}
             Some((_, values)) => values.push(value),
@@ -132,14 +118,14 @@ fn name_runs(runs: &[Report]) -> impl Iterator<Item = (String, &Report)> {
     (1..).zip(runs).map(|(number, run)| (format!("{number}: {}", run.quorums), run))
 }
 
-fn add_headline(page: &mut Page, run: &Report, details: &Details) {
+fn add_headline(page: &mut Page, run: &Report) {
     let queued = if run.is_queueing() { ", with queueing" } else { "" };
     let p99: Vec<_> =
         run.ops().map(|(op, of)| (format!("{op} p99{queued}"), of.latency().p99)).collect();
     let mut figures = vec![("requests/s", format_number(run.throughput))];
     figures.extend(p99.iter().map(|(name, micros)| (name.as_str(), format_micros(*micros))));
     figures.push(("failed requests", run.failed().to_string()));
-    figures.extend(amplification::list_tiles(details));
+    figures.extend(amplification::list_tiles(run));
     page.add_figures(&figures);
 }
 

@@ -6,9 +6,11 @@ use std::fmt::Write;
 use coronet_net::text::format_count;
 use serde::{Deserialize, Serialize};
 
-use super::coronet::KEY_ABSENT;
+use super::amplification::Amplification;
 use super::driver::Op;
+use super::environment::Environment;
 use super::histogram::{Percentiles, format_micros};
+use super::hosts::{self, HostWork};
 use super::phase::Event;
 use super::record::OpFigures;
 use super::sampler::NodeWork;
@@ -17,14 +19,11 @@ use super::series::Sample;
 use super::server_side::Storage;
 use super::workload::Workload;
 
-/// CPU load per generator process above which the generator limits a closed loop.
-const SATURATED_PERCENT: f64 = 90.0;
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// The command line of the run.
     pub command: String,
-    /// `coronet`, `resp`, `memcached`, `etcd` or `raw`.
+    /// `coronet`, `resp`, `memcached`, `etcd`, `cassandra` or `raw`.
     pub target: String,
     pub addr: String,
     /// `closed` or `open`.
@@ -69,12 +68,24 @@ pub struct Report {
     pub send_lag_us: Option<Percentiles>,
     /// CPU use of the processes of `--server-pid`, or else of the cores of all nodes.
     pub server: Option<Cpu>,
-    #[serde(serialize_with = "crate::legacy::json::write_storage")]
     pub storage: Option<Storage>,
     pub nodes: Vec<NodeWork>,
     pub fill: Option<Fill>,
     pub search: Option<Search>,
     pub series: Vec<Sample>,
+    pub environment: Option<Environment>,
+    /// `None` if nothing counts what the servers write.
+    pub amplification: Option<Amplification>,
+    /// Of the overwrites that `--steady` sends before a measurement with a limit or without updates.
+    pub overwrites: Option<Amplification>,
+    /// Whether the run has reached the steady state; `None` without `--steady`.
+    pub steady: Option<bool>,
+    /// Time per request in which the generator was ready to run and had no CPU.
+    #[serde(default)]
+    pub cpu_wait_us: f64,
+    /// Empty without `--hosts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostWork>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -127,37 +138,6 @@ impl Report {
         )
     }
 
-    /// Reasons to distrust the figures.
-    pub fn collect_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        warnings.extend(self.ended_early.iter().map(|why| format!("the run ended early: {why}")));
-        if let Some(node) = self.nodes.iter().find(|node| node.unoptimized) {
-            warnings.push(format!(
-                "the server at {} is not optimized and runs up to 15 times slower: build it with \
-                 --release",
-                node.addr
-            ));
-        }
-        if self.rate.is_none() && self.generator.percent > SATURATED_PERCENT * self.processes as f64
-        {
-            warnings.push("the generator was the limit, not the server: raise --processes".into());
-        }
-        if let Some(lag) = &self.send_lag_us
-            && self.ops().any(|(_, figures)| lag.p99 > figures.latency().p99 / 2.0)
-        {
-            let text = "most of the p99 is send lag, so the generator lacked CPU or all \
-                        connections were full: use --pin, more --processes or a lower --rate";
-            warnings.push(text.into());
-        }
-        if self.get.as_ref().is_some_and(|get| get.missing > get.count / 2) {
-            warnings.push("most reads found no value: store the keys first with --load".into());
-        }
-        if self.errors.contains_key(KEY_ABSENT) {
-            warnings.push("--if-present found no value: store the keys first with --load".into());
-        }
-        warnings
-    }
-
     /// Whether requests mostly wait for each other, because a closed loop keeps several in flight.
     pub(super) fn is_queueing(&self) -> bool {
         self.rate.is_none() && self.connections * self.depth > 1
@@ -173,17 +153,51 @@ impl Report {
         count("wrong-length") + count("wrong-content")
     }
 
+    /// The environment, in which the hosts replace the machine of the command.
+    pub fn list_facts(&self) -> Vec<(&'static str, String)> {
+        let Some(mut environment) = self.environment.clone() else { return Vec::new() };
+        if !self.hosts.is_empty() {
+            let hosts = self.hosts.iter().map(|work| format!("{} ({})", work.host, work.machine));
+            environment.machine = hosts.collect::<Vec<_>>().join(", ");
+        }
+        environment.list_facts()
+    }
+
+    /// The amplification to quote: that of the measurement, or else that of the overwrites before it.
+    pub fn find_settled(&self) -> Option<&Amplification> {
+        self.amplification.iter().chain(&self.overwrites).find(|it| it.write.is_some())
+    }
+
     pub fn format_text(&self) -> String {
         let mut out = String::new();
         // Writing to a String cannot fail.
-        let _ = self.write_figures(&mut out);
-        out.extend(
-            self.collect_warnings().iter().map(|warning| format!("warning     {warning}\n")),
-        );
+        let _ = self.write_text(&mut out);
         out
     }
 
-    pub(super) fn write_figures(&self, out: &mut String) -> std::fmt::Result {
+    fn write_text(&self, out: &mut String) -> std::fmt::Result {
+        self.write_figures(out)?;
+        if let Some(before) = &self.overwrites {
+            let scope = format!("of overwrites at full speed, {}", before.describe_window());
+            before.write_text(out, "before", &scope)?;
+        }
+        if let Some(measured) = &self.amplification {
+            measured.write_text(out, "writes", &measured.describe_window())?;
+            let space =
+                measured.space.is_none().then_some(&self.overwrites).and_then(Option::as_ref);
+            let Amplification { space, peak_space, .. } = *space.unwrap_or(measured);
+            Amplification { space, peak_space, ..measured.clone() }.write_reads_and_space(out)?;
+        }
+        if !self.hosts.is_empty() {
+            out.push_str(&hosts::build_table(&self.hosts).format_text());
+        }
+        for note in self.collect_notes() {
+            writeln!(out, "note        {note}")?;
+        }
+        self.collect_warnings().iter().try_for_each(|text| writeln!(out, "warning     {text}"))
+    }
+
+    fn write_figures(&self, out: &mut String) -> std::fmt::Result {
         if let Some(fill) = &self.fill {
             let rate = fill.keys as f64 / fill.seconds.max(1e-9);
             writeln!(

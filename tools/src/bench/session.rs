@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 
 use coronet_net::client::ClientError;
 
-use super::amplification::Meter;
+use super::amplification::{Amplification, Meter};
 use super::args::RunArgs;
-use super::details::Details;
 use super::driver::{BenchError, Op};
 use super::environment::Environment;
-use super::hosts::HostArgs;
 use super::phase::{PhaseResult, Plan};
 use super::process::read_cpu_micros;
 use super::record::OpFigures;
@@ -33,8 +31,10 @@ pub struct Session<'a> {
     needs_aging: bool,
     agings: usize,
     wrong_reads: u64,
-    /// What all measurements have in common.
-    shared: Details,
+    /// All reports repeat these three.
+    environment: Option<Environment>,
+    overwrites: Option<Amplification>,
+    steady: Option<bool>,
 }
 
 /// After the last one, a phase has to outlast the growth of the WAL.
@@ -55,33 +55,26 @@ enum End {
 
 impl Session<'_> {
     pub fn open(job: Job, args: &RunArgs) -> Result<Session<'_>, BenchError> {
-        Session::open_on(job, args, &HostArgs::default())
-    }
-
-    /// `job` counts the processes of all hosts.
-    pub(crate) fn open_on<'a>(
-        job: Job,
-        args: &'a RunArgs,
-        hosts: &HostArgs,
-    ) -> Result<Session<'a>, BenchError> {
         args.server_pid.iter().try_for_each(|&pid| read_cpu_micros(pid).map(drop))?;
         Ok(Session {
             args,
-            workers: Workers::start(&job, &args.pin, hosts)?,
+            workers: Workers::start(&job, &args.pin, &args.hosts)?,
             job,
             needs_fill: args.load,
             settle_limit: None,
             needs_aging: true,
             agings: 0,
             wrong_reads: 0,
-            shared: Details::default(),
+            environment: None,
+            overwrites: None,
+            steady: None,
         })
     }
 
     /// Fails if the nodes would refuse every request of a measurement.
     pub(crate) fn inspect_environment(&mut self) -> Result<(), ClientError> {
         let plans = self.args.plan_measurements();
-        self.shared.environment = Some(Environment::inspect(&self.job, &plans)?);
+        self.environment = Some(Environment::inspect(&self.job, &plans)?);
         Ok(())
     }
 
@@ -89,7 +82,7 @@ impl Session<'_> {
     pub(crate) fn require_steady_state(&mut self, settle_limit: Duration) -> bool {
         self.needs_fill = true;
         self.settle_limit = Some(settle_limit);
-        self.shared.steady = Some(false);
+        self.steady = Some(false);
         let (_, window) = Sampler::finish_all(self.start_samplers(settle_limit));
         Meter::start(&self.job.setup.workload, &self.args.server_pid).can_measure(&window)
     }
@@ -97,33 +90,31 @@ impl Session<'_> {
     /// Runs one measurement or search, after the fill if that is still due. If the fill ends early,
     /// the report is that of the fill.
     pub fn run(&mut self, plan: Plan) -> Result<Report, BenchError> {
-        Ok(self.run_with_details(plan)?.0)
-    }
-
-    pub(crate) fn run_with_details(&mut self, plan: Plan) -> Result<(Report, Details), BenchError> {
         let mut fill = None;
         if std::mem::take(&mut self.needs_fill) {
             let filled = self.measure_phase("fill", self.args.plan_fill(), End::AsPlanned)?;
-            if filled.0.ended_early.is_some() {
+            if filled.ended_early.is_some() {
                 return Ok(filled);
             }
-            fill = Some(Fill { seconds: filled.0.seconds, keys: filled.0.keys });
+            fill = Some(Fill { seconds: filled.seconds, keys: filled.keys });
             if self.settle_limit.is_some() && !self.measures_until_settled() {
-                let (report, details) = self.settle(self.plan_overwrites())?;
+                let report = self.settle(self.plan_overwrites())?;
                 if report.ended_early.is_some() {
-                    return Ok((report, details));
+                    return Ok(report);
                 }
-                self.shared.steady = details.steady;
-                self.shared.overwrites = details.amplification;
+                self.steady = report.steady;
+                self.overwrites = report.amplification;
                 self.wait_for_compactions(plan);
             }
         }
-        let (report, details) = match self.args.p99 {
-            Some(micros) => self.search_rate(micros, plan)?,
+        let report = match self.args.p99 {
+            Some(micros) => find_highest_rate(micros, |rate| {
+                self.measure_plan(Plan { rate, ..plan }, End::AsPlanned)
+            })?,
             None if self.measures_until_settled() => self.settle(plan)?,
             None => self.measure_plan(plan, End::AsPlanned)?,
         };
-        Ok((Report { fill, ..report }, details))
+        Ok(Report { fill, ..report })
     }
 
     /// Includes warm-ups, and the trials that a search has not reported.
@@ -145,23 +136,23 @@ impl Session<'_> {
     /// Runs `plan` until its write amplification has settled. Overwrites at full speed come first:
     /// the tree of a fill has no garbage. They are repeated if a WAL grows later, which starts with
     /// the first record that a node writes for itself.
-    fn settle(&mut self, plan: Plan) -> Result<(Report, Details), BenchError> {
+    fn settle(&mut self, plan: Plan) -> Result<Report, BenchError> {
         loop {
             if self.needs_aging {
                 self.agings += 1;
                 let aged = self.measure_phase("age", self.plan_overwrites(), End::Aged)?;
-                if aged.0.ended_early.is_some() {
+                if aged.ended_early.is_some() {
                     return Ok(aged);
                 }
                 self.wait_for_compactions(plan);
             }
             // Only a plan without a time ends early if the servers stay down.
-            let (report, details) = self.measure_plan(Plan { time: None, ..plan }, End::Settled)?;
-            let has_grown = details.amplification.as_ref().is_some_and(|it| it.has_preallocation);
+            let report = self.measure_plan(Plan { time: None, ..plan }, End::Settled)?;
+            let has_grown = report.amplification.as_ref().is_some_and(|it| it.has_preallocation);
             self.needs_aging =
                 has_grown && self.agings < MAX_AGINGS && report.ended_early.is_none();
             if !self.needs_aging {
-                return Ok((report, details));
+                return Ok(report);
             }
         }
     }
@@ -183,18 +174,7 @@ impl Session<'_> {
         }
     }
 
-    fn search_rate(&mut self, micros: f64, plan: Plan) -> Result<(Report, Details), BenchError> {
-        let mut trials = Vec::new();
-        let report = find_highest_rate(micros, |rate| {
-            let (report, details) = self.measure_plan(Plan { rate, ..plan }, End::AsPlanned)?;
-            trials.push((rate, details));
-            Ok(report)
-        })?;
-        let shown = trials.into_iter().rfind(|(rate, _)| *rate == report.rate);
-        Ok((report, shown.map(|(_, details)| details).unwrap_or_default()))
-    }
-
-    fn measure_plan(&mut self, plan: Plan, end: End) -> Result<(Report, Details), BenchError> {
+    fn measure_plan(&mut self, plan: Plan, end: End) -> Result<Report, BenchError> {
         if plan.is_fill {
             return self.measure_phase("fill", plan, end);
         }
@@ -205,26 +185,20 @@ impl Session<'_> {
         if self.args.warmup > 0.0 {
             let time = Some(Duration::from_secs_f64(self.args.warmup));
             let warmup = Plan { time, requests: None, ..plan };
-            earlier_events = self.measure_phase("warm-up", warmup, End::AsPlanned)?.0.events;
+            earlier_events = self.measure_phase("warm-up", warmup, End::AsPlanned)?.events;
             earlier_events.iter_mut().for_each(|event| event.at = 0.0);
         }
-        let (mut report, details) = self.measure_phase("measure", plan, end)?;
+        let mut report = self.measure_phase("measure", plan, end)?;
         report.events.splice(..0, earlier_events);
-        Ok((report, details))
+        Ok(report)
     }
 
     fn start_samplers(&self, interval: Duration) -> Vec<Sampler> {
-        let has_counters =
-            matches!(self.job.protocol, Protocol::Coronet(_)) && !self.job.setup.is_cassandra;
+        let has_counters = matches!(self.job.protocol, Protocol::Coronet(_));
         Sampler::start_all(if has_counters { &self.workers.nodes } else { &[] }, interval)
     }
 
-    fn measure_phase(
-        &mut self,
-        name: &str,
-        plan: Plan,
-        end: End,
-    ) -> Result<(Report, Details), BenchError> {
+    fn measure_phase(&mut self, name: &str, plan: Plan, end: End) -> Result<Report, BenchError> {
         let samplers = self.start_samplers(plan.interval);
         let cpu_before = self.read_server_cpu();
         let started = Instant::now();
@@ -286,8 +260,8 @@ impl Session<'_> {
         // The tree of a fill has no garbage.
         let amplification = meter.finish(&window, &report).filter(|_| !plan.is_fill);
         let is_settled = amplification.as_ref().is_some_and(|it| it.write.is_some());
-        let steady = if end == End::Settled { Some(is_settled) } else { self.shared.steady };
-        Ok((report, Details { amplification, steady, cpu_wait_us, hosts, ..self.shared.clone() }))
+        let steady = if end == End::Settled { Some(is_settled) } else { self.steady };
+        Ok(Report { amplification, steady, cpu_wait_us, hosts, ..report })
     }
 
     /// `None` without `--server-pid`, and if one of the processes has ended.
@@ -301,11 +275,11 @@ impl Session<'_> {
         let setup = &self.job.setup;
         let workload = &setup.workload;
         let target = match self.job.protocol {
-            _ if setup.is_cassandra => "cassandra",
             Protocol::Coronet(_) => "coronet",
             Protocol::Resp | Protocol::RespWait { .. } => "resp",
             Protocol::Memcached => "memcached",
             Protocol::Etcd => "etcd",
+            Protocol::Cassandra => "cassandra",
             Protocol::Raw { .. } => "raw",
         };
         Report {
@@ -322,6 +296,8 @@ impl Session<'_> {
             keys: workload.keys,
             value_size: workload.value_size as usize,
             read_percent: workload.mix.read,
+            environment: self.environment.clone(),
+            overwrites: self.overwrites.clone(),
             ..Report::default()
         }
     }

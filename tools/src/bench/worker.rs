@@ -28,6 +28,7 @@ pub enum Protocol {
     RespWait { replicas: u16 },
     Memcached,
     Etcd,
+    Cassandra,
     Raw { request_bytes: usize, reply_bytes: usize },
 }
 
@@ -46,14 +47,6 @@ impl Job {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum WorkerCommand {
-    Open(Box<Job>),
-    Run(Plan),
-    /// Ends the current phase and all later ones early.
-    Stop,
-}
-
-#[derive(Serialize, Deserialize)]
 pub enum Update {
     Opened { nodes: Vec<String> },
     Interval(Box<Interval>),
@@ -61,15 +54,17 @@ pub enum Update {
     Failed { message: String, is_unavailable: bool },
 }
 
-/// What the parent sends. It encloses [`WorkerCommand`], whose variants are released.
+/// What the parent sends.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Input {
+    Open(Box<Job>),
+    Run(Plan),
+    /// Ends the current phase and all later ones early.
+    Stop,
     /// Ends the current phase as its time limit would.
     CompletePhase,
     Terms(Box<Terms>),
     Heartbeat,
-    #[serde(untagged)]
-    Command(WorkerCommand),
 }
 
 static SIGNALS: Signals =
@@ -86,7 +81,7 @@ pub(crate) fn serve_remote_parent() {
 fn serve_parent(lifeline: Option<Lifeline>) {
     let (sender, commands) = channel();
     std::thread::spawn(move || read_commands(&sender, lifeline));
-    if let Ok(WorkerCommand::Open(job)) = commands.recv()
+    if let Ok(Input::Open(job)) = commands.recv()
         && let Err(error) = run_job(*job, &commands)
     {
         let is_unavailable = error.is_unavailable();
@@ -95,7 +90,7 @@ fn serve_parent(lifeline: Option<Lifeline>) {
 }
 
 /// Ends the process at the end of the input, so that no load outlives a killed parent.
-fn read_commands(sender: &Sender<WorkerCommand>, mut lifeline: Option<Lifeline>) {
+fn read_commands(sender: &Sender<Input>, mut lifeline: Option<Lifeline>) {
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line) {
             Ok(Input::Heartbeat) => {}
@@ -108,12 +103,12 @@ fn read_commands(sender: &Sender<WorkerCommand>, mut lifeline: Option<Lifeline>)
                 }
             }
             Ok(Input::CompletePhase) => SIGNALS.is_phase_complete.store(true, Ordering::Relaxed),
-            Ok(Input::Command(WorkerCommand::Stop)) => {
+            Ok(Input::Stop) => {
                 SIGNALS.is_interrupted.store(true, Ordering::Relaxed);
             }
-            Ok(Input::Command(command)) => {
+            Ok(command @ (Input::Open(_) | Input::Run(_))) => {
                 SIGNALS.is_phase_complete.store(false, Ordering::Relaxed);
-                let is_start = matches!(command, WorkerCommand::Run(_));
+                let is_start = matches!(command, Input::Run(_));
                 drop(sender.send(command));
                 if is_start && lifeline.is_some() {
                     send_notice(&Notice::Started);
@@ -126,7 +121,7 @@ fn read_commands(sender: &Sender<WorkerCommand>, mut lifeline: Option<Lifeline>)
     std::process::exit(0);
 }
 
-fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchError> {
+fn run_job(job: Job, commands: &Receiver<Input>) -> Result<(), BenchError> {
     let Job { addr, protocol, setup, cpu } = job;
     if let Some(id) = cpu
         && !core_affinity::set_for_current(core_affinity::CoreId { id })
@@ -135,9 +130,6 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
     }
     // A connection and its replacement can be open at the same time.
     raise_open_file_limit(2 * setup.connections as u64 + 64);
-    if setup.is_cassandra {
-        return run_plans(CassandraDriver::new(&addr, setup.timeout)?, setup, commands);
-    }
     match protocol {
         Protocol::Coronet(settings) => {
             let driver = CoronetDriver::new(&addr, settings, setup.depth, setup.timeout)?;
@@ -149,6 +141,9 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
         }
         Protocol::Memcached => run_plans(MemcachedDriver::new(&addr), setup, commands),
         Protocol::Etcd => run_plans(EtcdDriver::new(&addr), setup, commands),
+        Protocol::Cassandra => {
+            run_plans(CassandraDriver::new(&addr, setup.timeout)?, setup, commands)
+        }
         Protocol::Raw { request_bytes, reply_bytes } => {
             let value_bytes = setup.workload.value_size as usize;
             let driver = RawDriver::new(&addr, request_bytes, reply_bytes, value_bytes)?;
@@ -160,12 +155,12 @@ fn run_job(job: Job, commands: &Receiver<WorkerCommand>) -> Result<(), BenchErro
 fn run_plans<D: Driver>(
     driver: D,
     setup: Setup,
-    commands: &Receiver<WorkerCommand>,
+    commands: &Receiver<Input>,
 ) -> Result<(), BenchError> {
     let nodes = driver.nodes();
     let mut generator = Generator::open(driver, setup)?;
     send_update(&Update::Opened { nodes });
-    while let Ok(WorkerCommand::Run(plan)) = commands.recv() {
+    while let Ok(Input::Run(plan)) = commands.recv() {
         let cpu_before = read_cpu_micros(std::process::id())?;
         let wait_before = read_cpu_wait_micros();
         let on_interval = |interval| send_update(&Update::Interval(Box::new(interval)));

@@ -9,7 +9,7 @@ use super::link::Link;
 use super::phase::{PhaseResult, Plan};
 use super::record::{Interval, Recorder};
 use super::remote::{Greeting, Terms};
-use super::worker::{Input, Job, Update, WorkerCommand};
+use super::worker::{Input, Job, Update};
 use crate::common::interrupt;
 use crate::common::login::Login;
 
@@ -55,7 +55,7 @@ impl Workers {
             job.cpu = cpus.next().map(|&cpu| cpu.into());
             for link in all.spawn_on_each_machine(hosts, job.setup.timeout)? {
                 job.setup.set_process_index(all.links.len() as u64);
-                link.send(Input::Command(WorkerCommand::Open(Box::new(job.clone()))));
+                link.send(Input::Open(Box::new(job.clone())));
                 all.links.push(link);
             }
         }
@@ -95,7 +95,7 @@ impl Workers {
         mut on_interval: impl FnMut(&Interval) -> ControlFlow<()>,
     ) -> Result<(PhaseResult, Vec<HostWork>), BenchError> {
         let ordered = Instant::now();
-        self.send_to_all(|| Input::Command(WorkerCommand::Run(plan)));
+        self.send_to_all(|| Input::Run(plan));
         let mut parts: Vec<_> = self.links.iter().map(|_| Contribution::default()).collect();
         let mut running: Vec<usize> = (0..self.links.len()).collect();
         loop {
@@ -161,7 +161,7 @@ impl Workers {
     fn receive_update(&mut self, index: usize) -> Result<Update, BenchError> {
         loop {
             if interrupt::is_requested() {
-                self.send_to_all(|| Input::Command(WorkerCommand::Stop));
+                self.send_to_all(|| Input::Stop);
             }
             if let Some(update) = self.links[index].poll_update()? {
                 return Ok(update);

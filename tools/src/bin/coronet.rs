@@ -4,6 +4,6 @@ fn main() -> std::process::ExitCode {
     coronet_tools::cli::main()
 }
 
-/// Simulated nodes allocate like real ones.
+/// The generators of `bench` are measured with the allocator of the server.
 #[global_allocator]
 static ALLOCATOR: coronet_server::daemon::Allocator = coronet_server::daemon::Allocator;

@@ -10,8 +10,8 @@ use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::text::format_bytes;
 
-use super::options::parse_size;
 use super::{print, print_json};
+use crate::common::args::parse_size;
 use crate::common::exit::{CliError, Exit};
 
 /// Allows for the slowest job, a checkpoint, which copies the WAL and links every SSTable.

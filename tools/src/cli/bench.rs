@@ -1,83 +1,68 @@
 //! `coronet bench`: prints, saves and compares reports.
 
 use std::path::Path;
+use std::time::Duration;
 
 use coronet_net::text::read_text;
-use serde::Deserialize;
 
 use super::{print, print_json};
-use crate::bench::args::{AddedArgs, BenchArgs, BenchCommand, CompareArgs, RunArgs, spread_job};
+use crate::bench::args::{BenchArgs, BenchCommand, CompareArgs, RunArgs};
 use crate::bench::compare::{Verdict, compare_runs};
-use crate::bench::details::Details;
 use crate::bench::driver::BenchError;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
 use crate::bench::{page, worker};
 use crate::common::exit::{CliError, Exit};
 use crate::common::interrupt;
-use crate::legacy;
 
-pub fn run(
-    addr: &str,
-    keyspace: &str,
-    args: &BenchArgs,
-    added: &AddedArgs,
-) -> Result<Exit, CliError> {
+pub fn run(addr: &str, keyspace: &str, args: &BenchArgs) -> Result<Exit, CliError> {
     match &args.command {
-        None => {
-            let job = added.apply_to(args.run.build_job(addr, keyspace)?)?;
-            return run_measurements(spread_job(job, &added.hosts)?, &args.run, added);
-        }
+        None => return run_measurements(args.run.build_job(addr, keyspace)?, &args.run),
         Some(BenchCommand::Compare(args)) => return compare_files(args),
         Some(BenchCommand::Page { runs }) => {
-            let (runs, details) = read_runs(runs)?;
-            print(page::render_detailed_runs(&runs, &details).as_bytes())?
+            print(page::render_runs(&read_runs(runs)?).as_bytes())?
         }
-        Some(BenchCommand::Worker) if added.is_remote => worker::serve_remote_parent(),
+        Some(BenchCommand::Worker) if args.run.remote => worker::serve_remote_parent(),
         Some(BenchCommand::Worker) => worker::serve_commands(),
     }
     Ok(Exit::Ok)
 }
 
-fn run_measurements(job: worker::Job, args: &RunArgs, added: &AddedArgs) -> Result<Exit, CliError> {
-    let mut session = Session::open_on(job, args, &added.hosts)?;
+fn run_measurements(job: worker::Job, args: &RunArgs) -> Result<Exit, CliError> {
+    let mut session = Session::open(job, args)?;
     // The exit code is that of a run in which nothing succeeds.
-    if let Err(refusal) = session.inspect_environment()
-        && !legacy::switch::is_on()
-    {
+    if let Err(refusal) = session.inspect_environment() {
         return Err(CliError::new(Exit::Unavailable, refusal.to_string()));
     }
-    if added.settle_limit.is_some_and(|limit| !session.require_steady_state(limit)) {
+    if args.steady && !session.require_steady_state(Duration::from_secs_f64(args.settle_limit)) {
         return Err(CliError::usage(
             "--steady needs a count of the bytes that the servers write: use the binary \
              protocol of nodes from 0.2.0 on, or --server-pid for local processes of the same user",
         ));
     }
     let mut runs = Vec::new();
-    let mut all_details = Vec::new();
     // Reports a wrong path before the run starts.
     write_page(args.html.as_deref(), || page::render_runs(&runs))?;
     interrupt::defer_signals();
     for plan in args.plan_measurements() {
-        let (report, details) = session.run_with_details(plan)?;
+        let report = session.run(plan)?;
         if args.json {
-            print_json(&details.to_json(&report))?;
-            for warning in details.collect_warnings(&report).iter().filter(|_| !args.quiet) {
+            print_json(&report.to_json())?;
+            for warning in report.collect_warnings().iter().filter(|_| !args.quiet) {
                 anstream::eprintln!("coronet: warning: {warning}");
             }
         } else {
             let separator = if runs.is_empty() { "" } else { "\n" };
-            print(format!("{separator}{}", details.format_text(&report)).as_bytes())?;
+            print(format!("{separator}{}", report.format_text()).as_bytes())?;
         }
         let is_last = report.ended_early.is_some() || interrupt::is_requested();
         runs.push(report);
-        all_details.push(details);
-        write_page(args.html.as_deref(), || page::render_detailed_runs(&runs, &all_details))?;
+        write_page(args.html.as_deref(), || page::render_runs(&runs))?;
         if is_last {
             break;
         }
     }
-    let is_unsettled = all_details.iter().any(|details| details.steady == Some(false));
+    let is_unsettled = runs.iter().any(|run| run.steady == Some(false));
     let failure = runs.iter().map(to_exit).find(|exit| *exit != Exit::Ok);
     Ok(failure.unwrap_or(if is_unsettled { Exit::Data } else { Exit::Ok }))
 }
@@ -87,8 +72,7 @@ fn to_exit(run: &Report) -> Exit {
         Exit::Interrupted
     } else if run.count_wrong_reads() > 0 || run.has_missed_objective() {
         Exit::Data
-    } else if run.ended_early.is_some() || (run.ops().next().is_none() && !legacy::switch::is_on())
-    {
+    } else if run.ended_early.is_some() || run.ops().next().is_none() {
         Exit::Unavailable
     } else {
         Exit::Ok
@@ -96,17 +80,15 @@ fn to_exit(run: &Report) -> Exit {
 }
 
 fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
-    let (a, a_details) = read_runs(&args.a)?;
-    let (b, b_details) = read_runs(&args.b)?;
+    let a = read_runs(&args.a)?;
+    let b = read_runs(&args.b)?;
     let comparison = compare_runs(&a, &b, args.threshold).map_err(CliError::usage)?;
     if args.json {
         print_json(&comparison)?;
     } else {
         print(comparison.format_text().as_bytes())?;
     }
-    write_page(args.html.as_deref(), || {
-        page::render_detailed_comparison(&comparison, [(&a, &a_details), (&b, &b_details)])
-    })?;
+    write_page(args.html.as_deref(), || page::render_comparison(&comparison, &a, &b))?;
     Ok(match comparison.verdict {
         Verdict::NoDifference | Verdict::Better => Exit::Ok,
         Verdict::Worse | Verdict::Mixed => Exit::Data,
@@ -114,21 +96,15 @@ fn compare_files(args: &CompareArgs) -> Result<Exit, CliError> {
 }
 
 /// Fails with the code of invalid arguments, because code 8 is the verdict "worse".
-fn read_runs(path: &Path) -> Result<(Vec<Report>, Vec<Details>), CliError> {
+fn read_runs(path: &Path) -> Result<Vec<Report>, CliError> {
     let invalid = |why: &dyn std::fmt::Display| {
         let path = path.display();
         CliError::usage(format!("cannot read {path}: {why}; create it with `coronet bench --json`"))
     };
     let text = read_text(path).map_err(|e| invalid(&e))?;
     let runs = serde_json::Deserializer::from_str(&text).into_iter();
-    let decode = |run: serde_json::Result<serde_json::Value>| {
-        let run = run?;
-        let details = Details::deserialize(&run);
-        Ok((legacy::bench::decode_report(run)?, details?))
-    };
-    let runs: serde_json::Result<(Vec<_>, Vec<_>)> = runs.map(decode).collect();
-    let runs = runs.map_err(|e| invalid(&e))?;
-    if runs.0.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
+    let runs: Vec<Report> = runs.collect::<Result<_, _>>().map_err(|e| invalid(&e))?;
+    if runs.is_empty() { Err(invalid(&"it is empty")) } else { Ok(runs) }
 }
 
 fn write_page(path: Option<&Path>, render: impl FnOnce() -> String) -> Result<(), CliError> {

@@ -7,8 +7,9 @@ use coronet_net::ReplyFlags;
 use coronet_net::client::{Client, ClientBuilder, ReplyInfo, RequestOptions};
 use coronet_net::text::format_count;
 
-use super::options::{DurabilityArg, ReadArgs, RequestArgs, WriteArgs};
+use super::options::{ReadArgs, WriteArgs};
 use crate::bench::histogram::format_micros;
+use crate::common::args::{DurabilityArg, RequestArgs};
 use crate::common::client_error::CHECK_PORT_ADVICE;
 use crate::common::exit::{CliError, Exit};
 use crate::common::login::Login;

@@ -25,7 +25,6 @@ use super::upgrade::Releases;
 use super::users_status::OldPasswords;
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
-use crate::legacy;
 
 const MAX_BAR_CHARS: usize = 40;
 
@@ -35,7 +34,6 @@ struct StatusJson {
     replicas: u8,
     replicas_configured: u8,
     partitions: u32,
-    #[serde(serialize_with = "legacy::json::write_health")]
     health: Health,
     #[serde(flatten)]
     replica_status: ReplicaStatus,
@@ -110,10 +108,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
     if clocks.as_ref().is_some_and(is_time_disputed) {
         concerns.push("clock", "half of the clocks or more are wrong; check NTP on all nodes");
     }
-    let is_sound = match legacy::switch::is_on() {
-        true => topology.nodes.iter().all(|node| node.alive),
-        false => concerns.is_empty(),
-    };
+    let is_sound = concerns.is_empty();
     if args.json {
         let json = StatusJson {
             epoch: topology.epoch().0,
@@ -130,7 +125,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
             old_passwords,
             nodes: topology.nodes.iter().map(|node| MemberJson::new(node, &releases)).collect(),
         };
-        print_json(&legacy::json::extend(legacy::json::STATUS, json))?;
+        print_json(&json)?;
     } else {
         let mut text =
             format_status(&topology, &releases, &health, count_partitions(client, &topology));
@@ -273,12 +268,10 @@ struct RingJson {
     under_replicated: usize,
     racks_shared: usize,
     racks_violated: usize,
-    #[serde(serialize_with = "legacy::json::write_shares")]
     nodes: Vec<ShareJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<KeyJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(serialize_with = "legacy::json::write_plan")]
     plan: Option<RingPlan>,
 }
 
@@ -352,7 +345,7 @@ pub async fn print_ring(client: &Client, args: &RingArgs) -> Result<Exit, CliErr
             key,
             plan,
         };
-        print_json(&legacy::json::extend(legacy::json::RING, json))?;
+        print_json(&json)?;
     } else {
         let health = Health::of(&topology, &fetch_reports(client, &topology).await);
         let mut text = format_ring(&topology, table.subpartition_count(), &balance, &health);

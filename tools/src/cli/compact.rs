@@ -17,7 +17,7 @@ use crate::common::exit::{CliError, Exit};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
-pub(super) struct CompactArgs {
+pub struct CompactArgs {
     /// Rewrite only this keyspace. Defaults to that of --keyspace, or else to all.
     #[arg(value_name = "KEYSPACE")]
     name: Option<String>,

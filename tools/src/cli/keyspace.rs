@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::KeyspaceInfo;
 use serde::Serialize;
@@ -11,9 +11,6 @@ use serde::Serialize;
 use super::confirm::{confirm_loss, require_flag};
 use super::{print, print_json};
 use crate::common::exit::{CliError, Exit};
-
-const LINEARIZABLE: &str = "linearizable";
-const YES: &str = "yes";
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {
@@ -48,12 +45,14 @@ pub struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(arg = define_yes())]
 pub struct SetArgs {
     /// Name of the keyspace.
     pub name: String,
     #[command(flatten)]
     pub settings: SettingArgs,
+    /// Do not ask before a change to fifo compaction, which drops data.
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -61,17 +60,6 @@ pub struct ListArgs {
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-}
-
-/// A further field would break the users of [`SettingArgs`].
-fn define_linearizable() -> Arg {
-    Arg::new(LINEARIZABLE)
-        .long(LINEARIZABLE)
-        .value_name("yes|no")
-        .num_args(0..=1)
-        .value_parser(parse_switch)
-        .default_missing_value("yes")
-        .help("Give all reads and writes of a key one order; each then needs a majority. Put it after NAME")
 }
 
 /// The flag takes the next word as its value, even if that was meant as the name.
@@ -82,12 +70,7 @@ fn parse_switch(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn define_yes() -> Arg {
-    let help = "Do not ask before a change to fifo compaction, which drops data";
-    Arg::new(YES).long(YES).action(ArgAction::SetTrue).help(help)
-}
-
-fn confirm_policy(args: &SetArgs, has_yes: bool) -> Result<(), CliError> {
+fn confirm_policy(args: &SetArgs) -> Result<(), CliError> {
     let policy = args.settings.compaction.as_deref().unwrap_or_default().trim();
     if !policy.to_ascii_lowercase().starts_with("fifo") {
         return Ok(());
@@ -97,11 +80,10 @@ fn confirm_policy(args: &SetArgs, has_yes: bool) -> Result<(), CliError> {
          nodes; another policy does not bring it back",
         args.name
     );
-    confirm_loss(&loss, "Change the policy?", has_yes)
+    confirm_loss(&loss, "Change the policy?", args.yes)
 }
 
 #[derive(Debug, Args)]
-#[command(arg = define_linearizable())]
 pub struct SettingArgs {
     /// Set how many replicas must respond to a read by default: a number, one, quorum, all or
     /// available.
@@ -151,6 +133,10 @@ pub struct SettingArgs {
     /// Print the keyspace as JSON.
     #[arg(long)]
     pub json: bool,
+    /// Give all reads and writes of a key one order; each then needs a majority. Put it after NAME.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, default_missing_value = "yes")]
+    #[arg(value_parser = parse_switch)]
+    pub linearizable: Option<String>,
 }
 
 impl SettingArgs {
@@ -172,42 +158,30 @@ impl SettingArgs {
             ("filter_prefix", self.filter_prefix.as_deref()),
             ("ttl", self.ttl.as_deref()),
             ("feed", self.feed.as_deref()),
+            ("linearizable", self.linearizable.as_deref()),
         ];
         named.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 }
 
 pub async fn run(client: &Client, command: &KeyspaceCommand) -> Result<Exit, CliError> {
-    run_with_flags(client, command, &ArgMatches::default()).await
-}
-
-/// `matches`: those of the whole command line.
-pub(super) async fn run_with_flags(
-    client: &Client,
-    command: &KeyspaceCommand,
-    matches: &ArgMatches,
-) -> Result<Exit, CliError> {
-    let flags = matches.subcommand().and_then(|(_, keyspace)| keyspace.subcommand());
-    let value = flags.and_then(|(_, flags)| flags.try_get_one::<String>(LINEARIZABLE).ok()?);
-    let linearizable = value.map(|value| (LINEARIZABLE, value.as_str()));
     let (keyspaces, json) = match command {
         KeyspaceCommand::Create(args) => {
             let n = args.n.map(|n| n.to_string());
             let mut settings = args.settings.collect_settings();
-            settings.extend(n.as_deref().map(|n| ("n", n)).into_iter().chain(linearizable));
+            settings.extend(n.as_deref().map(|n| ("n", n)));
             let created = client.create_keyspace(&args.name, &settings).await?;
             (vec![created], args.settings.json)
         }
         KeyspaceCommand::Set(args) => {
-            let mut settings = args.settings.collect_settings();
-            settings.extend(linearizable);
+            let settings = args.settings.collect_settings();
             if settings.is_empty() {
                 return Err(CliError::new(
                     Exit::Usage,
                     "no setting to change is given: see --help",
                 ));
             }
-            confirm_policy(args, flags.is_some_and(|(_, flags)| flags.get_flag(YES)))?;
+            confirm_policy(args)?;
             (vec![client.alter_keyspace(&args.name, &settings).await?], args.settings.json)
         }
         KeyspaceCommand::Drop { name, yes } => {

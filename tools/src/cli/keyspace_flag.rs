@@ -5,11 +5,12 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use coronet_ring::gossip::keyspace::DEFAULT_NAME;
 
-use super::options::{CliArgs, Command};
+use super::options::Command;
+use crate::common::args::GlobalArgs;
 
 /// `CORONET_KEYSPACE=default` selects nothing, because `coronet shell` always sets the variable.
-pub(super) fn find_selected(options: &CliArgs, matches: &ArgMatches) -> Option<String> {
-    (is_given(matches) || options.keyspace != DEFAULT_NAME).then(|| options.keyspace.clone())
+pub(super) fn find_selected(global: &GlobalArgs, matches: &ArgMatches) -> Option<String> {
+    (is_given(matches) || global.keyspace != DEFAULT_NAME).then(|| global.keyspace.clone())
 }
 
 /// No error, because scripts pass the same flags to all commands.
@@ -33,6 +34,11 @@ pub(super) fn warn_if_ignored(command: &Command, matches: &ArgMatches) {
     }
 }
 
-fn is_given(matches: &ArgMatches) -> bool {
+pub(super) fn is_given(matches: &ArgMatches) -> bool {
     matches.value_source("in_keyspace") == Some(ValueSource::CommandLine)
+}
+
+/// On the command line or by its variable.
+pub(super) fn is_set(matches: &ArgMatches) -> bool {
+    matches.value_source("in_keyspace") != Some(ValueSource::DefaultValue)
 }

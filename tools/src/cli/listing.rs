@@ -1,7 +1,6 @@
 //! `coronet ls`: prints keys as they arrive or sorted, and a cursor if a limit ends the listing.
 
 use anstream::eprintln;
-use clap::{Arg, ArgAction, ArgMatches};
 use coronet_net::client::{Client, ListOptions, ListedKey, Position};
 use coronet_net::codec::Cursor;
 use coronet_net::text::{format_count, has_controls};
@@ -13,9 +12,7 @@ use super::options::LsArgs;
 use super::print_json;
 use super::render::{JsonBytes, encode_token};
 use crate::common::exit::{CliError, Exit};
-use crate::legacy;
 
-const SORTED: &str = "sorted";
 /// Further keys are sorted in temporary files.
 const SORT_BUFFER_BYTES: usize = 32 << 20;
 /// Takes the place of the partition in the cursor of a sorted listing; no partition has this number.
@@ -35,19 +32,10 @@ struct CursorJson {
     cursor: String,
 }
 
-// The flag is no field of `LsArgs`, because that is released.
-pub(super) fn define_sorted() -> Arg {
-    Arg::new(SORTED).long(SORTED).action(ArgAction::SetTrue).help(
-        "Print the keys in the order of their bytes. Reads all keys with the prefix first; beyond \
-         32 MiB they are sorted in $TMPDIR",
-    )
-}
-
-pub(super) fn is_sorted(matches: &ArgMatches) -> bool {
-    matches.subcommand_matches("ls").is_some_and(|flags| flags.get_flag(SORTED))
-}
-
 pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
+    if args.sorted {
+        return list_sorted_keys(client, args).await;
+    }
     let prefix = &parse_key(&args.prefix, args.escaped)?[..];
     let mut options = ListOptions::new().request(args.read.to_options());
     if let Some(cursor) = &args.cursor {
@@ -85,7 +73,7 @@ pub async fn list_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError>
     out.finish()
 }
 
-pub(super) async fn list_sorted_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
+async fn list_sorted_keys(client: &Client, args: &LsArgs) -> Result<Exit, CliError> {
     let prefix = &parse_key(&args.prefix, args.escaped)?[..];
     let mut last_key = match &args.cursor {
         Some(cursor) => decode_sorted_cursor(client, prefix, &cursor.0)?,
@@ -201,13 +189,12 @@ impl Output {
                 siblings: listed.siblings,
                 hlc: listed.hlc.0,
             };
-            let line = legacy::json::extend_listed_key(line, listed.siblings);
             serde_json::to_writer(&mut self.buffer, &line).map_err(|e| {
                 CliError::new(Exit::Failed, format!("cannot encode JSON: {e}; report this bug"))
             })?;
         } else if self.is_escaped {
             escape_key(&listed.key, &mut self.buffer);
-        } else if has_controls(&listed.key) && !legacy::switch::is_on() {
+        } else if has_controls(&listed.key) {
             // Any placeholder for this key could be mistaken for another key.
             self.omitted += 1;
             return Ok(());

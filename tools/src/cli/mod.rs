@@ -1,21 +1,19 @@
 //! The `coronet` command.
 //!
 //! Each subcommand is a function that takes its arguments, and a client if it needs one, and
-//! returns an [`exit`] code. Results go to standard output, everything else to standard error.
+//! returns an [`Exit`] code. Results go to standard output, everything else to standard error.
 
-mod added;
-pub mod admin;
+mod admin;
 mod backup;
 mod bench;
 mod certs;
 mod checkpoint;
-pub mod client;
+mod client;
 mod clocks;
-pub mod cluster;
+mod cluster;
 mod cluster_change;
 mod compact;
 mod concerns;
-mod conditional;
 mod config;
 mod confirm;
 mod debug;
@@ -25,48 +23,44 @@ mod health;
 mod identity;
 mod key;
 mod key_sort;
-pub mod keyspace;
+mod keyspace;
 mod keyspace_flag;
-mod legacy;
-pub mod listing;
+mod listing;
 mod manuals;
 mod mutate;
 mod node_reports;
-pub mod options;
+mod options;
 mod prove;
 mod quorum;
+mod records;
 mod region;
-pub mod render;
-pub mod repair;
+mod render;
+mod repair;
 mod replace_file;
 mod replica_status;
 mod ring_plan;
 mod shell;
-pub mod sim;
-pub mod sim_args;
-mod sim_load;
-pub mod stats;
+mod stats;
 mod top;
 mod truncate;
 mod upgrade;
 mod user;
 mod users_status;
-pub mod verbs;
+mod verbs;
 mod watch;
 
 use std::io::{IsTerminal, Write};
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use anstream::eprintln;
-use clap::{ArgMatches, FromArgMatches};
+use clap::ArgMatches;
 use coronet_net::text::escape_controls;
 use serde::Serialize;
 
-use crate::bench::args::AddedArgs;
-pub use crate::common::exit;
-use crate::common::exit::{CliError, Exit};
-use crate::common::interrupt;
+use crate::common::args::{DurabilityArg, GlobalArgs, parse_words};
+use crate::common::exit::{CliError, Exit, to_exit_code};
+use crate::common::{interrupt, simulator};
 use crate::files::load::{ensure_dir_readable, load_tree};
 use crate::files::summary::Summary;
 use crate::files::verify::verify_tree;
@@ -79,44 +73,44 @@ use options::{CliArgs, Command};
 static EXIT_ON_CLOSED_OUTPUT: std::sync::OnceLock<u8> = std::sync::OnceLock::new();
 
 pub fn main() -> ExitCode {
-    let words: Vec<_> = std::env::args_os().collect();
-    let matches = crate::legacy::switch::parse_args::<CliArgs>(&words);
-    if let Some(code) = added::run_if_named(&matches) {
-        return code;
-    }
-    let options = CliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    for line in legacy::describe_old_names(&options.command, &words) {
-        eprintln!("coronet: {line}");
-    }
-    match run(&options, &matches) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("coronet: {}", escape_controls(error.message.as_bytes()));
-            error.exit.into()
-        }
-    }
+    let (options, matches) = parse_words(std::env::args_os());
+    to_exit_code(run(&options, &matches))
 }
 
+/// `matches` tell whether `--keyspace` stands on the command line.
 fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
-    let bench_args =
-        matches.subcommand_matches("bench").map(AddedArgs::from_matches).unwrap_or_default();
-    // `certs` and `user` create the login files, which the environment may already name.
-    if !matches!(options.command, Command::Certs(_) | Command::User(_)) && !bench_args.is_remote {
-        options.login.install()?;
+    // A script that sets it would otherwise get other behavior without notice.
+    if std::env::var_os("CORONET_COMPAT").is_some() {
+        return Err(CliError::usage(
+            "CORONET_COMPAT is no longer supported: unset it, and see docs/UPGRADING.md",
+        ));
     }
+    match &options.command {
+        // They create the login files, which the environment may already name.
+        Command::Certs(_) | Command::User(_) => {}
+        Command::Bench(args) if args.run.remote => {}
+        _ => options.global.login.install()?,
+    }
+    let GlobalArgs { addr, keyspace, .. } = &options.global;
     match &options.command {
         Command::Certs(command) => certs::run(command).map(ExitCode::from),
         Command::User(args) => user::run(args).map(ExitCode::from),
-        Command::Doctor(args) => doctor::run_with_flags(args, matches.subcommand_matches("doctor")),
-        Command::Shell => shell::run(&options.addr, &options.keyspace),
+        Command::Doctor(args) => doctor::run(args),
+        Command::Shell => shell::run(addr, keyspace),
         Command::Completions { shell } => manuals::print_completions(*shell).map(ExitCode::from),
         Command::Man { dir } => manuals::write_man_pages(dir).map(ExitCode::from),
         Command::Lab(args) => {
-            let verdict = lab::run(&options.addr, &options.keyspace, args)?;
+            let verdict = lab::run(addr, keyspace, args)?;
             print(verdict.text.as_bytes())?;
             Ok(if verdict.is_positive { Exit::Ok } else { Exit::Data }.into())
         }
-        Command::Sim(args) => sim::run(args).map(ExitCode::from),
+        Command::Sim { args } => {
+            Err(simulator::explain_start_error(simulator::build_command().args(args).exec()))
+        }
+        Command::Prove(_) if keyspace_flag::is_given(matches) => {
+            Err(CliError::usage("prove creates a keyspace of its own: omit --keyspace"))
+        }
+        Command::Prove(args) => prove::prove_cluster(addr, args).map(|()| Exit::Ok.into()),
         Command::Blob(command) => offline::blob::run(command).map(ExitCode::from),
         Command::Sst(command) => offline::sst::run(command).map(ExitCode::from),
         Command::Wal(command) => offline::wal::run(command).map(ExitCode::from),
@@ -125,9 +119,7 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         Command::Cluster(cluster_change::ClusterCommand::Identity(command)) => {
             identity::run(command).map(ExitCode::from)
         }
-        Command::Bench(args) => {
-            bench::run(&options.addr, &options.keyspace, args, &bench_args).map(ExitCode::from)
-        }
+        Command::Bench(args) => bench::run(addr, keyspace, args).map(ExitCode::from),
         _ => tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -137,12 +129,8 @@ fn run(options: &CliArgs, matches: &ArgMatches) -> Result<ExitCode, CliError> {
                     format!("cannot start the runtime: {e}; check `ulimit -n`"),
                 )
             })?
-            .block_on(async {
-                match conditional::run(options, matches).await? {
-                    Some(exit) => Ok(exit),
-                    None => run_client(options, matches).await.map(ExitCode::from),
-                }
-            }),
+            .block_on(run_client(options, matches))
+            .map(ExitCode::from),
     }
 }
 
@@ -174,9 +162,9 @@ fn check_consent(command: &Command) -> Result<(), CliError> {
 async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, CliError> {
     keyspace_flag::warn_if_ignored(&options.command, matches);
     check_consent(&options.command)?;
-    let addr = &options.addr;
+    let GlobalArgs { addr, keyspace, .. } = &options.global;
     let in_keyspace = async |request| {
-        Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(&options.keyspace))
+        Ok::<_, CliError>(client::connect_for(addr, request).await?.keyspace(keyspace))
     };
     match &options.command {
         Command::Put(args) => {
@@ -189,15 +177,11 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         Command::Mutate(args) => {
             mutate::mutate_value(&in_keyspace(&args.write.request).await?, args).await
         }
-        Command::Ls(args) if listing::is_sorted(matches) => {
-            listing::list_sorted_keys(&in_keyspace(&args.read.request).await?, args).await
-        }
         Command::Ls(args) => {
             listing::list_keys(&in_keyspace(&args.read.request).await?, args).await
         }
         Command::Watch(args) => {
-            watch::print_changes(&client::connect(addr).await?.keyspace(&options.keyspace), args)
-                .await
+            watch::print_changes(&client::connect(addr).await?.keyspace(keyspace), args).await
         }
         Command::Status(args) => {
             cluster::print_status(&client::connect_pinned(addr).await?, args).await
@@ -223,10 +207,13 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             config::run(&client::connect_pinned(addr).await?, command).await
         }
         Command::Backup(command) => backup::run(addr, command).await,
-        Command::Restore(args) => backup::restore::run(addr, &options.keyspace, args).await,
+        Command::Restore(args) => backup::restore::run(addr, keyspace, args).await,
         Command::Debug(command) => debug::run(addr, command).await,
         Command::Repair(args) => {
-            let name = args.name.clone().or_else(|| keyspace_flag::find_selected(options, matches));
+            let name = args
+                .name
+                .clone()
+                .or_else(|| keyspace_flag::find_selected(&options.global, matches));
             repair::repair_replicas(
                 &client::connect(addr).await?,
                 &repair::RepairArgs { name, ..*args },
@@ -234,16 +221,24 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             .await
         }
         Command::Quorum(command) => {
-            quorum::run(&client::connect(addr).await?.keyspace(&options.keyspace), command).await
+            quorum::run(&client::connect(addr).await?.keyspace(keyspace), command).await
         }
         Command::Route(args) => verbs::print_route(&client::connect(addr).await?, args).await,
-        Command::Keyspace(command) => {
-            keyspace::run_with_flags(&client::connect(addr).await?, command, matches).await
-        }
+        Command::Keyspace(command) => keyspace::run(&client::connect(addr).await?, command).await,
         Command::Trace(command) => {
-            print(lab::trace::run(addr, &options.keyspace, command).await?.as_bytes())?;
+            print(lab::trace::run(addr, keyspace, command).await?.as_bytes())?;
             Ok(Exit::Ok)
         }
+        Command::Import(args) => records::import(&options.global, args).await.map(|()| Exit::Ok),
+        Command::Export(args) => records::export(&options.global, args).await.map(|()| Exit::Ok),
+        Command::Compact(args) => {
+            let client = client::connect_pinned(addr).await?;
+            let selected = keyspace_flag::is_set(matches).then_some(keyspace);
+            compact::compact_keyspaces(&client, args, selected).await.map(|()| Exit::Ok)
+        }
+        Command::Truncate(args) => truncate::truncate_keyspace(&client::connect(addr).await?, args)
+            .await
+            .map(|()| Exit::Ok),
         Command::Ping => verbs::ping_cores(&client::connect(addr).await?).await,
         Command::Load(args) => {
             ensure_dir_readable(&args.tree.dir)?;
@@ -261,7 +256,7 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
             let store = RemoteStore::new(
                 in_keyspace(&args.tree.request).await?,
                 &args.tree.request,
-                options::DurabilityArg::Durable,
+                DurabilityArg::Durable,
             );
             interrupt::defer_signals();
             let summary = verify_tree(&store, args, store.max_value(args.tree.max_value)).await?;
@@ -272,7 +267,8 @@ async fn run_client(options: &CliArgs, matches: &ArgMatches) -> Result<Exit, Cli
         | Command::User(_)
         | Command::Doctor(_)
         | Command::Lab(_)
-        | Command::Sim(_)
+        | Command::Sim { .. }
+        | Command::Prove(_)
         | Command::Shell
         | Command::Completions { .. }
         | Command::Man { .. }

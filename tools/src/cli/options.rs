@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use coronet_net::Quorum;
+use coronet_net::client::Condition;
 
 use super::admin::{AcceptLossArgs, ScrubArgs};
 use super::backup::BackupCommand;
@@ -14,7 +15,7 @@ use super::backup::restore::RestoreArgs;
 use super::certs::CertsCommand;
 use super::checkpoint::CheckpointArgs;
 use super::cluster_change::ClusterCommand;
-use super::conditional;
+use super::compact::CompactArgs;
 use super::config::ConfigCommand;
 use super::debug::DebugCommand;
 use super::key::KeyArg;
@@ -24,47 +25,28 @@ use super::quorum::QuorumCommand;
 use super::region::RegionAction;
 use super::render::Token;
 use super::repair::RepairArgs;
-use super::sim_args::SimArgs;
 use super::top::TopArgs;
+use super::truncate::TruncateArgs;
 use super::user::UserArgs;
 use super::watch::WatchArgs;
 use crate::bench::args::BenchArgs;
-pub use crate::common::args::{DurabilityArg, RequestArgs, parse_quorum, parse_size};
+use crate::common::args::{DurabilityArg, GlobalArgs, RequestArgs, parse_period, parse_quorum};
 use crate::common::exit;
-use crate::common::login::LoginArgs;
 use crate::files::load::LoadArgs;
 use crate::files::verify::VerifyArgs;
 use crate::lab::LabArgs;
 use crate::lab::trace::TraceCommand;
 use crate::offline::datadir::DatadirCommand;
 use crate::offline::{DumpCommand, SstCommand};
+use crate::prove::ProveArgs;
+use crate::records::{ExportArgs, ImportArgs};
 
 /// Client and operator tool of Coronet.
 #[derive(Debug, Parser)]
 #[command(name = "coronet", version, after_help = exit::HELP, max_term_width = 100)]
-#[command(subcommands = super::added::define_commands())]
 pub struct CliArgs {
-    /// Connect to this node. Separate several nodes of a cluster with commas, in case one is down.
-    #[arg(
-        long,
-        value_name = "HOST:PORT,..",
-        env = "CORONET_ADDR",
-        default_value = "127.0.0.1:4720",
-        global = true
-    )]
-    pub addr: String,
-    /// Use this keyspace.
-    #[arg(
-        long = "keyspace",
-        id = "in_keyspace",
-        value_name = "NAME",
-        env = "CORONET_KEYSPACE",
-        default_value = "default",
-        global = true
-    )]
-    pub keyspace: String,
     #[command(flatten)]
-    pub login: LoginArgs,
+    pub global: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -157,13 +139,13 @@ pub enum Command {
     #[command(subcommand)]
     Blob(DumpCommand),
     /// Read WAL segments offline.
-    #[command(subcommand, alias = "log")]
+    #[command(subcommand)]
     Wal(DumpCommand),
     /// Read manifests offline.
     #[command(subcommand)]
     Manifest(DumpCommand),
     /// Verify data directories and read their other files offline.
-    #[command(subcommand, alias = "folder")]
+    #[command(subcommand)]
     Datadir(DatadirCommand),
     /// Store every file of a directory tree under its path.
     Load(LoadArgs),
@@ -176,12 +158,29 @@ pub enum Command {
     #[command(subcommand)]
     Trace(TraceCommand),
     /// Simulate clusters under faults and check their replies. Exits with code 8 if a check fails.
-    Sim(SimArgs),
+    #[command(disable_help_flag = true)]
+    Sim {
+        /// Arguments of the program `coronet-sim`, which `coronet sim --help` lists.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<OsString>,
+    },
     /// Measure throughput and latency of a Coronet or RESP server.
     ///
     /// By default every connection has --depth requests in flight (closed loop). With --rate,
     /// requests are due at fixed times and their response time counts from then (open loop).
     Bench(Box<BenchArgs>),
+    /// Store the keys of a JSON Lines or CSV file, or of a running Redis. Exits with code 8 if one
+    /// is rejected.
+    Import(ImportArgs),
+    /// Write keys with their values, types, lifetimes and siblings as JSON Lines or CSV.
+    Export(ExportArgs),
+    /// Free the space of deleted and replaced values now, by rewriting keyspaces.
+    Compact(CompactArgs),
+    /// Delete all keys of a keyspace, which retains its name and settings.
+    Truncate(TruncateArgs),
+    /// Find the highest rates that a cluster serves with data larger than its memory, and write a
+    /// page. Shows its plan first. Exits with code 8 if no rate meets the p99.
+    Prove(ProveArgs),
 }
 
 #[derive(Debug, Args)]
@@ -218,7 +217,6 @@ pub struct WriteArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(arg = conditional::define_if_absent(), arg = conditional::define_if_unchanged())]
 pub struct PutArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -234,6 +232,25 @@ pub struct PutArgs {
     /// Print the new causal context as JSON.
     #[arg(long)]
     pub json: bool,
+    /// Write only if the key has no value; otherwise print it and exit with code 9.
+    #[arg(long, conflicts_with_all = ["if_unchanged", "context", "w"])]
+    pub if_absent: bool,
+    #[command(flatten)]
+    pub unchanged: UnchangedArg,
+}
+
+#[derive(Debug, Args)]
+pub struct UnchangedArg {
+    /// Write only if the key still has the value for which --json printed this context; otherwise
+    /// print the current value and exit with code 9.
+    #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "w"])]
+    if_unchanged: Option<Token>,
+}
+
+impl UnchangedArg {
+    pub fn to_condition(&self) -> Option<Condition<'_>> {
+        self.if_unchanged.as_ref().map(|token| Condition::Unchanged(&token.0))
+    }
 }
 
 pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
@@ -242,7 +259,6 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
 }
 
 #[derive(Debug, Args)]
-#[command(arg = conditional::define_linearizable())]
 pub struct GetArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -257,10 +273,12 @@ pub struct GetArgs {
     pub verbose: bool,
     #[command(flatten)]
     pub read: ReadArgs,
+    /// Read in one order with conditional writes, from a majority of the replicas.
+    #[arg(long, conflicts_with = "r")]
+    pub linearizable: bool,
 }
 
 #[derive(Debug, Args)]
-#[command(arg = conditional::define_if_unchanged())]
 pub struct DeleteArgs {
     #[command(flatten)]
     pub key: KeyArg,
@@ -269,10 +287,11 @@ pub struct DeleteArgs {
     /// Print the new causal context as JSON.
     #[arg(long)]
     pub json: bool,
+    #[command(flatten)]
+    pub unchanged: UnchangedArg,
 }
 
 #[derive(Debug, Args)]
-#[command(arg = super::listing::define_sorted())]
 pub struct LsArgs {
     /// List only keys with this prefix.
     #[arg(default_value = "")]
@@ -292,6 +311,10 @@ pub struct LsArgs {
     pub json: bool,
     #[command(flatten)]
     pub read: ReadArgs,
+    /// Print the keys in the order of their bytes. Reads all keys with the prefix first; beyond 32
+    /// MiB they are sorted in $TMPDIR.
+    #[arg(long)]
+    pub sorted: bool,
 }
 
 #[derive(Debug, Args)]
@@ -340,22 +363,27 @@ pub struct RouteArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(arg = super::doctor::define_measure_flag())]
 pub struct DoctorArgs {
     /// Check this settings file. The environment variables `CORONET_*` apply, as they do for the
     /// server.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "listen", "cores"])]
     pub config: Option<PathBuf>,
     /// Check this data directory. Defaults to a temporary one.
-    #[arg(long, alias = "dir", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Check this client address.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4720")]
     #[arg(value_parser = coronet_server::config::parse_listen_address)]
     pub listen: SocketAddr,
-    /// Check for this many data cores. Without it, the layouts are those of a new node.
-    #[arg(long, default_value_t = 1)]
-    pub cores: usize,
+    /// Check for this many data cores. Without it, the layouts are those of a new node
+    /// [default: 1].
+    #[arg(long)]
+    pub cores: Option<usize>,
+    /// Measure the disk of the data directory for a minute, or this long, in a temporary file of up
+    /// to 2 GiB, and estimate the rates that this machine can serve.
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60")]
+    #[arg(value_parser = parse_period)]
+    pub measure_disk: Option<f64>,
 }
 
 #[cfg(test)]

@@ -14,20 +14,18 @@ use super::{print, print_json};
 use crate::bench::amplification::Amplification;
 use crate::bench::server_side::{Counters, Storage};
 use crate::common::exit::{CliError, Exit};
-use crate::legacy;
 
 const ESTIMATE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After 1 s the last estimates are shown.
 const MAX_ESTIMATE_POLLS: usize = 20;
 
 pub async fn print_stats(client: &Client, args: &StatsArgs) -> Result<Exit, CliError> {
-    let mut stats = read_with_estimates(client).await?;
+    let stats = read_with_estimates(client).await?;
     if args.json {
         let counters: BTreeMap<_, _> =
             stats.counters.iter().map(|(name, value)| (name, value)).collect();
         print_json(&counters)?;
     } else if args.all {
-        stats.counters.retain(|(name, _)| legacy::switch::is_counter_shown(name));
         print(format_counters(&stats).as_bytes())?;
     } else {
         let keyspaces = client.keyspaces().await?;

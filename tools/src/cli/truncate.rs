@@ -11,7 +11,7 @@ use crate::common::exit::CliError;
 const MAX_PENDING_DELETIONS: usize = 128;
 
 #[derive(Debug, Args)]
-pub(super) struct TruncateArgs {
+pub struct TruncateArgs {
     /// Name of the keyspace.
     #[arg(value_name = "KEYSPACE")]
     name: String,
@@ -34,7 +34,7 @@ pub(super) async fn truncate_keyspace(
     let mut deletions = std::pin::pin!(deletions.try_buffer_unordered(MAX_PENDING_DELETIONS));
     let mut count = 0_u64;
     loop {
-        match deletions.try_next().await.map_err(CliError::from) {
+        match tokio::task::unconstrained(deletions.try_next()).await.map_err(CliError::from) {
             Ok(Some(_)) => count += 1,
             Ok(None) => return print(format!("deleted {count} keys of {name}\n").as_bytes()),
             Err(error) if count == 0 => return Err(error),

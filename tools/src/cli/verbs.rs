@@ -5,50 +5,40 @@ use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 
 use anstream::eprintln;
-use coronet_net::client::{Client, GetResponse, PutResponse, RequestOptions};
+use coronet_net::client::{Client, Condition, ConditionalResult, GetResponse, PutResponse};
 use coronet_net::typed_json::TypedJson;
 use coronet_ring::CoreId;
 use serde::Serialize;
 
 use super::client::print_reply_info;
 use super::key::KeyArg;
-use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs};
+use super::options::{DeleteArgs, GetArgs, PutArgs, RouteArgs, WriteArgs};
 use super::render::{JsonBytes, ValueJson, encode_token};
 use super::{print, print_json};
 use crate::bench::histogram::format_micros;
 use crate::common::exit::{CliError, Exit};
-use crate::legacy;
 
 pub async fn put_value(client: &Client, args: &PutArgs) -> Result<Exit, CliError> {
-    let (value, options) = prepare_put(client, args)?;
-    let stored = client.put_with(&args.key.to_bytes()?, &value, &options).await?;
-    if args.write.verbose {
-        print_reply_info(&stored.info);
-    }
-    print_write(&args.key, &stored, args.json)
-}
-
-pub(super) fn prepare_put(
-    client: &Client,
-    args: &PutArgs,
-) -> Result<(Vec<u8>, RequestOptions), CliError> {
+    let key = args.key.to_bytes()?;
     let mut options = args.write.to_options();
     if let Some(ttl) = args.ttl {
         options = options.ttl(ttl);
     }
     let value = read_value(args.value.as_deref(), client.layout().limits().max_value.into())?;
-    Ok((value, options))
+    let result = match args.if_absent.then_some(Condition::Absent).or(args.unchanged.to_condition())
+    {
+        Some(condition) => client.put_if_with(&key, &value, condition, &options).await?,
+        None => Ok(client.put_with(&key, &value, &options).await?),
+    };
+    print_write_result(result, &args.key, &args.write, args.json)
 }
 
 /// A missing value must not empty the key: it may be an unset variable, or have been parsed as an
 /// option.
 fn read_value(argument: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, CliError> {
     let piped = match argument {
-        Some(value) if value == "-" && !legacy::switch::is_on() => {
-            return read_standard_input(limit);
-        }
+        Some(value) if value == "-" => return read_standard_input(limit),
         Some(value) => return Ok(value.as_bytes().to_vec()),
-        None if legacy::switch::is_on() => return read_standard_input(limit),
         None if std::io::stdin().is_terminal() => Vec::new(),
         None => read_standard_input(limit)?,
     };
@@ -77,11 +67,36 @@ fn read_standard_input(limit: u64) -> Result<Vec<u8>, CliError> {
 }
 
 pub async fn delete_key(client: &Client, args: &DeleteArgs) -> Result<Exit, CliError> {
-    let stored = client.delete_with(&args.key.to_bytes()?, &args.write.to_options()).await?;
-    if args.write.verbose {
-        print_reply_info(&stored.info);
+    let (key, options) = (args.key.to_bytes()?, args.write.to_options());
+    let result = match args.unchanged.to_condition() {
+        Some(condition) => client.delete_if_with(&key, condition, &options).await?,
+        None => Ok(client.delete_with(&key, &options).await?),
+    };
+    print_write_result(result, &args.key, &args.write, args.json)
+}
+
+fn print_write_result(
+    result: ConditionalResult,
+    key: &KeyArg,
+    write: &WriteArgs,
+    json: bool,
+) -> Result<Exit, CliError> {
+    if write.verbose {
+        print_reply_info(result.as_ref().map_or_else(|found| &found.info, |stored| &stored.info));
     }
-    print_write(&args.key, &stored, args.json)
+    let current = match result {
+        Ok(stored) => return print_write(key, &stored, json),
+        Err(current) => current,
+    };
+    let state = if current.exists() {
+        "its current value follows"
+    } else {
+        "it has no value, `put --if-absent` creates one"
+    };
+    eprintln!("the condition is false, the key was not written: {state}");
+    super::EXIT_ON_CLOSED_OUTPUT.get_or_init(|| Exit::ConditionFailed as u8);
+    print_values(key, current, json)?;
+    Ok(Exit::ConditionFailed)
 }
 
 #[derive(Serialize)]
@@ -124,11 +139,11 @@ struct SiblingJson {
 }
 
 pub async fn get_value(client: &Client, args: &GetArgs) -> Result<Exit, CliError> {
-    let options = args.read.to_options();
-    print_read(client.get_with(&args.key.to_bytes()?, &options).await?, args)
-}
-
-pub(super) fn print_read(found: GetResponse, args: &GetArgs) -> Result<Exit, CliError> {
+    let (key, options) = (args.key.to_bytes()?, args.read.to_options());
+    let found = match args.linearizable {
+        true => client.get_linearizable_with(&key, &options).await?,
+        false => client.get_with(&key, &options).await?,
+    };
     if args.verbose {
         print_reply_info(&found.info);
     }
@@ -150,11 +165,7 @@ pub(super) fn print_read(found: GetResponse, args: &GetArgs) -> Result<Exit, Cli
     Ok(exit)
 }
 
-pub(super) fn print_values(
-    key: &KeyArg,
-    mut found: GetResponse,
-    json: bool,
-) -> Result<(), CliError> {
+fn print_values(key: &KeyArg, mut found: GetResponse, json: bool) -> Result<(), CliError> {
     // The newest value first: it is printed without --json.
     found.siblings.sort_by_key(|sibling| std::cmp::Reverse((!sibling.tombstone, sibling.hlc)));
     if json {
@@ -169,7 +180,7 @@ pub(super) fn print_values(
             context: encode_token(&found.context),
             unconfirmed: found.info.acks == 0,
         };
-        print_json(&legacy::json::extend(legacy::json::GET, json))?;
+        print_json(&json)?;
     } else if let Some(typed) = found.siblings.first().and_then(|newest| newest.typed.as_ref()) {
         print_typed_value(&typed.into())?;
     } else if let Some(value) = found.value() {

@@ -1,16 +1,44 @@
 //! Arguments that several tools have.
 
 use std::any::TypeId;
+use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anstream::eprintln;
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use clap::{Args, Command, ValueEnum};
+use clap::{ArgMatches, Args, Command, Parser, ValueEnum};
 use coronet_net::client::RequestOptions;
 use coronet_net::{Quorum, QuorumMode};
 use coronet_server::config::expand_path;
+
+use super::login::LoginArgs;
+
+#[derive(Debug, Args)]
+pub struct GlobalArgs {
+    /// Connect to this node. Separate several nodes of a cluster with commas, in case one is down.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,..",
+        env = "CORONET_ADDR",
+        default_value = "127.0.0.1:4720",
+        global = true
+    )]
+    pub addr: String,
+    /// Use this keyspace.
+    #[arg(
+        long = "keyspace",
+        id = "in_keyspace",
+        value_name = "NAME",
+        env = "CORONET_KEYSPACE",
+        default_value = "default",
+        global = true
+    )]
+    pub keyspace: String,
+    #[command(flatten)]
+    pub(crate) login: LoginArgs,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
 pub enum DurabilityArg {
@@ -55,8 +83,14 @@ impl RequestArgs {
     }
 }
 
+/// Exits if the command line is invalid or asks for help.
+pub fn parse_words<A: Parser>(words: impl IntoIterator<Item = OsString>) -> (A, ArgMatches) {
+    let matches = expand_path_args(A::command()).get_matches_from(words);
+    (A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches)
+}
+
 /// Lets every path argument of a command and its subcommands pass through [`expand_path`].
-pub fn expand_path_args(command: Command) -> Command {
+fn expand_path_args(command: Command) -> Command {
     command.mut_subcommands(expand_path_args).mut_args(|arg| {
         if arg.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
             return arg;
@@ -99,7 +133,7 @@ pub(crate) fn parse_period(text: &str) -> Result<f64, String> {
     parse_seconds(text, 0.001)
 }
 
-pub(crate) fn parse_whole_seconds(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+pub fn parse_whole_seconds(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     let time = coronet_net::text::parse_lifetime(text).filter(|time| time.subsec_nanos() == 0);
     let seconds = time.map(|time| time.as_secs()).filter(|seconds| range.contains(seconds));
     seconds.ok_or_else(|| format!("use whole seconds in {range:?}, as in 30 or 2min"))

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
+use coronet_net::text::escape_controls;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -24,12 +26,11 @@ pub enum Exit {
     Denied = 7,
     /// A local file or directory failed, or data is damaged or not as expected.
     Data = 8,
+    /// The condition of a write is false; nothing was applied.
+    ConditionFailed = 9,
     /// Ended by Ctrl-C or SIGTERM, after a summary of the work so far.
     Interrupted = 130,
 }
-
-/// The condition of a write is false. No variant of [`Exit`], which is released.
-pub const CONDITION_FAILED: u8 = 9;
 
 /// Shown by `--help`.
 pub const HELP: &str = "\
@@ -51,6 +52,15 @@ impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
         ExitCode::from(exit as u8)
     }
+}
+
+/// Prints the message of an error.
+pub fn to_exit_code(result: Result<impl Into<ExitCode>, CliError>) -> ExitCode {
+    let print = |error: CliError| {
+        anstream::eprintln!("coronet: {}", escape_controls(error.message.as_bytes()));
+        error.exit.into()
+    };
+    result.map_or_else(print, Into::into)
 }
 
 /// An error that ends the program with `exit`.
@@ -100,6 +110,7 @@ mod tests {
             Exit::InDoubt,
             Exit::Denied,
             Exit::Data,
+            Exit::ConditionFailed,
         ];
         for (number, code) in codes.into_iter().enumerate() {
             assert_eq!(code as usize, number);

@@ -7,6 +7,7 @@ pub mod html;
 pub mod interrupt;
 pub mod json_bytes;
 pub mod login;
+pub(crate) mod simulator;
 mod wording;
 
 pub(crate) use wording::{describe_hardware, format_command_line, format_time, quote_word};

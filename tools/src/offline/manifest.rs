@@ -10,7 +10,6 @@ use serde::Serialize;
 use super::{DumpCommand, check_files};
 use crate::common::exit::{CliError, Exit};
 use crate::common::json_bytes::JsonBytes;
-use crate::legacy;
 
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -186,10 +185,9 @@ impl Item {
 
 pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
     check_files(args, |file, bytes, out| {
-        let mut lines = legacy::json::ManifestLines::default();
         let report = check_manifest(bytes, parse_manifest_number(file), |item| {
             let line = Item::of(&item);
-            out.print(&lines.extend(Some(&item), &line), || line.format_text());
+            out.print(&line, || line.format_text());
         });
         let item = Item::Manifest {
             file: file.display().to_string(),
@@ -199,7 +197,7 @@ pub fn run(DumpCommand::Dump(args): &DumpCommand) -> Result<Exit, CliError> {
             end: report.end,
             torn_tail: report.has_torn_tail,
         };
-        out.print(&lines.extend(None, &item), || item.format_text());
+        out.print(&item, || item.format_text());
         report.findings
     })
 }

@@ -10,7 +10,7 @@
 //! Invariants: nothing is written before the plan is accepted. Only the keyspace that this run has
 //! named is written and dropped, and every path out of the measurements drops it.
 
-mod model;
+pub mod model;
 mod page;
 mod plan;
 mod scratch;
@@ -20,8 +20,7 @@ use std::path::PathBuf;
 
 use clap::{Args, FromArgMatches};
 
-use crate::bench::args::{RunArgs, spread_job};
-use crate::bench::details::Details;
+use crate::bench::args::RunArgs;
 use crate::bench::hosts::HostArgs;
 use crate::bench::report::Report;
 use crate::bench::session::Session;
@@ -36,7 +35,7 @@ use scratch::ScratchKeyspace;
 const MIXES: [(&str, u64); 2] = [("writes", 0), ("90 % reads", 90)];
 
 #[derive(Debug, Args)]
-pub(crate) struct ProveArgs {
+pub struct ProveArgs {
     #[command(flatten)]
     hosts: HostArgs,
     /// Start this many generator processes per machine. Defaults to one per two data cores of the
@@ -70,7 +69,6 @@ fn parse_data(text: &str) -> Result<u64, String> {
 #[derive(Default)]
 struct Findings {
     runs: Vec<Report>,
-    details: Vec<Details>,
     predictions: Vec<Prediction>,
 }
 
@@ -120,30 +118,29 @@ fn measure(plan: &Plan<'_>, findings: &mut Findings) -> Result<(), CliError> {
             "--read-percent {read_percent} --seed {read_percent} --p99 {p99}us --check \
              --seconds {seconds} --warmup {warmup:.3} --interval {interval:.3}"
         );
-        let (report, details) = run_bench(plan, &options)?;
+        let report = run_bench(plan, &options)?;
         // Pages name and group runs by this field.
         findings.runs.push(Report { quorums: name.to_owned(), ..report });
-        findings.details.push(details);
     }
     Ok(())
 }
 
 /// `options` are those of `coronet bench`, for one measurement.
-fn run_bench(plan: &Plan<'_>, options: &str) -> Result<(Report, Details), CliError> {
+fn run_bench(plan: &Plan<'_>, options: &str) -> Result<Report, CliError> {
     check_interrupt()?;
     let line = format!("bench {} {options}", plan.format_load_options());
     let parser = RunArgs::augment_args(clap::Command::new("bench"));
     let args = parser.try_get_matches_from(line.split(' '));
     let args = args.and_then(|it| RunArgs::from_arg_matches(&it)).map_err(CliError::usage)?;
+    let args = RunArgs { hosts: plan.args.hosts.clone(), ..args };
     let job = args.build_job(&plan.cluster.list_addresses(), &plan.keyspace)?;
-    let hosts = &plan.args.hosts;
-    let mut session = Session::open_on(spread_job(job, hosts)?, &args, hosts)?;
+    let mut session = Session::open(job, &args)?;
     session.inspect_environment()?;
     if !args.load_only {
         print_progress("waiting up to a minute for compactions");
         session.wait_until_compacted();
     }
-    let (report, details) = session.run_with_details(args.plan_measurements()[0])?;
+    let report = session.run(args.plan_measurements()[0])?;
     check_interrupt()?;
     if let wrong @ 1.. = session.count_wrong_reads() {
         let text = format!("{wrong} reads had a wrong value: stop other writers of the keyspace");
@@ -152,7 +149,7 @@ fn run_bench(plan: &Plan<'_>, options: &str) -> Result<(Report, Details), CliErr
     block_on(plan.cluster.check_unchanged())?;
     match &report.ended_early {
         Some(why) => Err(CliError::new(Exit::Unavailable, why)),
-        None => Ok((report, details)),
+        None => Ok(report),
     }
 }
 

@@ -1,26 +1,22 @@
 //! The prediction of the cost model: the search of a run, on a simulated slice of its cluster.
 //!
 //! As in `perf/model/on_disk.py`, a node of the slice has one control core with its share of the
-//! data cores, and small trees with the real ratio of data to memory.
+//! data cores, and small trees with the real ratio of data to memory. `coronet-sim predict` runs it.
 
+use std::io;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use coronet_net::Quorum;
+use serde::{Deserialize, Serialize};
 
 use super::check_interrupt;
 use super::plan::{Plan, RECORD_BYTES, VALUE_BYTES};
-use crate::bench::histogram::Percentiles;
-use crate::bench::record::OpFigures;
-use crate::bench::report::{Cpu, Report};
-use crate::bench::search::find_highest_rate;
 use crate::common::exit::{CliError, Exit};
-use crate::common::interrupt;
-use crate::sim_load::{Layout, Options, Pace, Storage, Trials, Window, parse_costs};
+use crate::common::{interrupt, simulator};
 
-const COSTS: &str = include_str!("../../../perf/results/costs.json");
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CACHE_BYTES: usize = 256 << 10;
 const MEMTABLE_BYTES: usize = 128 << 10;
-const PARTITIONS: u32 = 256;
 /// These four bound the time of a simulation.
 const MAX_NODES: u64 = 6;
 const MAX_DATA_CORES: u64 = 8;
@@ -29,30 +25,74 @@ const MAX_WINDOW_SECONDS: f64 = 0.2;
 /// Fewer keys would be hot keys.
 const MIN_DATA_PER_CACHE: f64 = 0.25;
 
+/// The question to the simulator. Cores and sizes are those of one node or data core.
+#[derive(Serialize, Deserialize)]
+pub struct Slice {
+    pub nodes: u64,
+    pub replicas: u64,
+    pub data_cores: u64,
+    pub is_control_shared: bool,
+    pub cache_bytes: usize,
+    pub memtable_bytes: usize,
+    pub keys: u64,
+    pub value_bytes: u64,
+    pub read_percent: u64,
+    pub window: Duration,
+    pub p99_us: f64,
+}
+
+#[derive(Serialize, Deserialize)]
 pub struct Prediction {
-    /// For the whole cluster; `None` if no rate meets the p99.
+    /// `None` if no rate meets the p99.
     pub rate: Option<f64>,
     /// CPU time of all nodes per request at that rate.
     pub cpu_micros: Option<f64>,
 }
 
-pub fn predict(plan: &Plan<'_>, read_percent: u64) -> Result<Prediction, CliError> {
-    let fail =
-        |why| CliError::new(Exit::Failed, format!("cannot simulate: {why}; report this bug"));
-    let (options, layout) = cut_slice(plan, read_percent).map_err(fail)?;
-    let trials = Trials::start(&options, layout).map_err(fail)?;
-    let best = find_highest_rate(plan.args.p99, |rate| {
-        let window = trials.measure(rate.map_or(options.pace, Pace::Rate), options.window);
-        Ok(to_report(window, rate, plan.args.p99))
-    })?;
-    check_interrupt()?;
-    let simulated_cores = options.nodes as f64 * f64::from(options.data_cores);
-    let scale = plan.cluster.count_data_cores() as f64 / simulated_cores;
-    let rate = best.search.and_then(|search| search.best_rate).map(|rate| rate * scale);
-    Ok(Prediction { rate, cpu_micros: rate.and(best.server).map(|cpu| cpu.micros_per_request) })
+/// The predictions follow measurements of half an hour, which a missing simulator must not waste.
+pub(crate) fn check_simulator() -> Result<(), CliError> {
+    ask_simulator("--help").map(drop)
 }
 
-fn cut_slice(plan: &Plan<'_>, read_percent: u64) -> Result<(Options, Layout), String> {
+/// For the whole cluster.
+pub(super) fn predict(plan: &Plan<'_>, read_percent: u64) -> Result<Prediction, CliError> {
+    let slice = cut_slice(plan, read_percent);
+    let answer = ask_simulator(&serde_json::json!(slice).to_string())?;
+    let prediction: Prediction = serde_json::from_slice(&answer).map_err(describe_failure)?;
+    let scale = plan.cluster.count_data_cores() as f64 / (slice.nodes * slice.data_cores) as f64;
+    Ok(Prediction { rate: prediction.rate.map(|rate| rate * scale), ..prediction })
+}
+
+fn ask_simulator(argument: &str) -> Result<Vec<u8>, CliError> {
+    let output = run_until_interrupted(simulator::build_command().args(["predict", argument]));
+    check_interrupt()?;
+    let Output { status, stdout, stderr } = output.map_err(simulator::explain_start_error)?;
+    if !status.success() {
+        let message = String::from_utf8_lossy(&stderr);
+        return Err(describe_failure(format!("{status}, {:?}", message.trim())));
+    }
+    Ok(stdout)
+}
+
+/// The output must fit into its pipes, which are read at the end.
+fn run_until_interrupted(command: &mut Command) -> io::Result<Output> {
+    let mut child =
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    while child.try_wait()?.is_none() {
+        if interrupt::is_requested() {
+            child.kill()?;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    child.wait_with_output()
+}
+
+fn describe_failure(why: impl std::fmt::Display) -> CliError {
+    let advice = "use the coronet-sim of this release, or else report this bug";
+    CliError::new(Exit::Failed, format!("cannot simulate: {why}; {advice}"))
+}
+
+fn cut_slice(plan: &Plan<'_>, read_percent: u64) -> Slice {
     let cluster = &plan.cluster;
     let nodes = (cluster.nodes.len() as u64).min(MAX_NODES.max(cluster.replicas));
     let control_cores: u64 = cluster.nodes.iter().map(|node| node.control_cores).sum();
@@ -61,56 +101,17 @@ fn cut_slice(plan: &Plan<'_>, read_percent: u64) -> Result<(Options, Layout), St
     let ratio = plan.compare_data_with(|node| node.cache_bytes);
     let ratio = ratio.clamp(MIN_DATA_PER_CACHE, MAX_DATA_PER_CACHE);
     let bytes_per_core = (ratio * (CACHE_BYTES + MEMTABLE_BYTES) as f64) as u64;
-    let (service_times, times) = parse_costs(COSTS)?;
-    let options = Options {
-        seed: 1,
-        nodes: nodes as usize,
-        racks: cluster.replicas as usize,
-        data_cores: data_cores as u16,
-        control_cores: 1,
-        service_times,
-        connections: 4,
-        pace: Pace::Depth(16),
-        keys: nodes * data_cores * bytes_per_core / RECORD_BYTES / cluster.replicas,
-        has_fill: true,
-        read_percent,
-        value_bytes: VALUE_BYTES as usize,
-        r: Quorum::MAJORITY,
-        w: Quorum::MAJORITY,
-        window: Duration::from_secs_f64(plan.args.seconds.min(MAX_WINDOW_SECONDS)),
-        has_failures: false,
-    };
-    let layout = Layout {
+    Slice {
+        nodes,
+        replicas: cluster.replicas,
+        data_cores,
         is_control_shared: cluster.nodes.iter().any(|node| node.is_control_shared),
-        partitions: Some(PARTITIONS),
-        replicas: u8::try_from(cluster.replicas).ok(),
-        storage: Storage {
-            times,
-            bandwidth: None,
-            cache_bytes: Some(CACHE_BYTES),
-            memtable_bytes: Some(MEMTABLE_BYTES),
-        },
-        ..Layout::default()
-    };
-    Ok((options, layout))
-}
-
-/// Has the fields that a search reads.
-fn to_report(window: Window, rate: Option<f64>, objective_us: f64) -> Report {
-    let to_figures = |latency: Option<Percentiles>| {
-        Some(OpFigures { service_us: latency?, ..OpFigures::default() })
-    };
-    // Requests in flight have no latency yet; any beyond this number are already late.
-    let timely = (window.rate * objective_us / 1e6).ceil() as u64;
-    Report {
-        rate,
-        requests: window.requests,
-        throughput: window.rate,
-        unsent: window.failed + window.in_flight.saturating_sub(timely),
-        get: to_figures(window.get),
-        put: to_figures(window.put),
-        server: Some(Cpu { micros_per_request: window.micros_per_request, ..Cpu::default() }),
-        ended_early: interrupt::is_requested().then(|| "interrupted".to_owned()),
-        ..Report::default()
+        cache_bytes: CACHE_BYTES,
+        memtable_bytes: MEMTABLE_BYTES,
+        keys: nodes * data_cores * bytes_per_core / RECORD_BYTES / cluster.replicas,
+        value_bytes: VALUE_BYTES,
+        read_percent,
+        window: Duration::from_secs_f64(plan.args.seconds.min(MAX_WINDOW_SECONDS)),
+        p99_us: plan.args.p99,
     }
 }

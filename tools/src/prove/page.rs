@@ -41,7 +41,7 @@ pub fn render(plan: &Plan<'_>, findings: &Findings, failure: Option<&str>) -> St
     }
     add_hardware(&mut page, plan);
     if !findings.runs.is_empty() {
-        add_measurements(&mut page, &findings.runs, &findings.details);
+        add_measurements(&mut page, &findings.runs);
     }
     page.render()
 }
@@ -60,8 +60,7 @@ fn find_rate(run: &Report) -> Option<f64> {
 }
 
 fn collect_warnings(plan: &Plan<'_>, findings: &Findings) -> BTreeSet<String> {
-    let runs = findings.runs.iter().zip(&findings.details);
-    runs.flat_map(|(run, its)| its.collect_warnings(run)).chain(plan.collect_warnings()).collect()
+    findings.runs.iter().flat_map(Report::collect_warnings).chain(plan.collect_warnings()).collect()
 }
 
 fn build_result_table(findings: &Findings) -> Table {

@@ -11,7 +11,7 @@ use encoding_rs::Encoding;
 
 use crate::common::args::{DurabilityArg, parse_quorum};
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     #[value(alias = "ndjson", alias = "json")]
     Jsonl,
@@ -19,7 +19,7 @@ pub enum Format {
     Tsv,
 }
 
-#[derive(Clone, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct SharedArgs {
     /// Use this format, whatever the name of the file is.
     #[arg(long, value_enum, ignore_case = true)]
@@ -56,7 +56,7 @@ impl SharedArgs {
     }
 }
 
-#[derive(Clone, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ImportArgs {
     /// A file, `-` for standard input, or redis://USER:PASSWORD@HOST:PORT/DB (rediss:// for TLS).
     /// The password can also be in REDISCLI_AUTH.
@@ -131,7 +131,7 @@ impl ImportArgs {
     }
 }
 
-#[derive(Args)]
+#[derive(Debug, Args)]
 pub struct ExportArgs {
     /// A file, which is replaced once the export is complete, or `-` for standard output.
     #[arg(default_value = "-")]

@@ -75,8 +75,13 @@ fn saved_rounds_are_compared_and_drawn_by_quorum() {
     let page = run_line("", &format!("bench page {}", file.display()));
     assert!(page.contains("Distribution of get") && page.contains("R=1 W=1"));
     assert!(!page.contains("NaN"));
-    let too_many = run_bench(&server.addr, "--requests 100 --quorums 1/2 --compat 57a38a05");
-    assert!(too_many.put.is_none() && too_many.failed() > 0, "W reaches the server");
+    // W reaches the server, whose refusal ends the run before it starts.
+    crate::expect_failure(
+        &server.addr,
+        &format!("{SMALL_BENCH} --requests 100 --quorums 1/2"),
+        5,
+        "2",
+    );
 }
 
 #[test]

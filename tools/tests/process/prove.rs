@@ -9,6 +9,7 @@ use crate::{expect_failure, run_line, start_node, support};
 
 #[test]
 fn plan_outgrows_the_memory_and_nothing_starts_without_consent_or_room() {
+    support::locate_program("coronet-sim");
     let (_scratch, server) = start_node();
     let output = support::run_coronet(&server.addr, &["prove"]);
     let plan = String::from_utf8_lossy(&output.stdout);
@@ -33,6 +34,7 @@ fn plan_outgrows_the_memory_and_nothing_starts_without_consent_or_room() {
 
 #[test]
 fn page_has_hardware_and_prediction_and_other_keyspaces_are_untouched() {
+    support::locate_program("coronet-sim");
     let (scratch, server) = start_node();
     run_line(&server.addr, "keyspace create prove-mine");
     run_line(&server.addr, "put --keyspace prove-mine anna milk");
@@ -66,6 +68,7 @@ fn page_has_hardware_and_prediction_and_other_keyspaces_are_untouched() {
 
 #[test]
 fn keyspace_is_removed_after_ctrl_c_and_after_a_lost_generator() {
+    support::locate_program("coronet-sim");
     let (scratch, server) = start_node();
     let hosts = Hosts::create();
     let page = scratch.path().join("page.html");

@@ -150,3 +150,21 @@ fn closed_standard_error_does_not_fail_a_command() {
     let status = support::build_command(&server.addr, &put).stderr(writer).status();
     assert!(status.unwrap().success());
 }
+
+#[test]
+fn json_has_each_value_once() {
+    let (_scratch, server) = crate::start_node();
+    crate::run_line(&server.addr, "put anna buttermilk");
+    let json = crate::run_line(&server.addr, "get anna --json");
+    assert_eq!(json.matches("buttermilk").count(), 1, "{json}");
+    assert!(json.contains(r#""siblings":[{"value":"buttermilk""#), "{json}");
+}
+
+#[test]
+fn retired_switch_is_refused_by_name() {
+    crate::expect_failure("", "put k v --compat 57a38a05", 2, "--compat");
+    let mut put = crate::support::build_command("", &["put", "k", "v"]);
+    let output = put.env("CORONET_COMPAT", "57a38a05").output().unwrap();
+    let is_named = String::from_utf8_lossy(&output.stderr).contains("CORONET_COMPAT");
+    assert!(output.status.code() == Some(2) && is_named, "{output:?}");
+}

@@ -14,23 +14,24 @@ use tempfile::NamedTempFile;
 /// Longest wait for a server to start or stop; 60 s allow for a host that runs other tests.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns `CORONETD` if it is set, otherwise the binary next to `coronet`. Cargo builds only the
-/// latter for these tests, so the former is checked to be up to date.
+/// Returns `CORONETD` if it is set, otherwise the binary next to `coronet`.
 pub fn locate_coronetd() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| {
-        if let Some(path) = std::env::var_os("CORONETD") {
-            return PathBuf::from(path);
-        }
-        let binary = Path::new(env!("CARGO_BIN_EXE_coronet")).with_file_name("coronetd");
-        assert!(
-            is_up_to_date(&binary),
-            "{} is missing or older than its sources: run `cargo build -p coronet-server` in this \
-             test's profile, or `cargo test --workspace`",
-            binary.display()
-        );
-        binary
-    })
+    let named = || std::env::var_os("CORONETD").map(PathBuf::from);
+    BINARY.get_or_init(|| named().unwrap_or_else(|| locate_program("coronetd")))
+}
+
+/// Cargo builds only `coronet` for the tests of this package, so a program next to it is checked to
+/// be up to date.
+pub fn locate_program(name: &str) -> PathBuf {
+    let binary = Path::new(env!("CARGO_BIN_EXE_coronet")).with_file_name(name);
+    assert!(
+        is_up_to_date(&binary),
+        "{} is missing or older than its sources: run `cargo build --bin {name}` in this test's \
+         profile, or `cargo test --workspace`",
+        binary.display()
+    );
+    binary
 }
 
 fn read_mtime(path: &Path) -> Option<std::time::SystemTime> {

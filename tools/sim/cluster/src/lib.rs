@@ -12,7 +12,7 @@
 //!   checked (`tests/cluster.rs`, `coronet sim`). Kinds of faults are in `cluster/fault.rs`,
 //!   clients in `cluster/clients.rs`, checks in `cluster/history` and [`checkers`].
 //! * [`gossip_only`] runs up to 2000 nodes without data (`tests/gossip_only.rs`).
-//! * [`service_times`] makes the work of nodes take time, for `tools/src/sim_load`
+//! * [`service_times`] makes the work of nodes take time, for `tools/sim/cli/src/load`
 //!   (`coronet sim load`).
 //!
 //! One seed replays one history: each delay, fault, client operation and scheduling decision is

@@ -97,7 +97,7 @@ impl Driver for CassandraDriver {
             WireRequest::Get => (select, &[key]),
             WireRequest::Put { value, .. } => (insert, &[key, value]),
             WireRequest::Delete => (delete, &[key]),
-            WireRequest::Scan { .. } => unreachable!("`AddedArgs::apply_to` refuses scans"),
+            WireRequest::Scan { .. } => unreachable!("`RunArgs::check_support` refuses scans"),
         };
         // `check_depth` keeps the ids in range.
         frame::encode_execute(&mut out.bytes, id as u16, statement, values);

@@ -1,16 +1,16 @@
 //! The amplification on the pages of runs and of comparisons.
 
 use crate::bench::amplification::Amplification;
-use crate::bench::details::Details;
+use crate::bench::report::Report;
 use crate::common::html::{Axis, Chart, Page, Series, Table, format_number};
 
-pub(super) fn list_tiles(details: &Details) -> Vec<(&'static str, String)> {
-    let Some(measured) = &details.amplification else { return Vec::new() };
-    let name = match (measured.write, &details.overwrites) {
+pub(super) fn list_tiles(run: &Report) -> Vec<(&'static str, String)> {
+    let Some(measured) = &run.amplification else { return Vec::new() };
+    let name = match (measured.write, &run.overwrites) {
         (None, Some(_)) => "write amplification of the overwrites before",
         (Some(_), _) | (None, None) => "write amplification",
     };
-    let settled = details.find_settled().and_then(|settled| settled.write);
+    let settled = run.find_settled().and_then(|settled| settled.write);
     let too_short = measured.unsettled.as_ref().map(|_| "not settled".to_owned());
     let tiles = [
         (name, settled.map(|write| format_number(write.total)).or(too_short)),
@@ -19,15 +19,15 @@ pub(super) fn list_tiles(details: &Details) -> Vec<(&'static str, String)> {
     tiles.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-pub(super) fn add_section<'a>(page: &mut Page, runs: impl Iterator<Item = (String, &'a Details)>) {
+pub(super) fn add_section<'a>(page: &mut Page, runs: impl Iterator<Item = (String, &'a Report)>) {
     let mut phases: Vec<(String, &Amplification)> = Vec::new();
-    for (name, details) in runs {
+    for (name, run) in runs {
         // The measurements of one command share their overwrites.
         let is_new =
             |it: &&Amplification| phases.iter().all(|(_, known)| known.series != it.series);
-        let before = details.overwrites.as_ref().filter(is_new);
+        let before = run.overwrites.as_ref().filter(is_new);
         phases.extend(before.map(|before| (format!("overwrites before {name}"), before)));
-        phases.extend(details.amplification.iter().map(|measured| (name.clone(), measured)));
+        phases.extend(run.amplification.iter().map(|measured| (name.clone(), measured)));
     }
     if phases.is_empty() {
         return;

@@ -9,7 +9,6 @@ use tokio::time::timeout;
 
 use super::Bundle;
 use crate::cli::client::connect_pinned;
-use crate::legacy;
 
 /// Longest wait for all reports of one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,8 +52,7 @@ fn format_settings(settings: Vec<SettingStatus>) -> String {
     settings.iter().map(|setting| format!("{setting}\n")).collect()
 }
 
-fn format_stats(mut stats: StatsReply) -> String {
-    stats.counters.retain(|(name, _)| legacy::switch::is_counter_shown(name));
+fn format_stats(stats: StatsReply) -> String {
     stats.counters.iter().map(|(name, value)| format!("{name} {value}\n")).collect()
 }
 

@@ -15,8 +15,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anstream::eprintln;
-use clap::ArgMatches;
-use clap::parser::ValueSource;
 use coronet_net::client::tls::TLS_ALERT;
 use coronet_net::codec::Request;
 use coronet_net::text::format_bytes;
@@ -30,38 +28,15 @@ use coronet_server::rt::preflight::{
 };
 
 use super::options::DoctorArgs;
-use crate::common::args::parse_period;
 use crate::common::exit::{CliError, Exit};
 use tuning::Remark;
 
 /// Longest wait for each step of a PING.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: u32 = 4096;
-const MEASURE_FLAG: &str = "measure-disk";
-
-/// Not in `DoctorArgs`, because a further field would break its literals.
-pub(super) fn define_measure_flag() -> clap::Arg {
-    clap::Arg::new(MEASURE_FLAG)
-        .long(MEASURE_FLAG)
-        .value_name("TIME")
-        .num_args(0..=1)
-        .default_missing_value("60")
-        .value_parser(parse_period)
-        .help(
-            "Measure the disk of the data directory for a minute, or this long, in a temporary \
-             file of up to 2 GiB, and estimate the rates that this machine can serve",
-        )
-}
 
 /// Returns the exit code of the first failed check, as `coronetd` would (70 to 79).
 pub fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
-    run_with_flags(args, None)
-}
-
-pub(super) fn run_with_flags(
-    args: &DoctorArgs,
-    flags: Option<&ArgMatches>,
-) -> Result<ExitCode, CliError> {
     // The default is on the file system that `coronetd dev` would use.
     let temporary = create_temporary_dir()
         .map_err(|e| CliError::local("cannot create a temporary directory", &e))?;
@@ -76,9 +51,7 @@ pub(super) fn run_with_flags(
     if args.config.is_some() {
         findings.extend(describe_layout("layout", &config, advice));
     } else {
-        let is_open =
-            flags.and_then(|it| it.value_source("cores")) == Some(ValueSource::DefaultValue);
-        let data_cores = if is_open { DataCores::All } else { config.data_cores };
+        let data_cores = if args.cores.is_none() { DataCores::All } else { config.data_cores };
         config = add_default_layouts(&mut findings, &data_dir, &data_cores)?;
     }
     let available_cpus = &available_cpus();
@@ -100,7 +73,7 @@ pub(super) fn run_with_flags(
     remarks.extend(missing_dir);
     remarks.extend(find_file_shortfall(&config).filter(|_| failure.is_none()));
     super::print((format_findings(&findings) + &format_findings(&remarks)).as_bytes())?;
-    match flags.and_then(|it| it.get_one(MEASURE_FLAG)).copied().map(Duration::from_secs_f64) {
+    match args.measure_disk.map(Duration::from_secs_f64) {
         Some(_) if failure.is_some() => {
             eprintln!("coronet: the disk is not measured: fix what has failed first")
         }
@@ -153,7 +126,7 @@ fn build_config(args: &DoctorArgs) -> Result<Config, CliError> {
         let loaded = Config::load(Some(file), read_environment(), []);
         return loaded.map_err(|error| CliError::new(Exit::Usage, error.to_string()));
     }
-    let data_cores = DataCores::Count(args.cores);
+    let data_cores = DataCores::Count(args.cores.unwrap_or(1));
     Ok(Config {
         data_dir: args.data_dir.clone(),
         clients: args.listen,

@@ -16,8 +16,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 
-use super::options::DurabilityArg;
 use super::{print, print_json};
+use crate::common::args::DurabilityArg;
 use crate::common::exit::{CliError, Exit};
 use report::Comparison;
 

@@ -21,7 +21,6 @@ use rustyline::{CompletionType, Config, Editor};
 
 use crate::common::exit::{CliError, Exit};
 use crate::common::login::Login;
-use crate::legacy;
 
 const MAX_HISTORY_LINES: usize = 1000;
 const GREETING: &str = "`help` lists the commands, Tab completes, `use KEYSPACE` switches the \
@@ -128,7 +127,6 @@ impl Shell {
     fn build_command(&self) -> Command {
         let mut command = Command::new(&self.program);
         Login::current().pass_to(&mut command);
-        legacy::switch::pass_to(&mut command);
         command.env("CORONET_ADDR", &self.addr).env("CORONET_KEYSPACE", &self.keyspace);
         command
     }

@@ -17,7 +17,6 @@ use serde::Serialize;
 
 use super::engine::has_only_zeros;
 use super::time::format_utc;
-use crate::legacy;
 use crate::offline::Output;
 
 /// The start of the first item of each file.
@@ -32,7 +31,7 @@ impl FileHeader {
     fn new(file: &Path, kind: FileKind) -> Self {
         FileHeader {
             file: file.display().to_string(),
-            kind: legacy::switch::name_file_kind(kind.description()),
+            kind: kind.description(),
             format: kind.version(),
         }
     }
@@ -86,7 +85,6 @@ enum Item {
         bootstrap_settings: String,
         seen_by: String,
     },
-    #[serde(serialize_with = "legacy::json::write_member")]
     Member(MemberItem),
     Keyspace(KeyspaceItem),
     Placement {
@@ -149,8 +147,7 @@ pub fn dump_file(file: &Path, bytes: &[u8], out: &mut Output) -> Vec<Finding> {
                 if let Item::View { header, .. } = &mut item {
                     header.format = FileKind::ClusterView.version_of(bytes);
                 }
-                let json = legacy::json::extend(legacy::json::DATADIR_DUMP, &item);
-                out.print(&json, || item.format_text());
+                out.print(&item, || item.format_text());
             });
             Vec::new()
         }

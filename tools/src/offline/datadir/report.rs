@@ -8,7 +8,6 @@ use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
 
 use crate::common::exit::Exit;
-use crate::legacy;
 use crate::offline::Output;
 
 pub struct Report {
@@ -110,7 +109,7 @@ impl Report {
         let directory = dir.display().to_string();
         let text = format!("{directory}: {}", totals.format_text());
         let line = Line::Directory { directory, ok, totals };
-        self.out.print(&legacy::json::extend(legacy::json::DATADIR_VERIFY, line), || text);
+        self.out.print(&line, || text);
         if ok { Exit::Ok } else { Exit::Data }
     }
 

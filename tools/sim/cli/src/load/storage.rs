@@ -14,7 +14,7 @@ const MIN_TABLE_BYTES: u64 = 512 << 10;
 const WAL_SEGMENT_BYTES: RangeInclusive<u64> = 512 << 10..=2 << 20;
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Storage {
+pub struct Storage {
     pub times: DiskTimes,
     /// Bytes per second of each node's disk.
     pub bandwidth: Option<NonZeroU64>,

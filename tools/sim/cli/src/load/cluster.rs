@@ -15,7 +15,7 @@ use coronet_sim::{DiskStats, Sim, SimEnv};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::{Layout, Options, Storage};
+use super::{Options, Storage};
 use coronet_sim_cluster::cluster::membership::View;
 use coronet_sim_cluster::cluster::requests::{connect, fetch_topology};
 use coronet_sim_cluster::node_transport::{CpuModel, Usage};
@@ -55,11 +55,11 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub fn start(options: &Options, layout: Layout) -> Result<Cluster, String> {
+    pub fn start(options: &Options) -> Result<Cluster, String> {
         let sim = Sim::new(options.seed);
         sim.make_polls_instant();
         let addresses: Vec<SocketAddr> = (1..=u8::MAX)
-            .take(options.nodes + layout.joining)
+            .take(options.nodes + options.joining)
             .map(|n| ([10, 0, 0, n], 4721).into())
             .collect();
         let recorder = Recorder::new(sim.node_env("recorder"), false);
@@ -67,17 +67,17 @@ impl Cluster {
             PeerNetwork::new(sim.node_env("wires"), sim.rng(), &addresses, NETWORK, &recorder);
         let hosts = (0..addresses.len()).map(|host| Host {
             env: sim.node_env(&format!("node-{}", host + 1)),
-            membership: build_membership(options, &layout, &peer_network, &addresses, host),
+            membership: build_membership(options, &peer_network, &addresses, host),
             node: None,
         });
         let hosts = hosts.collect();
         let data_dir_options = DataDirOptions {
             cores: options.data_cores,
-            partitions: layout.partitions.unwrap_or(DEFAULT_PARTITIONS),
-            engine: layout.storage.to_engine_options(),
+            partitions: options.partitions.unwrap_or(DEFAULT_PARTITIONS),
+            engine: options.storage.to_engine_options(),
         };
         let mut cluster =
-            Cluster { sim, hosts, peer_network, data_dir_options, storage: layout.storage };
+            Cluster { sim, hosts, peer_network, data_dir_options, storage: options.storage };
         cluster.start_processes(&Vec::from_iter(0..options.nodes))?;
         cluster.sim.run_for(BOOTSTRAP_TIME);
         Ok(cluster)
@@ -195,7 +195,6 @@ impl Drop for Cluster {
 
 fn build_membership(
     options: &Options,
-    layout: &Layout,
     peer_network: &Rc<PeerNetwork>,
     addresses: &[SocketAddr],
     host: usize,
@@ -206,7 +205,7 @@ fn build_membership(
         settings: ClusterSettings {
             initial_nodes: addresses[..options.nodes].iter().copied().map(Into::into).collect(),
             rack: format!("rack-{}", host % options.racks),
-            replicas: layout.replicas.unwrap_or(ClusterSettings::default().replicas),
+            replicas: options.replicas.unwrap_or(ClusterSettings::default().replicas),
             ..ClusterSettings::default()
         },
         address: addresses[host],
@@ -216,7 +215,7 @@ fn build_membership(
         control_cores: options.control_cores.max(1),
         cpu_model: Some(CpuModel {
             service_times: options.service_times,
-            is_control_shared: layout.is_control_shared || options.control_cores == 0,
+            is_control_shared: options.is_control_shared || options.control_cores == 0,
         }),
     }
 }

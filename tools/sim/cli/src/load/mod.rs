@@ -25,9 +25,9 @@ use std::time::Duration;
 use clients::Clients;
 use cluster::Cluster;
 use coronet_net::Quorum;
-pub(crate) use costs::parse_costs;
-pub(crate) use storage::Storage;
-pub(crate) use window::Report;
+pub use costs::parse_costs;
+pub use storage::Storage;
+pub use window::Report;
 pub use window::Window;
 
 use coronet_sim_cluster::service_times::ServiceTimes;
@@ -45,7 +45,7 @@ const MAX_GROWTH_TIME: Duration = Duration::from_secs(600);
 const RECOVERY_TIME: Duration = Duration::from_millis(300);
 const QUIET_RATE_DIVISOR: f64 = 500.0;
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Options {
     pub seed: u64,
     /// 1 to 250. N is 3, or the number of nodes if that is lower.
@@ -69,24 +69,6 @@ pub struct Options {
     pub window: Duration,
     /// Cuts the power of a node, then of its rack, and restores it.
     pub has_failures: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub enum Pace {
-    /// Open loop: requests per second of all clients, with Poisson arrivals.
-    Rate(f64),
-    /// Closed loop: requests in flight per connection, on average.
-    Depth(usize),
-}
-
-/// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
-/// not form.
-pub fn run(options: &Options, mut report: impl FnMut(Window)) -> Result<(), String> {
-    run_with_layout(options, Layout::default(), |it| report(it.window))
-}
-
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Layout {
     /// The control cores share the executors of the first data cores, however many they are.
     pub is_control_shared: bool,
     /// Further nodes, which join after the first window.
@@ -98,19 +80,27 @@ pub(crate) struct Layout {
     pub aging: Duration,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub enum Pace {
+    /// Open loop: requests per second of all clients, with Poisson arrivals.
+    Rate(f64),
+    /// Closed loop: requests in flight per connection, on average.
+    Depth(usize),
+}
+
 /// A filled cluster, on which one pace after the other can be tried.
-pub(crate) struct Trials {
+pub struct Trials {
     clients: Rc<Clients>,
     cluster: Cluster,
 }
 
 impl Trials {
-    pub fn start(options: &Options, layout: Layout) -> Result<Trials, String> {
-        let cluster = Cluster::start(options, layout)?;
+    pub fn start(options: &Options) -> Result<Trials, String> {
+        let cluster = Cluster::start(options)?;
         let clients = Clients::connect(&cluster, options)?;
         if options.has_fill {
             clients.fill(&cluster.sim)?;
-            if layout.storage.memtable_bytes.is_some() {
+            if options.storage.memtable_bytes.is_some() {
                 cluster.sim.run_for(COMPACTION_TIME);
             }
         }
@@ -128,14 +118,12 @@ impl Trials {
     }
 }
 
-pub(crate) fn run_with_layout(
-    options: &Options,
-    layout: Layout,
-    mut report: impl FnMut(Report),
-) -> Result<(), String> {
-    let Trials { mut cluster, clients } = Trials::start(options, layout)?;
+/// Runs the simulation and passes each window to `report` when it ends. Fails if the cluster does
+/// not form.
+pub fn run(options: &Options, mut report: impl FnMut(Report)) -> Result<(), String> {
+    let Trials { mut cluster, clients } = Trials::start(options)?;
     clients.set_pace(options.pace);
-    cluster.sim.run_for(WARM_UP_TIME + layout.aging);
+    cluster.sim.run_for(WARM_UP_TIME + options.aging);
     let calm = measure_window(&cluster, &clients, "calm", options.window);
     let quiet_rate = calm.window.rate / QUIET_RATE_DIVISOR;
     report(calm);
@@ -143,7 +131,7 @@ pub(crate) fn run_with_layout(
         let mut failures = Failures { options, clients: &clients, quiet_rate, report: &mut report };
         failures.run(&mut cluster)?;
     }
-    if layout.joining > 0 {
+    if options.joining > 0 {
         clients.set_pace(Pace::Rate(quiet_rate));
         grow_cluster(options, &mut cluster, &clients, &mut report)?;
     }

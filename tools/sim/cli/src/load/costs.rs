@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coronet_sim_cluster::service_times::{DiskTimes, ServiceTimes};
 
 /// The prices of the disk are optional.
-pub(crate) fn parse_costs(text: &str) -> Result<(ServiceTimes, DiskTimes), String> {
+pub fn parse_costs(text: &str) -> Result<(ServiceTimes, DiskTimes), String> {
     let mut prices: BTreeMap<String, f64> =
         serde_json::from_str(text).map_err(|e| e.to_string())?;
     if !prices.values().all(|micros| (0.0..=1e6).contains(micros)) {

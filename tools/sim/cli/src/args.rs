@@ -8,17 +8,20 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use coronet_probe::Bug;
 
-use super::sim_load::LoadArgs;
+use crate::load_args::LoadArgs;
 use coronet_sim_cluster::cluster::Options;
 use coronet_sim_cluster::cluster::fault::Fault;
 use coronet_sim_cluster::cluster::operations::StepSelection;
 
-use crate::common::args::parse_whole_seconds;
+use coronet_tools::common::args::parse_whole_seconds;
 
 #[derive(Debug, Subcommand)]
 pub enum SimCommand {
     /// Measure latency and traffic of up to 250 simulated nodes whose work takes time.
     Load(LoadArgs),
+    /// Answer `coronet prove` with the highest rate of a slice of its cluster. Both are JSON.
+    #[command(hide = true)]
+    Predict { slice: String },
 }
 
 #[derive(Debug, Args)]
@@ -44,7 +47,6 @@ pub struct SimArgs {
     pub faults: Option<Vec<Fault>>,
     /// Inject only the planned faults with these ids.
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
-    #[arg(alias = "strikes")]
     pub fault_ids: Option<Vec<u64>>,
     /// Simulate this many clients. Defaults to a random number per seed. With 0, only applications
     /// run: they use RESP, HTTP and the client library.
@@ -98,7 +100,6 @@ pub struct SimArgs {
     pub regions: bool,
     /// Simulate this many nodes without data: only gossip, failure detection and placement.
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u16).range(1..=2000))]
-    #[arg(alias = "light")]
     pub gossip_only: Option<u16>,
     /// Minimize every failing run, with up to 500 more runs.
     #[arg(long)]
@@ -140,8 +141,7 @@ fn parse_millis(text: &str) -> Result<u64, String> {
 #[cfg(debug_assertions)]
 fn parse_bug(name: &str) -> Result<Bug, String> {
     let known = || Bug::ALL.iter().map(|bug| bug.name()).collect::<Vec<_>>().join(", ");
-    Bug::from_name(super::legacy::resolve_bug_name(name))
-        .ok_or_else(|| format!("unknown bug {name:?}: use one of {}", known()))
+    Bug::from_name(name).ok_or_else(|| format!("unknown bug {name:?}: use one of {}", known()))
 }
 
 impl SimArgs {

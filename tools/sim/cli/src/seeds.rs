@@ -1,22 +1,21 @@
 //! `coronet sim`: runs simulated clusters, one per seed, until 20 fail or the time is up.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
 use coronet_net::text::format_count;
 use coronet_probe::{AVAILABLE, Mark};
 
-use super::sim_args::{SimArgs, SimCommand, format_command};
-use super::sim_load;
-use crate::bench::process::read_cpu_micros;
-use crate::common::exit::{CliError, Exit};
+use crate::args::{SimArgs, format_command};
+use crate::print_line;
 use coronet_sim_cluster::checkers::plot;
 use coronet_sim_cluster::checkers::staleness::Staleness;
 use coronet_sim_cluster::cluster::activity::Activity;
 use coronet_sim_cluster::cluster::{self, Options, Report, minimize};
 use coronet_sim_cluster::{gossip_only, record, timeline};
+use coronet_tools::bench::process::read_cpu_micros;
+use coronet_tools::common::exit::{CliError, Exit};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Failed seeds after which the simulation stops.
@@ -95,9 +94,6 @@ fn find_all_bugs() -> Result<Exit, CliError> {
 }
 
 pub fn run(args: &SimArgs) -> Result<Exit, CliError> {
-    if let Some(SimCommand::Load(load)) = &args.command {
-        return sim_load::run(load);
-    }
     #[cfg(debug_assertions)]
     if args.all_bugs {
         return find_all_bugs();
@@ -278,9 +274,4 @@ fn plot_staleness(args: &SimArgs, staleness: &Staleness) -> Result<(), CliError>
     let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, picture));
     written.map_err(|e| CliError::local("cannot write the plot of stale reads", &e))?;
     print_line(&format!("wrote {}", path.display()))
-}
-
-pub(super) fn print_line(text: &str) -> Result<(), CliError> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{text}").map_err(|e| CliError::local("cannot write to standard output", &e))
 }

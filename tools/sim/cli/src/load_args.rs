@@ -9,12 +9,11 @@ use coronet_net::Quorum;
 use coronet_net::text::read_text;
 use coronet_server::config::{Config, Resources};
 
-use super::options::parse_quorum;
-use super::sim::print_line;
-use crate::common::args::parse_size;
-use crate::common::exit::{CliError, Exit};
-use crate::sim_load::{self, Layout, Options, Pace, Report, Storage, Window};
+use crate::load::{self, Options, Pace, Report, Storage, Window};
+use crate::print_line;
 use coronet_sim_cluster::service_times::{DiskTimes, ServiceTimes};
+use coronet_tools::common::args::{parse_quorum, parse_size};
+use coronet_tools::common::exit::{CliError, Exit};
 
 /// Round figures like those of [`ServiceTimes::default`], for `--cache` without `--costs`.
 const DISK_TIMES: DiskTimes = DiskTimes { disk_read: 15.0, table_kib: 1.5 };
@@ -106,7 +105,7 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    fn to_options(&self) -> Result<(Options, Layout), CliError> {
+    fn to_options(&self) -> Result<Options, CliError> {
         let (data_cores, control_cores, is_control_shared) = match self.cpus {
             Some(cpus) => choose_default_cores(self.nodes, cpus)?,
             None => (self.data_cores, self.control_cores, self.shared),
@@ -121,7 +120,15 @@ impl LoadArgs {
             Some(path) => read_costs(path)?,
             None => (ServiceTimes::default(), self.cache.map(|_| DISK_TIMES).unwrap_or_default()),
         };
-        let options = Options {
+        let storage = Storage {
+            times,
+            bandwidth: self
+                .disk_bandwidth
+                .and_then(|it| NonZeroU64::new(u64::from(it) * 1_000_000)),
+            cache_bytes: self.cache,
+            memtable_bytes: self.memtable,
+        };
+        Ok(Options {
             seed: self.seed,
             nodes: self.nodes.into(),
             racks: self.racks.into(),
@@ -138,28 +145,13 @@ impl LoadArgs {
             w: self.w,
             window: Duration::from_millis(self.millis.into()),
             has_failures: self.failures,
-        };
-        let storage = Storage {
-            times,
-            bandwidth: self
-                .disk_bandwidth
-                .and_then(|it| NonZeroU64::new(u64::from(it) * 1_000_000)),
-            cache_bytes: self.cache,
-            memtable_bytes: self.memtable,
-        };
-        let joining = self.join.map_or(0, usize::from);
-        let aging = Duration::from_millis(self.aging_millis.into());
-        Ok((
-            options,
-            Layout {
-                is_control_shared,
-                joining,
-                partitions: self.partitions,
-                replicas: None,
-                storage,
-                aging,
-            },
-        ))
+            is_control_shared,
+            joining: self.join.map_or(0, usize::from),
+            partitions: self.partitions,
+            replicas: None,
+            storage,
+            aging: Duration::from_millis(self.aging_millis.into()),
+        })
     }
 
     fn print_window(&self, report: &Report) -> Result<(), CliError> {
@@ -194,7 +186,7 @@ fn parse_partitions(text: &str) -> Result<u32, String> {
 fn read_costs(path: &Path) -> Result<(ServiceTimes, DiskTimes), CliError> {
     let name = path.display();
     let text = read_text(path).map_err(|e| CliError::local(format!("cannot read {name}"), &e))?;
-    sim_load::parse_costs(&text).map_err(|reason| {
+    load::parse_costs(&text).map_err(|reason| {
         CliError::usage(format!(
             "{name} is no cost model: {reason}; fit one with perf/model/run.py"
         ))
@@ -202,15 +194,15 @@ fn read_costs(path: &Path) -> Result<(ServiceTimes, DiskTimes), CliError> {
 }
 
 pub fn run(args: &LoadArgs) -> Result<Exit, CliError> {
-    let (options, layout) = args.to_options()?;
-    if options.nodes + layout.joining > 250 {
+    let options = args.to_options()?;
+    if options.nodes + options.joining > 250 {
         return Err(CliError::usage("--nodes and --join exceed 250 nodes in all: lower one"));
     }
     if !args.json {
         print_line(Window::TABLE_HEAD)?;
     }
     let mut printed = Ok(());
-    let simulated = sim_load::run_with_layout(&options, layout, |window| {
+    let simulated = load::run(&options, |window| {
         if printed.is_ok() {
             printed = args.print_window(&window);
         }

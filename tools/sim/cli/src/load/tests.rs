@@ -35,12 +35,18 @@ fn build_options(nodes: usize, pace: Pace) -> Options {
         w: Quorum::MAJORITY,
         window: Duration::from_millis(300),
         has_failures: false,
+        is_control_shared: false,
+        joining: 0,
+        partitions: None,
+        replicas: None,
+        storage: Storage::default(),
+        aging: Duration::ZERO,
     }
 }
 
 fn run_windows(options: &Options) -> Vec<Window> {
     let mut windows = Vec::new();
-    run(options, |window| windows.push(window)).unwrap();
+    run(options, |report| windows.push(report.window)).unwrap();
     windows
 }
 
@@ -125,11 +131,12 @@ fn reads_avoid_a_silent_replica_after_their_first_hedges() {
 
 #[test]
 fn joining_nodes_take_over_half_of_the_reads_and_miss_no_key() {
-    let mut windows = Vec::new();
-    let options =
-        Options { window: Duration::from_secs(1), ..build_options(3, Pace::Rate(1_000.0)) };
-    let layout = Layout { joining: 3, ..Layout::default() };
-    run_with_layout(&options, layout, |report| windows.push(report.window)).unwrap();
+    let options = Options {
+        window: Duration::from_secs(1),
+        joining: 3,
+        ..build_options(3, Pace::Rate(1_000.0))
+    };
+    let windows = run_windows(&options);
     assert!(windows.iter().all(|it| it.requests > 0 && it.failed + it.misses == 0), "{windows:?}");
     let [calm, _, .., grown] = &windows[..] else { panic!("{windows:?}") };
     assert!(grown.data_core < 0.75 * calm.data_core, "{calm:?} {grown:?}");
@@ -143,13 +150,16 @@ fn run_on_disk(read_percent: u64, pace: Pace, storage: Storage) -> Report {
         keys: 4000,
         value_bytes: 1000,
         read_percent,
+        storage: Storage {
+            cache_bytes: Some(256 << 10),
+            memtable_bytes: Some(128 << 10),
+            ..storage
+        },
+        aging: Duration::from_millis(500),
         ..build_options(1, pace)
     };
-    let storage =
-        Storage { cache_bytes: Some(256 << 10), memtable_bytes: Some(128 << 10), ..storage };
-    let layout = Layout { storage, aging: Duration::from_millis(500), ..Layout::default() };
     let mut reports = Vec::new();
-    run_with_layout(&options, layout, |report| reports.push(report)).unwrap();
+    run(&options, |report| reports.push(report)).unwrap();
     assert_eq!(reports[0].window.misses + reports[0].window.failed, 0);
     reports.remove(0)
 }

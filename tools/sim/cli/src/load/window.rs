@@ -6,8 +6,8 @@ use coronet_sim::DiskStats;
 use serde::Serialize;
 
 use super::clients::Results;
-use crate::bench::histogram::Percentiles;
 use coronet_sim_cluster::node_transport::Usage;
+use coronet_tools::bench::histogram::Percentiles;
 
 /// A request counts for the window in which it ends.
 #[derive(Debug, Serialize)]
@@ -101,7 +101,7 @@ impl Window {
 
 /// A window, and what the disk of a node has done in it per second, on average.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub struct Report {
     #[serde(flatten)]
     pub window: Window,
     pub disk_reads: f64,

@@ -14,8 +14,8 @@ use futures_util::future::join_all;
 
 use super::cluster::Cluster;
 use super::{Options, Pace};
-use crate::bench::histogram::Latencies;
 use coronet_sim_cluster::{Client, Reply};
+use coronet_tools::bench::histogram::Latencies;
 
 /// Writes in flight per data core while the keys are filled.
 const FILL_DEPTH: u64 = 64;
