@@ -27,8 +27,7 @@ pub struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
-    /// The client reads the replies of this crate. Without the bit, a node may send those of
-    /// release 57a38a05.
+    /// Without this bit, a node of 0.2.0 or earlier may reply in the layout of release 57a38a05.
     pub const CURRENT_REPLIES: u64 = 1;
     /// The client takes "shutting down" with id 0 as the reply to all its requests in flight.
     pub const DISMISSAL: u64 = 2;
@@ -104,7 +103,7 @@ pub struct HelloReply {
     pub epoch: Epoch,
     pub node_id: NodeId,
     pub incarnation: Incarnation,
-    /// Feature bits of the node: [`HelloReply::ASSUMES_OLD_CLIENTS`], [`HelloReply::LIFETIMES`].
+    /// Feature bits of the node: [`HelloReply::LIFETIMES`], [`HelloReply::CONDITIONS`].
     pub features: u64,
     pub limits: Limits,
     /// Most requests the client may have in flight on the connection.
@@ -116,8 +115,6 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// The node takes a client that does not reveal its release for one of 57a38a05.
-    pub const ASSUMES_OLD_CLIENTS: u64 = 1;
     /// The node understands [`RequestFlags::LIFETIME`](crate::RequestFlags::LIFETIME).
     pub const LIFETIMES: u64 = 2;
     /// The node understands the request flag `LINEARIZABLE`.

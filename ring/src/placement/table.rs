@@ -112,13 +112,6 @@ impl PlacementTable {
         Ok(PlacementTable { splits, nodes: self.nodes.clone(), slots, ..*self })
     }
 
-    /// Each partition gets the preference list of its first subpartition.
-    pub fn without_splits(&self) -> PlacementTable {
-        let lists = self.slots.chunks(usize::from(self.max_replicas));
-        let slots = lists.step_by(1 << self.splits).flatten().copied().collect();
-        PlacementTable { splits: 0, nodes: self.nodes.clone(), slots, ..*self }
-    }
-
     /// A power of two that no split changes.
     pub fn partitions(&self) -> u32 {
         self.subpartition_count() >> self.splits

@@ -7,7 +7,7 @@ use toml::Value;
 use super::names::find_setting;
 use super::setting::Setting;
 use super::settings::SETTINGS;
-use super::{Config, ConfigError, legacy};
+use super::{Config, ConfigError, retired};
 use crate::node::LiveSettings;
 
 const LIVE_SOURCE: &str = "coronet config set";
@@ -18,8 +18,6 @@ pub struct Override {
     /// The value as the operator wrote it; secrets are hidden.
     value: String,
     source: String,
-    /// Names the successor if the operator used the name of an older release.
-    old_name_notice: Option<String>,
 }
 
 impl Config {
@@ -30,6 +28,9 @@ impl Config {
         value: &Value,
         source: &str,
     ) -> Result<(), ConfigError> {
+        if retired::is_former_default(name, value) {
+            return Ok(());
+        }
         let setting = find_setting(name, source)?;
         (setting.set)(self, value).map_err(|expected| ConfigError::Invalid {
             origin: source.to_owned(),
@@ -38,15 +39,8 @@ impl Config {
             found: setting.format_value(value),
         })?;
         let value = setting.format_value(value);
-        let old_name_notice = legacy::describe_old_name(name, source);
-        let given = Override { value, source: source.to_owned(), old_name_notice };
-        self.overrides.insert(setting.name, given);
+        self.overrides.insert(setting.name, Override { value, source: source.to_owned() });
         Ok(())
-    }
-
-    /// One line for each value in effect that was given under the name of an older release.
-    pub fn describe_old_names(&self) -> Vec<String> {
-        self.overrides.values().filter_map(|given| given.old_name_notice.clone()).collect()
     }
 
     /// Changes a live setting. An error leaves all settings as they were.
@@ -82,11 +76,6 @@ impl Config {
     /// All settings, in the order of the example file.
     pub fn list_settings(&self) -> Vec<SettingStatus> {
         SETTINGS.iter().map(|setting| self.describe_setting(setting)).collect()
-    }
-
-    /// The value of a setting that has a default, as text.
-    pub(super) fn find_value(&self, setting: &Setting) -> &str {
-        self.overrides.get(setting.name).map_or(setting.sample, |given| &given.value)
     }
 
     fn describe_setting(&self, setting: &Setting) -> SettingStatus {

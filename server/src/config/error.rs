@@ -22,6 +22,8 @@ pub enum ConfigError {
         /// The valid name with the smallest edit distance.
         closest: String,
     },
+    #[error("{origin}: the setting `{name}` no longer exists; {advice}")]
+    Retired { origin: String, name: String, advice: String },
     #[error("{origin}: `{name}` {expected}; it is {found}")]
     Invalid {
         /// File, environment variable or flag.

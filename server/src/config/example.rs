@@ -55,8 +55,7 @@ mod tests {
     fn load_config(text: &str) -> Config {
         let mut config = Config::default();
         config.apply_file("example", text).unwrap();
-        // No field has the value of this setting.
-        config.overrides.retain(|name, _| *name == "resp.advertise_address");
+        config.overrides.clear();
         config
     }
 

@@ -14,14 +14,13 @@ mod cores;
 mod effective;
 mod error;
 mod example;
-mod legacy;
-mod legacy_clients;
 pub(crate) mod memory;
 mod names;
 mod path;
 mod peer_address;
 mod resources;
 pub(crate) mod resp;
+mod retired;
 mod security;
 mod setting;
 mod settings;
@@ -32,10 +31,10 @@ pub use cluster::ClusterSettings;
 pub use effective::Override;
 pub use error::ConfigError;
 pub use example::render_example_file;
-pub(crate) use legacy_clients::LegacyClients;
 pub use path::expand_path;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
+pub use resp::RespConfig;
 pub use security::SecuritySettings;
 pub use value::{ControlCores, DataCores, parse_duration, parse_listen_address, parse_size};
 
@@ -58,7 +57,6 @@ const HTTP_PORT_OFFSET: u16 = 2;
 const CLIENT_VARIABLES: &[&str] = &[
     "CORONET_ADDR",
     "CORONET_KEYSPACE",
-    "CORONET_COMPAT",
     "CORONET_CA",
     "CORONET_CERT",
     "CORONET_CERT_KEY",
@@ -84,8 +82,7 @@ pub struct Config {
     /// `listen.http`: address of the HTTP interface. Defaults to that of the binary protocol with a
     /// port that is higher by 2.
     pub http: Option<SocketAddr>,
-    /// `listen.resp`: address for Redis clients; not served by default.
-    pub resp: Option<SocketAddr>,
+    pub resp: RespConfig,
     /// `cores.data`: CPUs of the data cores.
     pub data_cores: DataCores,
     /// `cores.control`: how many control cores run, and where.
@@ -104,6 +101,8 @@ pub struct Config {
     pub buffered_by_default: bool,
     /// `write.sync_interval`: longest time until a buffered write is synced.
     pub sync_interval: Duration,
+    /// `write.wal_segment`: size of a WAL file, a multiple of 4096 bytes.
+    pub wal_segment_bytes: u64,
     /// `write.blind`: whether a write without causal context replaces existing siblings (`replace`)
     /// or becomes another one (`siblings`).
     pub blind_writes: BlindWrites,
@@ -144,7 +143,7 @@ impl Default for Config {
             clients: loopback(4720),
             peers: loopback(4721),
             http: None,
-            resp: None,
+            resp: RespConfig::default(),
             data_cores: DataCores::All,
             control_cores: ControlCores::Shared(1),
             block_cache_bytes: None,
@@ -154,6 +153,7 @@ impl Default for Config {
             security: SecuritySettings::default(),
             buffered_by_default: false,
             sync_interval: Duration::from_millis(50),
+            wal_segment_bytes: 32 << 20,
             blind_writes: BlindWrites::Replace,
             max_key_bytes: 64 << 10,
             max_value_bytes: 16 << 20,
@@ -221,8 +221,6 @@ impl Config {
     ) -> Result<(), ConfigError> {
         let mut variables: Vec<_> = env.into_iter().collect();
         variables.sort();
-        // Old names first, so that their successors win.
-        variables.sort_by_key(|(name, _)| legacy::find_setting_of_variable(name).is_none());
         for (variable, value) in variables {
             if let Some(name) = names::find_setting_of_variable(&variable) {
                 self.set(name, &toml::Value::String(value), &variable)?;
@@ -247,7 +245,9 @@ impl Config {
         self.security.validate()?;
         let always =
             [("clients", self.clients), ("peers", self.peers), ("http", self.http_address())];
-        for (name, address) in always.into_iter().chain(self.resp.map(|resp| ("resp", resp))) {
+        for (name, address) in
+            always.into_iter().chain(self.resp.address.map(|resp| ("resp", resp)))
+        {
             if !address.ip().is_loopback() && !self.insecure && !self.security.is_complete() {
                 return Err(ConfigError::Exposed { name, address });
             }

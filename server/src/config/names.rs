@@ -4,22 +4,22 @@ use toml::Value;
 
 use super::setting::Setting;
 use super::settings::SETTINGS;
-use super::{ConfigError, ENV_PREFIX, legacy};
+use super::{ConfigError, ENV_PREFIX, retired};
 
 /// Most edits between a misspelled variable and the one that is suggested for it.
 const MAX_TYPOS: usize = 3;
 
 /// `source` names the file, variable or command in the error.
 pub(super) fn find_setting(name: &str, source: &str) -> Result<&'static Setting, ConfigError> {
-    let current = legacy::find_successor(name).unwrap_or(name);
-    SETTINGS.iter().find(|setting| setting.name == current).ok_or_else(|| ConfigError::Unknown {
+    retired::refuse_name(name, source)?;
+    SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| ConfigError::Unknown {
         origin: source.to_owned(),
         name: name.to_owned(),
         closest: find_closest_name(name, SETTINGS.iter().map(|setting| setting.name.to_owned())),
     })
 }
 
-/// All values of a file under their full names. Old names come first, so that their successors win.
+/// All values of a file under their full names.
 pub(super) fn flatten_table(table: &toml::Table) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
     let mut open: Vec<(String, &toml::Table)> = vec![(String::new(), table)];
@@ -32,7 +32,7 @@ pub(super) fn flatten_table(table: &toml::Table) -> Vec<(String, &Value)> {
             }
         }
     }
-    found.sort_by_cached_key(|(name, _)| (legacy::find_successor(name).is_none(), name.clone()));
+    found.sort_by(|a, b| a.0.cmp(&b.0));
     found
 }
 
@@ -41,8 +41,8 @@ pub(super) fn to_variable_name(name: &str) -> String {
 }
 
 pub(super) fn find_setting_of_variable(variable: &str) -> Option<&'static str> {
-    let found = SETTINGS.iter().find(|setting| to_variable_name(setting.name) == variable);
-    found.map(|setting| setting.name).or_else(|| legacy::find_setting_of_variable(variable))
+    let mut names = SETTINGS.iter().map(|setting| setting.name).chain(retired::list_names());
+    names.find(|name| to_variable_name(name) == variable)
 }
 
 /// The closest valid variable, if it is at most 3 edits away.

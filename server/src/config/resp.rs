@@ -1,66 +1,101 @@
-//! The settings `resp.*`. Their values are only in [`Config::overrides`], because a further field
-//! would break literals of `Config`.
+//! The port for Redis clients: `listen.resp` and the settings `resp.*`.
 
 use std::net::SocketAddr;
 
 use coronet_net::front_end::view::{Endpoint, Figures, NodeView};
 use coronet_ring::NodeId;
 use coronet_ring::rpc::RespAddress;
+use toml::Value;
 
 use super::setting::Setting;
 use super::value::read_text;
 use super::{Config, PeerAddress};
 use crate::node::RespSettings;
 
-const ALL: &str = "all";
-const ATOMIC: &str = "atomic";
-const CLUSTER: &str = "cluster";
-const NONE: &str = "none";
-const ON: &str = "on";
-const OFF: &str = "off";
-const AS_DEFINED: &str = "as_defined";
-const LINEARIZABLE: &str = "linearizable";
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RespConfig {
+    /// `listen.resp`: not served by default.
+    pub address: Option<SocketAddr>,
+    /// `resp.advertise_address`
+    pub advertise_address: Option<PeerAddress>,
+    /// `resp.databases`
+    pub has_linearizable_databases: bool,
+    /// `resp.scripts`
+    pub has_scripts: bool,
+    /// `resp.discovery`
+    pub has_discovery: bool,
+    /// `resp.transactions`
+    pub needs_atomic_transactions: bool,
+}
 
-pub(super) const TRANSACTIONS: Setting =
-    Setting::new("resp.transactions", |_, value| match value.as_str() {
-        Some(ALL | ATOMIC) => Ok(()),
-        _ => Err(format!("must be {ALL:?} or {ATOMIC:?}")),
-    })
-    .default(ALL)
-    .help("Which Redis transactions run: all, or only the atomic ones, which name one key.");
+impl Default for RespConfig {
+    fn default() -> Self {
+        RespConfig {
+            address: None,
+            advertise_address: None,
+            has_linearizable_databases: false,
+            has_scripts: true,
+            has_discovery: true,
+            needs_atomic_transactions: false,
+        }
+    }
+}
 
-pub(super) const DATABASES: Setting =
-    Setting::new("resp.databases", |_, value| match value.as_str() {
-        Some(AS_DEFINED | LINEARIZABLE) => Ok(()),
-        _ => Err(format!("must be {AS_DEFINED:?} or {LINEARIZABLE:?}")),
-    })
-    .default(AS_DEFINED)
-    .help(
-        "linearizable makes the keyspaces default and db1 to db15 linearizable, for all \
-         protocols and on all nodes.",
-    );
+/// Sets `field` to whether the value is the word `chosen`.
+fn set_choice(
+    field: &mut bool,
+    value: &Value,
+    words: [&str; 2],
+    chosen: &str,
+) -> Result<(), String> {
+    let word = value.as_str().filter(|word| words.contains(word));
+    *field = word.ok_or_else(|| format!("must be {:?} or {:?}", words[0], words[1]))? == chosen;
+    Ok(())
+}
 
-pub(super) const DISCOVERY: Setting =
-    Setting::new("resp.discovery", |_, value| match value.as_str() {
-        Some(CLUSTER | NONE) => Ok(()),
-        _ => Err(format!("must be {CLUSTER:?} or {NONE:?}")),
-    })
-    .default(CLUSTER)
-    .help("How Redis clients find the nodes: by the command cluster, or none, as behind a proxy.");
-
-pub(super) const SCRIPTS: Setting = Setting::new("resp.scripts", |_, value| match value.as_str() {
-    Some(ON | OFF) => Ok(()),
-    _ => Err(format!("must be {ON:?} or {OFF:?}")),
+pub(super) const TRANSACTIONS: Setting = Setting::new("resp.transactions", |config, value| {
+    set_choice(&mut config.resp.needs_atomic_transactions, value, ["all", "atomic"], "atomic")
 })
-.default(ON)
+.default("all")
+.help("Which Redis transactions run: all, or only the atomic ones, which name one key.");
+
+pub(super) const DATABASES: Setting = Setting::new("resp.databases", |config, value| {
+    set_choice(
+        &mut config.resp.has_linearizable_databases,
+        value,
+        ["as_defined", "linearizable"],
+        "linearizable",
+    )
+})
+.default("as_defined")
+.help(
+    "linearizable makes the keyspaces default and db1 to db15 linearizable, for all \
+         protocols and on all nodes.",
+);
+
+pub(super) const DISCOVERY: Setting = Setting::new("resp.discovery", |config, value| {
+    set_choice(&mut config.resp.has_discovery, value, ["cluster", "none"], "cluster")
+})
+.default("cluster")
+.help("How Redis clients find the nodes: by the command cluster, or none, as behind a proxy.");
+
+pub(super) const SCRIPTS: Setting = Setting::new("resp.scripts", |config, value| {
+    set_choice(&mut config.resp.has_scripts, value, ["on", "off"], "on")
+})
+.default("on")
 .help("Whether the Redis clients of this node may send scripts: on or off.");
 
-pub(super) const ADVERTISE_ADDRESS: Setting = Setting::new("resp.advertise_address", |_, value| {
-    match read_text(value)?.parse::<PeerAddress>()? {
-        address if address.is_unspecified() => Err("use a host that clients can dial".to_owned()),
-        _ => Ok(()),
-    }
-})
+pub(super) const ADVERTISE_ADDRESS: Setting = Setting::new(
+    "resp.advertise_address",
+    |config, value| {
+        let address: PeerAddress = read_text(value)?.parse()?;
+        if address.is_unspecified() {
+            return Err("use a host that clients can dial".to_owned());
+        }
+        config.resp.advertise_address = Some(address);
+        Ok(())
+    },
+)
 .example("db1.example:6379")
 .help(
     "Where Redis clients reach this node, if not at its clients' host and the port of listen.resp.",
@@ -72,7 +107,7 @@ pub(crate) fn build_first_view(config: &Config, node: NodeId, listening: SocketA
     let serving = if config.cluster.is_clustered() { Vec::new() } else { vec![me.clone()] };
     NodeView {
         me,
-        serving: (config.find_value(&DISCOVERY) == CLUSTER).then_some(serving),
+        serving: config.resp.has_discovery.then_some(serving),
         uptime_seconds: 0,
         max_clients: config.max_connections,
         figures: Figures::default(),
@@ -80,9 +115,7 @@ pub(crate) fn build_first_view(config: &Config, node: NodeId, listening: SocketA
 }
 
 fn derive_address(config: &Config, listening: SocketAddr) -> RespAddress {
-    let is_given = config.overrides.contains_key(ADVERTISE_ADDRESS.name);
-    let given = config.find_value(&ADVERTISE_ADDRESS).parse().ok().filter(|_| is_given);
-    let address = given.unwrap_or_else(|| {
+    let address = config.resp.advertise_address.clone().unwrap_or_else(|| {
         config.cluster.advertised_client_address(config, listening).with_port(listening.port())
     });
     match address {
@@ -94,14 +127,6 @@ fn derive_address(config: &Config, listening: SocketAddr) -> RespAddress {
 pub(crate) fn derive_settings(config: &Config) -> RespSettings {
     RespSettings {
         has_chosen_mode: config.overrides.contains_key("cluster.quorum_mode"),
-        has_linearizable_databases: config.find_value(&DATABASES) == LINEARIZABLE,
+        has_linearizable_databases: config.resp.has_linearizable_databases,
     }
-}
-
-pub(crate) fn has_scripts(config: &Config) -> bool {
-    config.find_value(&SCRIPTS) == ON
-}
-
-pub(crate) fn needs_atomic_transactions(config: &Config) -> bool {
-    config.find_value(&TRANSACTIONS) == ATOMIC
 }

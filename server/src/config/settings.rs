@@ -13,7 +13,7 @@ use super::value::{
     parse_listen_address, read_boolean, read_control_cores, read_count, read_data_cores,
     read_duration, read_size, read_text, read_word,
 };
-use super::{cluster, expand_path, legacy_clients};
+use super::{cluster, expand_path};
 use crate::node::BlindWrites;
 
 /// In the order of the example file.
@@ -37,7 +37,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new("listen.http", |c, v| set_field(&mut c.http, read_address(v).map(Some)))
         .example("127.0.0.1:4722")
         .help("Address for HTTP and metrics; by default 2 ports above listen.clients."),
-    Setting::new("listen.resp", |c, v| set_field(&mut c.resp, read_address(v).map(Some)))
+    Setting::new("listen.resp", |c, v| set_field(&mut c.resp.address, read_address(v).map(Some)))
         .example("127.0.0.1:6379")
         .help("Address for Redis clients; not served by default."),
     Setting::new("tls.cert", |c, v| set_field(&mut c.security.cert, read_path(v)))
@@ -209,8 +209,6 @@ pub(super) const SETTINGS: &[Setting] = &[
     super::resp::DISCOVERY,
     super::resp::ADVERTISE_ADDRESS,
     super::resp::TRANSACTIONS,
-    legacy_clients::CLIENTS,
-    legacy_clients::EXCEPTIONS,
 ];
 
 fn set_field<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {

@@ -1,5 +1,4 @@
-//! The setting `write.wal_segment`. Its value is only in [`Config::overrides`], because a further
-//! field would break literals of `Config`.
+//! The setting `write.wal_segment`, and the sizes of the WAL that follow from it.
 
 use coronet_lsm::Options;
 use toml::Value;
@@ -12,29 +11,25 @@ use super::value::read_size;
 const MAX_SEGMENTS: u64 = 64;
 
 pub(super) const SEGMENT: Setting =
-    Setting::new("write.wal_segment", |_, value| read_segment_bytes(value).map(drop))
-        .default("32 MiB")
-        .help(
-            "Size of a WAL file. Each data core prepares 5, of which 3 are the reserve for a full \
+    Setting::new("write.wal_segment", set_segment_bytes).default("32 MiB").help(
+        "Size of a WAL file. Each data core prepares 5, of which 3 are the reserve for a full \
              disk. Lower it only for tests: a full disk may then need an operator to free space.",
-        );
+    );
 
-fn read_segment_bytes(value: &Value) -> Result<u64, String> {
+fn set_segment_bytes(config: &mut Config, value: &Value) -> Result<(), String> {
     let bytes = read_size(value)?;
     if !(1_000_000..=32 << 20).contains(&bytes) {
         return Err("must be from 1 MB to 32 MiB".to_owned());
     }
-    Ok(bytes.next_multiple_of(4096))
+    config.wal_segment_bytes = bytes.next_multiple_of(4096);
+    Ok(())
 }
 
 /// The engine's defaults, with the sizes of the WAL.
 pub(crate) fn build_wal_options(config: &Config) -> Options {
-    let mut options = Options::default();
-    if let Ok(bytes) = read_segment_bytes(&config.find_value(&SEGMENT).into()) {
-        options.wal_segment_bytes = bytes;
-        options.max_wal_bytes = options.max_wal_bytes.min(MAX_SEGMENTS * bytes);
-    }
-    options
+    let defaults = Options::default();
+    let max_wal_bytes = defaults.max_wal_bytes.min(MAX_SEGMENTS * config.wal_segment_bytes);
+    Options { wal_segment_bytes: config.wal_segment_bytes, max_wal_bytes, ..defaults }
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ impl ServeArgs {
 #[derive(Debug, Args)]
 pub struct DevArgs {
     /// Use this data directory instead of a temporary one that is removed at exit.
-    #[arg(long, alias = "dir", value_name = "DIR", value_parser = build_path_parser())]
+    #[arg(long, value_name = "DIR", value_parser = build_path_parser())]
     pub data_dir: Option<PathBuf>,
     /// Run N data cores, or one on each CPU of a list such as 0-3,6.
     #[arg(long, value_name = "N|LIST", default_value = "1")]

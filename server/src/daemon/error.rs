@@ -5,7 +5,7 @@ use coronet_net::client::tls::TlsFileError;
 use crate::config::ConfigError;
 use crate::data_dir::DataDirError;
 use crate::data_dir::migrate::MigrationError;
-use crate::node::OpenError;
+use crate::node::{IdentityError, OpenError};
 use crate::rt::RtError;
 use crate::rt::preflight::{StartError, is_disk_full};
 use crate::security::users_file::UsersFileError;
@@ -32,6 +32,10 @@ pub enum DaemonError {
     Start(#[from] StartError),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
     #[error(
         "cannot read the stored cluster state: {0}; restore the file `cluster` in the data directory \
          from a backup; if this node has peers, remove the file instead, and it learns the state from \
@@ -92,6 +96,8 @@ impl DaemonError {
             DaemonError::DataDir(error) if error.is_disk_full() => 76,
             DaemonError::ClusterView(error) if is_disk_full(error) => 76,
             DaemonError::DataDir(_)
+            | DaemonError::Migration(_)
+            | DaemonError::Identity(_)
             | DaemonError::ClusterView(_)
             | DaemonError::Cluster(_)
             | DaemonError::JoinWithData
@@ -104,32 +110,6 @@ impl DaemonError {
             DaemonError::Runtime(_) | DaemonError::Signals(_) | DaemonError::Node { .. } => 69,
             DaemonError::NodeFailed { code, .. } => code.unwrap_or(69),
             DaemonError::Start(error) => error.exit_code(),
-        }
-    }
-}
-
-/// Why `coronetd` exits. [`DaemonError`] is released and exhaustive, so further causes go here.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ExitCause {
-    #[error(transparent)]
-    Daemon(DaemonError),
-    #[error(transparent)]
-    Migration(#[from] MigrationError),
-    #[error(transparent)]
-    Identity(#[from] crate::node::IdentityError),
-}
-
-impl<T: Into<DaemonError>> From<T> for ExitCause {
-    fn from(error: T) -> Self {
-        ExitCause::Daemon(error.into())
-    }
-}
-
-impl ExitCause {
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            ExitCause::Daemon(error) => error.exit_code(),
-            ExitCause::Migration(_) | ExitCause::Identity(_) => 65,
         }
     }
 }

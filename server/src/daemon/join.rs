@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use coronet_net::client::{Client, blocking, tls};
-use coronet_net::codec::HelloReply;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::upgrade::ClusterVersion;
@@ -25,8 +24,6 @@ pub(super) struct JoinedView {
     pub encoded: Vec<u8>,
     /// Fixed for the whole cluster.
     pub partitions: u32,
-    /// Clients of release 57a38a05 use that node, so they will find this one, too.
-    pub has_old_clients: bool,
 }
 
 /// Fetches the cluster view for the first start. Returns `None` if the data directory has a view,
@@ -75,8 +72,7 @@ pub(super) fn fetch_view(config: &Config, dir: &Path) -> Result<Option<JoinedVie
         }
         Some(topology) => {
             let partitions = topology.table().partitions();
-            let has_old_clients = client.layout().features() & HelloReply::ASSUMES_OLD_CLIENTS != 0;
-            Ok(Some(JoinedView { contact: address.clone(), encoded, partitions, has_old_clients }))
+            Ok(Some(JoinedView { contact: address.clone(), encoded, partitions }))
         }
         None => {
             Err(failed("it is still bootstrapping; start all initial nodes and retry".to_owned()))

@@ -16,7 +16,6 @@ mod former_cluster;
 mod handler;
 mod huge_blocks;
 mod join;
-pub mod legacy;
 mod local_memory;
 mod logins;
 mod prefault;
@@ -31,7 +30,6 @@ pub use allocator::Allocator;
 pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
-use error::ExitCause;
 pub use local_memory::reserve_local_arena;
 pub use requirements::{derive_requirements, detect_resources, fit_config};
 
@@ -53,7 +51,7 @@ pub fn main(cli: Cli) -> ExitCode {
     let result = match cli.command {
         None => serve(&cli.serve),
         Some(Command::Dev(args)) => run_dev(&args),
-        Some(Command::CheckConfig { file }) => check_config(&file).map_err(ExitCause::Daemon),
+        Some(Command::CheckConfig { file }) => check_config(&file),
         Some(Command::ExampleConfig) => {
             print_line(render_example_file().trim_end());
             Ok(())
@@ -98,10 +96,10 @@ pub fn read_environment() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-fn serve(args: &ServeArgs) -> Result<(), ExitCause> {
+fn serve(args: &ServeArgs) -> Result<(), DaemonError> {
     let config = load_config(args.config.as_deref(), args.to_settings())?;
     if config.data_dir.is_none() {
-        return Err(DaemonError::NoDataDir.into());
+        return Err(DaemonError::NoDataDir);
     }
     open_log_file(&config)?;
     run::run_node(&config, |_| {})
@@ -118,17 +116,12 @@ fn check_config(file: &Path) -> Result<(), DaemonError> {
     Ok(())
 }
 
-fn run_dev(args: &DevArgs) -> Result<(), ExitCause> {
-    let words: Vec<_> = std::env::args_os().collect();
-    for line in legacy::describe_old_words(&legacy::DEV_FLAGS, &words) {
-        log_line(format!("coronetd: {line}"));
-    }
+fn run_dev(args: &DevArgs) -> Result<(), DaemonError> {
     if args.nodes > 1 {
-        let result = match &args.data_dir {
+        return match &args.data_dir {
             Some(dir) => dev_cluster::run_cluster(args, dir),
             None => dev_cluster::run_cluster(args, create_temporary_dir()?.path()),
         };
-        return Ok(result?);
     }
     let mut flags = vec![
         ("cores.data", args.cores.clone()),

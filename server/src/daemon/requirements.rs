@@ -31,8 +31,7 @@ pub fn fit_config(config: &mut Config) -> Result<Vec<String>, ConfigError> {
     let stored_cores = read_stored_identity(config).map(|identity| identity.cores);
     let machine = Machine::read(Path::new("/"), config.data_dir.as_deref());
     let better_cores = config.fit_to_machine(&machine, &resources, stored_cores)?;
-    let old_names = config.describe_old_names().into_iter();
-    Ok(old_names.chain(better_cores).chain(config.find_memory_shortfall(&resources)).collect())
+    Ok(better_cores.into_iter().chain(config.find_memory_shortfall(&resources)).collect())
 }
 
 /// `None` before the first start, and for a damaged file, which the start reports later.
@@ -49,7 +48,7 @@ pub fn derive_requirements(config: &Config, data_dir: PathBuf) -> Requirements {
         data_dir,
         client_address: Some(config.clients),
         front_end_addresses: std::iter::once((FrontEndProtocol::Http, config.http_address()))
-            .chain(config.resp.map(|address| (FrontEndProtocol::Resp, address)))
+            .chain(config.resp.address.map(|address| (FrontEndProtocol::Resp, address)))
             .collect(),
         peer_address: config.cluster.is_clustered().then_some(config.peers),
         cores: data_cores + config.control_cores.own_cpus().len(),

@@ -20,7 +20,6 @@ use sd_notify::NotifyState;
 use signal_hook::iterator::Signals;
 
 use super::drain::Drain;
-use super::error::ExitCause;
 use super::handler::CoreHandler;
 use super::join::{self, JoinedView};
 use super::security::Security;
@@ -28,11 +27,10 @@ use super::service_manager::ServiceManager;
 use super::signals::{HANDLED_SIGNALS, handle_signals};
 use super::{DaemonError, derive_requirements, local_memory};
 use crate::config::resp;
-use crate::config::{Config, ControlCores, LegacyClients};
+use crate::config::{Config, ControlCores};
 use crate::data_dir::migrate::{Converted, MigrationOptions, migrate};
 use crate::data_dir::{DataDir, DataDirOptions};
 use crate::node::access::NodeName;
-use crate::node::legacy::ClientPolicy;
 use crate::node::{
     Cluster, ClusterConfig, Control, ControlId, ControlRole, IS_OPTIMIZED, Limits, NodeCore,
     NodeEnv, SecondaryControl, Shard, ShardConfig, StoredCluster, check_identity,
@@ -73,7 +71,6 @@ struct NodeSetup {
     peer_listener: Mutex<Option<TcpListener>>,
     cluster: ClusterConfig,
     security: Security,
-    client_policy: ClientPolicy,
     scripts: Option<Arc<ScriptCache>>,
     opened_cores: AtomicUsize,
     closed_shards: AtomicUsize,
@@ -90,7 +87,7 @@ struct NodeSetup {
 pub(super) fn run_node(
     config: &Config,
     on_ready: impl FnOnce(&ReadyNode),
-) -> Result<(), ExitCause> {
+) -> Result<(), DaemonError> {
     let mut config = config.clone();
     let dir = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
     let mut cpus = config.data_cores.choose_cpus(&available_cpus(), &config.control_cores);
@@ -139,8 +136,7 @@ pub(super) fn run_node(
         front_end_listeners: Mutex::new(front_end_listeners),
         peer_listener: Mutex::new(peer_listener),
         security,
-        client_policy: LegacyClients::new(config).derive_policy(converted.is_some()),
-        scripts: resp::has_scripts(config).then(Arc::default),
+        scripts: config.resp.has_scripts.then(Arc::default),
         opened_cores: AtomicUsize::new(0),
         closed_shards: AtomicUsize::new(0),
         incarnation_renewed: AtomicBool::new(false),
@@ -155,7 +151,7 @@ pub(super) fn run_node(
         on_ready(&ready);
     });
     drop(lock);
-    Ok(result?)
+    result
 }
 
 /// Fails before the data directory is changed for a layout that cannot run. A CPU outside the
@@ -177,14 +173,13 @@ fn open_data_dir(
     cpus: &[usize],
     joined_view: Option<JoinedView>,
     name: Option<NodeName>,
-) -> Result<(DataDir, StoredCluster, Option<Converted>), ExitCause> {
+) -> Result<(DataDir, StoredCluster, Option<Converted>), DaemonError> {
     let options = DataDirOptions {
         cores,
         partitions: config.partitions,
         engine: build_engine_options(config, cores),
     };
     let path = config.data_dir.clone().ok_or(DaemonError::NoDataDir)?;
-    let context_secret = config.cluster.derive_context_key();
     let replaced = config.cluster.replace;
     let cluster_replicas =
         config.cluster.is_clustered().then(|| config.cluster.effective_replicas());
@@ -196,11 +191,11 @@ fn open_data_dir(
             read_free_bytes: &|| read_free_bytes(&path),
             on_progress: &extend_start_timeout,
         };
-        let mut converted = migrate(&context.env, &path, &migration).await?;
+        let converted = migrate(&context.env, &path, &migration).await?;
         if let Some(replaced) = replaced {
             let found = DataDir::adopt_node_id(&context.env, &path, &options, replaced).await?;
             if found != replaced {
-                return Err(DaemonError::ReplaceWithData { found }.into());
+                return Err(DaemonError::ReplaceWithData { found });
             }
         }
         let data = match name {
@@ -217,17 +212,13 @@ fn open_data_dir(
                     "it began with {needed} partitions, the data directory with {found}; use an \
                      empty one"
                 );
-                return Err(DaemonError::Join { address: view.contact, cause }.into());
-            }
-            // Before the view: a node that has its view does not ask again.
-            if view.has_old_clients && converted.is_none() {
-                converted.insert(Converted { context_secret }).write(&context.env, &path).await?;
+                return Err(DaemonError::Join { address: view.contact, cause });
             }
             let stored = store_cluster_view(&context.env, &path, &view.encoded).await;
             stored.map_err(DaemonError::ClusterView)?;
         }
         let stored = read_stored_cluster(&context.env, &path).await;
-        Ok::<_, ExitCause>((data, stored.map_err(DaemonError::ClusterView)?, converted))
+        Ok::<_, DaemonError>((data, stored.map_err(DaemonError::ClusterView)?, converted))
     })?;
     let opened = opened.join().pop().ok_or(RtError::Cores(0))???;
     let data = &opened.0;
@@ -450,8 +441,7 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
         let dir = setup.data.core_dir(core.0);
         let opened = Shard::open(env.clone(), &dir, setup.shard.clone()).await;
         let shard = opened.map_err(|cause| DaemonError::Engine { core, cause })?;
-        shard.set_client_policy(setup.client_policy.clone());
-        shard.set_atomic_transactions(resp::needs_atomic_transactions(&setup.settings));
+        shard.set_atomic_transactions(setup.settings.resp.needs_atomic_transactions);
         shard.set_scripts(setup.scripts.clone());
         shard.set_resp_settings(resp::derive_settings(&setup.settings));
         setup.resp_view.iter().for_each(|view| shard.set_resp_view(Arc::clone(view)));
@@ -512,12 +502,6 @@ fn log_ready(setup: &NodeSetup, ready: &ReadyNode) {
         log_line(
             "coronetd: this build is not optimized and runs up to 15 times slower; build with \
              --release before you measure or deploy it",
-        );
-    }
-    if setup.client_policy.assumes_old {
-        log_line(
-            "coronetd: clients that do not reveal their release get the replies of 57a38a05; for \
-             Rust clients of 4d45d51d, set legacy.clients or legacy.client_exceptions",
         );
     }
     let mut clients = ready.client_address.to_string();

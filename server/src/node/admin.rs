@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use coronet_net::codec::AdminRequest;
+use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::{CoreId, Epoch};
 
 use super::CoreMessage;
-use super::legacy::write_counters;
 use super::message::{AdminCommand, AdminTask, CoreDone, RepairCommand, ReplyAddress};
 
 impl From<&AdminRequest<'_>> for AdminCommand {
@@ -134,9 +133,9 @@ impl AdminJob {
         let sums = self.sums.iter().map(|(name, value)| (name.as_str(), *value));
         let reply = match self.error {
             Some((code, text)) => self.reply_to.encode_error(code, &text),
-            None => {
-                self.reply_to.encode_reply(Status::Ok, Epoch(0), |body| write_counters(body, sums))
-            }
+            None => self
+                .reply_to
+                .encode_reply(Status::Ok, Epoch(0), |body| StatsReply::write(body, sums)),
         };
         (self.reply_to.core, reply)
     }

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
+use coronet_net::codec::StatsReply;
 use coronet_net::front_end::view::NodeView;
 use coronet_ring::CoreId;
 
 use super::admin::AdminJobs;
 use super::control_layout::{ControlId, ControlLayout};
 use super::counters::ClientStats;
-use super::legacy::write_counters;
 use super::message::{AdminCommand, AdminTask, ReplyAddress, RespNews, SecondaryMessage};
 use super::monitor::{CoreCondition, CpuSample, Health};
 use super::report_collector::{Collector, ReportRequest};
@@ -108,7 +108,7 @@ impl<E: NodeEnv> Control<E> {
     /// Replaces the default settings with those that the data cores were opened with.
     #[must_use]
     pub fn with_settings(self, settings: Config) -> Self {
-        if crate::config::resp::derive_settings(&settings).has_linearizable_databases {
+        if settings.resp.has_linearizable_databases {
             self.cluster.require_linearizable_databases();
         }
         self.state.borrow_mut().settings = settings;
@@ -330,7 +330,7 @@ impl<E: NodeEnv> State<E> {
         }
         counters.extend(cluster);
         let counters = counters.iter().map(|(name, value)| (name.as_str(), *value));
-        reply_to.send_ok(&self.env, |body| write_counters(body, counters));
+        reply_to.send_ok(&self.env, |body| StatsReply::write(body, counters));
     }
 
     fn ping_cores(&mut self) {

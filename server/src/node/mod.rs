@@ -25,7 +25,6 @@ mod expected_size;
 mod explain;
 mod fast_id;
 mod keyspaces;
-pub mod legacy;
 mod live_settings;
 mod load_shedding;
 mod map;

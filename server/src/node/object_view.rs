@@ -21,8 +21,6 @@ pub(super) struct ObjectView {
     pub conflicts: Conflicts,
     /// Milliseconds since the Unix epoch: values that have expired by then are not returned.
     pub now: u64,
-    /// Replies say when a sibling expires. Clients of release 57a38a05 cannot read that field.
-    pub has_expiry: bool,
     /// Another node may get the context, and lack the value that would tell it the type.
     pub has_peers: bool,
     /// The client sees one value, so a number includes the later increments of a counter beside it.
@@ -53,7 +51,7 @@ impl ObjectView {
         // Most objects are one plain value.
         if let Some(only) = object.find_only_sibling()
             && !(only.tombstone || only.expiry.has_passed(self.now))
-            && let Some(shown) = to_reply_sibling(&only, None, self.has_expiry)
+            && let Some(shown) = to_reply_sibling(&only, None)
         {
             reply.push(shown);
             reply.finish(|into| self.write_context(&object, false, into));
@@ -63,7 +61,7 @@ impl ObjectView {
         for sibling in select_visible(&object, self.conflicts, self.now) {
             is_typed |= sibling.typed;
             let typed = if sibling.typed { self.encode_typed_value(&object)? } else { None };
-            if let Some(shown) = to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry) {
+            if let Some(shown) = to_reply_sibling(&sibling, typed.as_ref()) {
                 status = Status::Ok;
                 // The typed sibling comes first.
                 if is_typed
@@ -98,7 +96,7 @@ impl ObjectView {
         let is_typed = object.siblings().any(|sibling| sibling.typed);
         let typed = if is_typed { self.encode_typed_value(&object)? } else { None };
         let mut siblings = select_visible(&object, self.conflicts, self.now)
-            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_ref(), self.has_expiry))
+            .filter_map(|sibling| to_reply_sibling(&sibling, typed.as_ref()))
             .peekable();
         if siblings.peek().is_some() {
             let mut reply = writer.push_found(index);
@@ -142,7 +140,6 @@ pub(super) fn decode_object(stored: Option<&[u8]>) -> Result<ObjectRef<'_>, Obje
 fn to_reply_sibling<'a>(
     sibling: &SiblingRef<'a>,
     merged: Option<&'a MergedValue>,
-    has_expiry: bool,
 ) -> Option<ReplySibling<'a>> {
     let merged = if sibling.typed { Some(merged?) } else { None };
     let expiry = merged.and_then(|merged| merged.expiry).unwrap_or(sibling.expiry);
@@ -150,7 +147,7 @@ fn to_reply_sibling<'a>(
         hlc: sibling.hlc,
         tombstone: false,
         typed: sibling.typed,
-        expiry: if has_expiry { expiry } else { Expiry::NEVER },
+        expiry,
         value: merged.map_or(sibling.value, |merged| &merged.encoded),
     })
 }

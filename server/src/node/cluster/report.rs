@@ -14,7 +14,7 @@ use super::membership::Members;
 use super::peers::PeerLinks;
 use crate::node::counters::CoordinationCounters;
 use crate::node::monitor::{ClusterHealth, ClusterReport};
-use crate::node::{NodeEnv, ReplyAddress, legacy};
+use crate::node::{NodeEnv, ReplyAddress};
 
 impl<E: NodeEnv> Cluster<E> {
     /// The counters that STATS reports under `cluster.`.
@@ -67,10 +67,6 @@ impl<E: NodeEnv> Cluster<E> {
             table,
             missing: members.gossip().missing_nodes().to_vec(),
         };
-        if reply_to.tag.is_old_client {
-            let table = members.placement_table();
-            return legacy::send_topology(&state.env, reply_to, body, table);
-        }
         reply_to.send_placement(&state.env, members.epoch(), |into| body.write(into));
     }
 

@@ -34,8 +34,6 @@ pub struct RequestTag {
     pub(crate) is_translated: bool,
     /// That front end serves a Redis client.
     pub(crate) is_redis: bool,
-    /// A client of release 57a38a05 reads the reply.
-    pub(crate) is_old_client: bool,
     /// Identifies the key among the hot keys, if the request is in their sample.
     pub(crate) sample: Option<NonZeroU64>,
     pub(crate) key: KeyStart,

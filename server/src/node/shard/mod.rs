@@ -70,7 +70,6 @@ use coronet_net::front_end::view::NodeView;
 use coronet_ring::PartitionMapError;
 
 use crate::node::access::UserDirectory;
-use crate::node::legacy::ClientPolicy;
 use crate::node::{CoreMessage, CoreStats, NodeEnv};
 use connections::Connections;
 use context::Context;
@@ -142,11 +141,6 @@ impl<E: NodeEnv> Shard<E> {
     /// Serves only the users of `directory`. Call it before the first client connects.
     pub fn require_users(&self, directory: Box<dyn UserDirectory>) {
         self.inner.connections.require_users(directory);
-    }
-
-    /// Call it before the first client connects.
-    pub(crate) fn set_client_policy(&self, policy: ClientPolicy) {
-        self.inner.intake.set_client_policy(policy);
     }
 
     /// Whether new Redis connections refuse transactions on several keys.

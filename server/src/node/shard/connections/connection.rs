@@ -65,10 +65,6 @@ pub(in crate::node::shard) struct Connection {
     pub front_end: Option<Box<FrontEnd>>,
     /// HELLO was accepted.
     pub has_greeted: bool,
-    /// `legacy.client_exceptions` has the address of the client.
-    pub is_excepted_host: bool,
-    /// The client gets the replies of release 57a38a05.
-    pub is_old_client: bool,
     /// Its HELLO has asked for a last frame when the node stops.
     pub takes_dismissal: bool,
     pub has_ascending_ids: bool,
@@ -126,8 +122,6 @@ impl Connection {
             output: Vec::new(),
             front_end: None,
             has_greeted: false,
-            is_excepted_host: false,
-            is_old_client: false,
             takes_dismissal: false,
             has_ascending_ids: false,
             rests: RestState::default(),

@@ -126,7 +126,6 @@ impl<E: NodeEnv> Connections<E> {
             is_linearizable: header.flags.contains(RequestFlags::LINEARIZABLE),
             is_translated,
             is_redis: conn.is_redis(),
-            is_old_client: conn.is_old_client,
             sample,
             key: KeyStart::of(key),
             ..RequestTag::default()

@@ -317,8 +317,6 @@ impl<E: NodeEnv> Intake<E> {
             conn.is_closing = true;
             return;
         };
-        let policy = self.client_policy.borrow();
-        conn.is_old_client = policy.is_old_client(hello, conn.is_excepted_host);
         conn.has_ascending_ids = hello.features & Hello::ASCENDING_IDS != 0;
         conn.takes_dismissal = hello.features & Hello::DISMISSAL != 0;
         let body = HelloReply {
@@ -328,7 +326,7 @@ impl<E: NodeEnv> Intake<E> {
             epoch: reply.epoch,
             node_id: self.context.config().node_id,
             incarnation: self.context.config().incarnation,
-            features: policy.features() | HelloReply::LIFETIMES | HelloReply::CONDITIONS,
+            features: HelloReply::LIFETIMES | HelloReply::CONDITIONS,
             limits: Limits { max_reply: self.max_reply_bytes(), ..*self.context.wire_limits() },
             in_flight: u32::try_from(self.context.limits().max_in_flight).unwrap_or(u32::MAX),
             ports: vec![self.context.config().port; usize::from(self.context.config().cores)],

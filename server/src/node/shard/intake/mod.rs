@@ -26,7 +26,6 @@ use coronet_net::front_end::FrontEndProtocol;
 
 use crate::node::access::ClientOrigin;
 use crate::node::counters::{add, count};
-use crate::node::legacy::ClientPolicy;
 use crate::node::shard::connections::{Connection, Connections};
 use crate::node::shard::context::Context;
 use crate::node::shard::requests::Requests;
@@ -41,7 +40,6 @@ pub(super) struct Intake<E: NodeEnv> {
     connections: Rc<Connections<E>>,
     requests: Rc<Requests<E>>,
     startup: Rc<Startup<E>>,
-    client_policy: RefCell<ClientPolicy>,
     needs_atomic_transactions: Cell<bool>,
     flood: Flood,
     resp: RespClients<E>,
@@ -65,7 +63,6 @@ impl<E: NodeEnv> Intake<E> {
             connections: Rc::clone(connections),
             requests: Rc::clone(requests),
             startup: Rc::clone(startup),
-            client_policy: RefCell::default(),
             needs_atomic_transactions: Cell::new(false),
             flood: Flood::default(),
             resp: RespClients::new(context, connections),
@@ -78,14 +75,8 @@ impl<E: NodeEnv> Intake<E> {
         &self.resp
     }
 
-    pub fn set_client_policy(&self, policy: ClientPolicy) {
-        self.client_policy.replace(policy);
-    }
-
     pub fn identify_client(&self, conn: ConnId, origin: &dyn Fn() -> ClientOrigin) {
         let Some(mut conn) = self.connections.table().get(conn) else { return };
-        let find_host = || Some(origin().address?.ip());
-        conn.is_excepted_host = self.client_policy.borrow().is_excepted_host(find_host);
         self.connections.open_session(&mut conn, origin);
     }
 

@@ -100,7 +100,6 @@ impl<E: NodeEnv> Reads<E> {
             conflicts,
             now,
             is_redis: reply.to.tag.is_redis,
-            has_expiry: !reply.to.tag.is_old_client,
             has_peers: self.context.has_peers(),
         }
     }
