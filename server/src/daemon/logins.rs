@@ -19,8 +19,7 @@ const MAX_WAITING_CHECKS: usize = 4096;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct PasswordCheck {
-    /// One for each password of the user.
-    entries: Vec<Arc<User>>,
+    user: Arc<User>,
     password: Vec<u8>,
     client_ip: Option<IpAddr>,
     queued_at: Instant,
@@ -30,10 +29,10 @@ struct PasswordCheck {
 
 impl PasswordCheck {
     fn compute_verdict(&self) -> PasswordVerdict {
-        match check_digests(&self.entries, &self.password) {
+        match check_digests(&self.user, &self.password) {
             Some(verdict) => verdict,
             None if self.queued_at.elapsed() > QUEUE_TIMEOUT => PasswordVerdict::Busy,
-            None => check_hashes(&self.entries, &self.password),
+            None => check_hashes(&self.user, &self.password),
         }
     }
 
@@ -49,7 +48,7 @@ fn run_checks(arrivals: &Receiver<PasswordCheck>) {
     loop {
         let first = if waiting.is_empty() { arrivals.recv().ok() } else { None };
         for check in first.into_iter().chain(arrivals.try_iter().take(MAX_WAITING_CHECKS)) {
-            let source = (check.client_ip, check.entries.first().map(|user| user.name.clone()));
+            let source = (check.client_ip, check.user.name.clone());
             if let Some(evicted) = waiting.push(source, check) {
                 evicted.send_verdict(PasswordVerdict::Busy);
             }
@@ -97,25 +96,11 @@ impl UserDirectory for CoreDirectory {
         user: &Arc<User>,
         password: &[u8],
     ) -> Option<PasswordVerdict> {
-        self.check_passwords(conn, client_ip, std::slice::from_ref(user), password)
-    }
-
-    fn is_outdated(&self) -> bool {
-        self.thread.is_outdated.load(Ordering::Relaxed)
-    }
-
-    fn check_passwords(
-        &self,
-        conn: ConnId,
-        client_ip: Option<IpAddr>,
-        entries: &[Arc<User>],
-        password: &[u8],
-    ) -> Option<PasswordVerdict> {
-        if let Some(verdict) = check_digests(entries, password) {
+        if let Some(verdict) = check_digests(user, password) {
             return Some(verdict);
         }
         let check = PasswordCheck {
-            entries: entries.to_vec(),
+            user: Arc::clone(user),
             password: password.to_vec(),
             client_ip,
             queued_at: Instant::now(),
@@ -123,5 +108,9 @@ impl UserDirectory for CoreDirectory {
             reply_to: self.mailbox.clone(),
         };
         self.thread.checks.try_send(check).is_err().then_some(PasswordVerdict::Busy)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.thread.is_outdated.load(Ordering::Relaxed)
     }
 }

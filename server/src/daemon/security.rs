@@ -13,7 +13,7 @@ use super::logins::LoginThread;
 use super::requirements::read_stored_identity;
 use crate::config::Config;
 use crate::node::Shard;
-use crate::node::access::{NodeName, Users, find_entries, list_users};
+use crate::node::access::{NodeName, User, Users};
 use crate::rt::executor::available_cpus;
 use crate::rt::{RtEnv, RtError, TlsThread, log_line, spawn_helper};
 use crate::security::certificate::describe_expiry;
@@ -143,25 +143,29 @@ fn start_logins(path: PathBuf, cpus: &[usize]) -> Result<LoginThread, DaemonErro
 
 /// A password that stays valid needs no second run of Argon2.
 fn retain_digests(before: &Users, loaded: &mut Users) {
-    for user in loaded.values_mut() {
-        let known =
-            find_entries(before, &user.name).find(|it| it.password_hash == user.password_hash);
-        if let Some(digest) = known.map(|known| known.password_digest.clone()) {
-            Arc::make_mut(user).password_digest = digest;
+    for (name, user) in loaded {
+        let (Some(before), user) = (before.get(name), Arc::make_mut(user)) else { continue };
+        for password in user.password.iter_mut().chain(&mut user.old_password) {
+            if let Some(known) = before.passwords().find(|known| known.hash == password.hash) {
+                password.digest = known.digest.clone();
+            }
         }
     }
 }
 
+fn is_unchanged(before: &User, loaded: &User) -> bool {
+    let [old, new] = [before, loaded].map(|user| user.passwords().map(|it| &it.hash));
+    old.eq(new) && before.grants == loaded.grants
+}
+
 fn log_changed_users(before: &Users, loaded: &Users) {
-    for user in list_users(loaded) {
-        let describe =
-            |users| find_entries(users, &user.name).map(|it| (&it.password_hash, &it.grants));
-        if describe(before).ne(describe(loaded)) {
-            log_user_event("user-changed", &user.name);
+    for (name, user) in loaded {
+        if !before.get(name).is_some_and(|before| is_unchanged(before, user)) {
+            log_user_event("user-changed", name);
         }
     }
-    for user in list_users(before).filter(|user| !loaded.contains_key(&user.name)) {
-        log_user_event("user-removed", &user.name);
+    for name in before.keys().filter(|name| !loaded.contains_key(*name)) {
+        log_user_event("user-removed", name);
     }
 }
 

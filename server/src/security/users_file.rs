@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table};
 
 use super::password::is_valid_hash;
-use crate::node::access::{Grant, User, Users, list_users, to_old_key};
+use crate::node::access::{Grant, Password, User, Users};
 
 /// The longest common name of a certificate.
 const MAX_NAME_BYTES: usize = 64;
@@ -42,13 +42,9 @@ pub fn parse_users(text: &str) -> Result<Users, String> {
     }
     let mut users = Users::new();
     for (name, entry) in table {
-        let (user, old_hash) = parse_user(name.get_ref(), &entry).map_err(|(offset, cause)| {
+        let user = parse_user(name.get_ref(), &entry).map_err(|(offset, cause)| {
             locate(offset, &format!("user {:?}: {cause}", name.get_ref()))
         })?;
-        if old_hash.is_some() {
-            let old = User { password_hash: old_hash, ..user.clone() };
-            users.insert(to_old_key(&user.name), Arc::new(old));
-        }
         users.insert(user.name.clone(), Arc::new(user));
     }
     Ok(users)
@@ -67,21 +63,19 @@ fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-@".contains(&byte)
 }
 
-/// Also returns the hash of the old password.
-fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<(User, Option<String>), Mistake> {
+fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<User, Mistake> {
     let name = parse_name(name).map_err(|cause| blame(entry, cause))?;
     let mut user = User { name, ..User::default() };
-    let mut old_hash = None;
     let mut has_certificate = false;
     for (key, value) in entry.get_ref().as_table().ok_or_else(|| blame(entry, "must be a table"))? {
         let key: &str = key.get_ref();
         match (key, value.get_ref()) {
             ("certificate", DeValue::Boolean(is_set)) => has_certificate = *is_set,
             ("password", DeValue::String(hash)) if is_valid_hash(hash) => {
-                user.password_hash = Some(hash.to_string());
+                user.password = Some(Password::new(hash.to_string()));
             }
             ("old_password", DeValue::String(hash)) if is_valid_hash(hash) => {
-                old_hash = Some(hash.to_string());
+                user.old_password = Some(Password::new(hash.to_string()));
             }
             ("grants", DeValue::Array(grants)) => {
                 user.grants = grants.iter().map(parse_grant).collect::<Result<_, _>>()?;
@@ -95,13 +89,13 @@ fn parse_user(name: &str, entry: &Spanned<DeValue<'_>>) -> Result<(User, Option<
             }
         }
     }
-    if has_certificate == user.password_hash.is_some() {
+    if has_certificate == user.password.is_some() {
         return Err(blame(entry, "needs either a password or certificate = true"));
     }
-    if has_certificate && old_hash.is_some() {
+    if has_certificate && user.old_password.is_some() {
         return Err(blame(entry, "has an old_password but no password: remove it"));
     }
-    Ok((user, old_hash))
+    Ok(user)
 }
 
 fn parse_grant(value: &Spanned<DeValue<'_>>) -> Result<Grant, Mistake> {
@@ -116,16 +110,16 @@ fn blame(value: &Spanned<DeValue<'_>>, cause: impl ToString) -> Mistake {
 
 pub fn format_users(users: &Users) -> String {
     let mut table = Table::new();
-    for user in list_users(users) {
+    for user in users.values() {
         let grants: Vec<String> = user.grants.iter().map(Grant::to_string).collect();
         let mut entry = Table::new();
         entry.insert("grants".to_owned(), grants.into());
-        match &user.password_hash {
-            Some(hash) => entry.insert("password".to_owned(), hash.as_str().into()),
+        match &user.password {
+            Some(password) => entry.insert("password".to_owned(), password.hash.as_str().into()),
             None => entry.insert("certificate".to_owned(), true.into()),
         };
-        let old = users.get(&to_old_key(&user.name)).and_then(|old| old.password_hash.as_deref());
-        entry.extend(old.map(|hash| ("old_password".to_owned(), hash.into())));
+        let old = user.old_password.as_ref();
+        entry.extend(old.map(|old| ("old_password".to_owned(), old.hash.as_str().into())));
         table.insert(user.name.clone(), entry.into());
     }
     table.to_string()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use coronet_net::codec::MAX_CREDENTIAL_BYTES;
 use coronet_net::text::read_lines;
-use coronet_server::node::access::{Grant, User, Users, list_users, to_old_key};
+use coronet_server::node::access::{Grant, Password, User, Users};
 use coronet_server::security::password::hash_password;
 use coronet_server::security::users_file::{format_users, parse_name, read_users};
 
@@ -125,20 +125,17 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
             }
         }
         UserCommand::Passwd { name, keep_old, source } => {
-            if *keep_old {
-                keep_password(users, name)?;
-            } else {
-                users.remove(&to_old_key(name));
-            }
-            return set_password(find_user(users, name)?, source);
+            let user = find_user(users, name)?;
+            user.old_password = keep_old.then(|| take_password(user)).transpose()?;
+            return set_password(user, source);
         }
         UserCommand::Retire { name, new } => {
-            find_user(users, name)?;
-            let old = users.remove(&to_old_key(name)).ok_or_else(|| {
+            let user = find_user(users, name)?;
+            let old = user.old_password.take().ok_or_else(|| {
                 CliError::usage(format!("user {name} has no old password: see `coronet user ls`"))
             })?;
             if *new {
-                users.insert(name.clone(), old);
+                user.password = Some(old);
             }
         }
         UserCommand::Grant { name, grant } => {
@@ -157,7 +154,7 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
         }
         UserCommand::Rm { name } => {
             find_user(users, name)?;
-            users.retain(|_, user| user.name != *name);
+            users.remove(name);
             if users.is_empty() {
                 return Err(CliError::usage(
                     "nodes refuse a file without users: add another first",
@@ -165,7 +162,7 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
             }
         }
         UserCommand::Ls => {
-            return Ok(list_users(users).map(|user| format_user(users, user)).collect());
+            return Ok(users.values().map(|user| format_user(user)).collect());
         }
     }
     Ok(String::new())
@@ -173,27 +170,24 @@ fn apply_command(command: &UserCommand, users: &mut Users) -> Result<String, Cli
 
 fn find_user<'a>(users: &'a mut Users, name: &str) -> Result<&'a mut User, CliError> {
     let unknown = || CliError::usage(format!("there is no user {name}: see `coronet user ls`"));
-    users.get_mut(name).filter(|user| user.name == name).map(Arc::make_mut).ok_or_else(unknown)
+    users.get_mut(name).map(Arc::make_mut).ok_or_else(unknown)
 }
 
-fn keep_password(users: &mut Users, name: &str) -> Result<(), CliError> {
-    let old = find_user(users, name)?.clone();
-    if old.password_hash.is_none() {
-        return Err(CliError::usage(format!("user {name} has no password: omit --keep-old")));
-    }
-    if users.contains_key(&to_old_key(name)) {
+fn take_password(user: &mut User) -> Result<Password, CliError> {
+    let name = &user.name;
+    if user.old_password.is_some() {
         return Err(CliError::usage(format!(
             "user {name} has two passwords already: remove the old one with `coronet user retire \
              {name}`, or the new one with its option --new"
         )));
     }
-    users.insert(to_old_key(name), Arc::new(old));
-    Ok(())
+    let missing = || CliError::usage(format!("user {name} has no password: omit --keep-old"));
+    user.password.take().ok_or_else(missing)
 }
 
-fn format_user(users: &Users, user: &User) -> String {
-    let method = match user.password_hash {
-        Some(_) if users.contains_key(&to_old_key(&user.name)) => "2-passwords",
+fn format_user(user: &User) -> String {
+    let method = match user.password {
+        Some(_) if user.old_password.is_some() => "2-passwords",
         Some(_) => "password",
         None => "certificate",
     };
@@ -217,7 +211,7 @@ fn set_password(user: &mut User, source: &PasswordSource) -> Result<String, CliE
     let hash = hash_password(password.as_bytes()).map_err(|e| {
         CliError::new(Exit::Failed, format!("cannot hash the password: {e}; try again"))
     })?;
-    user.password_hash = Some(hash);
+    user.password = Some(Password::new(hash));
     Ok(if source.password_stdin { String::new() } else { password + "\n" })
 }
 

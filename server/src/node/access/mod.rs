@@ -23,8 +23,8 @@ pub use audit::RefusalLog;
 pub(crate) use audit::{describe_request, format_audit_line, is_audited};
 pub use grant::{Grant, GrantError, Right, Scope};
 pub use node_name::{Impersonation, NodeName};
-pub(crate) use passwords::{compute_digest, compute_fingerprint, find_entries};
-pub use passwords::{list_users, to_old_key};
+pub use passwords::Password;
+pub(crate) use passwords::compute_fingerprint;
 pub(crate) use sha256::compute_sha256;
 pub use user::{User, Users};
 
@@ -62,19 +62,6 @@ pub trait UserDirectory {
         user: &Arc<User>,
         password: &[u8],
     ) -> Option<PasswordVerdict>;
-
-    /// Like [`Self::check_password`], but accepts the password of any of a user's entries. The entry
-    /// that has matched then has the password's digest.
-    fn check_passwords(
-        &self,
-        conn: ConnId,
-        client_ip: Option<IpAddr>,
-        entries: &[Arc<User>],
-        password: &[u8],
-    ) -> Option<PasswordVerdict> {
-        let Some(newest) = entries.first() else { return Some(PasswordVerdict::Wrong) };
-        self.check_password(conn, client_ip, newest, password)
-    }
 
     /// Whether the users are those of an earlier file, because the present one cannot be used.
     fn is_outdated(&self) -> bool {

@@ -1,45 +1,45 @@
-//! The two passwords of a user while one replaces the other, and the fingerprint of all users.
-//!
-//! [`User`] has one password, so [`Users`] has a second entry with the same name and grants for the
-//! old one.
+//! The passwords of a user, and the fingerprint of all users.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
-use super::{User, Users, compute_sha256};
+use super::{Users, compute_sha256};
 
-/// The key in [`Users`] of the entry with the old password. No listed user has a colon in its name.
-pub fn to_old_key(name: &str) -> String {
-    format!("{name}:old")
+#[derive(Debug, Clone)]
+pub struct Password {
+    /// Argon2, in PHC format.
+    pub hash: String,
+    /// Fast digest of the password that has matched the hash. Later logins are compared with it.
+    pub(crate) digest: OnceLock<Vec<u8>>,
 }
 
-/// Each user once, with its newest password.
-pub fn list_users(users: &Users) -> impl Iterator<Item = &Arc<User>> {
-    users.iter().filter(|(key, user)| **key != to_old_key(&user.name)).map(|(_, user)| user)
-}
+impl Password {
+    pub fn new(hash: String) -> Self {
+        Password { hash, digest: OnceLock::new() }
+    }
 
-/// The entries of one user, that with the newest password first.
-pub(crate) fn find_entries<'a>(
-    users: &'a Users,
-    name: &'a str,
-) -> impl Iterator<Item = &'a Arc<User>> {
-    let old = std::iter::once_with(|| users.get(&to_old_key(name))).flatten();
-    users.get(name).into_iter().chain(old).filter(move |user| user.name == name)
-}
-
-/// Salted with the stored hash.
-pub(crate) fn compute_digest(hash: &str, password: &[u8]) -> Vec<u8> {
-    compute_sha256(&[hash.as_bytes(), password])
+    /// Salted with the stored hash.
+    pub(crate) fn compute_digest(&self, password: &[u8]) -> Vec<u8> {
+        compute_sha256(&[self.hash.as_bytes(), password])
+    }
 }
 
 /// Covers names, grants and salts. A new password has a new salt, so the hash itself can stay out,
 /// and no guess of a password can be tested against the result.
 pub(crate) fn compute_fingerprint(users: &Users) -> String {
+    // Nodes compare the result, so the order and the key of an old password are fixed.
+    let mut entries = BTreeMap::new();
+    for (name, user) in users {
+        entries.insert(name.clone(), (user, user.password.as_ref()));
+        entries.extend(
+            user.old_password.as_ref().map(|old| (format!("{name}:old"), (user, Some(old)))),
+        );
+    }
     let mut fields = Vec::new();
-    for (key, user) in users {
-        let salt = user.password_hash.as_deref().and_then(|hash| hash.rsplit('$').nth(1));
+    for (key, (user, password)) in entries {
+        let salt = password.and_then(|password| password.hash.rsplit('$').nth(1));
         let grants: BTreeSet<_> = user.grants.iter().map(ToString::to_string).collect();
-        fields.extend([key.clone(), salt.unwrap_or_default().to_owned(), grants.len().to_string()]);
+        fields.extend([key, salt.unwrap_or_default().to_owned(), grants.len().to_string()]);
         fields.extend(grants);
     }
     let digest = compute_sha256(&[fields.join("\0").as_bytes()]);

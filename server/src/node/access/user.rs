@@ -1,28 +1,33 @@
 //! A user, and the right that each request needs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, OperatorCommand, Request};
 use coronet_net::report::ReportKind;
 
 use super::grant::SCRIPT_RIGHT;
-use super::{Grant, NodeName, Right, Scope};
+use super::{Grant, NodeName, Password, Right, Scope};
 
-/// Keyed by user name. A user with two passwords has a second entry, `NAME:old`.
+/// Keyed by user name.
 pub type Users = BTreeMap<String, Arc<User>>;
 
 #[derive(Debug, Clone, Default)]
 pub struct User {
     pub name: String,
-    /// Argon2, in PHC format. `None`: the user logs in with a certificate.
-    pub password_hash: Option<String>,
+    /// `None`: the user logs in with a certificate.
+    pub password: Option<Password>,
+    /// Works, too, while `password` replaces it.
+    pub old_password: Option<Password>,
     pub grants: Vec<Grant>,
-    /// Fast digest of the password that has matched the hash. Later logins are compared with it.
-    pub password_digest: OnceLock<Vec<u8>>,
 }
 
 impl User {
+    /// The newest first.
+    pub(crate) fn passwords(&self) -> impl Iterator<Item = &Password> {
+        self.password.iter().chain(&self.old_password)
+    }
+
     /// The user as which a joining node connects. No listed user has a colon in its name.
     pub fn for_node(name: &NodeName) -> Self {
         let grants = vec![Grant::unlimited(Right::Monitor)];

@@ -15,7 +15,7 @@ use super::known_users::KnownUsers;
 use super::table::ConnectionTable;
 use crate::node::access::{
     ClientOrigin, PasswordVerdict, Principal, RefusalLog, Scope, User, UserDirectory,
-    compute_digest, describe_request, format_audit_line, is_audited,
+    describe_request, format_audit_line, is_audited,
 };
 use crate::node::monitor::UsersReport;
 use crate::node::shard::error::RequestError;
@@ -31,6 +31,8 @@ const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 pub(in crate::node::shard) struct ClientSession {
     origin: ClientOrigin,
     user: Option<Arc<User>>,
+    /// Of the password of the login, with whose removal the session ends.
+    password_hash: Option<String>,
     /// Set until the client logs in, checks health, or has a refusal in the audit log.
     is_unexplained: Cell<bool>,
 }
@@ -44,12 +46,16 @@ impl ClientSession {
         self.user.as_deref()
     }
 
+    pub(super) fn password_hash(&self) -> Option<&str> {
+        self.password_hash.as_deref()
+    }
+
     pub fn can_read_stats(&self) -> bool {
         self.user.as_ref().is_some_and(|it| it.check_request(Scope::Node, &Request::Stats).is_ok())
     }
 
     fn has_certificate_user(&self) -> bool {
-        self.user.as_ref().is_some_and(|user| user.password_hash.is_none())
+        self.user.as_ref().is_some_and(|user| user.password.is_none())
     }
 }
 
@@ -60,9 +66,9 @@ pub(super) struct PendingLogin {
     /// The reply if the login succeeds.
     welcome: Vec<u8>,
     user_name: String,
-    /// The entries of the user that the password is compared with, the newest first.
-    entries: Vec<Arc<User>>,
-    /// The digest that the old entry has if the password is the old one.
+    /// Its passwords are those that the login is compared with.
+    user: Option<Arc<User>>,
+    /// The digest that the old password has if the login uses it.
     old_digest: Option<Vec<u8>>,
     /// `None` while the password is hashed.
     failure: Option<RequestError>,
@@ -72,8 +78,10 @@ pub(super) struct PendingLogin {
 impl PendingLogin {
     /// The hash that a correct password has matched.
     fn find_matched_hash(&self) -> Option<&str> {
-        let is_old = |old: &&Arc<User>| old.password_digest.get() == self.old_digest.as_ref();
-        self.entries.get(1).filter(is_old).or(self.entries.first())?.password_hash.as_deref()
+        let user = self.user.as_ref()?;
+        let old =
+            user.old_password.as_ref().filter(|old| old.digest.get() == self.old_digest.as_ref());
+        Some(&old.or(user.password.as_ref())?.hash)
     }
 }
 
@@ -113,7 +121,8 @@ impl<E: NodeEnv> AccessControl<E> {
         }
         let unknown = origin.principal.clone().filter(|_| user.is_none());
         let is_unexplained = Cell::new(user.is_none());
-        conn.session = Some(Box::new(ClientSession { origin, user, is_unexplained }));
+        conn.session =
+            Some(Box::new(ClientSession { origin, user, password_hash: None, is_unexplained }));
         if let Some(Principal::User(name)) = unknown {
             self.log_failed_login(conn, &name, "the certificate names no such user");
         }
@@ -150,17 +159,22 @@ impl<E: NodeEnv> AccessControl<E> {
                 return reply.write_error(&error, &mut conn.output);
             }
         };
-        let entries = self.users.borrow().list_entries(credentials.user);
+        let user = self.users.borrow().get(credentials.user);
         let ip = conn.session.as_ref().and_then(|session| Some(session.origin.address?.ip()));
-        let verdict =
-            self.directory.check_passwords(reply.conn(), ip, &entries, credentials.password);
-        let old_hash = entries.get(1).and_then(|old| old.password_hash.as_deref());
+        let verdict = match &user {
+            Some(user) => {
+                self.directory.check_password(reply.conn(), ip, user, credentials.password)
+            }
+            None => Some(PasswordVerdict::Wrong),
+        };
+        let old = user.as_ref().and_then(|user| user.old_password.as_ref());
+        let old_digest = old.map(|old| old.compute_digest(credentials.password));
         conn.pending_login = Some(Box::new(PendingLogin {
             reply: reply.clone(),
             welcome,
             user_name: credentials.user.to_owned(),
-            old_digest: old_hash.map(|hash| compute_digest(hash, credentials.password)),
-            entries,
+            old_digest,
+            user,
             failure: None,
             fails_at: self.env.now().after(FAILED_LOGIN_DELAY),
         }));
@@ -186,10 +200,12 @@ impl<E: NodeEnv> AccessControl<E> {
     fn finish_login(&self, conn: &mut Connection, verdict: PasswordVerdict) {
         let Some(mut login) = conn.pending_login.take() else { return };
         // The users may have changed while the password was hashed.
-        let user = self.users.borrow().find_user(&login.user_name, login.find_matched_hash());
+        let hash = login.find_matched_hash();
+        let user = self.users.borrow().find_user(&login.user_name, hash);
         let error = match (verdict, user, &mut conn.session) {
             (PasswordVerdict::Correct, Some(user), Some(session)) => {
-                self.users.borrow_mut().record_login(&user, self.env.now());
+                self.users.borrow_mut().record_login(&user.name, hash, self.env.now());
+                session.password_hash = hash.map(String::from);
                 session.user = Some(user);
                 session.is_unexplained.set(false);
                 return conn.accept_hello(&login.welcome);
@@ -334,7 +350,7 @@ impl<E: NodeEnv> AccessControl<E> {
         if matches!(session.origin.principal, Some(Principal::Node(_))) {
             return;
         }
-        session.user = self.users.borrow().find_user(&user.name, user.password_hash.as_deref());
+        session.user = self.users.borrow().find_user(&user.name, session.password_hash());
         if session.is_anonymous() {
             conn.is_closing = true;
             connections.mark_dirty(conn, id);

@@ -7,7 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::report::{PasswordUse, UsersStatus};
 
 use super::table::ConnectionTable;
-use crate::node::access::{User, Users, compute_fingerprint, find_entries, list_users};
+use crate::node::access::{User, Users, compute_fingerprint};
 
 #[derive(Default)]
 pub(super) struct KnownUsers {
@@ -19,7 +19,7 @@ pub(super) struct KnownUsers {
 }
 
 struct OldPassword {
-    hash: Option<String>,
+    hash: String,
     last_login: Option<Nanos>,
 }
 
@@ -29,10 +29,10 @@ impl KnownUsers {
         if Arc::ptr_eq(&users, &self.users) {
             return false;
         }
-        let entries = list_users(&users).filter_map(|user| find_entries(&users, &user.name).nth(1));
-        let old_passwords = entries.map(|old| {
-            let last_login = self.find_old_password(old).and_then(|known| known.last_login);
-            (old.name.clone(), OldPassword { hash: old.password_hash.clone(), last_login })
+        let old_passwords = users.iter().filter_map(|(name, user)| {
+            let hash = user.old_password.as_ref()?.hash.clone();
+            let last_login = self.find_old_password(name, &hash).and_then(|known| known.last_login);
+            Some((name.clone(), OldPassword { hash, last_login }))
         });
         self.old_passwords = old_passwords.collect();
         self.fingerprint = compute_fingerprint(&users);
@@ -44,22 +44,25 @@ impl KnownUsers {
         self.adopted_at
     }
 
-    pub(super) fn list_entries(&self, name: &str) -> Vec<Arc<User>> {
-        find_entries(&self.users, name).cloned().collect()
+    pub(super) fn get(&self, name: &str) -> Option<Arc<User>> {
+        self.users.get(name).cloned()
     }
 
     /// The user, if it still logs in with this hash; with `None`, by certificate.
     pub(super) fn find_user(&self, name: &str, hash: Option<&str>) -> Option<Arc<User>> {
-        find_entries(&self.users, name).find(|user| user.password_hash.as_deref() == hash).cloned()
+        self.get(name).filter(|user| match hash {
+            Some(hash) => user.passwords().any(|password| password.hash == hash),
+            None => user.password.is_none(),
+        })
     }
 
-    fn find_old_password(&self, entry: &User) -> Option<&OldPassword> {
-        self.old_passwords.get(&entry.name).filter(|old| old.hash == entry.password_hash)
+    fn find_old_password(&self, name: &str, hash: &str) -> Option<&OldPassword> {
+        self.old_passwords.get(name).filter(|old| old.hash == hash)
     }
 
-    pub(super) fn record_login(&mut self, entry: &User, now: Nanos) {
-        if let Some(old) = self.old_passwords.get_mut(&entry.name)
-            && old.hash == entry.password_hash
+    pub(super) fn record_login(&mut self, name: &str, hash: Option<&str>, now: Nanos) {
+        if let Some(old) = self.old_passwords.get_mut(name)
+            && hash == Some(&old.hash)
         {
             old.last_login = Some(now);
         }
@@ -73,8 +76,9 @@ impl KnownUsers {
         }
         if !old_passwords.is_empty() {
             connections.for_each(|_, conn| {
-                if let Some(user) = conn.session.as_ref().and_then(|session| session.user())
-                    && self.find_old_password(user).is_some()
+                if let Some(session) = &conn.session
+                    && let Some((user, hash)) = session.user().zip(session.password_hash())
+                    && self.find_old_password(&user.name, hash).is_some()
                     && let Some(usage) = old_passwords.get_mut(&user.name)
                 {
                     usage.connections += 1;
