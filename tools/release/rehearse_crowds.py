@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 
-from rehearse_upgrade import Node, require, wait_until
+from rehearse_upgrade import OLD_VERSION, Node, require, start_old_cluster, wait_for_version, wait_until
 
 CLIENTS = 24
 RESP_OFFSET = 3
@@ -92,13 +92,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     ports = [port, port + 10, port + 20]
     founders = f"initial_nodes = {json.dumps([f'127.0.0.1:{it + 1}' for it in ports])}"
     nodes = [Node(work, cleanup, it, f'{founders}\nlisten.resp = "127.0.0.1:{it + RESP_OFFSET}"') for it in ports]
-    for node in nodes:
-        node.start(old)
-
-    def have_newest_version() -> bool:
-        return all((versions := node.read_versions(new)) and versions[0] == versions[1] for node in nodes)
-
-    wait_until("the old release uses its newest version", have_newest_version)
+    start_old_cluster(nodes, old)
     call(nodes[0], "SADD set " + " ".join(f"member{number}" for number in range(SET_MEMBERS)))
     crowd = Crowd(nodes)
     cleanup.callback(crowd.stop)
@@ -107,9 +101,10 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
         node.restart(new)
         wait_until(f"{node.address} runs {new}", lambda: all(it.read_status(new) for it in nodes))
         crowd.wait_for_progress("mixed releases")
+    newest = wait_for_version(OLD_VERSION, nodes, new)
     raised = nodes[0].call(new, "cluster upgrade --yes")
     require(raised.returncode == 0, f"the raise: {raised}")
-    wait_until("all nodes use the newest version", have_newest_version)
+    wait_for_version(newest, nodes, new)
     for _ in range(3):
         crowd.wait_for_progress("the new version")
     crowd.stop()
@@ -121,8 +116,8 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", type=Path, help="directory with the earlier coronet and coronetd")
-    parser.add_argument("new", type=Path, help="directory with the later ones")
+    parser.add_argument("old", type=Path, help="directory with coronet and coronetd of the previous release")
+    parser.add_argument("new", type=Path, help="directory with the new ones")
     parser.add_argument("--port", type=int, default=14700, help="first of 30 ports")
     args = parser.parse_args()
     with ExitStack() as cleanup:

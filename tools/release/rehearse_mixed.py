@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 # This import also puts the client library on the path.
-from rehearse_upgrade import Node, require, wait_until
+from rehearse_upgrade import Node, require, start_old_cluster, wait_until
 
 # isort: split
 import coronet
@@ -94,9 +94,8 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     def wait_for(members: list[Node]) -> None:
         wait_until(f"{len(members)} nodes serve", lambda: all(node.read_status(new) for node in members))
 
-    for node, release in zip(nodes[:3], programs, strict=False):
-        node.start(release)
-    wait_until("cluster version 2 or later", lambda: (first.read_versions(new) or (0, 0))[0] >= 2)
+    start_old_cluster(nodes[:3], old)
+    nodes[2].restart(programs[2])
     wait_for(nodes[:3])
     for node in nodes[:3]:
         tickets.add_client(node)
@@ -135,8 +134,8 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", type=Path, help="directory with the earlier coronet and coronetd")
-    parser.add_argument("new", type=Path, help="directory with the later ones")
+    parser.add_argument("old", type=Path, help="directory with coronet and coronetd of the previous release")
+    parser.add_argument("new", type=Path, help="directory with the new ones")
     parser.add_argument("--port", type=int, default=14700, help="first of 50 ports")
     args = parser.parse_args()
     with ExitStack() as cleanup:

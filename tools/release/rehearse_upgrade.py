@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Upgrades a cluster of an earlier release node by node, under load, on loopback.
+"""Upgrades a cluster of the previous release node by node, under load, on loopback.
 
 One node goes back and forward again. If the later programs support a higher cluster version, it is
 raised, and the earlier release must then neither start on a member nor join; otherwise it must do
@@ -9,7 +9,6 @@ request fails, and every acknowledged write is in both regions.
 
 import argparse
 import json
-import operator
 import os
 import subprocess
 import sys
@@ -25,6 +24,8 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "net" / "python"))
 import coronet
 
+OLD_VERSION = 3
+"""The cluster version of the previous release, d0825069."""
 WAIT_SECONDS = 90
 CLIENTS = 4
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("CORONET_")}
@@ -97,6 +98,26 @@ class Node:
         return None if None in supported else (status["cluster_version"], max(supported))
 
 
+def wait_for_version(version: int, nodes: list[Node], programs: Path) -> int:
+    """Returns the highest version that any node supports."""
+    seen: set[tuple[int, int] | None] = set()
+
+    def is_agreed() -> bool:
+        seen.clear()
+        seen.update(node.read_versions(programs) for node in nodes)
+        return len(seen) == 1 and all(versions and versions[0] == version for versions in seen)
+
+    wait_until(f"{len(nodes)} nodes use cluster version {version}", is_agreed)
+    return next(filter(None, seen))[1]
+
+
+def start_old_cluster(nodes: list[Node], old: Path) -> None:
+    for node in nodes:
+        node.start(old)
+    supported = wait_for_version(OLD_VERSION, nodes, old)
+    require(supported == OLD_VERSION, f"{old} supports cluster version {supported}: update OLD_VERSION")
+
+
 class Load:
     """Clients with default settings that write, read back and count."""
 
@@ -147,9 +168,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     def start_region(ports: list[int]) -> list[Node]:
         peers = json.dumps([f"127.0.0.1:{port + 1}" for port in ports])
         nodes = [Node(work, cleanup, port, f"initial_nodes = {peers}") for port in ports]
-        for node in nodes:
-            node.start(old)
-        wait_until("a region serves", lambda: all(node.read_status(old) for node in nodes))
+        start_old_cluster(nodes, old)
         return nodes
 
     east, (west,) = start_region([port, port + 10, port + 20]), start_region([port + 30])
@@ -165,29 +184,15 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
         wait_until(f"{node.address} runs {programs}", lambda: all(n.read_status(new) for n in east))
         load.wait_for_writes()
 
-    def wait_for_versions(what: str, nodes: list[Node], is_expected: Callable[[int, int], bool]) -> tuple[int, int]:
-        seen: set[tuple[int, int] | None] = set()
-
-        def is_agreed() -> bool:
-            seen.clear()
-            seen.update(node.read_versions(new) for node in nodes)
-            return len(seen) == 1 and all(versions and is_expected(*versions) for versions in seen)
-
-        wait_until(what, is_agreed)
-        return next(filter(None, seen))
-
-    # A new cluster raises its version by itself, some seconds after it begins to serve.
-    version, _ = wait_for_versions("the old release uses its newest version", east, operator.eq)
-    wait_for_versions("so does the other region", [west], operator.eq)
     pair(first, addresses, west.address)
     pair(west, west.address, addresses)
     load = Load(addresses)
     cleanup.callback(load.stop)
     load.wait_for_writes()
     install(first, new)
-    _, newest = wait_for_versions("it reports its versions", [first], lambda used, _: used == version)
-    has_raise = newest > version
-    print(f"cluster version {version}: {f'a raise to {newest}' if has_raise else 'no raise'} follows")
+    newest = wait_for_version(OLD_VERSION, [first], new)
+    has_raise = newest > OLD_VERSION
+    print(f"a raise to version {newest} follows" if has_raise else "no raise follows")
     install(second, new)
     print(third.call(new, "status").stdout, end="")
     early = first.call(new, "cluster upgrade --yes")
@@ -198,11 +203,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     install(first, new)
     raised = second.call(new, "cluster upgrade --yes")
     require(raised.returncode == 0, f"the raise: {raised}")
-
-    def wait_for_newest(what: str, nodes: list[Node]) -> None:
-        wait_for_versions(what, nodes, lambda used, _: used == newest)
-
-    wait_for_newest(f"all nodes use version {newest}", east)
+    wait_for_version(newest, east, new)
     load.wait_for_writes()
     if has_raise:
         third.restart(old)
@@ -217,7 +218,7 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
     if has_raise:
         wait_until("the old release cannot join", lambda: "upgrade" in joiner.read_log())
         joiner.restart(new)
-    wait_for_newest(f"the {'new' if has_raise else 'old'} release joins", [joiner, *east])
+    wait_for_version(newest, [joiner, *east], new)
     moved = first.call(old, "cluster commit --wait")
     require(moved.returncode == 0, f"a change by the old coronet: {moved}")
     load.wait_for_writes()
@@ -231,8 +232,8 @@ def rehearse(old: Path, new: Path, port: int, cleanup: ExitStack) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", type=Path, help="directory with the earlier coronet and coronetd")
-    parser.add_argument("new", type=Path, help="directory with the later ones")
+    parser.add_argument("old", type=Path, help="directory with coronet and coronetd of the previous release")
+    parser.add_argument("new", type=Path, help="directory with the new ones")
     parser.add_argument("--port", type=int, default=14700, help="first of 50 ports")
     args = parser.parse_args()
     with ExitStack() as cleanup:
