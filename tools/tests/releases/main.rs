@@ -1,5 +1,5 @@
-//! What earlier releases rely on: their frozen samples and programs, and the fixed bytes of public
-//! formats.
+//! What users of a release rely on: its stored samples, the code of the manual, and the fixed bytes
+//! of public formats.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // helpers of tests
 
 #[path = "../support/cluster.rs"]
@@ -38,6 +38,12 @@ fn run_python(args: &[&str]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&report));
 }
 
+fn run_on_programs(script: &str, args: &[&str]) {
+    let coronetd = std::path::absolute(support::locate_coronetd()).unwrap();
+    let command = [script, env!("CARGO_BIN_EXE_coronet"), coronetd.to_str().unwrap()];
+    run_python(&[&command[..], args].concat());
+}
+
 #[test]
 fn samples_are_unedited() {
     run_python(&["checksums.py", "check"]);
@@ -45,6 +51,19 @@ fn samples_are_unedited() {
 
 #[test]
 fn samples_hold_with_todays_programs() {
-    let coronetd = std::path::absolute(support::locate_coronetd()).unwrap();
-    run_python(&["check.py", env!("CARGO_BIN_EXE_coronet"), coronetd.to_str().unwrap()]);
+    run_on_programs("check.py", &[]);
+}
+
+#[test]
+#[ignore = "takes over a minute"]
+fn samples_hold_after_crashes_during_the_raise() {
+    run_on_programs("check_raise.py", &[]);
+}
+
+#[test]
+fn code_of_the_manual_runs_as_shown() {
+    // Cargo puts a test program beside the libraries.
+    let program = std::env::current_exe().unwrap();
+    let libraries = program.parent().unwrap().to_str().unwrap();
+    run_on_programs("../tests/releases/manual/run.py", &[libraries]);
 }
