@@ -61,6 +61,31 @@ fn durations_have_any_case_and_unclear_or_huge_ones_are_refused() {
 }
 
 #[test]
+fn sizes_and_times_of_the_manual_are_read_and_written_back() {
+    for (text, bytes) in [
+        ("7", 7),
+        ("4096", 4096),
+        ("64 MiB", 64 << 20),
+        ("1.5 GiB", 3 << 29),
+        ("512Mi", 512 << 20),
+        ("256mb", 256_000_000),
+        ("64 MB", 64_000_000),
+        ("2K", 2048),
+        ("1t", 1 << 40),
+        ("1TB", 1_000_000_000_000),
+    ] {
+        assert_eq!([parse_size(text), parse_size(&format_size_setting(bytes))], [Some(bytes); 2]);
+    }
+    assert_eq!(["99999999999 GiB", "1.024", "1,5 kb", "MiB", ""].map(parse_size), [None; 5]);
+    for (text, millis) in
+        [("0", 0), ("50 ms", 50), ("5min", 300_000), ("1h 30m", 5_400_000), ("2 days", 172_800_000)]
+    {
+        let time = Some(std::time::Duration::from_millis(millis));
+        assert_eq!([text, &format_millis_setting(millis)].map(parse_duration), [time; 2]);
+    }
+}
+
+#[test]
 fn zones_apply_in_every_spelling() {
     let parse = |time: &str| parse_time(&format!("1970-01-02{time}")).map(|it| it.as_secs());
     for time in

@@ -3,6 +3,8 @@
 use std::io::{self, BufRead};
 use std::path::Path;
 
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
+
 /// Reads a file with [`decode_text`].
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode_text(&std::fs::read(path)?)
@@ -22,7 +24,7 @@ pub fn read_lines(mut input: impl BufRead) -> impl Iterator<Item = io::Result<St
         if decoded.len() == 0 {
             let mut bytes = Vec::new();
             input.read_until(b'\n', &mut bytes)?;
-            if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = bytes[..] {
+            if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
                 input.read_to_end(&mut bytes)?;
             }
             let text = decode(&bytes).map_err(|line| refuse_line(lines_read + line))?;
@@ -53,27 +55,18 @@ pub fn explain_syntax_error(text: &str, offset: usize, message: &str) -> String 
 
 /// The error is the number of the invalid line.
 fn decode(bytes: &[u8]) -> Result<String, usize> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest)
-            .map_err(|error| find_line_number(rest, error.valid_up_to()))?
-            .to_owned(),
-    };
+    // A byte order mark overrides the encoding.
+    let mut decoder = UTF_8.new_decoder();
+    let room = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(room.unwrap_or(0));
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
     // UTF-32, and UTF-16 without a mark, pass as text that is full of NUL.
-    if let Some(offset) = text.find('\0') {
+    if let Some(offset) =
+        text.find('\0').or((result != DecoderResult::InputEmpty).then_some(text.len()))
+    {
         return Err(find_line_number(&text, offset));
     }
     Ok(text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n"))
-}
-
-fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, usize> {
-    let (pairs, rest) = bytes.as_chunks();
-    let mut text = String::new();
-    for character in char::decode_utf16(pairs.iter().copied().map(to_unit)) {
-        text.push(character.map_err(|_| find_line_number(&text, text.len()))?);
-    }
-    if rest.is_empty() { Ok(text) } else { Err(find_line_number(&text, text.len())) }
 }
 
 fn refuse_line(line: usize) -> io::Error {

@@ -1,4 +1,6 @@
-//! Shows the bytes of users legibly, without letting them act on a terminal.
+//! Shows the bytes of users legibly, without letting them act on a terminal or a page.
+
+use std::borrow::Cow;
 
 /// One line, distinct for distinct bytes: like `escape_ascii`, but printable UTF-8 stays as it is.
 pub fn escape_bytes(bytes: &[u8]) -> String {
@@ -45,6 +47,19 @@ pub fn escape_controls(output: &[u8]) -> String {
 /// Line ends and tabs count; bytes that are not UTF-8 do not.
 pub fn has_controls(bytes: &[u8]) -> bool {
     bytes.utf8_chunks().any(|chunk| chunk.valid().contains(is_control))
+}
+
+/// For the text of an element, or an attribute in double quotes.
+pub fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// Reads `%XX` as a byte. `None` for a `%` without two hex digits, which has no clear meaning.
+pub fn decode_percent(text: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let decoded = Cow::from(percent_encoding::percent_decode(text));
+    // The library leaves such a `%` as it is; each other one saves two bytes.
+    let escapes = text.iter().filter(|byte| **byte == b'%').count();
+    (decoded.len() + 2 * escapes == text.len()).then_some(decoded)
 }
 
 fn push_escaped(text: &mut String, bytes: &[u8]) {

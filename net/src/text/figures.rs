@@ -1,4 +1,4 @@
-//! Counts and sizes in messages.
+//! Numbers with their nouns and units.
 
 /// `1 key`, `2 keys`, `3 entries`. `noun` is a singular with a regular plural.
 pub fn format_count(count: impl std::fmt::Display, noun: &str) -> String {
@@ -11,11 +11,9 @@ pub fn format_count(count: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
-/// `512 B`, `64 KiB`, `70.10 GiB`. A size without decimals is exact.
-pub fn format_bytes(bytes: u64) -> String {
-    let power = bytes.max(1).ilog2() / 10;
-    let name = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize];
-    let unit = 1024_u64.pow(power);
-    let decimals = if bytes.is_multiple_of(unit) { 0 } else { 2 };
-    format!("{:.decimals$} {name}", bytes as f64 / unit as f64)
+/// Uses the last of `multiples` that divides `amount`, or else `unit`.
+pub(super) fn format_exactly(amount: u64, unit: &str, multiples: &[(&str, u64)]) -> String {
+    let found = multiples.iter().copied().rfind(|(_, factor)| amount.is_multiple_of(*factor));
+    let (name, factor) = found.unwrap_or((unit, 1));
+    format!("{}{name}", amount / factor)
 }

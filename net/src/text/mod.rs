@@ -7,10 +7,16 @@
 mod decode;
 mod escape;
 mod figures;
+mod size;
 mod time;
 
 pub use decode::{decode_text, explain_syntax_error, find_line_number, read_lines, read_text};
-pub use escape::has_controls;
-pub use escape::{escape_bytes, escape_controls, escape_start};
-pub use figures::{format_bytes, format_count};
-pub use time::{parse_duration, parse_lifetime, parse_seconds, parse_time};
+pub use escape::{
+    decode_percent, escape_bytes, escape_controls, escape_html, escape_start, has_controls,
+};
+pub use figures::format_count;
+pub use size::{format_bytes, format_size_setting, parse_size};
+pub use time::{
+    format_duration, format_millis_setting, parse_duration, parse_lifetime, parse_seconds,
+    parse_time,
+};

@@ -1,6 +1,8 @@
-//! Reads the durations and times that people write, in settings, arguments, headers and files.
+//! Durations and times in settings, arguments, headers, files and messages.
 
 use std::time::{Duration, UNIX_EPOCH};
+
+use super::figures::format_exactly;
 
 /// Converts text such as `50 ms`, `1.5h`, `1H 30m` or `2 days`. Only 0 needs no unit.
 pub fn parse_duration(text: &str) -> Option<Duration> {
@@ -35,6 +37,24 @@ pub fn parse_lifetime(text: &str) -> Option<Duration> {
     let text = text.trim();
     let seconds = text.strip_suffix(".0").unwrap_or(text).parse().ok();
     seconds.map(Duration::from_secs).or_else(|| parse_duration(text))
+}
+
+/// `45 s`, `4 min 05 s`, `2 h 30 min`: for messages, so rounded down.
+pub fn format_duration(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..60 => format!("{seconds} s"),
+        seconds @ ..3600 => format!("{} min {:02} s", seconds / 60, seconds % 60),
+        seconds => format!("{} h {:02} min", seconds / 3600, seconds / 60 % 60),
+    }
+}
+
+/// `1500ms`, `90m`, `7d`: for settings, so never rounded.
+pub fn format_millis_setting(millis: u64) -> String {
+    format_exactly(
+        millis,
+        "ms",
+        &[("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)],
+    )
 }
 
 fn parse_term(text: &str) -> Option<Duration> {

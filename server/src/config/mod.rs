@@ -36,7 +36,7 @@ pub use peer_address::PeerAddress;
 pub use resources::Resources;
 pub use resp::RespConfig;
 pub use security::SecuritySettings;
-pub use value::{ControlCores, DataCores, parse_duration, parse_listen_address, parse_size};
+pub use value::{ControlCores, DataCores, parse_listen_address};
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

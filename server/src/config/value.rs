@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use coronet_net::text::{parse_duration, parse_size};
 use toml::Value;
 
 use crate::node::MAX_CONTROL_CORES;
@@ -74,29 +75,6 @@ pub(super) fn read_size(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// Converts text such as `512`, `1.5 GiB` or `256mb` to bytes, rounded down. `KB` to `TB` are powers
-/// of 1000, the other units powers of 1024, in upper or lower case.
-pub fn parse_size(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let factor = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" | "bytes" if fraction.is_empty() => 1,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        "kib" | "ki" | "k" => 1 << 10,
-        "mib" | "mi" | "m" => 1 << 20,
-        "gib" | "gi" | "g" => 1 << 30,
-        "tib" | "ti" | "t" => 1_u128 << 40,
-        _ => return None,
-    };
-    let scaled = [whole, fraction].concat().parse::<u128>().ok()?.checked_mul(factor)?;
-    (scaled / 10_u128.checked_pow(fraction.len().try_into().ok()?)?).try_into().ok()
-}
-
 /// A bare port and `localhost` mean 127.0.0.1. Other names are refused, so that no resolver decides
 /// who can reach a node.
 pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
@@ -118,11 +96,6 @@ pub(super) fn read_duration(value: &Value) -> Result<Duration, String> {
         Value::String(text) => parse_duration(text).ok_or_else(expected),
         _ => Err(expected()),
     }
-}
-
-/// Converts text such as `50 ms`, `1.5h`, `1h 30m` or `2 days`. Only 0 needs no unit.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    coronet_net::text::parse_duration(text)
 }
 
 pub(super) fn read_count(value: &Value, low: u64, high: u64) -> Result<u64, String> {
@@ -234,17 +207,6 @@ pub(super) fn read_control_cores(value: &Value) -> Result<ControlCores, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_and_durations_read_with_units_and_refuse_overflow() {
-        assert_eq!(parse_size("64 MiB"), Some(64 << 20));
-        assert_eq!(parse_size("7"), Some(7));
-        assert_eq!(parse_size("99999999999 GiB"), None);
-        assert_eq!(parse_size("64 MB"), Some(64_000_000));
-        assert_eq!(parse_duration("50 ms"), Some(Duration::from_millis(50)));
-        assert_eq!(parse_duration("5min"), Some(Duration::from_secs(300)));
-        assert_eq!(parse_duration("5"), None);
-    }
 
     #[test]
     fn control_core_cpu_is_not_a_data_core() {

@@ -4,6 +4,7 @@ use std::fmt::{self, Write};
 use std::time::{Duration, Instant};
 
 use coronet_net::report::WriteAmplification;
+use coronet_net::text::format_duration;
 use coronet_server::node::amplification::Usage;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,6 @@ use super::sampler::Window;
 use super::series::Sample;
 use super::settling::{Reading, Settling, TreeChange, WalGrowth};
 use super::workload::Workload;
-use crate::common::format_time;
 
 const MAX_SERIES_POINTS: usize = 200;
 /// Until then, the nodes' estimate of the live bytes may be from before the end of the fill.
@@ -102,7 +102,7 @@ impl Amplification {
     }
 
     pub fn describe_window(&self) -> String {
-        let time = format_time(Duration::from_secs_f64(self.seconds));
+        let time = format_duration(Duration::from_secs_f64(self.seconds));
         format!("settled over {time} and {:.1} times the data", self.turnover)
     }
 }
@@ -168,7 +168,7 @@ impl<'a> Meter<'a> {
         let state = match Duration::try_from_secs_f64(
             self.started.elapsed().as_secs_f64() * (1.0 / turnover - 1.0),
         ) {
-            Ok(left) => format!("about {} left", format_time(left)),
+            Ok(left) => format!("about {} left", format_duration(left)),
             Err(_) if self.wal.has_ended() => String::new(),
             Err(_) => "until the WAL has its final size".to_owned(),
         };
@@ -190,7 +190,7 @@ impl<'a> Meter<'a> {
         let state = match self.settling.find_shortfall() {
             None => "settled".to_owned(),
             Some(why) if left < 1.0 => why.to_string(),
-            Some(_) => format!("about {} left", format_time(Duration::from_secs(left as u64))),
+            Some(_) => format!("about {} left", format_duration(Duration::from_secs(left as u64))),
         };
         format!("{:.1} x the data  so far {:.2}  {state}", last.turnover, last.done)
     }
@@ -227,7 +227,7 @@ impl<'a> Meter<'a> {
             let left = Duration::from_secs(self.settling.estimate_seconds_left() as u64);
             let describe = |why| match left.is_zero() {
                 true => format!("{why}"),
-                false => format!("{why}; it needs about {} more", format_time(left)),
+                false => format!("{why}; it needs about {} more", format_duration(left)),
             };
             result.unsettled = shortfall.filter(|_| sent > 0.0).map(describe);
             return Some(result);

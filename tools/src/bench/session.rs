@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use coronet_net::client::ClientError;
+use coronet_net::text::format_duration;
 
 use super::amplification::{Amplification, Meter};
 use super::args::RunArgs;
@@ -19,7 +20,7 @@ use super::series::{MAX_SAMPLES, Sample, compute_median_p99};
 use super::server_side::{Counters, Storage};
 use super::worker::{Job, Protocol};
 use super::workers::Workers;
-use crate::common::{format_command_line, format_time, interrupt, print_progress};
+use crate::common::{format_command_line, interrupt, print_progress};
 
 pub struct Session<'a> {
     args: &'a RunArgs,
@@ -330,7 +331,7 @@ impl Progress<'_> {
         let line = format!("{name:<7} {:>3.0} % {rates}", share * 100.0);
         match Duration::try_from_secs_f64(self.at / share - self.at) {
             Ok(left) if self.time.is_none() && left.as_secs() > 0 => {
-                format!("{line}  about {} left", format_time(left))
+                format!("{line}  about {} left", format_duration(left))
             }
             Ok(_) | Err(_) => line,
         }

@@ -4,7 +4,6 @@ use clap::{Args, Subcommand};
 use coronet_net::client::Client;
 use coronet_net::codec::AdminRequest;
 use coronet_net::text::{format_bytes, format_count};
-use indicatif::HumanBytes;
 
 use super::admin::{print_reply, send_admin_request};
 use super::{print, print_json};
@@ -92,7 +91,7 @@ async fn list_checkpoints(client: &Client, json: bool) -> Result<(), CliError> {
             )?;
         }
         let state = if is_complete { "complete" } else { "incomplete" };
-        table.add_row([name.to_owned(), HumanBytes(*bytes).to_string(), state.to_owned()]);
+        table.add_row([name.to_owned(), format_bytes(*bytes), state.to_owned()]);
     }
     if json { Ok(()) } else { print(table.format_text().as_bytes()) }
 }

@@ -3,8 +3,9 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
+use coronet_net::text::decode_percent;
+
 use crate::common::exit::CliError;
-use crate::files::journal;
 
 #[derive(Debug, clap::Args)]
 pub struct KeyArg {
@@ -26,7 +27,7 @@ pub fn parse_key(text: &OsStr, is_escaped: bool) -> Result<Vec<u8>, CliError> {
     if !is_escaped {
         return Ok(text.as_bytes().to_vec());
     }
-    journal::decode(text.as_bytes()).ok_or_else(|| {
+    decode_percent(text.as_bytes()).map(Vec::from).ok_or_else(|| {
         CliError::usage(format!("{text:?} has a % without two hex digits: write % itself as %25"))
     })
 }

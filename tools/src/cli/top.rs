@@ -6,8 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use coronet_net::client::Client;
 use coronet_net::report::{HEALTHY, NodeStatus, shorten_id};
-use coronet_net::text::{escape_controls, format_count};
-use indicatif::HumanBytes;
+use coronet_net::text::{escape_controls, format_bytes, format_count};
 use unicode_width::UnicodeWidthStr;
 
 use super::{print, print_json, print_raw};
@@ -83,7 +82,7 @@ fn format_summary(status: &NodeStatus) -> String {
         ring.epoch,
         repair.progress_percent,
         format_count(repair.keys_repaired, "key"),
-        HumanBytes(repair.bytes)
+        format_bytes(repair.bytes)
     )
 }
 
@@ -112,8 +111,8 @@ fn format_load(status: &NodeStatus) -> String {
         ]
     });
     let keyspaces = status.keyspaces.iter().map(|keyspace| {
-        let size = HumanBytes(keyspace.memtable_bytes + keyspace.table_bytes);
-        let debt = HumanBytes(keyspace.compaction_debt_bytes);
+        let size = format_bytes(keyspace.memtable_bytes + keyspace.table_bytes);
+        let debt = format_bytes(keyspace.compaction_debt_bytes);
         [keyspace.name.clone(), size.to_string(), debt.to_string()]
     });
     format_table(["REQUESTS", "PER S", "P50", "P99", "ERRORS"], requests)
@@ -130,9 +129,10 @@ fn format_keys(status: &NodeStatus, rows: usize) -> String {
         });
         text += &format_table([title, "KEYSPACE", "PER S", "P99"], keys);
     }
-    let values = status.largest_values.iter().take(rows).map(|value| {
-        [shorten_key(&value.key), value.keyspace.clone(), HumanBytes(value.bytes).to_string()]
-    });
+    let values =
+        status.largest_values.iter().take(rows).map(|value| {
+            [shorten_key(&value.key), value.keyspace.clone(), format_bytes(value.bytes)]
+        });
     text += &format_table(["LARGEST VALUES", "KEYSPACE", "SIZE"], values);
     let slow = status.slow_requests.iter().take(rows).map(|slow| {
         [

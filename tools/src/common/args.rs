@@ -108,7 +108,7 @@ pub fn parse_location(text: &str) -> Result<String, String> {
 }
 
 pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let bytes = coronet_server::config::parse_size(text);
+    let bytes = coronet_net::text::parse_size(text);
     let bytes = bytes.ok_or("use a whole number of bytes, or with a unit as in 64KiB or 1.5GB")?;
     T::try_from(bytes).map_err(|_| {
         format!("{bytes} bytes do not fit into {} bits: use a smaller size", 8 * size_of::<T>())

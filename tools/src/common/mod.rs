@@ -10,7 +10,7 @@ pub mod login;
 pub(crate) mod simulator;
 mod wording;
 
-pub(crate) use wording::{describe_hardware, format_command_line, format_time, quote_word};
+pub(crate) use wording::{describe_hardware, format_command_line, quote_word};
 
 /// Unlike `eprintln!`, does not panic after the terminal has closed.
 pub(crate) fn print_progress(line: &str) {

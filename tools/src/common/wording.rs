@@ -1,6 +1,4 @@
-//! How reports name their machine, their command and long times.
-
-use std::time::Duration;
+//! How reports name their machine and their command.
 
 /// The CPUs that this process may use, and the kernel.
 pub fn describe_hardware() -> String {
@@ -28,12 +26,4 @@ pub fn quote_word(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-pub fn format_time(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ ..60 => format!("{seconds} s"),
-        seconds @ ..3600 => format!("{} min {:02} s", seconds / 60, seconds % 60),
-        seconds => format!("{} h {:02} min", seconds / 3600, seconds / 60 % 60),
-    }
 }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use anstream::eprintln;
-use coronet_net::text::decode_text;
+use coronet_net::text::{decode_percent, decode_text};
 
 #[derive(Debug)]
 pub struct Journal {
@@ -52,7 +52,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Vec<u8>>, usize> {
     bytes[..complete]
         .split_inclusive(|&byte| byte == b'\n')
         .enumerate()
-        .map(|(number, line)| decode(line.trim_ascii()).ok_or(number + 1))
+        .map(|(number, line)| decode_percent(line.trim_ascii()).map(Vec::from).ok_or(number + 1))
         .collect()
 }
 
@@ -74,23 +74,6 @@ pub fn encode(key: &[u8]) -> Vec<u8> {
     line
 }
 
-pub fn decode(line: &[u8]) -> Option<Vec<u8>> {
-    let mut key = Vec::with_capacity(line.len());
-    let mut rest = line;
-    while let Some((&first, after)) = rest.split_first() {
-        if first == b'%' {
-            let high = char::from(*after.first()?).to_digit(16)?;
-            let low = char::from(*after.get(1)?).to_digit(16)?;
-            key.push((high * 16 + low) as u8);
-            rest = &after[2..];
-        } else {
-            key.push(first);
-            rest = after;
-        }
-    }
-    Some(key)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,7 +84,7 @@ mod tests {
         fn encoded_key_decodes_to_itself(key: Vec<u8>) {
             let line = encode(&key);
             prop_assert!(line.iter().all(|byte| (b'!'..=b'~').contains(byte)));
-            prop_assert_eq!(decode(&line), Some(key));
+            prop_assert_eq!(decode_percent(&line).map(Vec::from), Some(key));
         }
     }
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anstream::eprintln;
-use coronet_net::text::{escape_controls, format_count};
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use coronet_net::text::{escape_controls, format_bytes, format_count};
+use indicatif::{ProgressBar, ProgressStyle};
 
 use super::walk::walk_tree;
 
@@ -85,7 +85,7 @@ impl Progress {
 
     fn format_amount(&self) -> String {
         let rate = self.bytes as f64 / self.started.elapsed().as_secs_f64().max(1e-3);
-        format!("{}  {}/s", HumanBytes(self.bytes), HumanBytes(rate as u64))
+        format!("{}  {}/s", format_bytes(self.bytes), format_bytes(rate as u64))
     }
 }
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
-use coronet_server::config::parse_size;
+use coronet_net::text::{format_size_setting, parse_size};
 
-use super::grid::{MIN_MEMTABLE_BYTES, Strategy, format_size};
+use super::grid::{MIN_MEMTABLE_BYTES, Strategy};
 use super::objective::Objective;
 
 const DEFAULT_RESULTS_DIR: &str = "lab-results";
@@ -133,5 +133,7 @@ fn parse_file_bytes(text: &str) -> Result<u64, String> {
 
 fn parse_bytes(text: &str, min: u64, max: u64) -> Result<u64, String> {
     let bytes = parse_size(text).filter(|bytes| (min..=max).contains(bytes));
-    bytes.ok_or_else(|| format!("use a size from {} to {}", format_size(min), format_size(max)))
+    bytes.ok_or_else(|| {
+        format!("use a size from {} to {}", format_size_setting(min), format_size_setting(max))
+    })
 }

@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coronet_net::codec::{TraceRecord, TracedOp};
-use indicatif::HumanBytes;
+use coronet_net::text::{format_bytes, format_size_setting};
 use serde::{Deserialize, Serialize};
 
 use super::LabError;
 use super::args::ExperimentArgs;
-use super::grid::format_size;
 use super::sender::count_entry_bytes;
 use super::source::Source;
 use super::trace::Trace;
@@ -183,12 +182,12 @@ impl fmt::Display for Experiment {
             ": {} keys, {}, values {} % compressible; {} requests at {} per second, {} writes; one \
              data core, block cache {}.",
             self.keys,
-            HumanBytes(self.data_bytes),
+            format_bytes(self.data_bytes),
             self.compressible_percent,
             self.requests,
             self.rate,
             if self.is_durable { "durable" } else { "buffered" },
-            format_size(self.cache_bytes),
+            format_size_setting(self.cache_bytes),
         )
     }
 }

@@ -1,6 +1,7 @@
 //! The configurations to compare, and their keyspace settings.
 
 use coronet_lsm::{CompactionPolicy, LevelShape, Options, TreePolicy};
+use coronet_net::text::format_size_setting;
 use serde::{Deserialize, Serialize};
 
 use super::LabError;
@@ -132,13 +133,17 @@ impl Tuning {
     }
 
     fn format_blob_threshold(&self) -> String {
-        if self.blob_threshold == 0 { "off".to_owned() } else { format_size(self.blob_threshold) }
+        if self.blob_threshold == 0 {
+            "off".to_owned()
+        } else {
+            format_size_setting(self.blob_threshold)
+        }
     }
 
     fn format_labels(&self) -> [String; 5] {
         [
-            format!("memtable {}", format_size(self.memtable_bytes)),
-            format!("table {}", format_size(self.table_bytes)),
+            format!("memtable {}", format_size_setting(self.memtable_bytes)),
+            format!("table {}", format_size_setting(self.table_bytes)),
             format!("{} filter bits", self.filter_bits),
             self.compression.clone(),
             format!("blobs from {}", self.format_blob_threshold()),
@@ -208,7 +213,7 @@ impl Configuration {
     pub fn to_settings(&self) -> Vec<(&'static str, String)> {
         vec![
             ("compaction", self.to_policy().to_string()),
-            ("memtable", format_size(self.tuning.memtable_bytes)),
+            ("memtable", format_size_setting(self.tuning.memtable_bytes)),
             ("filter_bits", self.tuning.filter_bits.to_string()),
             ("compression", self.tuning.compression.clone()),
             ("blob_threshold", self.tuning.format_blob_threshold()),
@@ -311,16 +316,6 @@ fn vary_field<T: Clone>(
         }
     }
     Ok(())
-}
-
-/// Formats a size without rounding, in the syntax of settings.
-pub fn format_size(bytes: u64) -> String {
-    match bytes.trailing_zeros() {
-        30.. => format!("{}GiB", bytes >> 30),
-        20.. => format!("{}MiB", bytes >> 20),
-        10.. => format!("{}KiB", bytes >> 10),
-        _ => bytes.to_string(),
-    }
 }
 
 #[cfg(test)]

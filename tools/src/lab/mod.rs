@@ -35,6 +35,7 @@ use std::time::Instant;
 
 use anstream::eprintln;
 use args::{LabCommand, RunArgs};
+use coronet_net::text::format_duration;
 use experiment::Experiment;
 use grid::Configuration;
 use machine::Machine;
@@ -45,8 +46,8 @@ use page::Report;
 use results::{Results, ResultsDir, Run};
 use source::Source;
 
+use crate::common::interrupt;
 use crate::common::login::Login;
-use crate::common::{format_time, interrupt};
 
 const CONFIRMING_ROUNDS: usize = 3;
 /// A grid begins with the default and with leveled compaction, which writes most.
@@ -176,7 +177,7 @@ impl Runner<'_> {
         for (done, configuration) in missing.iter().enumerate() {
             let mean = started.elapsed().checked_div(done as u32);
             let per_run = mean.unwrap_or_else(|| results.experiment.estimate_duration());
-            let left = format_time(per_run * (missing.len() - done) as u32);
+            let left = format_duration(per_run * (missing.len() - done) as u32);
             eprintln!("[{}/{total}, {left} left] {}", stored + done + 1, configuration.name);
             results.runs.push(self.run_configuration(configuration, &results.experiment)?);
             self.dir.store_results(results)?;

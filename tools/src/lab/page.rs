@@ -1,10 +1,10 @@
 //! The results as an HTML page, and as text for the terminal.
 
-use indicatif::HumanBytes;
+use coronet_net::text::{format_bytes, format_size_setting};
 
 use super::charts::build_trade_off_chart;
 use super::experiment::Experiment;
-use super::grid::{FULL_SIZE_BYTES, Tuning, default_policy, format_size};
+use super::grid::{FULL_SIZE_BYTES, Tuning, default_policy};
 use super::machine::Machine;
 use super::metric::Metric;
 use super::objective::{Choice, Objective, is_on_frontier};
@@ -94,18 +94,18 @@ impl Report<'_> {
         let measured = chosen.format_command(self.keyspace);
         if factor <= 1.0 {
             let note =
-                format!("These sizes were measured with {} per core:", HumanBytes(data_bytes));
+                format!("These sizes were measured with {} per core:", format_bytes(data_bytes));
             return (None, Some(Command { note, line: measured }));
         }
         let note = format!(
             "In production, set that shape with the default sizes; the figures are those of {} per core:",
-            HumanBytes((data_bytes as f64 * factor) as u64)
+            format_bytes((data_bytes as f64 * factor) as u64)
         );
         let production =
             Command { note, line: chosen.to_full_size().format_command(self.keyspace) };
         let note = format!(
             "Only on a test node, for `coronet lab check`: the measured sizes, which suit {}.",
-            HumanBytes(data_bytes)
+            format_bytes(data_bytes)
         );
         (Some(production), Some(Command { note, line: measured }))
     }
@@ -300,8 +300,8 @@ impl Report<'_> {
              averages over time. Of several runs the median is shown; results.json has all.",
             experiment.warmup_requests(),
             experiment.requests,
-            format_size(base.memtable_bytes),
-            format_size(base.table_bytes),
+            format_size_setting(base.memtable_bytes),
+            format_size_setting(base.table_bytes),
             base.filter_bits,
         ));
         let date = humantime::format_rfc3339_seconds(std::time::SystemTime::now());

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use coronet_net::text::{format_bytes, format_count};
+use coronet_net::text::{format_bytes, format_count, format_duration};
 
 use super::survey::{Cluster, Node};
 use super::{MIXES, ProveArgs, block_on, scratch};
 use crate::bench::remote::Greeting;
 use crate::bench::workers::greet_hosts;
 use crate::common::exit::{CliError, Exit};
-use crate::common::format_time;
 
 pub const VALUE_BYTES: u64 = 1024;
 const KEY_BYTES: u64 = 24;
@@ -148,7 +147,7 @@ impl<'a> Plan<'a> {
         // The trials of both mixes write about as much as one search would at the peak rate.
         let written = (self.keys as f64 + rate * search_seconds) * RECORD_BYTES as f64;
         let share = nodes.iter().map(|node| node.share).fold(0.0, f64::max);
-        let to_time = |seconds| format_time(Duration::from_secs_f64(seconds));
+        let to_time = |seconds| format_duration(Duration::from_secs_f64(seconds));
         let trial_seconds = search_seconds * MIXES.len() as f64;
         let hosts: Vec<_> = self.generators.iter().map(|(host, _)| host.as_str()).collect();
         let mut text = format!(

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Cursor, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
-use indicatif::HumanBytes;
+use coronet_net::text::format_bytes;
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::common::exit::{CliError, Exit};
 
@@ -55,16 +55,20 @@ impl Lines {
         if let Some((_, what)) = OTHER_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
             return Err(fail_at(1, format_args!("the input is {what}")));
         }
-        let encoding = encoding.unwrap_or(match head[..] {
-            [1..=255, 0, ..] => UTF_16LE,
-            [0, 1..=255, ..] => UTF_16BE,
-            _ => UTF_8,
-        });
+        // Such text would pass as UTF-8 that is full of NUL.
+        if encoding.is_none()
+            && Encoding::for_bom(&head).is_none()
+            && head.iter().take(2).any(|byte| *byte == 0)
+        {
+            let cause = "the text is not UTF-8; UTF-16 without a byte order mark needs --encoding \
+                         utf-16le or utf-16be";
+            return Err(fail_at(1, cause));
+        }
         Ok(Lines {
             input: BufReader::with_capacity(CHUNK_BYTES, Box::new(Cursor::new(head).chain(input))),
             state: InputState::Open,
             // A byte order mark overrides the encoding.
-            decoder: encoding.new_decoder(),
+            decoder: encoding.unwrap_or(UTF_8).new_decoder(),
             text: String::new(),
             start: 0,
             end: 0,
@@ -130,7 +134,7 @@ impl Lines {
         self.text.drain(..self.start);
         self.end -= std::mem::take(&mut self.start);
         if self.end > self.max_bytes {
-            let limit = HumanBytes(self.max_bytes as u64);
+            let limit = format_bytes(self.max_bytes as u64);
             let cause = format!("the line has more than {limit}: write one key per line");
             return Err(fail_at(self.number, cause));
         }

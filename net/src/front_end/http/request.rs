@@ -17,7 +17,7 @@ use crate::codec::{DeleteBody, ListBody, PutBody, Request};
 use crate::front_end::queue::KeyUse;
 use crate::front_end::text::{decode_opaque, parse_quorum};
 use crate::limits::{Limits, MAX_LIST_PAGE_ENTRIES};
-use crate::text::{parse_duration, parse_seconds};
+use crate::text::{decode_percent, parse_duration, parse_seconds};
 use crate::{Durability, Op, Quorum, QuorumMode, RequestFlags, RequestHeader};
 
 const DEFAULT_LIST_LIMIT: u32 = 1000;
@@ -192,25 +192,9 @@ pub(super) fn decode_key<'a>(text: &'a str, limits: &Limits) -> Result<Cow<'a, [
 }
 
 fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Refusal> {
-    if !text.contains('%') {
-        return Ok(Cow::Borrowed(text.as_bytes()));
-    }
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut parts = text.split('%');
-    decoded.extend_from_slice(parts.next().unwrap_or_default().as_bytes());
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        let Some(byte) = byte else {
-            return Err(Refusal::new(
-                400,
-                "a '%' in the URL is not followed by two hex digits: write it as %25",
-            ));
-        };
-        decoded.push(byte);
-        decoded.extend_from_slice(&part.as_bytes()[2..]);
-    }
-    Ok(Cow::Owned(decoded))
+    decode_percent(text.as_bytes()).ok_or_else(|| {
+        Refusal::new(400, "a '%' in the URL is not followed by two hex digits: write it as %25")
+    })
 }
 
 fn decode_list(query: &str, limits: &Limits) -> Result<Action<'static>, Refusal> {

@@ -4,29 +4,30 @@ use std::time::Duration;
 
 use coronet_lsm::stats::LEVELS;
 use coronet_lsm::{Codec, CompactionPolicy};
-
-use crate::config::parse_size;
+use coronet_net::text::{
+    format_millis_setting, format_size_setting, parse_duration, parse_lifetime, parse_size,
+};
 
 /// Option: compaction policy in the syntax of `coronet_lsm`.
-pub(super) const COMPACTION: &str = "compaction";
+const COMPACTION: &str = "compaction";
 /// Option: one codec, or one per level from level 0, separated by `/`; the last one applies to all
 /// further levels.
 const COMPRESSION: &str = "compression";
 /// Option: size from which objects are stored in blob files, or `off`.
-pub(super) const BLOB_THRESHOLD: &str = "blob_threshold";
+const BLOB_THRESHOLD: &str = "blob_threshold";
 /// Below 128 bytes, the position and framing of a blob take about as much space as the object.
 const MIN_BLOB_THRESHOLD: usize = 128;
 /// Option: size of the filters of new SSTables, in bits per key.
 const FILTER_BITS: &str = "filter_bits";
 const MAX_FILTER_BITS: u32 = 32;
 /// Option: size at which a core flushes the memtable, if less than the node's `memory.memtable`.
-pub(super) const MEMTABLE: &str = "memtable";
+const MEMTABLE: &str = "memtable";
 const MIN_MEMTABLE_BYTES: usize = 64 << 10;
 /// Option: size of the change feed on each node, or `off`.
-pub(super) const FEED: &str = "feed";
+const FEED: &str = "feed";
 const MIN_FEED_BYTES: u64 = 1 << 20;
 /// Option: lifetime of a key after its newest write, such as `90s` or `30d`.
-pub(super) const TTL: &str = "ttl";
+const TTL: &str = "ttl";
 /// Option: length of the key prefixes that are added to the filters, in bytes.
 const FILTER_PREFIX: &str = "filter_prefix";
 const MAX_USER_PREFIX_BYTES: u32 = 256;
@@ -35,10 +36,6 @@ pub const LINEARIZABLE: &str = "linearizable";
 pub const YES: &str = "yes";
 /// Engine keys begin with the partition.
 const PARTITION_BYTES: u32 = 2;
-
-/// Suffix and length in milliseconds.
-pub(super) const DURATION_UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// `None` means the default of the node.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -85,7 +82,7 @@ impl EngineSettings {
                 LINEARIZABLE if value == YES => settings.is_linearizable = true,
                 LINEARIZABLE => return Err(format!("{LINEARIZABLE} is `{value}`, use yes or no")),
                 FEED => settings.feed_bytes = parse_feed_bytes(value)?,
-                TTL => settings.ttl = Some(parse_duration(value)?),
+                TTL => settings.ttl = Some(parse_ttl(value)?),
                 FILTER_PREFIX => settings.filter_prefix = Some(parse_prefix_bytes(value)?),
                 _ => {
                     return Err(format!(
@@ -157,14 +154,55 @@ fn parse_prefix_bytes(text: &str) -> Result<u32, String> {
 const _: () =
     assert!(MAX_USER_PREFIX_BYTES + PARTITION_BYTES <= coronet_lsm::MAX_FILTER_PREFIX_BYTES);
 
-pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("{TTL} is `{text}`, use a number above 0 with ms, s, m, h or d");
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| invalid())?;
-    let (_, millis) = DURATION_UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
-    let duration = number.checked_mul(*millis).map(Duration::from_millis);
-    duration.filter(|duration| !duration.is_zero()).ok_or_else(invalid)
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = parse_duration(text).and_then(to_millis).map(Duration::from_millis);
+    ttl.ok_or_else(|| format!("{TTL} is `{text}`, use a number above 0 with ms, s, m, h or d"))
+}
+
+fn to_millis(time: Duration) -> Option<u64> {
+    u64::try_from(time.as_millis()).ok().filter(|millis| *millis > 0)
+}
+
+/// Nodes of other releases read a definition too, so it has only whole numbers with these units.
+/// `None` if the value is stored as it was typed, or is invalid.
+pub(super) fn to_stored_value(name: &str, value: &str) -> Option<String> {
+    const SIZE_UNITS: [&str; 15] =
+        ["", "B", "kB", "KB", "MB", "GB", "TB", "K", "M", "G", "T", "KiB", "MiB", "GiB", "TiB"];
+    const TIME_UNITS: [&str; 5] = ["ms", "s", "m", "h", "d"];
+    let is_digit = |c: char| c.is_ascii_digit();
+    let size_unit = value.trim().trim_start_matches(is_digit).trim();
+    match name {
+        BLOB_THRESHOLD | FEED | MEMTABLE if !SIZE_UNITS.contains(&size_unit) => {
+            parse_size(value).map(format_size_setting)
+        }
+        TTL if !TIME_UNITS.contains(&value.trim_start_matches(is_digit)) => to_stored_time(value),
+        COMPACTION if value.parse::<CompactionPolicy>().is_err() => to_stored_policy(value),
+        LINEARIZABLE => match value.trim().to_ascii_lowercase().as_str() {
+            "yes" | "true" | "on" => Some(YES.to_owned()),
+            "no" | "false" | "off" => Some(String::new()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// A bare number counts seconds, as in `put --ttl`.
+fn to_stored_time(text: &str) -> Option<String> {
+    parse_lifetime(text).and_then(to_millis).map(format_millis_setting)
+}
+
+fn to_stored_policy(text: &str) -> Option<String> {
+    let (policy, parameters) = text.trim().strip_suffix(')')?.split_once('(')?;
+    let parameters = parameters.split(',').map(|parameter| {
+        let (name, value) = parameter.split_once('=')?;
+        let value = match name.trim() {
+            "level1" | "table" | "max" => format_size_setting(parse_size(value)?),
+            "ttl" | "window" => to_stored_time(value)?,
+            _ => value.trim().to_owned(),
+        };
+        Some(format!("{}={value}", name.trim()))
+    });
+    Some(format!("{}({})", policy.trim(), parameters.collect::<Option<Vec<_>>>()?.join(",")))
 }
 
 #[cfg(test)]
@@ -173,6 +211,44 @@ mod tests {
 
     fn parse_option(name: &str, value: &str) -> Result<EngineSettings, String> {
         EngineSettings::parse(&[(name.to_owned(), value.to_owned())])
+    }
+
+    /// The stored values are those of release d0825069.
+    #[test]
+    fn every_spelling_is_stored_as_before() {
+        let store = |name, typed: &str| {
+            let stored = to_stored_value(name, typed).unwrap_or(typed.to_owned());
+            parse_option(name, &stored).map(|_| stored)
+        };
+        for (name, typed, stored) in [
+            (FEED, "1.5 GiB", "1536MiB"),
+            (FEED, "512Mi", "512MiB"),
+            (FEED, "256mb", "256MB"),
+            (MEMTABLE, "64 MiB", "64 MiB"),
+            (TTL, "3600", "1h"),
+            (TTL, "50 ms", "50ms"),
+            (TTL, "1.5h", "90m"),
+            (TTL, "1h 30m", "90m"),
+            (TTL, "2 days", "2d"),
+            (TTL, "90S", "90s"),
+            (COMPACTION, "fifo(ttl=1.5h, max=2gb)", "fifo(ttl=90m,max=2GB)"),
+        ] {
+            assert_eq!(store(name, typed).as_deref(), Ok(stored));
+        }
+        // The definitions of the stored samples, and the examples of the manual.
+        for (name, values) in [
+            (COMPACTION, "fifo(ttl=86400s) tiered(fanout=6) bounded fifo(ttl=7d,max=100GiB)"),
+            (TTL, "365000d 1h 90s 12h 30d 120s 5ms"),
+            (FEED, "1MiB 1024KiB 2048K 1GB off"),
+            (BLOB_THRESHOLD, "4096 4KiB 4kB off"),
+        ] {
+            values
+                .split(' ')
+                .for_each(|value| assert_eq!(store(name, value).as_deref(), Ok(value)));
+        }
+        for typed in ["500us", "0", "5M", "1.5", "-1s"] {
+            assert!(store(TTL, typed).is_err(), "{typed}");
+        }
     }
 
     #[test]

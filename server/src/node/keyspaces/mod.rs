@@ -7,7 +7,6 @@
 mod engine;
 mod rollout;
 mod settings;
-mod spelling;
 
 pub(super) use engine::{EngineSettings, LINEARIZABLE, YES};
 pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};

@@ -8,8 +8,7 @@ use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
-use super::engine::{EngineSettings, LINEARIZABLE};
-use super::spelling::respell_option;
+use super::engine::{EngineSettings, LINEARIZABLE, to_stored_value};
 use crate::node::message::KeyspaceCommand;
 
 const SIBLINGS: &str = "siblings";
@@ -95,8 +94,8 @@ fn apply_settings(
                 }
             }
             _ => {
-                let respelled = respell_option(name, value);
-                set_option(&mut keyspace.options, name, respelled.as_deref().unwrap_or(value));
+                let stored = to_stored_value(name, value);
+                set_option(&mut keyspace.options, name, stored.as_deref().unwrap_or(value));
             }
         }
     }

@@ -1,6 +1,8 @@
 //! A run as one self-contained HTML page: a lane per node and client; messages, faults, operations
 //! and failures on a time axis.
 
+use coronet_net::text::escape_html;
+
 use super::record::{Event, Lane};
 
 /// The page draws only the last 100,000 messages, which are nearest to the failure.
@@ -37,10 +39,6 @@ pub fn render_page(title: &str, about: &str, events: &[Event]) -> String {
         .replace("@about@", &escape_html(about))
         .replace("@lanes@", &escape_script_json(&serde_json::json!(names)))
         .replace("@events@", &escape_script_json(&serde_json::Value::Array(rows)))
-}
-
-fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 /// Escapes JSON for a `<script>` element, which a `</script>` in a string would end.

@@ -3,8 +3,7 @@
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
-use coronet_net::text::format_count;
-use indicatif::HumanBytes;
+use coronet_net::text::{format_bytes, format_count};
 
 use super::location::{RepositoryArgs, draw_random};
 use super::run_with_progress;
@@ -84,9 +83,9 @@ pub async fn run(addr: &str, args: &CreateArgs) -> Result<(), CliError> {
 fn format_progress(progress: &BackupProgress) -> String {
     format!(
         "{} of files, {} read, {} added to the repository",
-        HumanBytes(progress.total_bytes.get()),
-        HumanBytes(progress.read_bytes.get()),
-        HumanBytes(progress.added_bytes.get()),
+        format_bytes(progress.total_bytes.get()),
+        format_bytes(progress.read_bytes.get()),
+        format_bytes(progress.added_bytes.get()),
     )
 }
 

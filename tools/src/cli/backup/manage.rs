@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use coronet_net::text::format_count;
-use indicatif::HumanBytes;
+use coronet_net::text::{format_bytes, format_count};
 use serde::Serialize;
 
 use super::create::warn_of_missing_nodes;
@@ -132,8 +131,8 @@ impl ListedBackup {
             catalog.name.clone(),
             format_time(catalog.started_micros),
             format!("{nodes} of {}", nodes + catalog.missing_nodes.len()),
-            HumanBytes(catalog.total_bytes).to_string(),
-            HumanBytes(catalog.added_bytes).to_string(),
+            format_bytes(catalog.total_bytes),
+            format_bytes(catalog.added_bytes),
             self.logged_until_micros.values().min().map_or("-".into(), |until| format_time(*until)),
         ]
     }

@@ -215,18 +215,3 @@ async fn wait_for_change(client: &Client, target: &PlacementTable) -> Result<(),
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
-
-fn format_seconds(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{} s", seconds.max(1)),
-        120..7200 => format!("{} min", seconds / 60),
-        _ => format!("{} h", seconds / 3600),
-    }
-}
-
-fn format_bytes(bytes: u64) -> String {
-    match bytes >> 30 {
-        0 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
-    }
-}

@@ -1,7 +1,9 @@
 //! What a planned change moves, how long that takes, and which failures the result survives.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use coronet_net::text::{format_bytes, format_duration};
 use coronet_ring::topology::spread::{find_critical_rack, spread_voters};
 use coronet_ring::{KeyspaceId, NodeId, PlacementTable, Subpartition};
 use serde::Serialize;
@@ -9,7 +11,6 @@ use serde::Serialize;
 use super::plan::ChangePlan;
 use super::resize::{Resize, list_resizes};
 use super::view::{ClusterView, StatsByNode};
-use super::{format_bytes, format_seconds};
 use crate::cli::ring_plan::RingPlan;
 
 /// Replicas and copysets are those of the first keyspace whose N changes, or else of the default
@@ -107,7 +108,7 @@ impl Preview {
             Some(volume) => format!(
                 "about {}, which takes {} at cluster.transfer_rate, or longer if disks or network are slower",
                 format_bytes(volume.bytes),
-                format_seconds(volume.seconds)
+                format_duration(Duration::from_secs(volume.seconds.max(1)))
             ),
             None => {
                 "size unknown, because no node with data responds at its client address".to_owned()

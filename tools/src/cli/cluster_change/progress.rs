@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use coronet_net::codec::StatsReply;
 use coronet_net::report::VoterStatus;
-use coronet_net::text::format_count;
+use coronet_net::text::{format_bytes, format_count, format_duration};
 use coronet_ring::topology::Stage;
 use coronet_ring::{KeyspaceId, NodeId};
 use serde::Serialize;
 
 use super::view::{ClusterView, StatsByNode};
-use super::{format_bytes, format_seconds};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Progress {
@@ -138,7 +138,12 @@ impl Progress {
         };
         match (self.nodes.iter().find(|node| node.is_missing()), self.seconds_left) {
             (Some(node), _) => text += &format!("; {} is down", node.address),
-            (None, Some(seconds)) => text += &format!(", about {} left", format_seconds(seconds)),
+            (None, Some(seconds)) => {
+                text += &format!(
+                    ", about {} left",
+                    format_duration(Duration::from_secs(seconds.max(1)))
+                )
+            }
             (None, None) => {}
         }
         for node in self.nodes.iter().filter(|node| node.disk_full) {

@@ -101,7 +101,7 @@ fn preview_has_bytes_time_and_warnings() {
         build_stats(1, [("keyspace.0.table_bytes", 60 << 30), ("cluster.transfer_rate", 1 << 30)]);
     let text = Preview::new(&view, &plan_change(&view, &ChangeArgs::default()), &stats)
         .format_text("moves");
-    assert!(text.contains("about 60.0 GiB, which takes 4 min"), "{text}");
+    assert!(text.contains("about 60 GiB, which takes 4 min"), "{text}");
     assert!(text.contains("retains its quorum") && !text.contains("warning"), "{text}");
     view.replicas.insert(KeyspaceId(99), 1);
     let remove = plan_change(&view, &ChangeArgs { remove: name_node(2), ..ChangeArgs::default() });
@@ -124,7 +124,7 @@ fn status_shows_what_each_node_has_fetched() {
     assert!(full.contains(&format!("the disk of {} is full", view.name(NodeId(1)))), "{full}");
     let text = Progress::new(&view, &stats, &[].into()).to_string();
     assert!(text.contains("about 9 s left"), "{text}");
-    assert!(text.contains("joining: 0 of 64 partitions are ready, 1.0 MiB fetched"), "{text}");
+    assert!(text.contains("joining: 0 of 64 partitions are ready, 1 MiB fetched"), "{text}");
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::fmt::{self, Write};
 
+use coronet_net::text::escape_html;
+
 use super::axis::{Axis, Scale};
-use super::{escape_html, format_number};
+use super::format_number;
 
 /// All lengths are SVG user units, measured from the top left corner.
 const CHART_WIDTH: f64 = 560.0;

@@ -9,6 +9,8 @@
 mod axis;
 mod chart;
 
+use coronet_net::text::escape_html;
+
 pub use axis::Axis;
 pub use chart::{Chart, Series};
 
@@ -155,10 +157,6 @@ pub fn format_number(value: f64) -> String {
     let text = format!("{scaled:.decimals$}");
     let text = if decimals > 0 { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     format!("{text}{suffix}")
-}
-
-fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

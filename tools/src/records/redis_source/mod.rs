@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use coronet_net::TypedValue;
+use coronet_net::text::format_bytes;
 use coronet_ring::data_types::MAX_TYPED_BYTES;
-use indicatif::{HumanBytes, ProgressBar};
+use indicatif::ProgressBar;
 use redis::{FromRedisValue, Pipeline, RedisResult, pipe};
 
 use super::args::ImportArgs;
@@ -210,7 +211,7 @@ impl Source<'_> {
                 }
             };
             if bytes > max_bytes {
-                let [size, limit] = [bytes, limit].map(|it| HumanBytes(it as u64));
+                let [size, limit] = [bytes, limit].map(|it| format_bytes(it as u64));
                 self.reject(
                     key,
                     format!("the value takes {size}, the limit is {limit}: split it"),

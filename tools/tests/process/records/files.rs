@@ -12,7 +12,7 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
         ("", csv.replace('\n', "\r").replace(',', "|").into()),
         ("", format!("\u{feff}{csv}").replace('\n', "\r\n").into()),
         ("", format!("\u{feff}{csv}").encode_utf16().flat_map(u16::to_be_bytes).collect()),
-        ("", jsonl.encode_utf16().flat_map(u16::to_le_bytes).collect()),
+        ("--encoding utf-16le", jsonl.encode_utf16().flat_map(u16::to_le_bytes).collect()),
         ("", jsonl.replace('\n', "\r\n\r\n\u{feff}").into()),
         ("", "sep=;\n\"Stock, May\n;;\n;Value;KEY;\n\n;Zoë;007;\n;;;\n;'tis;b\n".into()),
         ("", csv.replace(',', " , ").into()),
@@ -36,7 +36,9 @@ fn untidy_file_gives_the_result_of_a_clean_one() {
 #[test]
 fn unclear_input_is_reported_with_line_and_cause() {
     let (_scratch, node) = start_node();
-    let files: [(&[u8], &str); 17] = [
+    let files: [(&[u8], &str); 19] = [
+        (b"k\0e\0y\0\n\0", "line 1: the text is not UTF-8; UTF-16 without a byte order mark"),
+        (b"\0k\0e\0y\0\n", "needs --encoding utf-16le or utf-16be"),
         (b"a,1\n", "line 1: found no header"),
         (b"key,value,tll\n", "line 1: unknown field \"tll\""),
         (b"key,value\r\n\r\na,Zo\xeb\r\n", "line 3: the text is not UTF-8"),
