@@ -6,10 +6,10 @@
 pub mod bench;
 pub mod cli;
 pub mod common;
-pub mod files;
+mod files;
 pub mod fuzz;
-pub mod lab;
-pub mod offline;
+mod lab;
+mod offline;
 pub mod prove;
 mod records;
 

@@ -100,7 +100,7 @@ impl ClusterSettings {
     }
 
     /// Warning for the operator if keys get fewer replicas than `cluster.replicas`.
-    pub fn find_replica_shortfall(&self) -> Option<String> {
+    pub(crate) fn find_replica_shortfall(&self) -> Option<String> {
         let configured = self.replicas;
         let n = self.effective_replicas();
         if self.initial_nodes.is_empty() || n >= configured {
@@ -117,7 +117,7 @@ impl ClusterSettings {
 
     /// Warning for the operator if nodes on other machines advertise a client address that only
     /// this machine can reach.
-    pub fn find_unreachable_client_address(&self, config: &Config) -> Option<String> {
+    pub(crate) fn find_unreachable_client_address(&self, config: &Config) -> Option<String> {
         let is_remote = !self.advertised_address(config).is_loopback();
         let is_local = self.advertised_client_address(config, config.clients).is_loopback();
         if !self.is_clustered() || !is_remote || !is_local {
@@ -188,13 +188,17 @@ impl ClusterSettings {
     }
 
     /// The address that other nodes dial.
-    pub fn advertised_address(&self, config: &Config) -> PeerAddress {
+    pub(crate) fn advertised_address(&self, config: &Config) -> PeerAddress {
         self.advertise_address.clone().unwrap_or(config.peers.into())
     }
 
     /// The address that clients dial. A node that listens for them on all interfaces is reached at
     /// the host that other nodes dial.
-    pub fn advertised_client_address(&self, config: &Config, listening: SocketAddr) -> PeerAddress {
+    pub(crate) fn advertised_client_address(
+        &self,
+        config: &Config,
+        listening: SocketAddr,
+    ) -> PeerAddress {
         if let Some(address) = &self.advertise_client_address {
             address.clone()
         } else if listening.ip().is_unspecified() {

@@ -157,14 +157,6 @@ impl Config {
 
     /// Advice for the operator if a new data directory would get another number of data cores than
     /// the `stored_cores` that this one keeps. Call it before the settings are fitted.
-    pub fn suggest_cores(
-        &self,
-        resources: &Resources,
-        stored_cores: Option<u16>,
-    ) -> Option<String> {
-        self.suggest_layout(&Machine::default(), resources, stored_cores)
-    }
-
     pub(super) fn suggest_layout(
         &self,
         machine: &Machine,
@@ -229,7 +221,7 @@ mod tests {
     /// The number of data cores and the control cores.
     fn fit(file: &str, machine: &Resources, stored: Option<u16>) -> (usize, ControlCores) {
         let mut config = load_config(file);
-        config.fit_to_directory(machine, stored).unwrap();
+        config.fit_to_machine(&Machine::default(), machine, stored).unwrap();
         (config.count_data_cores(machine), config.control_cores)
     }
 
@@ -266,7 +258,10 @@ mod tests {
                 let first = fit(&file, &machine, None);
                 let stored = Some(first.0 as u16);
                 assert_eq!(fit(&file, &machine, stored), first);
-                assert_eq!(load_config(&file).suggest_cores(&machine, stored), None);
+                assert_eq!(
+                    load_config(&file).suggest_layout(&Machine::default(), &machine, stored),
+                    None
+                );
             }
         }
     }
@@ -291,11 +286,15 @@ mod tests {
     #[test]
     fn following_the_advice_gives_the_layout_of_a_new_node() {
         let machine = Resources::with_cpus(16);
-        let advice = load_config(CLUSTER).suggest_cores(&machine, Some(16)).unwrap();
+        let advice =
+            load_config(CLUSTER).suggest_layout(&Machine::default(), &machine, Some(16)).unwrap();
         let settings = advice.split_once(" set ").unwrap().1.split_once(", which").unwrap().0;
         let file = format!("{CLUSTER}{}", settings.replace(" and ", "\n"));
         assert_eq!(fit(&file, &machine, Some(16)), (12, own(12..16)));
-        assert_eq!(load_config(&file).suggest_cores(&machine, Some(16)), None);
+        assert_eq!(
+            load_config(&file).suggest_layout(&Machine::default(), &machine, Some(16)),
+            None
+        );
     }
 
     #[test]

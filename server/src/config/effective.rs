@@ -44,7 +44,7 @@ impl Config {
     }
 
     /// Changes a live setting. An error leaves all settings as they were.
-    pub fn set_live(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
+    pub(crate) fn set_live(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
         if !find_setting(name, LIVE_SOURCE)?.is_live {
             return Err(ConfigError::NeedsRestart { change: format!("changing `{name}`") });
         }
@@ -59,7 +59,7 @@ impl Config {
         Ok(())
     }
 
-    pub fn live_settings(&self) -> LiveSettings {
+    pub(crate) fn live_settings(&self) -> LiveSettings {
         LiveSettings {
             durability: match self.buffered_by_default {
                 true => Durability::Buffered,
@@ -74,7 +74,7 @@ impl Config {
     }
 
     /// All settings, in the order of the example file.
-    pub fn list_settings(&self) -> Vec<SettingStatus> {
+    pub(crate) fn list_settings(&self) -> Vec<SettingStatus> {
         SETTINGS.iter().map(|setting| self.describe_setting(setting)).collect()
     }
 

@@ -15,7 +15,7 @@ const HEADER: &str = "\
 
 /// The example file uses dotted names instead of tables, so that a line means the same wherever it
 /// is added.
-pub fn render_example_file() -> String {
+pub(crate) fn render_example_file() -> String {
     let mut file = HEADER.to_owned();
     for setting in SETTINGS {
         let mut help = setting.help.to_owned();

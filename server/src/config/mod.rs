@@ -30,7 +30,7 @@ pub(crate) mod wal;
 pub use cluster::ClusterSettings;
 pub use effective::Override;
 pub use error::ConfigError;
-pub use example::render_example_file;
+pub(crate) use example::render_example_file;
 pub use path::expand_path;
 pub use peer_address::PeerAddress;
 pub use resources::Resources;
@@ -48,7 +48,7 @@ use coronet_net::text::{explain_syntax_error, find_line_number, read_text};
 
 use crate::node::BlindWrites;
 
-pub const ENV_PREFIX: &str = "CORONET_";
+pub(crate) const ENV_PREFIX: &str = "CORONET_";
 
 /// Distance of the HTTP port from the client port, unless it is set.
 const HTTP_PORT_OFFSET: u16 = 2;
@@ -215,7 +215,7 @@ impl Config {
 
     /// Applies all variables that name a setting; [`describe_unknown_variables`] reports the
     /// others.
-    pub fn apply_env(
+    pub(crate) fn apply_env(
         &mut self,
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<(), ConfigError> {
@@ -230,7 +230,7 @@ impl Config {
     }
 
     /// Where HTTP is served. If the kernel chooses the client port, it also chooses this one.
-    pub fn http_address(&self) -> SocketAddr {
+    pub(crate) fn http_address(&self) -> SocketAddr {
         self.http.unwrap_or_else(|| {
             let port = match self.clients.port() {
                 0 => 0,
@@ -263,7 +263,7 @@ impl Config {
 
 /// Warning about variables that start with [`ENV_PREFIX`] and name no setting. Kubernetes, for
 /// example, sets `CORONET_PORT` for a service called `coronet`.
-pub fn describe_unknown_variables(
+pub(crate) fn describe_unknown_variables(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Option<String> {
     let unknown = env.into_iter().map(|(name, _)| name).filter(|name| is_unknown_variable(name));

@@ -37,7 +37,7 @@ impl PeerAddress {
         matches!(self, PeerAddress::Ip(address) if address.ip().is_unspecified())
     }
 
-    pub fn with_port(self, port: u16) -> Self {
+    pub(crate) fn with_port(self, port: u16) -> Self {
         match self {
             PeerAddress::Ip(address) => PeerAddress::Ip(SocketAddr::new(address.ip(), port)),
             PeerAddress::Name { host, .. } => PeerAddress::Name { host, port },

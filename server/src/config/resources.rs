@@ -55,22 +55,13 @@ impl Resources {
 }
 
 impl Config {
-    /// Like [`Self::fit_to_directory`], for a new node.
+    /// Like [`Self::fit_to_machine`], for a new node on a machine of unknown shape.
     pub fn fit_to(&mut self, resources: &Resources) -> Result<(), ConfigError> {
-        self.fit_to_directory(resources, None)
+        self.fit_to_machine(&Machine::default(), resources, None).map(drop)
     }
 
     /// Changes only settings that the operator has left at their defaults. `stored_cores`: the data
-    /// cores of the data directory, if it exists.
-    pub fn fit_to_directory(
-        &mut self,
-        resources: &Resources,
-        stored_cores: Option<u16>,
-    ) -> Result<(), ConfigError> {
-        self.fit_to_machine(&Machine::default(), resources, stored_cores).map(drop)
-    }
-
-    /// Like [`Self::fit_to_directory`]. Returns the advice of [`Self::suggest_cores`].
+    /// cores of the data directory, if it exists. Returns advice on a better layout.
     pub fn fit_to_machine(
         &mut self,
         machine: &Machine,
@@ -97,7 +88,7 @@ impl Config {
     }
 
     /// Warning for the operator if cache and memtables alone can exhaust the memory.
-    pub fn find_memory_shortfall(&self, resources: &Resources) -> Option<String> {
+    pub(crate) fn find_memory_shortfall(&self, resources: &Resources) -> Option<String> {
         let cores = self.count_data_cores(resources) as u64;
         let memtables = cores * MEMTABLES_PER_CORE * self.memtable_bytes;
         let needed_mib = (self.block_cache_bytes.unwrap_or(0) + memtables) / MIB;

@@ -19,7 +19,7 @@ pub struct SecuritySettings {
 
 impl SecuritySettings {
     /// `None` if the node does not use TLS.
-    pub fn tls_files(&self) -> Option<TlsFiles> {
+    pub(crate) fn tls_files(&self) -> Option<TlsFiles> {
         Some(TlsFiles { cert: self.cert.clone()?, key: self.key.clone()?, ca: self.ca.clone()? })
     }
 

@@ -31,7 +31,7 @@ pub use cli::{Cli, Command, DevArgs, ServeArgs};
 pub use dev_cluster::{DevCommand, DevCommandError};
 pub use error::DaemonError;
 pub use local_memory::reserve_local_arena;
-pub use requirements::{derive_requirements, detect_resources, fit_config};
+pub use requirements::{derive_requirements, fit_config};
 
 use std::io::Write;
 use std::path::Path;

@@ -14,7 +14,7 @@ use crate::rt::preflight::{
     MIN_FREE_BYTES, Requirements, count_required_files, read_open_files_limit,
 };
 
-pub fn detect_resources() -> Resources {
+pub(crate) fn detect_resources() -> Resources {
     Resources {
         cpus: available_cpus(),
         // The standard library reads the quotas of cgroups of version 1 and 2.

@@ -43,7 +43,7 @@ impl CertificateInfo {
     }
 
     /// `None` if the certificate was issued for another cluster or another purpose.
-    pub fn find_principal(&self, cluster: &str) -> Option<Principal> {
+    pub(crate) fn find_principal(&self, cluster: &str) -> Option<Principal> {
         match self.unit.as_str() {
             _ if self.cluster != cluster => None,
             NODE_UNIT => Some(Principal::Node(NodeName(self.name.clone()))),

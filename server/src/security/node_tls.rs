@@ -77,7 +77,7 @@ impl NodeTls {
     }
 
     /// Fails if other nodes would refuse this certificate from `node`.
-    pub fn check_node_id(&self, node: NodeId) -> Result<(), TlsFileError> {
+    pub(crate) fn check_node_id(&self, node: NodeId) -> Result<(), TlsFileError> {
         if self.name.can_act_as(node) {
             return Ok(());
         }
@@ -90,7 +90,11 @@ impl NodeTls {
     }
 
     /// Fails if a client or node that dials `address` would refuse this certificate.
-    pub fn check_address(&self, address: &PeerAddress, setting: &str) -> Result<(), TlsFileError> {
+    pub(crate) fn check_address(
+        &self,
+        address: &PeerAddress,
+        setting: &str,
+    ) -> Result<(), TlsFileError> {
         if let Ok(certificate) = ParsedCertificate::try_from(&self.certificate)
             && let Ok(host) = ServerName::try_from(address.host())
             && verify_server_name(&certificate, &host).is_ok()

@@ -1,12 +1,12 @@
 //! What the tools and the command line share. Imports only libraries.
 
 pub mod args;
-pub mod client_error;
+pub(crate) mod client_error;
 pub mod exit;
-pub mod html;
-pub mod interrupt;
-pub mod json_bytes;
-pub mod login;
+pub(crate) mod html;
+pub(crate) mod interrupt;
+pub(crate) mod json_bytes;
+pub(crate) mod login;
 pub(crate) mod simulator;
 mod wording;
 

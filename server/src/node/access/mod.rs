@@ -19,7 +19,7 @@ mod passwords;
 mod sha256;
 mod user;
 
-pub use audit::RefusalLog;
+pub(crate) use audit::RefusalLog;
 pub(crate) use audit::{describe_request, format_audit_line, is_audited};
 pub use grant::{Grant, GrantError, Right, Scope};
 pub use node_name::{Impersonation, NodeName};

@@ -29,7 +29,7 @@ impl User {
     }
 
     /// The user as which a joining node connects. No listed user has a colon in its name.
-    pub fn for_node(name: &NodeName) -> Self {
+    pub(crate) fn for_node(name: &NodeName) -> Self {
         let grants = vec![Grant::unlimited(Right::Monitor)];
         User { name: format!("node:{}", name.0), grants, ..User::default() }
     }
