@@ -22,11 +22,12 @@ use std::time::{Duration, Instant};
 use coronet_lsm::env::Env;
 use coronet_ring::causality::update::{self, Change};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::message::{Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::Durability;
 use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Incarnation, KeyspaceId, NodeId, PartitionMap};
 use coronet_server::node::{
     Cluster, ClusterConfig, ConnId, ConnKind, CoordinatedRequest, CoordinationHandle, CoreId,
@@ -180,13 +181,10 @@ impl World {
             for message in messages {
                 match message {
                     CoreMessage::ShardRequest(request) => match request.request {
-                        ReplicaRequest::Read { .. } => {
-                            responses.push((
-                                request.rpc_id,
-                                ReplicaResponse::Copy(Some(object.to_vec())),
-                            ));
+                        Call::Read { .. } => {
+                            responses.push((request.rpc_id, Reply::Copy(Some(object.to_vec()))));
                         }
-                        _ => responses.push((request.rpc_id, ReplicaResponse::Stored)),
+                        _ => responses.push((request.rpc_id, Reply::Stored)),
                     },
                     CoreMessage::Outcome { outcome, .. } => {
                         black_box(outcome);
@@ -218,7 +216,7 @@ impl World {
         if kind == Kind::Put {
             times.measure_step(0, Step::Respond, || {
                 for n in 0..BATCH_REQUESTS {
-                    node.coordination.on_response(FIRST_RPC_ID + n as u64, ReplicaResponse::Stored);
+                    node.coordination.on_response(FIRST_RPC_ID + n as u64, Reply::Stored);
                 }
             });
         }
@@ -266,14 +264,7 @@ fn build_request(kind: Kind, n: usize, object: &[u8], deadline: u64) -> Coordina
                 deadline,
                 apply_timeout: deadline,
             },
-            applied: ReplicaResponse::Applied {
-                object: object.to_vec(),
-                delta: None,
-                context: vec![0; 24],
-                hlc: Hlc(1),
-                siblings: 1,
-                stored: false,
-            },
+            applied: AppliedWrite::new(object.to_vec(), None, &[0; 24], Hlc(1), 1),
             rpc_id: FIRST_RPC_ID + n as u64,
         },
     };

@@ -4,8 +4,11 @@
 //! canonical it also checks that decoded data encodes to the same bytes. Unit tests run the targets
 //! on random input, `fuzz/run.sh` runs them with coverage guidance.
 
+use crate::peer::{
+    Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest, identify_reply,
+};
 use coronet_ring::gossip::message::Message;
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::rpc::CallKind;
 use coronet_ring::time::ClockMessage;
 use coronet_ring::upgrade::Announcement;
 use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable, Topology};
@@ -22,7 +25,6 @@ use crate::front_end::{FrontEnd, FrontEndConfig, FrontEndProtocol, ReadContext};
 use crate::limits::{Limits, PRE_HELLO_MAX_FRAME_BYTES};
 use crate::op::Op;
 use crate::peer::record::{Answer, Record};
-use crate::peer::{Batch, Credit, Frame, FrameKind, PeerHandshake, PeerMessage, SettingsDigest};
 use crate::report::ReportKind;
 
 pub type Entry = fn(&[u8]);
@@ -185,29 +187,21 @@ pub fn check_peer_message(bytes: &[u8]) {
     }
 }
 
-/// What a request or response carries. A response is decoded for each kind that can change its
+/// A response is decoded for each kind that can change its
 /// meaning.
 fn check_peer_call(bytes: &[u8]) {
     use CallKind::*;
     let _ = (Record::parse(bytes), Answer::parse(bytes));
-    match PeerMessage::decode(bytes) {
-        Ok(PeerMessage::Request { request, .. }) => {
-            let kind = CallKind::of(&request);
-            let Some(encoded) = Call::decode(request).map(Call::encode) else { return };
-            assert_eq!(CallKind::of(&encoded), kind);
-            assert_eq!(Call::decode(encoded.clone()).map(Call::encode), Some(encoded));
-        }
-        Ok(PeerMessage::Response { response, .. }) => {
-            let of_repair = [Residue, ReadLog, ListRegisters, ExchangeCollected, ListTotals];
-            for kind in
-                [Read, Apply, Prepare, Forward, ListGarbagePlaces].into_iter().chain(of_repair)
-            {
-                if let Some(reply) = Reply::decode(kind, response.clone()) {
-                    assert_eq!(Reply::decode(kind, reply.clone().encode()), Some(reply));
-                }
-            }
-        }
-        Ok(_) | Err(_) => {}
+    let Ok(PeerMessage::Response { rpc_id, response }) = PeerMessage::decode(bytes) else { return };
+    let of_repair = [Residue, ReadLog, ListRegisters, ExchangeCollected, ListTotals];
+    for kind in [Read, Apply, Prepare, Forward, ListGarbagePlaces].into_iter().chain(of_repair) {
+        let reply = identify_reply(kind, response.clone());
+        let mut bytes = Vec::new();
+        PeerMessage::Response { rpc_id, response: reply.clone() }.write(&mut bytes);
+        let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(&bytes) else {
+            panic!("{reply:?}")
+        };
+        assert_eq!(identify_reply(kind, response), reply);
     }
 }
 

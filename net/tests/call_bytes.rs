@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_net::codec::{CommandAction, OperatorCommand};
 use coronet_net::peer::record::{Record, RecordAction};
-use coronet_net::peer::{PeerMessage, SettingsDigest};
+use coronet_net::peer::{PeerMessage, SettingsDigest, identify_reply};
 use coronet_ring::anti_entropy::inventory::{
     GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
 };
@@ -17,24 +17,19 @@ use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
-    Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, LoneRound,
-    Operation, PlainRules, Promise, RecordValue, Register, RegisterPage, ScriptAccess, ScriptCall,
-    Step, Terms, Verdict, Write,
+    Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, Operation,
+    PlainRules, Promise, RecordValue, Register, RegisterPage, ScriptAccess, ScriptCall, Step,
+    Terms, Verdict, Write,
 };
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, LeafKeysPage, ReplicaError, ReplicaRequest,
-    ReplicaResponse,
-};
-use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::preface::Note;
+use coronet_ring::coordinate::message::{ClientWrite, Durability, KeySummary, LeafKeysPage};
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::{AckSummary, QuorumMode, QuorumSize};
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
 use coronet_ring::rpc::{
-    Advertisement, AppliedWrite, Call, CallKind, Coordinated, Envelope, OwnedPreface, Reply,
-    RespAddress, WriteResult,
+    Advertisement, AppliedWrite, Call, CallKind, Coordinated, Note, Preface, Reply, RespAddress,
+    WriteResult,
 };
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
@@ -43,12 +38,10 @@ use coronet_ring::{
 use crate::fixed_bytes::pin_bytes;
 
 fn pin_message(name: &str, message: &PeerMessage) {
-    let mut bytes = Vec::new();
-    message.write(&mut bytes);
-    assert_eq!(PeerMessage::decode(&pin_bytes(name, &bytes)).as_ref(), Ok(message));
+    assert_eq!(PeerMessage::decode(&pin_bytes(name, &encode(message))).as_ref(), Ok(message));
 }
 
-fn wrap_request(request: ReplicaRequest) -> PeerMessage {
+fn wrap_request(request: Call) -> PeerMessage {
     PeerMessage::Request {
         rpc_id: 1,
         topology: 2,
@@ -186,33 +179,50 @@ fn build_places() -> GarbagePlaces {
     GarbagePlaces { end: 9, places: vec![(PartitionId(7), KeyspaceId(8))] }
 }
 
-/// As its leader passes them on: the verdict of a read, and of a mutation.
-fn list_outcomes() -> [(&'static str, RequestOutcome); 2] {
-    let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
+/// The verdict of a read, and of a mutation.
+fn list_verdicts() -> [(&'static str, Vec<u8>); 2] {
     let read = [&b"\x05\0\0\0found"[..], &7_u64.to_le_bytes()].concat();
     let mut context = Vec::new();
     build_context().encode(0, 0, &mut context).unwrap();
     let length = u32::try_from(context.len()).unwrap().to_le_bytes();
     let [hlc, result] = [8, -9_i64].map(i64::to_le_bytes);
     let written = [&read[..], &hlc, &length, &context, &[1], &result].concat();
-    [
-        ("read", RequestOutcome::Read { object: Some(read), acks }),
-        ("written", RequestOutcome::Written { context: written, hlc: Hlc(8), siblings: 1, acks }),
-    ]
+    [("read", read), ("written", written)]
 }
 
-/// Decoding the bytes yields a call of the same kind, with the same bytes.
 fn pin_call(name: &str, kind: CallKind, call: Call) {
-    let request = call.encode();
-    pin_message(&format!("call.{name}"), &wrap_request(request.clone()));
-    assert_eq!(CallKind::of(&request), kind, "{name}");
-    assert_eq!(Call::decode(request.clone()).unwrap().encode(), request, "{name}");
+    assert_eq!(call.kind(), kind, "{name}");
+    pin_message(&format!("call.{name}"), &wrap_request(call));
 }
 
 fn pin_reply(name: &str, kind: CallKind, reply: Reply) {
-    let response = reply.clone().encode();
-    assert_eq!(Reply::decode(kind, response.clone()), Some(reply));
-    pin_message(&format!("call_reply.{name}"), &PeerMessage::Response { rpc_id: 1, response });
+    assert_eq!(
+        decode_reply(kind, &pin_bytes(&format!("call_reply.{name}"), &encode_reply(reply.clone()))),
+        reply
+    );
+}
+
+fn encode(message: &PeerMessage) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.write(&mut bytes);
+    bytes
+}
+
+fn encode_reply(response: Reply) -> Vec<u8> {
+    encode(&PeerMessage::Response { rpc_id: 1, response })
+}
+
+fn decode_reply(kind: CallKind, bytes: &[u8]) -> Reply {
+    let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(bytes) else {
+        panic!("no response")
+    };
+    identify_reply(kind, response)
+}
+
+/// Gives a numbered message another number and body. Its own body is empty.
+fn renumber(mut message: Vec<u8>) -> Vec<u8> {
+    message.truncate(message.len() - 7);
+    [&message[..], &0xfffe_u16.to_le_bytes(), b"\x04\0\0\0body\0"].concat()
 }
 
 #[test]
@@ -230,7 +240,6 @@ fn messages_of_repair_have_fixed_bytes() {
     pin_call("list_totals", ListTotals, Call::Inventory(InventoryRequest::Totals(TOTALS)));
     let garbage = InventoryRequest::Garbage(Cycle(7));
     pin_call("list_garbage_places", ListGarbagePlaces, Call::Inventory(garbage));
-    pin_call("hint_partition", HintPartition, Call::HintPartition { target: NodeId(7) });
 
     let snapshot = SumsSnapshot { sums: build_sums(), head: POSITION, stamp: 9 };
     for kind in [plain, Residue] {
@@ -255,17 +264,16 @@ fn messages_of_rounds_have_fixed_bytes() {
     let commit = Step::Store { register, object: Some("object".into()) };
     pin_call("store.commit", Store, Call::Step(commit));
     for (name, operation) in list_operations() {
-        pin_call(&format!("forward.{name}"), Forward, Call::Forward(Box::new(operation)));
+        pin_call(&format!("forward.{name}"), Forward, Call::Forward(operation.into()));
     }
 
     pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
     pin_reply("promise.unsteady", Prepare, Reply::Promise(build_promise(true)));
     [Prepare, Store].into_iter().for_each(|kind| pin_reply("outbid", kind, Reply::Outbid(7)));
-    for (name, outcome) in list_outcomes() {
-        let response = Reply::encode_outcome(outcome);
-        let reply = Reply::decode(Forward, response.clone()).unwrap();
-        assert!(matches!(reply, Reply::Verdict { .. }) && reply.clone().encode() == response);
-        pin_reply(&format!("verdict.{name}"), Forward, reply);
+    let acks = AckSummary { acknowledgments: 3, racks: 2, ..AckSummary::default() };
+    for (name, verdict) in list_verdicts() {
+        assert_eq!(Verdict::decode(&verdict).unwrap().encode(), verdict);
+        pin_reply(&format!("verdict.{name}"), Forward, Reply::Verdict { verdict, acks });
     }
     pin_reply("in_doubt", Forward, Reply::InDoubt);
 }
@@ -273,13 +281,13 @@ fn messages_of_rounds_have_fixed_bytes() {
 #[test]
 fn messages_of_writes_have_fixed_bytes() {
     let removal = Mutation::remove_members(["member"]).encode();
-    let repeated = |it| OwnedPreface { repetition: Some(it), ..OwnedPreface::default() };
-    let copies = [&b"copy"[..]].into_iter().collect();
-    let informed = OwnedPreface { is_informed: true, copies, ..repeated(Repetition::Retry) };
-    let second_step = OwnedPreface {
+    let repeated = |it| Preface { repetition: Some(it), ..Preface::default() };
+    let copies = vec!["copy".into()];
+    let informed = Preface { is_informed: true, copies, ..repeated(Repetition::Retry) };
+    let second_step = Preface {
         note: Some(Box::new(Note::after_first_step(build_first_step(Some(&removal))).into())),
-        copies: [&b"first"[..], b"report"].into_iter().collect(),
-        ..OwnedPreface::default()
+        copies: vec!["first".into(), "report".into()],
+        ..Preface::default()
     };
     for (name, preface) in [
         ("failover", repeated(Repetition::Failover)),
@@ -336,25 +344,12 @@ fn numbered_messages_have_fixed_bytes() {
     pin_call("advertise", CallKind::Advertise, Call::Advertise(Box::new(advertisement)));
     let mut operation = list_operations().into_iter().find(|it| it.0 == "write").unwrap().1;
     let mut write = operation.write.clone().unwrap();
-    let mut operations = vec![operation.clone(), operation.clone(), Operation::default()];
-    let first =
-        Terms { is_linearizable: true, spares_unseen: true, is_restore: true, ..Terms::default() };
-    operations[1].write.as_mut().unwrap().terms = Some(Terms { can_share: true, ..first });
-    let lone = LoneRound { actor: Actor(7), ballot: 8, operations };
-    pin_call("decide", CallKind::Decide, Call::Decide(Box::new(lone)));
-    let too_large = ReplicaError::TooLarge { bytes: 7, limit: 8 };
-    let results = vec![Err(too_large), Ok(Verdict::default()), Err(ReplicaError::Changed)];
-    for (name, stored_bytes) in [("results", 0), ("results_of_stored", 9)] {
-        let reply = Reply::Results { results: results.clone(), stored_bytes };
-        assert_eq!(Reply::find_stored_bytes(&reply.clone().encode()), Some(stored_bytes));
-        pin_reply(name, CallKind::Decide, reply);
-    }
     pin_reply("waiting", CallKind::Forward, Reply::Waiting);
     let second =
         Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };
     write.terms = Some(Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second });
     operation.write = Some(write);
-    pin_call("forward.terms", CallKind::Forward, Call::Forward(Box::new(operation)));
+    pin_call("forward.terms", CallKind::Forward, Call::Forward(operation.into()));
     let delete = ConditionalWrite::new(Condition::Always, Action::Delete);
     let mut step = BatchStep::new(delete, Some(Expiry(9)));
     step.is_relative = true;
@@ -370,9 +365,10 @@ fn numbered_messages_have_fixed_bytes() {
     );
     let change = Change { value: Some(b"value"), ..Change::default() };
     pin_bytes("token.bound", &toggle_binding(&[7; 16], &change));
-    let envelope = Envelope { number: 0xfffe, body: "body".into() };
-    pin_call("unknown", CallKind::Unknown, Call::Unknown(envelope.clone()));
-    pin_reply("unknown", CallKind::Unknown, Reply::Unknown(envelope));
+    let unknown = pin_bytes("call.unknown", &renumber(encode(&wrap_request(Call::Unknown))));
+    assert_eq!(PeerMessage::decode(&unknown), Ok(wrap_request(Call::Unknown)));
+    let unknown = pin_bytes("call_reply.unknown", &renumber(encode_reply(Reply::Unknown)));
+    assert_eq!(decode_reply(CallKind::Compact, &unknown), Reply::Unknown);
 }
 
 #[test]
@@ -411,7 +407,7 @@ fn delegation_has_fixed_bytes() {
     pin_call(
         "delegate",
         CallKind::Delegate,
-        Call::Delegate(Box::new(PutRequest { write, options })),
+        Call::Delegate(Box::new(PutRequest { write, repetition: None, options })),
     );
     let acks = AckSummary { acknowledgments: 3, racks: 2, sloppy: true, ..AckSummary::default() };
     let result = Coordinated { hlc: Hlc(7), result: -8, acks };
@@ -465,29 +461,53 @@ fn records_and_settings_have_fixed_bytes() {
 
 #[test]
 fn other_page_or_cut_entry_is_no_inventory() {
-    let decode = |response| Reply::decode(CallKind::ListGarbagePlaces, response);
-    let ReplicaResponse::LeafKeys(mut page) = Reply::GarbagePlaces(build_places()).encode() else {
+    let whole = encode_reply(Reply::GarbagePlaces(build_places()));
+    let Reply::Page(mut page) = decode_reply(CallKind::ListGarbage, &whole) else {
         panic!("no page")
     };
     page.next.as_mut().unwrap().pop();
     for other in
         [Reply::Page(page), Reply::Page(LeafKeysPage::default()), Reply::Totals(build_totals())]
     {
-        assert_eq!(decode(other.encode()), None);
+        assert_eq!(decode_reply(CallKind::ListGarbagePlaces, &encode_reply(other)), Reply::Unknown);
     }
 }
 
 #[test]
 fn cut_call_is_not_taken_for_its_carrier() {
-    let mut prepare = Call::Step(Step::Prepare { ballot: 7, key: "key".into() }).encode();
-    let mut inventory = Call::Inventory(InventoryRequest::Totals(TOTALS)).encode();
-    for request in [&mut prepare, &mut inventory] {
-        let (ReplicaRequest::MergeDelta { delta: bytes, .. }
-        | ReplicaRequest::ListForgotten { after: Some(bytes) }) = request
-        else {
-            panic!("no carrier")
-        };
-        bytes.pop();
-        assert!(Call::decode(request.clone()).is_none());
+    let durability = Durability::Durable;
+    let apply = |context: &[u8]| Call::Apply {
+        write: ClientWrite { context: context.to_vec(), ..ClientWrite::default() },
+        preface: Preface::default(),
+        durability,
+        hint_for: None,
+    };
+    let prepare = [&[0; 12][..], &[1], &[7; 8], b"\x03\0\0\0ke"].concat();
+    let preface = b"\xff\x02\0\0\0\0\x01\x04\0\0\0copy";
+    let mut carriers = vec![
+        Call::MergeDelta { delta: prepare, durability, hint_for: None },
+        Call::ListForgotten { after: Some(b"inventory of totals:\0\x07".into()) },
+    ];
+    carriers.extend((1..preface.len()).map(|len| apply(&preface[..len])));
+    for carrier in carriers {
+        assert_eq!(
+            PeerMessage::decode(&encode(&wrap_request(carrier))),
+            Ok(wrap_request(Call::Unknown))
+        );
     }
+    assert_ne!(
+        PeerMessage::decode(&encode(&wrap_request(apply(preface)))),
+        Ok(wrap_request(Call::Unknown))
+    );
+}
+
+#[test]
+fn malformed_section_of_a_listing_is_rejected() {
+    let encode_section = |object: &[u8], is_complete| {
+        let entries = vec![KeySummary { key: Vec::new(), object: object.to_vec() }];
+        let requested = PartitionKeys { entries, is_complete };
+        encode_reply(Reply::Keys(Chunk { requested, ahead: Vec::new() }))
+    };
+    assert!(PeerMessage::decode(&encode_section(&[1, 0, 2], true)).is_err());
+    assert_eq!(decode_reply(CallKind::List, &encode_section(&[1, 0, 2, 0], false)), Reply::Unknown);
 }

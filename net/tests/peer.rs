@@ -5,19 +5,26 @@ use coronet_net::peer::{MessageError, PeerMessage};
 use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
+use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeyObject, KeySummary, KnownKeys, LeafKeysPage,
-    ReplicaError, ReplicaRequest, ReplicaResponse,
+    ReplicaError,
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, KeyspaceId, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 fn generate_bytes() -> impl Strategy<Value = Vec<u8>> {
     vec(any::<u8>(), 0..40)
+}
+
+/// No context begins like a preface or a note, and none has the size of a number.
+fn generate_context() -> impl Strategy<Value = Vec<u8>> {
+    generate_bytes().prop_filter("no context", |it| it.first() != Some(&255) && it.len() != 8)
 }
 
 fn generate_durability() -> impl Strategy<Value = Durability> {
@@ -28,12 +35,12 @@ fn generate_hint() -> impl Strategy<Value = Option<NodeId>> {
     proptest::option::of(any::<u128>().prop_map(NodeId))
 }
 
-fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
+fn generate_request() -> impl Strategy<Value = Call> {
     let token = proptest::option::of(any::<[u8; 16]>());
     let value = proptest::option::of(generate_bytes());
     let options = (any::<bool>(), any::<Option<u64>>(), any::<Option<u64>>(), any::<[bool; 2]>());
     let kinds = vec![WriteKind::Plain, WriteKind::Mutation, WriteKind::RetriedMutation];
-    let write = (proptest::sample::select(kinds), value, generate_bytes(), token, options)
+    let write = (proptest::sample::select(kinds), value, generate_context(), token, options)
         .prop_map(
             |(
                 kind,
@@ -57,40 +64,40 @@ fn generate_request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         (write, generate_durability(), generate_hint()).prop_map(
             |(write, durability, hint_for)| {
-                ReplicaRequest::Apply { write, durability, hint_for }
+                Call::Apply { write, preface: Preface::default(), durability, hint_for }
             }
         ),
         (generate_bytes(), generate_durability(), generate_hint()).prop_map(
-            |(object, durability, hint_for)| {
-                ReplicaRequest::Merge { object, durability, hint_for }
-            }
+            |(object, durability, hint_for)| { Call::Merge { object, durability, hint_for } }
         ),
         (generate_bytes(), generate_durability(), generate_hint()).prop_map(
-            |(delta, durability, hint_for)| {
-                ReplicaRequest::MergeDelta { delta, durability, hint_for }
+            |(delta, durability, hint_for)| { Call::MergeDelta { delta, durability, hint_for } }
+        ),
+        any::<u32>().prop_map(|max_inline_bytes| Call::Read { max_inline_bytes }),
+        (generate_bytes(), after, any::<[u16; 2]>()).prop_map(
+            |(prefix, after, [keys, lookahead])| Call::List {
+                prefix,
+                after,
+                limit: ChunkLimit { keys, lookahead }
             }
         ),
-        any::<u32>().prop_map(|max_inline_bytes| ReplicaRequest::Read { max_inline_bytes }),
-        (generate_bytes(), after, any::<u32>())
-            .prop_map(|(prefix, after, limit)| ReplicaRequest::List { prefix, after, limit }),
-        any::<Option<u64>>().prop_map(|known_total| ReplicaRequest::SumLeaves { known_total }),
-        generate_relay_request().prop_map(ReplicaRequest::Relay),
-        Just(ReplicaRequest::RecountLeaves),
-        Just(ReplicaRequest::Fetch),
-        generate_log_read().prop_map(ReplicaRequest::ReadFeed),
-        proptest::option::of(generate_bytes()).prop_map(|copy| ReplicaRequest::TakeOver { copy }),
-        proptest::option::of(generate_bytes())
-            .prop_map(|after| ReplicaRequest::ListForgotten { after }),
-        any::<[u64; 2]>().prop_map(|[actor, counter]| ReplicaRequest::DropGhosts {
+        any::<Option<u64>>().prop_map(|known_total| Call::SumLeaves { known_total }),
+        generate_relay_request().prop_map(Call::Relay),
+        Just(Call::RecountLeaves),
+        Just(Call::Fetch),
+        generate_log_read().prop_map(Call::ReadFeed),
+        proptest::option::of(generate_bytes()).prop_map(|copy| Call::TakeOver { copy }),
+        proptest::option::of(generate_bytes()).prop_map(|after| Call::ListForgotten { after }),
+        any::<[u64; 2]>().prop_map(|[actor, counter]| Call::DropGhosts {
             dots: vec![Dot::new(Actor(actor), counter)]
         }),
         (any::<u64>(), proptest::option::of(generate_bytes()))
-            .prop_map(|(cycle, after)| ReplicaRequest::ListGarbage { cycle: Cycle(cycle), after }),
+            .prop_map(|(cycle, after)| Call::ListGarbage { cycle: Cycle(cycle), after }),
         (generate_sums(), proptest::option::of(generate_bytes())).prop_map(|(sums, after)| {
             let leaves = LeafSet::find_unchanged(&sums, &sums);
             let known = KnownKeys { until: after.clone(), hashes: sums.iter().copied().collect() };
             let known = sums[0].is_multiple_of(2).then(|| Box::new(known));
-            ReplicaRequest::ListLeaves { leaves, is_transfer: after.is_none(), after, known }
+            Call::ListLeaves { leaves, is_transfer: after.is_none(), after, known }
         }),
     ]
 }
@@ -169,10 +176,11 @@ fn generate_leaf_keys() -> impl Strategy<Value = LeafKeysPage> {
         })
 }
 
-fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
-    let applied = (generate_bytes(), generate_bytes(), any::<u64>(), any::<u16>(), any::<bool>());
+fn generate_response() -> impl Strategy<Value = Reply> {
+    let applied = (generate_bytes(), generate_context(), any::<u64>(), 1..=u16::MAX, any::<bool>());
     let entries = vec(
-        (generate_bytes(), generate_bytes()).prop_map(|(key, object)| KeySummary { key, object }),
+        (vec(any::<u8>(), 1..40), generate_bytes())
+            .prop_map(|(key, object)| KeySummary { key, object }),
         0..5,
     );
     let errors = [
@@ -200,24 +208,28 @@ fn generate_response() -> impl Strategy<Value = ReplicaResponse> {
         ReplicaError::TooLarge { bytes: 18 << 20, limit: 16 << 20 },
     ];
     prop_oneof![
-        applied.prop_map(|(object, context, hlc, siblings, stored)| ReplicaResponse::Applied {
-            delta: object.get(20..).map(<[u8]>::to_vec),
-            object,
-            context,
-            hlc: Hlc(hlc),
-            siblings,
-            stored
+        applied.prop_map(|(object, context, hlc, siblings, stored)| Reply::Applied {
+            write: AppliedWrite::new(
+                object.clone(),
+                object.get(20..).map(<[u8]>::to_vec),
+                &context,
+                Hlc(hlc),
+                siblings
+            ),
+            is_stored: stored
         }),
-        Just(ReplicaResponse::Stored),
-        generate_chunk().prop_map(|chunk| ReplicaResponse::FeedChunk(Box::new(chunk))),
-        proptest::option::of(generate_bytes()).prop_map(ReplicaResponse::Copy),
-        any::<u64>().prop_map(ReplicaResponse::Digest),
-        generate_key_page().prop_map(Box::new).prop_map(ReplicaResponse::KeyPage),
-        (entries, any::<bool>())
-            .prop_map(|(entries, complete)| ReplicaResponse::Keys { entries, complete }),
-        proptest::option::of(generate_sums()).prop_map(ReplicaResponse::LeafSums),
-        generate_leaf_keys().prop_map(ReplicaResponse::LeafKeys),
-        proptest::sample::select(errors.to_vec()).prop_map(ReplicaResponse::Refused),
+        Just(Reply::Stored),
+        generate_chunk().prop_map(|chunk| Reply::FeedChunk(Box::new(chunk))),
+        proptest::option::of(generate_bytes()).prop_map(Reply::Copy),
+        any::<u64>().prop_map(Reply::Digest),
+        generate_key_page().prop_map(Box::new).prop_map(Reply::KeyPage),
+        (entries, any::<bool>()).prop_map(|(entries, complete)| Reply::Keys(Chunk {
+            requested: PartitionKeys { is_complete: complete || entries.is_empty(), entries },
+            ahead: Vec::new()
+        })),
+        proptest::option::of(generate_sums()).prop_map(Reply::LeafSums),
+        generate_leaf_keys().prop_map(Reply::Page),
+        proptest::sample::select(errors.to_vec()).prop_map(Reply::Refused),
     ]
 }
 
@@ -285,7 +297,8 @@ fn apply_request_encodes_to_known_bytes() {
         expiry: Some(Expiry(0x0405)),
         if_unchanged: true,
     };
-    let request = ReplicaRequest::Apply {
+    let request = Call::Apply {
+        preface: Preface::default(),
         write,
         durability: Durability::Buffered,
         hint_for: Some(NodeId(5)),
@@ -327,7 +340,7 @@ fn leaf_messages_encode_to_known_bytes() {
         keyspace: 4,
         partition: PartitionId(5),
         key: Vec::new(),
-        request: ReplicaRequest::ListLeaves {
+        request: Call::ListLeaves {
             leaves,
             after: Some(b"k".to_vec()),
             is_transfer: true,
@@ -345,7 +358,7 @@ fn leaf_messages_encode_to_known_bytes() {
     let entries = vec![KeyDigest { key: b"k".to_vec(), digest: 7, bytes: 8 }];
     let objects = vec![KeyObject { key: b"l".to_vec(), object: b"o".to_vec() }];
     let page = LeafKeysPage { entries, objects, next: None, read_bytes: 9 };
-    let response = PeerMessage::Response { rpc_id: 1, response: ReplicaResponse::LeafKeys(page) };
+    let response = PeerMessage::Response { rpc_id: 1, response: Reply::Page(page) };
     let mut encoded = Vec::new();
     response.write(&mut encoded);
     let mut golden = vec![23, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, b'k'];

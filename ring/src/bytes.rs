@@ -70,6 +70,51 @@ impl<'a> Reader<'a> {
     }
 }
 
+pub fn write_u64(number: u64, into: &mut Vec<u8>) {
+    into.extend_from_slice(&number.to_le_bytes());
+}
+
+/// A length u32, then the bytes.
+pub fn write_string(bytes: &[u8], into: &mut Vec<u8>) {
+    into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // messages are far below 4 GiB
+    into.extend_from_slice(bytes);
+}
+
+pub fn read_string<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let len = reader.u32()?;
+    reader.take(len as usize)
+}
+
+pub fn write_optional(number: Option<u64>, into: &mut Vec<u8>) {
+    into.push(number.is_some().into());
+    write_u64(number.unwrap_or_default(), into);
+}
+
+pub fn read_optional(reader: &mut Reader<'_>) -> Option<Option<u64>> {
+    Some((reader.u8()? != 0).then_some(reader.u64()?))
+}
+
+/// A string, which is empty for `None`.
+pub fn write_object(object: Option<&[u8]>, into: &mut Vec<u8>) {
+    write_string(object.unwrap_or_default(), into);
+}
+
+pub fn read_object(reader: &mut Reader<'_>) -> Option<Option<Vec<u8>>> {
+    read_string(reader).map(|bytes| (!bytes.is_empty()).then(|| bytes.to_vec()))
+}
+
+/// A length u16, then the text.
+pub fn write_text(text: &str, into: &mut Vec<u8>) {
+    into.extend_from_slice(&(text.len() as u16).to_le_bytes()); // at most 256
+    into.extend_from_slice(text.as_bytes());
+}
+
+pub fn read_text(reader: &mut Reader<'_>, max_len: usize) -> Option<String> {
+    let len = usize::from(reader.u16()?);
+    let bytes = reader.take(len).filter(|_| len <= max_len)?;
+    std::str::from_utf8(bytes).ok().map(str::to_owned)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

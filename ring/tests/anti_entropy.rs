@@ -10,9 +10,8 @@ use coronet_ring::anti_entropy::session::{
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{
-    KeyDigest, KeyObject, LeafKeysPage, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{KeyDigest, KeyObject, LeafKeysPage, ReplicaError};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Actor, Dot, Hlc, NodeId, key_hash, merge};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
@@ -86,18 +85,18 @@ impl Replica {
         sums
     }
 
-    fn handle_request(&mut self, key: &[u8], request: ReplicaRequest) -> ReplicaResponse {
+    fn handle_request(&mut self, key: &[u8], request: Call) -> Reply {
         match request {
-            ReplicaRequest::SumLeaves { known_total } => {
+            Call::SumLeaves { known_total } => {
                 let sums = self.compute_sums();
                 let is_known = known_total == Some(sum_leaves(&sums));
-                ReplicaResponse::LeafSums((!is_known).then(|| Box::new(sums)))
+                Reply::LeafSums((!is_known).then(|| Box::new(sums)))
             }
-            ReplicaRequest::RecountLeaves => {
+            Call::RecountLeaves => {
                 self.sum_error = 0;
-                ReplicaResponse::Stored
+                Reply::Stored
             }
-            ReplicaRequest::ListLeaves { leaves, after, known, .. } => {
+            Call::ListLeaves { leaves, after, known, .. } => {
                 self.listings += 1;
                 if let Some(key) = self.written_on_listing.take() {
                     self.write_key(ME, &key, Some(b"v"));
@@ -126,7 +125,7 @@ impl Replica {
                 });
                 let next =
                     (covered.len() == KEYS_PER_PAGE).then(|| covered[KEYS_PER_PAGE - 1].clone());
-                ReplicaResponse::LeafKeys(LeafKeysPage {
+                Reply::Page(LeafKeysPage {
                     entries,
                     objects: objects.collect(),
                     next: next.or(until),
@@ -134,15 +133,15 @@ impl Replica {
                 })
             }
             _ if self.damaged.iter().any(|damaged| damaged == key) => {
-                ReplicaResponse::Refused(ReplicaError::Corrupt)
+                Reply::Refused(ReplicaError::Corrupt)
             }
-            ReplicaRequest::Fetch | ReplicaRequest::Read { .. } => {
+            Call::Fetch | Call::Read { .. } => {
                 self.reads += 1;
-                ReplicaResponse::Copy(self.objects.get(key).cloned())
+                Reply::Copy(self.objects.get(key).cloned())
             }
-            ReplicaRequest::Merge { object, .. } => {
+            Call::Merge { object, .. } => {
                 self.merge_object(key, &object);
-                ReplicaResponse::Stored
+                Reply::Stored
             }
             request => panic!("unexpected {request:?}"),
         }

@@ -21,7 +21,7 @@ fn import(stored: Option<&[u8]>) -> Decisions {
     write.terms = Some(Terms::default());
     let mut operation = Operation::default();
     operation.write = Some(write);
-    let round = LoneRound { actor: Actor(1), ballot: 1, operations: vec![operation] };
+    let round = LoneRound { actor: Actor(1), ballot: 1, operations: vec![operation.into()] };
     let clock = TokenClock::new(NOW_MICROS, Reading::default(), false);
     round.decide(stored, clock, Hlc(0), None, &mut Register::default()).unwrap()
 }

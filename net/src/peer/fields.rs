@@ -1,6 +1,6 @@
 //! Encodes the byte strings, booleans and options that all messages use.
 
-use coronet_ring::bytes::Reader;
+use coronet_ring::bytes::{Reader, read_string, write_string};
 
 use super::message::MessageError;
 
@@ -9,12 +9,29 @@ pub(super) type DecodeResult<T> = Result<T, MessageError>;
 const MIN_LARGE_BYTES: usize = 32 << 10;
 
 pub(super) fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) {
-    if bytes.len() >= MIN_LARGE_BYTES {
-        // Without room for the next fields and messages, the buffer would grow and copy it again.
-        into.reserve(bytes.len() + bytes.len() / 32);
+    reserve_if_large(bytes.len(), into);
+    write_string(bytes, into);
+}
+
+/// A byte string with what `write` appends.
+pub(super) fn write_sized(
+    expected_bytes: usize,
+    into: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    reserve_if_large(expected_bytes, into);
+    let start = into.len() + size_of::<u32>();
+    into.resize(start, 0);
+    write(into);
+    let len = (into.len() - start) as u32; // values are far below 4 GiB
+    into[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Without room for the next fields and messages, the buffer would grow and copy the value again.
+fn reserve_if_large(bytes: usize, into: &mut Vec<u8>) {
+    if bytes >= MIN_LARGE_BYTES {
+        into.reserve(bytes + bytes / 32);
     }
-    into.extend_from_slice(&(bytes.len() as u32).to_le_bytes()); // values are far below 4 GiB
-    into.extend_from_slice(bytes);
 }
 
 pub(super) fn write_option<T: ?Sized>(
@@ -32,9 +49,8 @@ pub(super) fn require_field<T>(value: Option<T>) -> DecodeResult<T> {
     value.ok_or(MessageError::Truncated)
 }
 
-fn borrow_bytes<'a>(reader: &mut Reader<'a>) -> DecodeResult<&'a [u8]> {
-    let len = require_field(reader.u32())?;
-    require_field(reader.take(len as usize))
+pub(super) fn borrow_bytes<'a>(reader: &mut Reader<'a>) -> DecodeResult<&'a [u8]> {
+    require_field(read_string(reader))
 }
 
 pub(super) fn read_bytes(reader: &mut Reader<'_>) -> DecodeResult<Vec<u8>> {
@@ -55,13 +71,4 @@ pub(super) fn read_option<T>(
     read: impl FnOnce(&mut Reader<'_>) -> DecodeResult<T>,
 ) -> DecodeResult<Option<T>> {
     if read_bool(reader, what)? { read(reader).map(Some) } else { Ok(None) }
-}
-
-pub(super) fn write_envelope((number, body): (u16, &[u8]), into: &mut Vec<u8>) {
-    into.extend_from_slice(&number.to_le_bytes());
-    write_bytes(body, into);
-}
-
-pub(super) fn read_envelope<'a>(reader: &mut Reader<'a>) -> DecodeResult<(u16, &'a [u8])> {
-    Ok((require_field(reader.u16())?, borrow_bytes(reader)?))
 }

@@ -17,17 +17,16 @@
 use coronet_ring::bytes::Reader;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::extensions::{self, ExtensionError, ExtensionWriter};
 use coronet_ring::region::message::RelayReport;
-use coronet_ring::rpc::Envelope;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, Expiry, PartitionId};
 use thiserror::Error;
 
+use super::call::{read_call, write_call};
 use super::fields::{DecodeResult, read_bytes, require_field, write_bytes};
 use super::kinds;
-use super::request::{read_request, write_request};
-use super::response::{read_response, write_response};
+use super::reply::{read_reply, write_reply};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
@@ -47,10 +46,10 @@ pub enum PeerMessage {
         partition: PartitionId,
         /// Empty if the request concerns the whole partition.
         key: Vec<u8>,
-        request: ReplicaRequest,
+        request: Call,
     },
     /// A replica's response. A client write may get two: `Applied`, then `Stored` once durable.
-    Response { rpc_id: u64, response: ReplicaResponse },
+    Response { rpc_id: u64, response: Reply },
     /// An encoded [`gossip`](coronet_ring::gossip) message.
     Gossip(Vec<u8>),
     /// An encoded message for the receiver's [`topology log`](coronet_ring::topology::log).
@@ -98,24 +97,8 @@ impl PeerMessage {
                 key,
                 request,
             } => {
-                into.push(match request {
-                    _ if Envelope::find_in_request(request).is_some() => kinds::REQUEST_NUMBERED,
-                    ReplicaRequest::Apply { .. } => kinds::REQUEST_APPLY,
-                    ReplicaRequest::Merge { .. } => kinds::REQUEST_MERGE,
-                    ReplicaRequest::MergeDelta { .. } => kinds::REQUEST_MERGE_DELTA,
-                    ReplicaRequest::Read { .. } => kinds::REQUEST_READ,
-                    ReplicaRequest::Fetch => kinds::REQUEST_FETCH,
-                    ReplicaRequest::Relay(_) => kinds::REQUEST_RELAY,
-                    ReplicaRequest::List { .. } => kinds::REQUEST_LIST,
-                    ReplicaRequest::ReadFeed(_) => kinds::REQUEST_READ_FEED,
-                    ReplicaRequest::SumLeaves { .. } => kinds::REQUEST_SUM_LEAVES,
-                    ReplicaRequest::ListLeaves { .. } => kinds::REQUEST_LIST_LEAVES,
-                    ReplicaRequest::RecountLeaves => kinds::REQUEST_RECOUNT_LEAVES,
-                    ReplicaRequest::ListGarbage { .. } => kinds::REQUEST_LIST_GARBAGE,
-                    ReplicaRequest::TakeOver { .. } => kinds::REQUEST_TAKE_OVER,
-                    ReplicaRequest::ListForgotten { .. } => kinds::REQUEST_LIST_FORGOTTEN,
-                    ReplicaRequest::DropGhosts { .. } => kinds::REQUEST_DROP_GHOSTS,
-                });
+                let kind_at = into.len();
+                into.push(0);
                 into.extend_from_slice(&rpc_id.to_le_bytes());
                 into.extend_from_slice(&topology.to_le_bytes());
                 into.extend_from_slice(&timeout_us.to_le_bytes());
@@ -123,24 +106,13 @@ impl PeerMessage {
                 into.extend_from_slice(&keyspace.to_le_bytes());
                 into.extend_from_slice(&partition.0.to_le_bytes());
                 write_bytes(key, into);
-                write_request(request, into);
+                into[kind_at] = write_call(request, into);
             }
             PeerMessage::Response { rpc_id, response } => {
-                into.push(match response {
-                    _ if Envelope::find_in_response(response).is_some() => kinds::RESPONSE_NUMBERED,
-                    ReplicaResponse::Applied { .. } => kinds::RESPONSE_APPLIED,
-                    ReplicaResponse::Stored => kinds::RESPONSE_STORED,
-                    ReplicaResponse::Copy(_) => kinds::RESPONSE_COPY,
-                    ReplicaResponse::Digest(_) => kinds::RESPONSE_DIGEST,
-                    ReplicaResponse::KeyPage(_) => kinds::RESPONSE_KEY_PAGE,
-                    ReplicaResponse::Keys { .. } => kinds::RESPONSE_KEYS,
-                    ReplicaResponse::Refused(_) => kinds::RESPONSE_REFUSED,
-                    ReplicaResponse::LeafSums(_) => kinds::RESPONSE_LEAF_SUMS,
-                    ReplicaResponse::LeafKeys(_) => kinds::RESPONSE_LEAF_KEYS,
-                    ReplicaResponse::FeedChunk(_) => kinds::RESPONSE_FEED_CHUNK,
-                });
+                let kind_at = into.len();
+                into.push(0);
                 into.extend_from_slice(&rpc_id.to_le_bytes());
-                write_response(response, into);
+                into[kind_at] = write_reply(response, into);
             }
             PeerMessage::Gossip(gossip) => {
                 into.push(kinds::KIND_GOSSIP);
@@ -161,7 +133,7 @@ impl PeerMessage {
         }
         let count_at = into.len();
         into.push(0);
-        if let PeerMessage::Request { request: ReplicaRequest::Apply { write, .. }, .. } = self {
+        if let PeerMessage::Request { request: Call::Apply { write, .. }, .. } = self {
             let mut extensions = ExtensionWriter::new(into, count_at);
             if let Some(time) = write.first_attempt {
                 extensions.push(EXTENSION_FIRST_ATTEMPT, |into| {
@@ -200,8 +172,7 @@ impl PeerMessage {
         let mut message = read_message(&mut reader)?;
         let count = require_field(reader.u8())?;
         extensions::read(&mut reader, count, |kind, body| {
-            let PeerMessage::Request { request: ReplicaRequest::Apply { write, .. }, .. } =
-                &mut message
+            let PeerMessage::Request { request: Call::Apply { write, .. }, .. } = &mut message
             else {
                 return Ok(false);
             };
@@ -245,7 +216,7 @@ fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
             let keyspace = require_field(reader.u32())?;
             let partition = PartitionId(require_field(reader.u16())?);
             let key = read_bytes(reader)?;
-            let request = read_request(kind, reader)?;
+            let request = read_call(kind, reader)?;
             Ok(PeerMessage::Request {
                 rpc_id,
                 topology,
@@ -259,7 +230,7 @@ fn read_message(reader: &mut Reader<'_>) -> DecodeResult<PeerMessage> {
         }
         kinds::RESPONSE_APPLIED..=kinds::RESPONSE_NUMBERED | kinds::RESPONSE_KEY_PAGE => {
             let rpc_id = require_field(reader.u64())?;
-            Ok(PeerMessage::Response { rpc_id, response: read_response(kind, reader)? })
+            Ok(PeerMessage::Response { rpc_id, response: read_reply(kind, reader)? })
         }
         kinds::KIND_PROGRESS => Ok(PeerMessage::Progress(require_field(Progress::read(reader))?)),
         kinds::KIND_RELAY_REPORT => {
@@ -285,7 +256,7 @@ mod tests {
             keyspace: u32::MAX,
             partition: PartitionId(1),
             key: b"k".to_vec(),
-            request: ReplicaRequest::Read { max_inline_bytes: 9 },
+            request: Call::Read { max_inline_bytes: 9 },
         };
         let mut encoded = Vec::new();
         request(10_000_000).write(&mut encoded);

@@ -21,18 +21,23 @@
 //! Handshakes and refusals are framed in the oldest version, so that every release reads them. All
 //! other frames have the newest version that both nodes speak.
 
+mod call;
+mod disguise;
 pub mod feed;
 mod fields;
 pub mod frame;
 pub mod handshake;
 mod kinds;
 pub mod message;
+mod numbered;
+mod preface;
 pub mod record;
-mod request;
-mod response;
+mod refusal;
+mod reply;
 mod settings_digest;
 
 use coronet_ring::upgrade::ClusterVersion;
+pub use disguise::identify_reply;
 pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, begin_frame,
     finish_frame,

@@ -3,8 +3,10 @@
 //! A [`Record`] is an encoded merge or read of [`PeerMessage`](super::PeerMessage), and an
 //! [`Answer`] an encoded response. So either node can treat them like any other message.
 
+use super::disguise::identify_read;
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::message::{Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::Durability;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
 use super::kinds;
@@ -151,12 +153,12 @@ impl<'a> RecordAction<'a> {
         }
     }
 
-    pub fn to_request(self) -> ReplicaRequest {
+    pub fn to_call(self) -> Call {
         match self {
             RecordAction::Merge { object, durability } => {
-                ReplicaRequest::Merge { object: object.to_vec(), durability, hint_for: None }
+                Call::Merge { object: object.to_vec(), durability, hint_for: None }
             }
-            RecordAction::Read { max_inline_bytes } => ReplicaRequest::Read { max_inline_bytes },
+            RecordAction::Read { max_inline_bytes } => identify_read(max_inline_bytes),
         }
     }
 }
@@ -209,11 +211,11 @@ impl<'a> Answer<'a> {
         }
     }
 
-    pub fn to_response(self) -> ReplicaResponse {
+    pub fn to_reply(self) -> Reply {
         match self {
-            Answer::Stored => ReplicaResponse::Stored,
-            Answer::Digest(digest) => ReplicaResponse::Digest(digest),
-            Answer::Copy(copy) => ReplicaResponse::Copy(copy.map(<[u8]>::to_vec)),
+            Answer::Stored => Reply::Stored,
+            Answer::Digest(digest) => Reply::Digest(digest),
+            Answer::Copy(copy) => Reply::Copy(copy.map(<[u8]>::to_vec)),
         }
     }
 
@@ -241,7 +243,7 @@ mod tests {
 
     fn parse_as_message(bytes: &[u8]) -> Option<PeerMessage> {
         if let Some((rpc_id, answer)) = Answer::parse(bytes) {
-            return Some(PeerMessage::Response { rpc_id, response: answer?.to_response() });
+            return Some(PeerMessage::Response { rpc_id, response: answer?.to_reply() });
         }
         Record::parse(bytes).map(|record| PeerMessage::Request {
             rpc_id: record.rpc_id,
@@ -251,7 +253,7 @@ mod tests {
             keyspace: record.keyspace.0,
             partition: record.partition,
             key: record.key.to_vec(),
-            request: record.action.to_request(),
+            request: record.action.to_call(),
         })
     }
 

@@ -21,13 +21,13 @@ pub struct TotalsRequest {
 }
 
 impl TotalsRequest {
-    pub(crate) fn write(self, into: &mut Vec<u8>) {
+    pub fn write(self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.other.0.to_le_bytes());
         into.extend_from_slice(&self.end.to_le_bytes());
         into.extend_from_slice(&self.placed_since.to_le_bytes());
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let other = NodeId(reader.u128()?);
         Some(TotalsRequest { other, end: reader.u16()?, placed_since: reader.u64()? })
     }
@@ -55,7 +55,7 @@ impl Totals {
         Some(self.keyspaces[at])
     }
 
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         into.push(self.is_incomplete.into());
         for entry in &self.keyspaces {
             into.extend_from_slice(&entry.keyspace.0.to_le_bytes());
@@ -64,7 +64,7 @@ impl Totals {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let mut totals = Totals { is_incomplete: reader.u8()? != 0, keyspaces: Vec::new() };
         while !reader.is_empty() {
             let keyspace = KeyspaceId(reader.u32()?);
@@ -93,7 +93,7 @@ impl GarbagePlaces {
         rest.iter().take_while(move |place| place.0 == partition).map(|place| place.1)
     }
 
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.end.to_le_bytes());
         for (partition, keyspace) in &self.places {
             into.extend_from_slice(&partition.0.to_le_bytes());
@@ -101,7 +101,7 @@ impl GarbagePlaces {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let mut page = GarbagePlaces { end: reader.u16()?, places: Vec::new() };
         while !reader.is_empty() {
             page.places.push((PartitionId(reader.u16()?), KeyspaceId(reader.u32()?)));

@@ -22,13 +22,13 @@ pub enum SumsRequest {
 }
 
 impl SumsRequest {
-    pub(crate) const COMPARE: u8 = 0;
-    pub(crate) const SNAPSHOT: u8 = 1;
-    pub(crate) const RESIDUE: u8 = 2;
-    pub(crate) const READ_LOG: u8 = 3;
-    pub(crate) const ALIGN: u8 = 4;
+    const COMPARE: u8 = 0;
+    const SNAPSHOT: u8 = 1;
+    const RESIDUE: u8 = 2;
+    const READ_LOG: u8 = 3;
+    const ALIGN: u8 = 4;
 
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         match self {
             SumsRequest::Compare { known_total } => {
                 into.push(Self::COMPARE);
@@ -55,7 +55,7 @@ impl SumsRequest {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(match reader.u8()? {
             Self::COMPARE => SumsRequest::Compare { known_total: reader.u64() },
             Self::SNAPSHOT => SumsRequest::Snapshot {
@@ -85,13 +85,13 @@ pub struct SumsSnapshot {
 }
 
 impl SumsSnapshot {
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         into.extend_from_slice(&self.stamp.to_le_bytes());
         self.head.write(into);
         write_sums(&self.sums, into);
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let stamp = reader.u64()?;
         Some(SumsSnapshot { stamp, head: LogPosition::read(reader)?, sums: read_sums(reader)? })
     }
@@ -108,13 +108,13 @@ pub struct LogPage {
 
 impl LogPage {
     /// Leaves out `read_bytes`.
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         into.push(self.next.is_some().into());
         self.next.unwrap_or_default().write(into);
         into.extend_from_slice(&self.entries);
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>, read_bytes: u64) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>, read_bytes: u64) -> Option<Self> {
         let next = (reader.u8()? != 0).then_some(LogPosition::read(reader)?);
         Some(LogPage { entries: reader.rest().to_vec(), next, read_bytes })
     }

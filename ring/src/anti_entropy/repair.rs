@@ -20,10 +20,8 @@ use super::throttle::Throttle;
 use super::witnesses::Witnesses;
 use crate::consensus::Handover;
 use crate::coordinate::Micros;
-use crate::coordinate::message::{
-    Durability, KeyObject, KnownKeys, LeafKeysPage, ReplicaError, ReplicaRequest,
-};
-use crate::rpc::{Call, CallKind, Reply};
+use crate::coordinate::message::{Durability, KeyObject, KnownKeys, LeafKeysPage};
+use crate::rpc::{Call, Reply};
 use crate::{Cycle, NodeId};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
@@ -33,7 +31,7 @@ const MAX_COUNTED_BYTES: u64 = 64 << 20;
 const MAX_KEYS_IN_REPAIR: usize = 32;
 /// A page with more objects ends the session. The 64 KiB of keys in a page allow for 1,600.
 const MAX_PAGE_OBJECTS: usize = 2048;
-const READ: ReplicaRequest = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+const READ: Call = Call::Read { max_inline_bytes: u32::MAX };
 
 /// A key whose copies differ. The local copy comes first.
 #[derive(Default)]
@@ -89,7 +87,7 @@ enum Caller {
 
 pub(super) struct Repair {
     /// The latest call about the partition. Only the two listings are pending together.
-    asked: Option<(Caller, CallKind)>,
+    asked: Option<Caller>,
     leaves: LeafSet,
     /// The local listing comes first.
     listings: [Listing; 2],
@@ -116,8 +114,8 @@ pub(super) struct Repair {
     pub(super) report: SessionReport,
 }
 
-fn build_merge(object: Vec<u8>) -> ReplicaRequest {
-    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None }
+fn build_merge(object: Vec<u8>) -> Call {
+    Call::Merge { object, durability: Durability::Durable, hint_for: None }
 }
 
 impl Repair {
@@ -148,11 +146,11 @@ impl Repair {
 
     /// The requests for the local and the remote copy of a key. A replica refuses the read of a
     /// key that it may have lost; a rebuild or return then fetches the copy.
-    fn build_copy_requests(&self) -> [ReplicaRequest; 2] {
+    fn build_copy_requests(&self) -> [Call; 2] {
         match self.pull {
             // Without a complete source, it matters which keys each replica has lost.
             Some(Pull::Rebuild | Pull::TakeOver) if self.trust == SourceTrust::Full => [READ, READ],
-            Some(_) => [ReplicaRequest::Fetch, READ],
+            Some(_) => [Call::Fetch, READ],
             None => [READ, READ],
         }
     }
@@ -236,9 +234,8 @@ impl Repair {
     }
 
     fn ask(&mut self, caller: Caller, to: NodeId, call: Call) -> SessionEffect {
-        let request = call.encode();
-        self.asked = Some((caller, CallKind::of(&request)));
-        SessionEffect::Send { to, key: Vec::new(), request }
+        self.asked = Some(caller);
+        SessionEffect::Send { to, key: Vec::new(), request: call }
     }
 
     fn finish_rewind(&mut self, rewind: &Rewind) {
@@ -383,14 +380,12 @@ impl Repair {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) -> bool {
-        let SessionResponse { from, key, body } = response;
+        let SessionResponse { from, key, body: reply } = response;
         let asked = self.asked.filter(|_| key.is_empty());
-        let kind = asked.map_or(CallKind::Read, |(_, kind)| kind);
-        let reply = Reply::decode(kind, body).unwrap_or(Reply::Refused(ReplicaError::Invalid));
         let bytes = self.count_bytes(key, &reply);
         throttle.spend(bytes, now);
         self.report.bytes += bytes;
-        match (asked.map(|(caller, _)| caller), reply) {
+        match (asked, reply) {
             (None, reply) => return self.on_key_reply(from, key, reply, effects),
             (Some(Caller::Handover), reply) => {
                 return self.handover.as_mut().is_some_and(|handover| handover.on_reply(reply));

@@ -14,9 +14,9 @@ pub use super::witnesses::Witnesses;
 use crate::causality::hlc::Hlc;
 use crate::consensus::Handover;
 use crate::coordinate::Micros;
-use crate::coordinate::message::{KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse};
+use crate::coordinate::message::{KeyObject, ReplicaError};
 use crate::ids::NodeId;
-use crate::rpc::Call;
+use crate::rpc::{Call, Reply};
 
 /// Pause before leaves that differ are compared again: writes in flight arrive meanwhile.
 const CONFIRMATION_DELAY: Micros = 2_000_000;
@@ -30,7 +30,7 @@ pub enum SessionEffect {
         to: NodeId,
         /// Empty if the request concerns the partition.
         key: Vec<u8>,
-        request: ReplicaRequest,
+        request: Call,
     },
     /// Store objects that the repaired replica probably lacks; they ascend by key. Pass those that
     /// need a merge instead to [`Session::on_ingested`].
@@ -117,7 +117,7 @@ pub struct SessionResponse<'a> {
     pub from: NodeId,
     /// Empty if the request concerned the whole partition.
     pub key: &'a [u8],
-    pub body: ReplicaResponse,
+    pub body: Reply,
 }
 
 /// Two replicas, and the leaves of a partition that the session compares.
@@ -304,7 +304,7 @@ impl Session {
         } else {
             Call::SumLeaves { known_total }
         };
-        effects.push(SessionEffect::Send { to, key: Vec::new(), request: call.encode() });
+        effects.push(SessionEffect::Send { to, key: Vec::new(), request: call });
     }
 
     pub fn on_response(
@@ -315,15 +315,15 @@ impl Session {
         effects: &mut Vec<SessionEffect>,
     ) {
         self.has_incomplete_source |= response.from == self.scope.peer
-            && response.body == ReplicaResponse::Refused(ReplicaError::Incomplete);
+            && response.body == Reply::Refused(ReplicaError::Incomplete);
         match &mut self.phase {
-            Phase::Probe(_) if matches!(response.body, ReplicaResponse::LeafSums(_)) => {
+            Phase::Probe(_) if matches!(response.body, Reply::LeafSums(_)) => {
                 if let Phase::Probe(repair) = std::mem::replace(&mut self.phase, Phase::Done) {
                     self.phase = Phase::Repair { repair, differences: None };
                 }
             }
             Phase::Compare { own, .. } => {
-                let ReplicaResponse::LeafSums(sums) = response.body else {
+                let Reply::LeafSums(sums) = response.body else {
                     return self.abort(effects);
                 };
                 match (own.take(), sums) {
@@ -408,7 +408,7 @@ impl Session {
     fn request_recounts(&self, effects: &mut Vec<SessionEffect>) {
         mark(Mark::SumsRecounted);
         for to in [self.scope.me, self.scope.peer] {
-            let request = ReplicaRequest::RecountLeaves;
+            let request = Call::RecountLeaves;
             effects.push(SessionEffect::Send { to, key: Vec::new(), request });
         }
     }

@@ -217,7 +217,7 @@ impl AppliedChange {
     }
 
     #[inline]
-    pub(crate) fn write_reply(
+    pub fn write_reply(
         &self,
         key_hash: u64,
         secret: u64,

@@ -107,11 +107,11 @@ impl CollectedDots {
         Some(CollectedDots { entries, unlisted_until: Hlc(*unlisted_until) })
     }
 
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         into.extend(self.to_words().into_iter().flat_map(u64::to_le_bytes));
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         CollectedDots::from_words(&std::iter::from_fn(|| reader.u64()).collect::<Vec<_>>())
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{Peer, ReplicaSet};
 use crate::coordinate::{Effect, Micros};
-use crate::rpc::Reply;
+use crate::rpc::{Call, Reply};
 use crate::{Actor, Cycle, NodeId, key_hash};
 
 const DEADLINE: Micros = 3_000_000;
@@ -24,27 +23,27 @@ struct Replica {
 }
 
 impl Replica {
-    fn take_step(&mut self, step: Step) -> ReplicaResponse {
+    fn take_step(&mut self, step: Step) -> Reply {
         let before = self.promised;
         self.promised = before.max(step.ballot());
         match step {
             Step::Prepare { ballot, .. } if before < ballot => {
                 let (register, copy) = (self.register.clone(), self.copy.clone());
-                Promise { register, copy, highest: ballot, ..Promise::default() }.to_response()
+                Reply::Promise(Promise { register, copy, highest: ballot, ..Promise::default() })
             }
             Step::Store { register, object } if before <= register.ballot => {
                 (self.register, self.copy) = (register, object.or(self.copy.take()));
-                ReplicaResponse::Stored
+                Reply::Stored
             }
-            _ => Reply::Outbid(self.promised).encode(),
+            _ => Reply::Outbid(self.promised),
         }
     }
 }
 
 enum Event {
     Turn,
-    Request(NodeId, ReplicaRequest),
-    Response(NodeId, ReplicaResponse),
+    Request(NodeId, Call),
+    Response(NodeId, Reply),
     Tick,
 }
 
@@ -86,9 +85,8 @@ fn run_duel(seed: u64) -> usize {
         match event {
             Event::Turn => proposer.take_turn(world, effects),
             Event::Request(to, request) => {
-                let response =
-                    replicas[to.0 as usize].take_step(Step::from_request(&request).unwrap());
-                let is_synced = !matches!(response, ReplicaResponse::Digest(_));
+                let response = replicas[to.0 as usize].take_step(super::tests::to_step(&request));
+                let is_synced = !matches!(response, Reply::Digest(_));
                 let at = (now + SYNC_TIME * u64::from(is_synced) + DELAY + draw() % DELAY, draw());
                 events.insert(at, (id, step, Event::Response(to, response)));
             }

@@ -1,9 +1,8 @@
 //! The messages of rounds, and of the handover of their registers.
 
-use super::codec::{read_object, read_string, write_object, write_string, write_u64};
 use super::register::{Ballot, Register};
 use crate::Hlc;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_object, read_string, write_object, write_string, write_u64};
 
 /// A request of a proposer. Its key may be another one of the leaf than that of the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,21 +36,34 @@ impl Step {
         }
     }
 
-    pub(crate) fn write_prepare(ballot: Ballot, key: &[u8], into: &mut Vec<u8>) {
-        write_u64(ballot, into);
-        write_string(key, into);
+    /// At least the length of the encoding.
+    pub fn estimate_bytes(&self) -> usize {
+        match self {
+            Step::Prepare { key, .. } => 12 + key.len(),
+            Step::Store { register, object } => {
+                register.estimate_bytes() + object.as_ref().map_or(0, Vec::len)
+            }
+        }
     }
 
-    pub(crate) fn read_prepare(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn write(&self, into: &mut Vec<u8>) {
+        match self {
+            Step::Prepare { ballot, key } => {
+                write_u64(*ballot, into);
+                write_string(key, into);
+            }
+            Step::Store { register, object } => {
+                register.write(into);
+                write_object(object.as_deref(), into);
+            }
+        }
+    }
+
+    pub fn read_prepare(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Step::Prepare { ballot: reader.u64()?, key: read_string(reader)?.to_vec() })
     }
 
-    pub(crate) fn write_store(register: &Register, object: Option<&[u8]>, into: &mut Vec<u8>) {
-        register.write(into);
-        write_object(object, into);
-    }
-
-    pub(crate) fn read_store(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read_store(reader: &mut Reader<'_>) -> Option<Self> {
         Some(Step::Store { register: Register::read(reader)?, object: read_object(reader)? })
     }
 }
@@ -71,20 +83,21 @@ pub struct Promise {
 }
 
 impl Promise {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let copy = self.copy.as_deref();
-        let bytes = self.register.estimate_bytes() + copy.map_or(0, <[u8]>::len);
-        let mut bytes = Vec::with_capacity(bytes + 32);
-        self.register.write(&mut bytes);
-        write_object(copy, &mut bytes);
-        for number in [self.highest, self.wall_micros, self.stable_point.0] {
-            write_u64(number, &mut bytes);
-        }
-        bytes.extend(self.is_time_unsteady.then_some(1));
-        bytes
+    /// At least the length of the encoding.
+    pub fn estimate_bytes(&self) -> usize {
+        32 + self.register.estimate_bytes() + self.copy.as_ref().map_or(0, Vec::len)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn write(&self, into: &mut Vec<u8>) {
+        self.register.write(into);
+        write_object(self.copy.as_deref(), into);
+        for number in [self.highest, self.wall_micros, self.stable_point.0] {
+            write_u64(number, into);
+        }
+        into.extend(self.is_time_unsteady.then_some(1));
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let reader = &mut Reader::new(bytes);
         Some(Promise {
             register: Register::read(reader)?,
@@ -108,13 +121,13 @@ pub struct RegisterPage {
 }
 
 impl RegisterPage {
-    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         write_u64(self.highest, into);
         into.push(self.next);
         self.registers.iter().for_each(|register| register.write(into));
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let mut page = Self { highest: reader.u64()?, next: reader.u8()?, registers: Vec::new() };
         while !reader.is_empty() {
             page.registers.push(Register::read(reader)?);

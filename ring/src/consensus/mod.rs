@@ -29,7 +29,6 @@
 
 mod action;
 mod batch;
-pub(crate) mod codec;
 mod decision;
 mod draft;
 #[cfg(test)]

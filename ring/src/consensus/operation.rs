@@ -1,13 +1,13 @@
 //! What a proposer is asked to do, and its answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::codec::{
-    read_object, read_optional, read_string, write_object, write_optional, write_string,
-    write_string_with, write_u64,
-};
 use super::register::Ballot;
-use crate::bytes::Reader;
+use crate::bytes::{
+    Reader, read_object, read_optional, read_string, write_object, write_optional, write_string,
+    write_u64,
+};
 use crate::causality::repetition::Repetition;
 use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
@@ -16,7 +16,7 @@ use crate::data_types::Surroundings;
 use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
 
 /// Without a write, a linearizable read.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Operation {
     /// N of the keyspace.
@@ -27,7 +27,7 @@ pub struct Operation {
 }
 
 /// A client's write, with the settings of its keyspace.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Write {
     /// An encoded [`ConditionalWrite`](super::ConditionalWrite).
@@ -74,18 +74,18 @@ pub struct Terms {
 }
 
 /// Operations for the only replica of their key, which takes all steps of the round at once.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoneRound {
     pub actor: Actor,
     pub ballot: Ballot,
-    pub operations: Vec<Operation>,
+    pub operations: Vec<Arc<Operation>>,
 }
 
 /// One for each of the first operations of a round. The others have to wait for the next one.
 pub type Results = Vec<Result<Verdict, ReplicaError>>;
 
 /// The client has sent a plain write.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlainRules {
     pub if_unchanged: bool,
 }
@@ -107,18 +107,18 @@ impl Operation {
         self.write.as_ref().map_or(0, |write| write.body.len() + 192)
     }
 
-    pub(crate) fn encode(&self, into: &mut Vec<u8>) {
+    pub fn encode(&self, into: &mut Vec<u8>) {
         into.extend([self.n, self.is_sweep.into()]);
         self.write.iter().for_each(|write| write.encode(into));
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let [n, is_sweep] = reader.array()?;
         let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
         Some(Operation { n, is_sweep: is_sweep != 0, write })
     }
 
-    pub(crate) fn find_terms(&self) -> Option<Terms> {
+    pub fn find_terms(&self) -> Option<Terms> {
         self.write.as_ref()?.terms
     }
 
@@ -137,7 +137,7 @@ impl Terms {
         self.min_acks > 0 || self.min_racks > 0
     }
 
-    pub(crate) fn write(self, into: &mut Vec<u8>) {
+    pub fn write(self, into: &mut Vec<u8>) {
         let Terms { is_linearizable, awaits_all, spares_unseen, is_dated, is_restore, .. } = self;
         into.extend(
             [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore].map(u8::from),
@@ -146,7 +146,7 @@ impl Terms {
         write_optional(self.lifetime, into);
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore] =
             reader.array()?.map(|flag| flag != 0);
         Some(Terms {
@@ -161,56 +161,6 @@ impl Terms {
             lifetime: read_optional(reader)?,
         })
     }
-}
-
-impl LoneRound {
-    pub(crate) fn encode<'a>(
-        actor: Actor,
-        ballot: Ballot,
-        operations: impl Iterator<Item = &'a Operation>,
-        into: &mut Vec<u8>,
-    ) {
-        write_u64(actor.0, into);
-        write_u64(ballot, into);
-        for operation in operations {
-            into.push(operation.find_terms().is_some().into());
-            operation.find_terms().iter().for_each(|terms| terms.write(into));
-            write_string_with(into, |into| operation.encode(into));
-        }
-    }
-
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let (actor, ballot) = (Actor(reader.u64()?), reader.u64()?);
-        let mut operations = Vec::new();
-        while !reader.is_empty() {
-            let terms = if reader.u8()? == 0 { None } else { Some(Terms::read(reader)?) };
-            let mut operation = Operation::read(&mut Reader::new(read_string(reader)?))?;
-            operation.write.iter_mut().for_each(|write| write.terms = terms);
-            operations.push(operation);
-        }
-        (ballot > 0 && !operations.is_empty()).then_some(LoneRound { actor, ballot, operations })
-    }
-}
-
-pub(crate) fn write_results(results: &Results, into: &mut Vec<u8>) {
-    for result in results {
-        into.push(result.is_ok().into());
-        match result {
-            Ok(verdict) => write_string(&verdict.encode(), into),
-            Err(error) => error.write(into),
-        }
-    }
-}
-
-pub(crate) fn read_results(reader: &mut Reader<'_>) -> Option<Results> {
-    let mut results = Vec::new();
-    while let Some(is_ok) = reader.u8() {
-        results.push(match is_ok {
-            0 => Err(ReplicaError::read(reader.u8()?, reader)??),
-            _ => Ok(Verdict::decode(read_string(reader)?)?),
-        });
-    }
-    (!results.is_empty()).then_some(results)
 }
 
 impl Write {
@@ -292,7 +242,7 @@ impl Verdict {
         }
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.found.as_ref().map_or(0, Vec::len) + 128);
         write_object(self.found.as_deref(), &mut bytes);
         write_u64(self.tested_at, &mut bytes);

@@ -12,18 +12,17 @@ mod riders;
 pub use leaders::find_leader;
 pub use riders::Succession;
 
+use super::operation::{LoneRound, Operation, Results, Terms, Verdict};
 use coronet_probe::{Bug, seeded};
 
-use self::leaders::decode_leader_reply;
-use super::operation::{Operation, Results, Terms, Verdict};
 use super::round::{Progress, Round, World};
 use super::task::{Fate, Task};
 use super::votes::Vote;
-use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{AckSummary, CoordinationError, saturate_to_u8};
 use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
-use crate::rpc::{Call, CallKind, Reply};
+use crate::rpc::{Call, Reply};
 use crate::{Cycle, NodeId};
 
 /// Longest wait for a leader before the next one gets the operation.
@@ -235,27 +234,22 @@ impl Proposer {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        response: Option<ReplicaResponse>,
+        response: Option<Reply>,
         world: &mut World<'_>,
         effects: &mut Vec<Effect>,
     ) {
         match &mut self.phase {
-            Phase::Forwarded(_) | Phase::Inquiring(_)
-                if response.as_ref().is_some_and(Reply::is_waiting) =>
-            {
+            Phase::Forwarded(_) | Phase::Inquiring(_) if response == Some(Reply::Waiting) => {
                 self.silent_since = world.now;
                 self.wakes_at = self.wakes_at.max(world.now + self.forward_timeout);
             }
             Phase::Forwarded(leader) if *leader == from => {
-                self.on_leader_reply(from, decode_leader_reply(response), world, effects);
+                self.on_leader_reply(from, response, world, effects);
             }
             Phase::Inquiring(leader) if *leader == from => {
-                self.on_inquiry_reply(decode_leader_reply(response), world, effects);
+                self.on_inquiry_reply(response, world, effects);
             }
-            Phase::Alone if from == world.me => {
-                let reply = response.and_then(|it| Reply::decode(CallKind::Decide, it));
-                self.on_lone_reply(reply, world, effects);
-            }
+            Phase::Alone if from == world.me => self.on_lone_reply(response, world, effects),
             Phase::Running(round) => {
                 round.record(from, response, world);
                 self.advance_round(world, effects);
@@ -338,7 +332,9 @@ impl Proposer {
         {
             let ballot = world.ballots.take_next(&self.task);
             let operations = self.task.list_operations().take(self.task.count_lone_operations());
-            let request = Call::encode_decide(world.ballots.actor, ballot, operations);
+            let operations = operations.cloned().collect();
+            let round = LoneRound { actor: world.ballots.actor, ballot, operations };
+            let request = Call::Decide(Box::new(round));
             self.task.has_prepared = true;
             effects.push(Effect::Send { to: world.me, request });
             (self.phase, self.wakes_at) = (Phase::Alone, self.deadline);

@@ -1,8 +1,7 @@
 //! All values of a key, which an import stores in one write (decision 0089).
 
-use super::codec::{read_optional, read_string, write_optional, write_string};
 use crate::Expiry;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_optional, read_string, write_optional, write_string};
 use crate::causality::update::MAX_WRITE_SIBLINGS;
 
 /// A record is a count u8 and its values, the newest last. Each is typed u8, has expiry u8, expiry

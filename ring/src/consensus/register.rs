@@ -1,8 +1,7 @@
 //! What a replica stores for the rounds of one leaf.
 
-use super::codec::{read_string, write_string, write_u64};
 use crate::Cycle;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_string, write_string, write_u64};
 
 const VERSION: u8 = 1;
 

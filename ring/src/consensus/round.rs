@@ -14,10 +14,9 @@ use super::survey::Survey;
 use super::task::Task;
 use super::votes::{Vote, Votes};
 use crate::causality::token_clock::{ClockId, TokenClock};
-use crate::coordinate::message::ReplicaResponse;
 use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros};
-use crate::rpc::{Call, CallKind, Reply};
+use crate::rpc::{Call, Reply};
 use crate::{Actor, Cycle, Dot, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
@@ -210,7 +209,7 @@ impl Round {
             Register { ballot: world.ballots.take_next(task), key, ..Register::default() };
         let mut votes = Votes::new(world.replicas);
         let prepare = Step::Prepare { ballot: register.ballot, key: register.key.clone() };
-        let prepare = Call::Step(prepare).encode();
+        let prepare = Call::Step(prepare);
         let is_first = !std::mem::replace(&mut task.has_prepared, true);
         let stage = if is_first && task.is_unconditional() && world.replicas.moving.is_empty() {
             votes.ask_first(&prepare, effects);
@@ -264,16 +263,11 @@ impl Round {
     }
 
     /// Without a response, the node will send none.
-    pub(super) fn record(
-        &mut self,
-        from: NodeId,
-        response: Option<ReplicaResponse>,
-        world: &mut World<'_>,
-    ) {
+    pub(super) fn record(&mut self, from: NodeId, response: Option<Reply>, world: &mut World<'_>) {
         let ballots = &mut *world.ballots;
         let is_preparing = self.is_preparing();
-        let kind = if is_preparing { CallKind::Prepare } else { CallKind::Store };
-        let (vote, highest) = match response.and_then(|it| Reply::decode(kind, it)) {
+        let (vote, highest) = match response {
+            Some(Reply::Promise(_)) if !is_preparing => (Vote::Lost, 0),
             // A later round has passed while the replica was reading.
             Some(Reply::Promise(it)) if it.register.ballot >= self.register.ballot => {
                 (Vote::Outbid, it.register.ballot.max(it.highest))
@@ -320,12 +314,12 @@ impl Round {
         if matches!(self.stage, Stage::OwnAccept { .. }) && self.votes.iter().any(Vote::is_granted)
         {
             let Some(object) = self.take_proposal() else { return Progress::Failed };
-            self.votes.ask_others(&Call::encode_store(&self.register, Some(&object)), effects);
+            self.votes.ask_others(&build_store(&self.register, Some(&object)), effects);
             self.stage = Stage::Commit { object: Some(object) };
             return Progress::Waiting;
         }
         if let Stage::Commit { object } = &self.stage {
-            let build_commit = || Call::encode_store(&self.register, object.as_deref());
+            let build_commit = || build_store(&self.register, object.as_deref());
             self.votes.ask_accepted(build_commit, effects);
         }
         if let Stage::NarrowAccept { until } | Stage::OwnAccept { until } = self.stage
@@ -334,7 +328,7 @@ impl Round {
             if world.now >= until || !self.votes.has_pending() {
                 let was_stored = self.votes.can_have_stored();
                 self.stage = Stage::Accept { was_stored };
-                self.votes.ask_all(&Call::encode_store(&self.register, None), effects);
+                self.votes.ask_all(&build_store(&self.register, None), effects);
             }
             return Progress::Waiting;
         }
@@ -472,7 +466,7 @@ impl Round {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        let request = Call::encode_store(&self.register, None);
+        let request = build_store(&self.register, None);
         let is_small = self.register.estimate_bytes() <= MAX_NARROW_BYTES;
         let until = self.compute_late_time(world.now);
         if is_small && can_commit_early && self.votes.can_accept_alone(world.me) {
@@ -488,8 +482,12 @@ impl Round {
     }
 
     fn commit(&mut self, object: Option<Vec<u8>>, effects: &mut Vec<Effect>) -> Progress {
-        self.votes.ask_all(&Call::encode_store(&self.register, object.as_deref()), effects);
+        self.votes.ask_all(&build_store(&self.register, object.as_deref()), effects);
         self.stage = Stage::Commit { object };
         Progress::Waiting
     }
+}
+
+fn build_store(register: &Register, object: Option<&[u8]>) -> Call {
+    Call::Step(Step::Store { register: register.clone(), object: object.map(<[u8]>::to_vec) })
 }

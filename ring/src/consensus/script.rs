@@ -5,11 +5,10 @@
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
-use super::codec::{read_string, write_string};
 use super::draft::Draft;
 use super::operation::Write;
 use super::request::{Action, ConditionalWrite};
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_string, write_string};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptAccess {

@@ -78,7 +78,7 @@ impl LoneRound {
         let runner = interpreter.map(Interpreter::start_round);
         let runner = runner.as_deref();
         let stamp = Stamp { last_dot, clock, stable_point, must_reserve: false, runner };
-        let operations = self.operations.iter().map(|operation| (operation, false));
+        let operations = self.operations.iter().map(|operation| (&**operation, false));
         decide_in_turn(operations, current, stamp, &mut register.refusals)
     }
 }

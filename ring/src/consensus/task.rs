@@ -85,11 +85,11 @@ impl Task {
         std::mem::take(&mut self.riders).into_iter().map(|(id, _)| id)
     }
 
-    pub(super) fn list_operations(&self) -> impl Iterator<Item = &Operation> + Clone {
-        [&*self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| &**operation))
+    pub(super) fn list_operations(&self) -> impl Iterator<Item = &Arc<Operation>> + Clone {
+        [&self.operation].into_iter().chain(self.riders.iter().map(|(_, operation)| operation))
     }
 
-    /// So many first operations go into a [`LoneRound`](super::LoneRound), which copies all its values.
+    /// So many first operations go into a [`LoneRound`](super::LoneRound).
     pub(super) fn count_lone_operations(&self) -> usize {
         let mut bytes = 0;
         let fitting = self.list_operations().take_while(|operation| {
@@ -100,7 +100,7 @@ impl Task {
     }
 
     pub(super) fn count_dots(&self) -> u64 {
-        self.list_operations().map(Operation::count_dots).sum()
+        self.list_operations().map(|operation| operation.count_dots()).sum()
     }
 
     /// Such writes store their ballot anyway, so the promises of all would not save them a step.
@@ -150,7 +150,7 @@ impl Task {
         let operations = self.list_operations().enumerate().map(|(place, operation)| {
             let needs_reservation = operation.find_terms().is_some_and(|it| !it.is_linearizable);
             let has_reserved = place == 0 && self.has_reserved;
-            (operation, stamp.must_reserve && needs_reservation && !has_reserved)
+            (&**operation, stamp.must_reserve && needs_reservation && !has_reserved)
         });
         let decisions = decide_in_turn(operations, current, stamp, &mut register.refusals)?;
         if let Some(object) = decisions.object.as_deref().filter(|_| !decisions.is_reservation) {

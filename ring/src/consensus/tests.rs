@@ -5,9 +5,10 @@ mod riders;
 use super::*;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
-use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::{CoordinationError, Peer, ReplicaSet};
+use crate::rpc::{Call, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
 /// Reads a key in cycle 9.
@@ -29,13 +30,13 @@ fn with_proposer<T>(run: impl FnOnce(&mut Proposer, &mut World<'_>) -> T) -> T {
 }
 
 /// Returns the step that each response, or lost link, has begun.
-fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
+fn list_steps(inputs: &[(u128, Option<Reply>)]) -> Vec<&'static str> {
     with_proposer(|proposer, world| {
-        let respond = |(from, response): &(u128, Option<ReplicaResponse>)| {
+        let respond = |(from, response): &(u128, Option<Reply>)| {
             let mut effects = Vec::new();
             proposer.on_response(NodeId(*from), response.clone(), world, &mut effects);
             match effects.first() {
-                Some(Effect::Send { request, .. }) => Step::from_request(request).unwrap().name(),
+                Some(Effect::Send { request, .. }) => to_step(request).name(),
                 Some(_) => "reply",
                 None => "",
             }
@@ -45,7 +46,7 @@ fn list_steps(inputs: &[(u128, Option<ReplicaResponse>)]) -> Vec<&'static str> {
 }
 
 /// With a proposal of this cycle.
-fn promise(proposal: Option<u64>) -> Option<ReplicaResponse> {
+fn promise(proposal: Option<u64>) -> Option<Reply> {
     let mut promise = Promise::default();
     if let Some(cycle) = proposal.map(Cycle) {
         let mut object = Vec::new();
@@ -54,7 +55,7 @@ fn promise(proposal: Option<u64>) -> Option<ReplicaResponse> {
         let content = Content::Proposed { object, cycle };
         promise.register = Register { ballot: 1, key: b"key".to_vec(), content, refusals: vec![] };
     }
-    Some(promise.to_response())
+    Some(Reply::Promise(promise.clone()))
 }
 
 #[test]
@@ -74,7 +75,7 @@ fn old_proposal_is_dropped_once_all_replicas_have_promised() {
 
 #[test]
 fn vote_ends_with_its_link() {
-    let stored = |from| (from, Some(ReplicaResponse::Stored));
+    let stored = |from| (from, Some(Reply::Stored));
     let promises = [(0, promise(Some(8))), (1, promise(None))];
     let inputs = [&promises[..], &[stored(1), (1, None), stored(0), stored(2), stored(0)]].concat();
     assert_eq!(list_steps(&inputs), ["", "accept", "", "", "accept", "", "commit"]);
@@ -86,7 +87,7 @@ fn third_replica_is_asked_to_accept_only_once_another_is_late() {
         let mut effects = Vec::new();
         proposer.on_response(NodeId(0), promise(Some(8)), world, &mut effects);
         proposer.on_response(NodeId(2), promise(None), world, &mut effects);
-        proposer.on_response(NodeId(0), Some(ReplicaResponse::Stored), world, &mut effects);
+        proposer.on_response(NodeId(0), Some(Reply::Stored), world, &mut effects);
         world.now = 10_000;
         proposer.tick(world, &mut effects);
         let asked = effects.iter().filter_map(|effect| match effect {
@@ -102,7 +103,7 @@ fn outbid_round_does_not_wait_for_a_silent_replica() {
     with_proposer(|proposer, world| {
         let mut effects = Vec::new();
         proposer.on_response(NodeId(0), promise(None), world, &mut effects);
-        proposer.on_response(NodeId(1), Some(ReplicaResponse::Digest(9)), world, &mut effects);
+        proposer.on_response(NodeId(1), Some(Reply::Digest(9)), world, &mut effects);
         while effects.is_empty() {
             world.now = proposer.next_tick().unwrap();
             proposer.tick(world, &mut effects);
@@ -155,20 +156,20 @@ fn narrow_prepare_waits_longer_while_all_promises_are_slow() {
 }
 
 /// Returns what a SET in a linearizable keyspace does at each response after its promises.
-fn list_effects_of_set(inputs: &[(u128, ReplicaResponse)]) -> Vec<String> {
+fn list_effects_of_set(inputs: &[(u128, Reply)]) -> Vec<String> {
     with_proposer(|_, world| {
         let mut proposer = start_set(world);
         proposer.on_response(NodeId(0), promise(None), world, &mut Vec::new());
         let second_promise = [(1, promise(None).unwrap())];
         let describe = |effect: &Effect| match effect {
             Effect::Send { to, request } => {
-                format!("{} {}", Step::from_request(request).unwrap().name(), to.0)
+                format!("{} {}", to_step(request).name(), to.0)
             }
             Effect::Reply(RequestOutcome::Written { .. }) => "written".to_owned(),
             Effect::Done => "done".to_owned(),
             other => panic!("{other:?}"),
         };
-        let respond = |(from, response): &(u128, ReplicaResponse)| {
+        let respond = |(from, response): &(u128, Reply)| {
             let mut effects = Vec::new();
             proposer.on_response(NodeId(*from), Some(response.clone()), world, &mut effects);
             Vec::from_iter(effects.iter().map(describe)).join(", ")
@@ -179,22 +180,29 @@ fn list_effects_of_set(inputs: &[(u128, ReplicaResponse)]) -> Vec<String> {
 
 #[test]
 fn own_replica_accepts_a_set_first_and_commits_it_last() {
-    let effects = list_effects_of_set(&[0, 2, 1, 0].map(|from| (from, ReplicaResponse::Stored)));
+    let effects = list_effects_of_set(&[0, 2, 1, 0].map(|from| (from, Reply::Stored)));
     assert_eq!(effects, ["accept 0", "commit 1, commit 2", "commit 0", "written", "done"]);
 }
 
 #[test]
 fn set_is_committed_nowhere_without_the_accept_of_a_majority() {
-    let outbid = |from| (from, ReplicaResponse::Digest(99));
+    let outbid = |from| (from, Reply::Digest(99));
     assert_eq!(list_effects_of_set(&[outbid(0)]), ["accept 0", "accept 0, accept 1, accept 2"]);
-    let effects = list_effects_of_set(&[(0, ReplicaResponse::Stored), outbid(1), outbid(2)]);
+    let effects = list_effects_of_set(&[(0, Reply::Stored), outbid(1), outbid(2)]);
     assert_eq!(effects, ["accept 0", "commit 1, commit 2", "", ""]);
+}
+
+pub(super) fn to_step(call: &Call) -> Step {
+    let Call::Step(step) = call else { panic!("{call:?} is no step") };
+    step.clone()
 }
 
 /// The leader that the last effect asks, and whether for a write.
 fn find_forward(effects: &[Effect]) -> Option<(NodeId, bool)> {
-    let Effect::Send { to, request } = effects.last()? else { return None };
-    Some((*to, Forward::decode_request(request)?.write.is_some()))
+    let Effect::Send { to, request: Call::Forward(operation) } = effects.last()? else {
+        return None;
+    };
+    Some((*to, operation.write.is_some()))
 }
 
 #[test]
@@ -212,15 +220,10 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             proposer.take_turn(world, effects);
             (0..2).for_each(|it| proposer.on_response(NodeId(it), promise(None), world, effects));
             let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
-            let Some(Step::Store { register, .. }) = Step::from_request(request) else { panic!() };
-            proposer.on_response(NodeId(0), Some(ReplicaResponse::Stored), world, effects);
+            let Step::Store { register, .. } = to_step(request) else { panic!() };
+            proposer.on_response(NodeId(0), Some(Reply::Stored), world, effects);
             for from in [1, 1, 2] {
-                proposer.on_response(
-                    NodeId(from),
-                    Some(ReplicaResponse::Digest(99)),
-                    world,
-                    effects,
-                );
+                proposer.on_response(NodeId(from), Some(Reply::Digest(99)), world, effects);
             }
             proposer.tick(world, effects);
             assert_eq!(
@@ -229,9 +232,12 @@ fn outbid_shortcut_is_forwarded_only_if_its_proposal_is_buried() {
             );
 
             let found = is_completed.then(|| register.find_proposal().unwrap().0.to_vec());
-            let read = Verdict { found, ..Verdict::default() }.into_outcome(Default::default());
+            let read = Reply::Verdict {
+                verdict: Verdict { found, ..Verdict::default() }.encode(),
+                acks: Default::default(),
+            };
             effects.clear();
-            proposer.on_response(leader, Some(Forward::encode_outcome(read)), world, effects);
+            proposer.on_response(leader, Some(read), world, effects);
             proposer.tick(world, effects);
             assert_eq!(
                 matches!(effects[0], Effect::Reply(RequestOutcome::Written { .. })),
@@ -252,7 +258,7 @@ fn refusal_of_a_plain_mutation_is_in_doubt_after_a_lost_attempt() {
         let mut proposer = Proposer::new(vec![1], operation, false, 1 << 40);
         let effects = &mut Vec::new();
         proposer.tick(world, effects);
-        for response in [None, Some(ReplicaResponse::Refused(ReplicaError::Changed))] {
+        for response in [None, Some(Reply::Refused(ReplicaError::Changed))] {
             let (leader, _) = find_forward(effects).unwrap();
             effects.clear();
             proposer.on_response(leader, response, world, effects);
@@ -286,12 +292,7 @@ fn operation_that_a_leader_refuses_at_once_is_not_sent_again() {
         let effects = &mut Vec::new();
         let mut proposer = start_write(world, 1, effects);
         let (leader, _) = find_forward(&std::mem::take(effects)).unwrap();
-        proposer.on_response(
-            leader,
-            Some(ReplicaResponse::Refused(ReplicaError::Busy)),
-            world,
-            effects,
-        );
+        proposer.on_response(leader, Some(Reply::Refused(ReplicaError::Busy)), world, effects);
         let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
         assert_eq!(effects[..], [Effect::Reply(busy), Effect::Done]);
     });
@@ -372,7 +373,7 @@ fn key_has_no_shortcut_for_a_longer_time_while_rounds_are_slow() {
 
 fn outbid(proposer: &mut Proposer, world: &mut World<'_>, effects: &mut Vec<Effect>) {
     for from in [1, 2].map(NodeId) {
-        proposer.on_response(from, Some(ReplicaResponse::Digest(999)), world, effects);
+        proposer.on_response(from, Some(Reply::Digest(999)), world, effects);
     }
 }
 
@@ -404,7 +405,7 @@ fn silent_leader_is_passed_later_only_behind_large_rounds_and_for_a_bounded_time
                 world.me = NodeId(0);
                 start_set(world).on_response(
                     NodeId(1),
-                    Some(other.to_response()),
+                    Some(Reply::Promise(other.clone())),
                     world,
                     &mut Vec::new(),
                 );
@@ -470,7 +471,7 @@ fn only_replica_that_is_busy_gets_a_round_again_only_in_the_first_half_of_the_ti
             let (mut proposer, mut effects) = (start_write(world, 1, &mut Vec::new()), Vec::new());
             proposer.take_turn(world, &mut Vec::new());
             world.now = now;
-            let refusal = ReplicaResponse::Refused(ReplicaError::Busy);
+            let refusal = Reply::Refused(ReplicaError::Busy);
             proposer.on_response(world.me, Some(refusal), world, &mut effects);
             let busy = RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::Busy));
             assert_eq!(effects.first() == Some(&Effect::Reply(busy)), is_refused);

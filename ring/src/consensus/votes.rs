@@ -3,8 +3,9 @@
 use super::message::Promise;
 use crate::NodeId;
 use crate::coordinate::Effect;
-use crate::coordinate::message::{ReplicaError, ReplicaRequest};
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::quorum::{AckSummary, CoordinationError, Peer, ReplicaSet, saturate_to_u8};
+use crate::rpc::Call;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Vote {
@@ -55,7 +56,7 @@ impl Votes {
     }
 
     /// Begins a step.
-    pub(super) fn ask_all(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+    pub(super) fn ask_all(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for voter in self.0.iter_mut().filter(|voter| voter.peer.alive) {
             voter.vote = Vote::Pending;
             effects.push(Effect::Send { to: voter.peer.node, request: request.clone() });
@@ -63,7 +64,7 @@ impl Votes {
     }
 
     /// Begins a step with the first majority of the reachable replicas, which are the fastest.
-    pub(super) fn ask_first(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+    pub(super) fn ask_first(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for at in 0..self.0.len() {
             if self.0[at].peer.alive && !self.has_majority(Vote::is_hopeful) {
                 self.0[at].vote = Vote::Pending;
@@ -73,7 +74,7 @@ impl Votes {
     }
 
     /// Begins a step with the majority that has granted the last one first.
-    pub(super) fn ask_granted(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+    pub(super) fn ask_granted(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
             if std::mem::replace(&mut voter.vote, Vote::Unasked).is_granted() && !voter.is_spare {
                 voter.vote = Vote::Pending;
@@ -90,12 +91,7 @@ impl Votes {
     }
 
     /// Begins a step with one replica.
-    pub(super) fn ask_only(
-        &mut self,
-        node: NodeId,
-        request: ReplicaRequest,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn ask_only(&mut self, node: NodeId, request: Call, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
             voter.vote = if voter.peer.node == node { Vote::Pending } else { Vote::Unasked };
         }
@@ -103,7 +99,7 @@ impl Votes {
     }
 
     /// Begins a step with the replicas other than the one that has accepted.
-    pub(super) fn ask_others(&mut self, request: &ReplicaRequest, effects: &mut Vec<Effect>) {
+    pub(super) fn ask_others(&mut self, request: &Call, effects: &mut Vec<Effect>) {
         for voter in &mut self.0 {
             if voter.vote.is_granted() {
                 voter.vote = Vote::Accepted;
@@ -117,7 +113,7 @@ impl Votes {
     /// Adds the replica that has accepted to the step, once another one has taken that.
     pub(super) fn ask_accepted(
         &mut self,
-        build_request: impl FnOnce() -> ReplicaRequest,
+        build_request: impl FnOnce() -> Call,
         effects: &mut Vec<Effect>,
     ) {
         if self.iter().any(Vote::is_granted)

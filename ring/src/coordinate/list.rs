@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::lookahead::{Chunk, ChunkLimit, Lookaheads, PartitionKeys};
-use super::message::{ReplicaError, ReplicaResponse};
+use super::message::ReplicaError;
 use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
 use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
 use super::{Effect, Micros};
@@ -33,7 +33,7 @@ use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
 use crate::placement::subpartition::Subpartition;
-use crate::rpc::{Call, CallKind, Reply};
+use crate::rpc::{Call, Reply};
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;
@@ -81,7 +81,7 @@ pub struct ChunkResponse {
     pub from: NodeId,
     /// Identifies late responses, which concern a partition that the listing has passed.
     pub partition: PartitionId,
-    pub body: ReplicaResponse,
+    pub body: Reply,
 }
 
 #[derive(Debug, Clone)]
@@ -188,9 +188,9 @@ impl ListCoordinator {
         if !matches!(self.replicas[at].state, ReplicaState::Pending) {
             return;
         }
-        let Chunk { requested, ahead } = match Reply::decode(CallKind::List, body) {
-            Some(Reply::Keys(chunk)) => chunk,
-            Some(Reply::Refused(error)) => {
+        let Chunk { requested, ahead } = match body {
+            Reply::Keys(chunk) => chunk,
+            Reply::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 return self.on_failed(from, effects);
             }
@@ -354,7 +354,7 @@ impl ListCoordinator {
             after: self.position.after.clone(),
             limit: ChunkLimit { keys, lookahead: self.choose_lookahead(to) },
         };
-        effects.push(Effect::Send { to, request: call.encode() });
+        effects.push(Effect::Send { to, request: call });
     }
 
     /// The node's share of a page, so that all nodes together read about N pages ahead.

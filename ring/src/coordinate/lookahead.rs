@@ -16,23 +16,13 @@ use crate::ids::{NodeId, PartitionId};
 /// A replica ends its chunk once keys and summaries reach 256 KiB.
 pub(super) const MAX_CHUNK_BYTES: usize = 256 << 10;
 
-/// The `limit` of a [request](super::message::ReplicaRequest::List).
+/// The `limit` of a [listing](crate::rpc::Call::List).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkLimit {
     /// Most keys of the response.
     pub keys: u16,
     /// The replica begins another partition while it has fewer keys than this.
     pub lookahead: u16,
-}
-
-impl ChunkLimit {
-    pub fn encode(self) -> u32 {
-        u32::from(self.lookahead) << 16 | u32::from(self.keys)
-    }
-
-    pub fn decode(limit: u32) -> Self {
-        ChunkLimit { keys: limit as u16, lookahead: (limit >> 16) as u16 }
-    }
 }
 
 /// The next keys of one partition on one replica.
@@ -71,7 +61,15 @@ impl Chunk {
         self.ahead.push(Section { partitions: first..=partition, keys });
     }
 
-    pub(crate) fn last_keys(&mut self) -> &mut PartitionKeys {
+    pub fn list_entries(&self) -> impl Iterator<Item = &KeySummary> {
+        self.requested.entries.iter().chain(self.ahead.iter().flat_map(|it| &it.keys.entries))
+    }
+
+    pub fn count_keys(&self) -> usize {
+        self.list_entries().count()
+    }
+
+    pub fn last_keys(&mut self) -> &mut PartitionKeys {
         self.ahead.last_mut().map_or(&mut self.requested, |last| &mut last.keys)
     }
 }

@@ -1,5 +1,4 @@
-//! Requests from a coordinator to a replica, and the replica's responses, as they travel. The module
-//! `rpc` says what they mean.
+//! The parts of calls and replies.
 //!
 //! The coordinator passes contexts and tokens on without decoding them. The issuing replica
 //! validates them, because a forged context could make it drop siblings.
@@ -10,18 +9,11 @@ use std::collections::BTreeSet;
 
 use thiserror::Error;
 
-use crate::anti_entropy::leaves::{LeafSet, LeafSums};
-use crate::causality::dot::Dot;
 use crate::causality::expiry::Expiry;
-use crate::causality::hlc::Hlc;
 use crate::causality::object::Token;
 use crate::causality::update::{ChangeError, MAX_WRITE_SIBLINGS, WriteKind};
-use crate::collection::cycles::Cycle;
 use crate::data_types::MutationError;
-use crate::feed::log::{LogChunk, LogRead};
 use crate::hash::key_hash;
-use crate::ids::NodeId;
-use crate::region::message::{KeyPage, RelayRequest};
 
 /// When a replica acknowledges a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -53,81 +45,6 @@ pub struct ClientWrite {
     /// No complete replica is left to try, so an [incomplete](ReplicaError::Incomplete) one applies
     /// the write.
     pub is_last_resort: bool,
-}
-
-/// A request about one key or partition, which the enclosing message identifies.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReplicaRequest {
-    /// Assign a dot to a client write and apply it. The replica responds with
-    /// [`Applied`](ReplicaResponse::Applied), then with [`Stored`](ReplicaResponse::Stored) if
-    /// `Applied` did not report that already.
-    Apply {
-        write: ClientWrite,
-        durability: Durability,
-        /// The unreachable replica that the receiver is a fallback for.
-        hint_for: Option<NodeId>,
-    },
-    /// Merge an encoded object. The replica responds with [`Stored`](ReplicaResponse::Stored).
-    Merge {
-        object: Vec<u8>,
-        durability: Durability,
-        /// The unreachable replica that the receiver is a fallback for.
-        hint_for: Option<NodeId>,
-    },
-    /// Like [`Merge`](Self::Merge), with the object as a [delta](super::delta) from the stored one.
-    MergeDelta { delta: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
-    /// Read a key. The replica responds with a [`Copy`](ReplicaResponse::Copy), or with a
-    /// [`Digest`](ReplicaResponse::Digest) of an object that exceeds `max_inline_bytes`.
-    Read { max_inline_bytes: u32 },
-    /// Return the [`Copy`](ReplicaResponse::Copy) of a key for a repair, even if the replica is
-    /// [incomplete](ReplicaError::Incomplete).
-    Fetch,
-    /// List keys of a partition. The replica responds with [`Keys`](ReplicaResponse::Keys).
-    List {
-        prefix: Vec<u8>,
-        /// Exclusive lower bound; `None` starts at the first key.
-        after: Option<Vec<u8>>,
-        /// Most keys to return.
-        limit: u32,
-    },
-    /// Read a feed log. The node responds with a [`FeedChunk`](ReplicaResponse::FeedChunk).
-    ReadFeed(LogRead),
-    /// Return the sums by which anti-entropy compares the partition, unless their total is known.
-    /// The replica responds with [`LeafSums`](ReplicaResponse::LeafSums).
-    SumLeaves { known_total: Option<u64> },
-    /// Correct the sums, because the replicas have the same values in spite of different sums. The
-    /// replica responds with [`Stored`](ReplicaResponse::Stored) before it has counted them.
-    RecountLeaves,
-    /// List the keys of some leaves. The replica responds with
-    /// [`LeafKeys`](ReplicaResponse::LeafKeys).
-    ListLeaves {
-        leaves: LeafSet,
-        /// Exclusive lower bound; `None` starts at the first key.
-        after: Option<Vec<u8>>,
-        /// The sender copies the partition, and will not notice later writes by itself.
-        is_transfer: bool,
-        /// Lets the replica send the objects of all other keys with the page.
-        known: Option<Box<KnownKeys>>,
-    },
-    /// List the keys for which the replica recorded garbage in a cycle, each with the digest of
-    /// its object. The replica responds with [`LeafKeys`](ReplicaResponse::LeafKeys).
-    ListGarbage {
-        cycle: Cycle,
-        /// Exclusive lower bound; `None` starts at the first key.
-        after: Option<Vec<u8>>,
-    },
-    /// Merge the copy of a complete replica into an incomplete one, and drop the ghosts that it
-    /// reveals. The replica responds with [`Stored`](ReplicaResponse::Stored).
-    TakeOver { copy: Option<Vec<u8>> },
-    /// List the dots of the partition that the replica has forgotten while nodes were stale. It
-    /// responds with [`LeafKeys`](ReplicaResponse::LeafKeys): each entry is a
-    /// [record](crate::collection::forgotten), with its value as the digest.
-    ListForgotten { after: Option<Vec<u8>> },
-    /// Remove siblings from the copy of a returning node, which responds with
-    /// [`Stored`](ReplicaResponse::Stored).
-    DropGhosts { dots: Vec<Dot> },
-    /// A request of the relay of this or another region.
-    Relay(RelayRequest),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -185,42 +102,6 @@ impl LeafKeysPage {
     pub fn object_bytes(&self) -> usize {
         self.objects.iter().map(|sent| sent.object.len()).sum()
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReplicaResponse {
-    /// The write has its dot and is applied, but not durable unless `stored` is set.
-    Applied {
-        /// The encoded object for the other replicas to merge.
-        object: Vec<u8>,
-        /// The object as a [delta](super::delta) from the issuing replica's previous copy.
-        delta: Option<Vec<u8>>,
-        /// The client's next context, or the result of a mutation; encoded.
-        context: Vec<u8>,
-        hlc: Hlc,
-        /// Above 1 if concurrent writes remain.
-        siblings: u16,
-        /// Stored with the requested durability. If not, [`ReplicaResponse::Stored`] follows.
-        stored: bool,
-    },
-    /// Stored with the requested durability.
-    Stored,
-    /// The replica's encoded object; `None` if it has none.
-    Copy(Option<Vec<u8>>),
-    /// The digest of an object that exceeds `max_inline_bytes`.
-    Digest(u64),
-    Keys {
-        /// Ascending by key.
-        entries: Vec<KeySummary>,
-        /// Includes the last matching key of the partition.
-        complete: bool,
-    },
-    /// The sums of the partition; `None` if they add up to the request's `known_total`.
-    LeafSums(Option<Box<LeafSums>>),
-    LeafKeys(LeafKeysPage),
-    FeedChunk(Box<LogChunk>),
-    KeyPage(Box<KeyPage>),
-    Refused(ReplicaError),
 }
 
 /// The replica refused a request. Nothing was applied.
@@ -285,7 +166,6 @@ pub enum ReplicaError {
     /// that one of the two may hold a value whose tombstone is gone.
     #[error("request or replica is outdated: retry")]
     Outdated,
-    /// To a client's write: the replica needs the copies of the others first.
     #[error("replica's copy is not the base of the delta: send the whole object")]
     MissingBase,
     #[error(transparent)]

@@ -29,12 +29,11 @@ pub mod list;
 pub mod lookahead;
 pub mod message;
 pub mod outcome;
-pub mod preface;
 pub mod put;
 pub mod quorum;
 
 use crate::ids::NodeId;
-use message::ReplicaRequest;
+use crate::rpc::Call;
 use outcome::RequestOutcome;
 
 /// A point in the caller's monotonic time, or a duration, in microseconds.
@@ -67,7 +66,7 @@ impl Phase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Send a request to a node, possibly this one, and pass its responses or its failure back in.
-    Send { to: NodeId, request: ReplicaRequest },
+    Send { to: NodeId, request: Call },
     /// Reply to the client. Occurs exactly once.
     Reply(RequestOutcome),
     /// Send an encoded object to be merged. No response is awaited.

@@ -40,7 +40,7 @@ pub struct Issuer {
 }
 
 /// What a write needs to know of the cluster and the keyspace.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Surroundings {
     /// The wall clock, which judges expiry.
     pub wall_micros: u64,

@@ -7,11 +7,11 @@ use super::interleave::interleave_chunks;
 use super::log::{ChunkEnd, LogChunk, LogId, LogOffset, LogRead, LogStart};
 use super::position::{FeedPosition, TopologySummary};
 use crate::collection::cycles::Horizon;
-use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use crate::coordinate::outcome::{FeedPage, RequestOutcome};
 use crate::coordinate::quorum::CoordinationError;
 use crate::coordinate::{Effect, Micros};
 use crate::ids::{NodeId, PartitionId};
+use crate::rpc::{Call, Reply};
 
 /// Pause after a poll without changes: the longest delay of a change on a healthy cluster.
 const POLL_INTERVAL: Micros = 50_000;
@@ -87,7 +87,7 @@ impl FeedCoordinator {
     pub fn on_response(
         &mut self,
         log: LogId,
-        response: ReplicaResponse,
+        response: Reply,
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
@@ -95,7 +95,7 @@ impl FeedCoordinator {
             return;
         }
         let mut state = LogState::Failed;
-        if let ReplicaResponse::FeedChunk(chunk) = response {
+        if let Reply::FeedChunk(chunk) = response {
             let further = chunk.other_logs.iter().map(|&partition| LogId { partition, ..log });
             self.read_logs(further.collect(), effects);
             if !self.is_first_page && (!chunk.entries.is_empty() || chunk.end != ChunkEnd::Head) {
@@ -198,7 +198,7 @@ impl FeedCoordinator {
             start => start,
         };
         let read = LogRead { log: log.partition, start, prefix: prefix.clone(), max_bytes };
-        effects.push(Effect::Send { to: log.node, request: ReplicaRequest::ReadFeed(read) });
+        effects.push(Effect::Send { to: log.node, request: Call::ReadFeed(read) });
     }
 
     /// Requests the oldest entries that have not fit into their chunks: N, or more if the page has

@@ -6,9 +6,9 @@ use super::position::{FeedOrigin, FeedPosition, PositionError};
 use super::repeats::RepeatFilter;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
-use crate::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use crate::coordinate::outcome::{FeedPage, RequestOutcome};
 use crate::coordinate::quorum::CoordinationError;
+use crate::rpc::{Call, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
 /// An object that covers those with lower times.
@@ -59,11 +59,11 @@ impl Scenario {
         let mut feed = FeedCoordinator::start(self.request.clone(), 0, &mut effects);
         loop {
             match effects.pop() {
-                Some(Effect::Send { to, request: ReplicaRequest::ReadFeed(read) }) => {
+                Some(Effect::Send { to, request: Call::ReadFeed(read) }) => {
                     let Some(times) = &self.logs[to.0 as usize] else { continue };
                     let chunk = Box::new(read_log(times, read.start, 3 + to.0 as usize));
                     let log = LogId { node: to, partition: read.log };
-                    feed.on_response(log, ReplicaResponse::FeedChunk(chunk), 0, &mut effects);
+                    feed.on_response(log, Reply::FeedChunk(chunk), 0, &mut effects);
                 }
                 Some(Effect::Reply(RequestOutcome::Changes(page))) => {
                     let encoded = page.position.encode(7);

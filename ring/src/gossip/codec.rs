@@ -32,7 +32,7 @@ use super::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};
 use super::message::{
     Body, ClusterFingerprint, Delta, Digest, MAX_KEYSPACES, MAX_REPORTED_SUSPECTS, Message,
 };
-use crate::bytes::Reader;
+use crate::bytes::{Reader, read_text, write_text};
 use crate::causality::resolve::Conflicts;
 use crate::ids::{Incarnation, NodeId};
 use crate::migrate::describe_version;
@@ -114,17 +114,6 @@ impl Message {
         };
         reader.is_empty().then_some(Message { cluster, from, body })
     }
-}
-
-pub(crate) fn write_text(text: &str, into: &mut Vec<u8>) {
-    into.extend_from_slice(&(text.len() as u16).to_le_bytes()); // at most 256
-    into.extend_from_slice(text.as_bytes());
-}
-
-pub(crate) fn read_text(reader: &mut Reader<'_>, max_len: usize) -> Option<String> {
-    let len = usize::from(reader.u16()?);
-    let bytes = reader.take(len).filter(|_| len <= max_len)?;
-    std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
 
 fn write_list<T>(items: &[T], into: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {

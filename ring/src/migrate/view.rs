@@ -3,8 +3,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::bytes::Reader;
-use crate::gossip::codec::{FormatError, read_keyspace, read_list, read_text};
+use crate::bytes::{Reader, read_text};
+use crate::gossip::codec::{FormatError, read_keyspace, read_list};
 use crate::gossip::keyspace::KeyspaceDefinition;
 use crate::gossip::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};
 use crate::gossip::message::{Body, ClusterFingerprint, Delta, MAX_KEYSPACES, Message};

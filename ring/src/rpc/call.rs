@@ -1,8 +1,9 @@
 //! The requests to a replica.
 
+use std::sync::Arc;
+
 use super::advertisement::Advertisement;
-use super::envelope::Envelope;
-use super::write::OwnedPreface;
+use super::write::Preface;
 use crate::anti_entropy::inventory::InventoryRequest;
 use crate::anti_entropy::leaves::LeafSet;
 use crate::anti_entropy::message::SumsRequest;
@@ -22,16 +23,11 @@ pub const MAX_MONOTONIC_INLINE_BYTES: u32 = 511;
 /// A request about one key or partition, which the enclosing message identifies. Any call can be
 /// refused. `hint_for` is the unreachable replica that the receiver is a fallback for, and `after`
 /// the exclusive lower bound of a page.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// Assign a dot to a client's write and apply it. Replies: `Applied`, and `Stored` unless that
     /// says so; or `NeedsCopies`.
-    Apply {
-        write: ClientWrite,
-        preface: OwnedPreface,
-        durability: Durability,
-        hint_for: Option<NodeId>,
-    },
+    Apply { write: ClientWrite, preface: Preface, durability: Durability, hint_for: Option<NodeId> },
     /// Replies: `Stored`, after a `Report` if the replica has more.
     Merge { object: Vec<u8>, durability: Durability, hint_for: Option<NodeId> },
     /// Like `Merge`, with the object as a [delta](crate::coordinate::delta) from the stored one.
@@ -81,7 +77,7 @@ pub enum Call {
     /// Reply: `Promise` to a prepare, `Stored` to a store; or `Outbid`.
     Step(Step),
     /// Run the rounds as the leader of the leaf. Reply: `Verdict` or `InDoubt`, after any `Waiting`.
-    Forward(Box<Operation>),
+    Forward(Arc<Operation>),
     /// Decide operations as the only replica. Only within a node. Reply: `Results`, once those are
     /// durable; or `Outbid`, also if the register is not committed.
     Decide(Box<LoneRound>),
@@ -94,8 +90,8 @@ pub enum Call {
     Advertise(Box<Advertisement>),
     /// Coordinate this mutation as if a client had sent it. Reply: `Coordinated`.
     Delegate(Box<PutRequest>),
-    /// A numbered call of a later release. It is refused.
-    Unknown(Envelope),
+    /// A call of a later release, or a malformed one. It is refused.
+    Unknown,
 }
 
 impl Call {
@@ -128,7 +124,7 @@ impl Call {
             | Call::Compact { .. }
             | Call::Advertise(_)
             | Call::Delegate(_)
-            | Call::Unknown(_) => false,
+            | Call::Unknown => false,
         }
     }
 

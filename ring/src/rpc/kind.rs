@@ -1,6 +1,12 @@
-//! The kinds of calls: what a node knows of a call that it only passes on, or has sent.
+//! The kinds of calls: what a node remembers of a call that it has sent.
 
-/// A [`Call`](super::Call) without its content.
+use super::Call;
+use crate::anti_entropy::inventory::InventoryRequest;
+use crate::anti_entropy::message::SumsRequest;
+use crate::consensus::message::{HandoverRequest, Step};
+use crate::region::message::RelayRequest;
+
+/// A [`Call`] without its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
     Apply,
@@ -14,9 +20,7 @@ pub enum CallKind {
     ReadFeed,
     SumLeaves,
     RecountLeaves,
-    ListLeaves {
-        is_transfer: bool,
-    },
+    ListLeaves { is_transfer: bool },
     ListGarbage,
     ListForgotten,
     TakeOver,
@@ -25,9 +29,7 @@ pub enum CallKind {
     ListJournal,
     ListCandidates,
     Compare,
-    Snapshot {
-        is_transfer: bool,
-    },
+    Snapshot { is_transfer: bool },
     Residue,
     ReadLog,
     Align,
@@ -44,8 +46,55 @@ pub enum CallKind {
     Compact,
     Advertise,
     Delegate,
-    /// In an [`Envelope`](super::Envelope) with a number that this release does not know.
     Unknown,
+}
+
+impl Call {
+    #[inline]
+    pub fn kind(&self) -> CallKind {
+        match *self {
+            Call::Apply { .. } => CallKind::Apply,
+            Call::Merge { .. } => CallKind::Merge,
+            Call::MergeDelta { .. } => CallKind::MergeDelta,
+            Call::HintPartition { .. } => CallKind::HintPartition,
+            Call::Read { .. } => CallKind::Read,
+            Call::MonotonicRead { .. } => CallKind::MonotonicRead,
+            Call::Fetch => CallKind::Fetch,
+            Call::List { .. } => CallKind::List,
+            Call::ReadFeed(_) => CallKind::ReadFeed,
+            Call::SumLeaves { .. } => CallKind::SumLeaves,
+            Call::RecountLeaves => CallKind::RecountLeaves,
+            Call::ListGarbage { .. } => CallKind::ListGarbage,
+            Call::ListForgotten { .. } => CallKind::ListForgotten,
+            Call::TakeOver { .. } => CallKind::TakeOver,
+            Call::DropGhosts { .. } => CallKind::DropGhosts,
+            Call::ExchangeCollected(_) => CallKind::ExchangeCollected,
+            Call::Forward(_) => CallKind::Forward,
+            Call::Decide(_) => CallKind::Decide,
+            Call::DescribeKeyspace => CallKind::DescribeKeyspace,
+            Call::Compact { .. } => CallKind::Compact,
+            Call::Advertise(_) => CallKind::Advertise,
+            Call::Delegate(_) => CallKind::Delegate,
+            Call::Unknown => CallKind::Unknown,
+            Call::ListLeaves { is_transfer, .. } => CallKind::ListLeaves { is_transfer },
+            Call::Relay(RelayRequest::Import { .. }) => CallKind::Import,
+            Call::Relay(RelayRequest::ListJournal { .. }) => CallKind::ListJournal,
+            Call::Relay(RelayRequest::ListCandidates { .. }) => CallKind::ListCandidates,
+            Call::Sums(SumsRequest::Compare { .. }) => CallKind::Compare,
+            Call::Sums(SumsRequest::Snapshot { is_transfer, .. }) => {
+                CallKind::Snapshot { is_transfer }
+            }
+            Call::Sums(SumsRequest::Residue { .. }) => CallKind::Residue,
+            Call::Sums(SumsRequest::ReadLog { .. }) => CallKind::ReadLog,
+            Call::Sums(SumsRequest::Align { .. }) => CallKind::Align,
+            Call::Handover(HandoverRequest::List(_)) => CallKind::ListRegisters,
+            Call::Handover(HandoverRequest::Adopt(_)) => CallKind::AdoptRegisters,
+            Call::Inventory(InventoryRequest::Totals(_)) => CallKind::ListTotals,
+            Call::Inventory(InventoryRequest::Garbage(_)) => CallKind::ListGarbagePlaces,
+            Call::Step(Step::Prepare { .. }) => CallKind::Prepare,
+            Call::Step(Step::Store { .. }) => CallKind::Store,
+        }
+    }
 }
 
 /// What a call is about.
@@ -82,7 +131,6 @@ impl CallKind {
             CallKind::Apply => (Key, "apply the write"),
             CallKind::Merge => (Key, "merge the object"),
             CallKind::MergeDelta => (Key, "merge the delta"),
-            // It has no key, so no other node can send it.
             CallKind::HintPartition => (Key, "store a hint for the partition"),
             CallKind::Read | CallKind::MonotonicRead => (Key, "read"),
             CallKind::Fetch => (Key, "fetch"),

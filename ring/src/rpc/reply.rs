@@ -1,14 +1,12 @@
 //! The responses of a replica.
 
-use super::delegation::Coordinated;
-use super::envelope::Envelope;
-use super::write::AppliedWrite;
+use super::write::{AppliedWrite, Coordinated};
 use crate::anti_entropy::inventory::{GarbagePlaces, Totals};
 use crate::anti_entropy::leaves::LeafSums;
 use crate::anti_entropy::message::{LogPage, SumsSnapshot};
 use crate::collection::collected::CollectedDots;
 use crate::consensus::message::{Promise, RegisterPage};
-use crate::consensus::operation::{Results, Verdict};
+use crate::consensus::operation::Results;
 use crate::consensus::register::Ballot;
 use crate::coordinate::lookahead::Chunk;
 use crate::coordinate::message::{LeafKeysPage, ReplicaError};
@@ -49,7 +47,8 @@ pub enum Reply {
     /// The replica has promised a higher ballot; this is its highest.
     Outbid(Ballot),
     Verdict {
-        verdict: Box<Verdict>,
+        /// An encoded [`Verdict`](crate::consensus::Verdict).
+        verdict: Vec<u8>,
         acks: AckSummary,
     },
     /// The results of the first operations of a round on the only replica.
@@ -68,8 +67,46 @@ pub enum Reply {
     Counters(Vec<(String, u64)>),
     /// Nothing was applied.
     Refused(ReplicaError),
-    /// A numbered reply of a later release.
-    Unknown(Envelope),
+    /// A reply of a later release, or a malformed one.
+    Unknown,
+}
+
+impl Reply {
+    /// The size of the stored object that a replica has read or reported, with what encloses it.
+    #[inline]
+    pub fn measure_copy(&self) -> Option<usize> {
+        match self {
+            Reply::Copy(Some(bytes))
+            | Reply::Report(bytes)
+            | Reply::Verdict { verdict: bytes, .. } => Some(bytes.len()),
+            Reply::Promise(promise) => Some(promise.estimate_bytes()),
+            _ => None,
+        }
+    }
+
+    /// Bytes of the objects and keys, which bound the memory of a request.
+    pub fn count_object_bytes(&self) -> usize {
+        match self {
+            Reply::Applied { write, .. } => write.object.len(),
+            Reply::Keys(chunk) => {
+                chunk.list_entries().map(|it| it.key.len() + it.object.len()).sum()
+            }
+            Reply::KeyPage(page) => page.bytes(),
+            Reply::LeafSums(sums) => sums.as_ref().map_or(0, |sums| size_of_val(&**sums)),
+            Reply::Page(page) => page.bytes(),
+            Reply::FeedChunk(chunk) => chunk.entries.iter().map(|it| it.bytes()).sum(),
+            _ => self.measure_copy().unwrap_or(0),
+        }
+    }
+
+    /// Bytes of the stored objects that a repair has fetched with this reply.
+    pub fn count_fetched_bytes(&self) -> usize {
+        match self {
+            Reply::Copy(Some(object)) => object.len(),
+            Reply::Page(page) => page.object_bytes(),
+            _ => 0,
+        }
+    }
 }
 
 impl From<ReplicaError> for Reply {

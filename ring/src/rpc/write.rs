@@ -1,99 +1,37 @@
 //! What coordinator and issuing replica tell each other about a write.
 
-use std::ops::Range;
-
-use smallvec::SmallVec;
-
+use super::note::{Note, OwnedNote};
 use crate::Hlc;
 use crate::causality::context::ContextError;
 use crate::causality::repetition::Repetition;
 use crate::causality::reservation::{self, RESERVED, RESERVED_IN_DOUBT};
-use crate::causality::second_step::FirstStep;
 use crate::causality::update::AppliedChange;
-use crate::coordinate::preface::{Note, Preface};
+use crate::coordinate::quorum::AckSummary;
 
-/// A [`Preface`] that owns its content.
-#[derive(Debug, Clone, Default)]
-pub struct OwnedPreface {
+/// What the coordinator adds to a client's write.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Preface {
     pub repetition: Option<Repetition>,
     /// Asks for the second step of the write with this note.
     pub note: Option<Box<OwnedNote>>,
     /// Objects that the replica merges first.
-    pub copies: Copies,
+    pub copies: Vec<Vec<u8>>,
     /// The coordinator has read W replicas, and `copies` has what they had.
     pub is_informed: bool,
 }
 
-impl OwnedPreface {
-    pub fn borrow(&self) -> Preface<'_> {
-        Preface {
-            repetition: self.repetition,
-            first_step: self.note.as_deref().map(OwnedNote::first_step),
-            copies: self.copies.ranges.iter().map(|at| &self.copies.buffer[at.clone()]).collect(),
-            is_informed: self.is_informed,
-        }
+impl Preface {
+    pub fn count_copy_bytes(&self) -> usize {
+        self.copies.iter().map(Vec::len).sum()
     }
 }
 
-/// Encoded objects in one buffer, which can be that of their message.
-#[derive(Debug, Clone, Default)]
-pub struct Copies {
-    pub(super) buffer: Vec<u8>,
-    pub(super) ranges: SmallVec<[Range<usize>; 2]>,
-}
-
-impl Copies {
-    pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
-    }
-
-    pub(crate) fn count_bytes(&self) -> usize {
-        self.ranges.iter().map(Range::len).sum()
-    }
-}
-
-impl<'a> FromIterator<&'a [u8]> for Copies {
-    fn from_iter<I: IntoIterator<Item = &'a [u8]>>(objects: I) -> Self {
-        let objects: SmallVec<[&[u8]; 4]> = objects.into_iter().collect();
-        let mut copies = Copies::default();
-        copies.buffer.reserve(objects.iter().map(|object| object.len()).sum());
-        for object in objects {
-            copies.ranges.push(copies.buffer.len()..copies.buffer.len() + object.len());
-            copies.buffer.extend_from_slice(object);
-        }
-        copies
-    }
-}
-
-/// A [`Note`] that owns its removal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnedNote {
-    /// Without the removal.
-    note: Note<'static>,
-    removal: Vec<u8>,
-}
-
-impl From<Note<'_>> for OwnedNote {
-    fn from(Note { first_step: step, is_second_step }: Note<'_>) -> Self {
-        let FirstStep { dot, hlc, first_attempt, is_retry, is_deletion, has_token, removal } = step;
-        let first_step =
-            FirstStep { dot, hlc, first_attempt, is_retry, is_deletion, has_token, removal: &[] };
-        OwnedNote { note: Note { first_step, is_second_step }, removal: removal.to_vec() }
-    }
-}
-
-impl OwnedNote {
-    pub(crate) fn first_step(&self) -> FirstStep<'_> {
-        FirstStep { removal: &self.removal, ..self.note.first_step }
-    }
-
-    pub(crate) fn is_second_step(&self) -> bool {
-        self.note.is_second_step
-    }
-
-    pub(super) fn borrow(&self) -> Note<'_> {
-        Note { first_step: self.first_step(), ..self.note }
-    }
+/// A delegated mutation has the acknowledgments that it has asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Coordinated {
+    pub hlc: Hlc,
+    pub result: i64,
+    pub acks: AckSummary,
 }
 
 /// A write that has its dot.
@@ -109,6 +47,32 @@ pub struct AppliedWrite {
     pub hlc: Hlc,
     /// Above 1 if concurrent writes remain.
     pub siblings: u16,
+}
+
+impl AppliedWrite {
+    /// `noted_result`: see [`Self::write_noted_result`].
+    pub fn new(
+        object: Vec<u8>,
+        delta: Option<Vec<u8>>,
+        noted_result: &[u8],
+        hlc: Hlc,
+        siblings: u16,
+    ) -> Self {
+        let note = Note::decode(noted_result);
+        let bytes = &noted_result[note.as_ref().map_or(0, Note::encoded_bytes)..];
+        // No context has 8 bytes.
+        let result = match bytes.try_into() {
+            Ok(number) => WriteResult::from_number(i64::from_le_bytes(number), hlc),
+            Err(_) => WriteResult::Context(bytes.to_vec()),
+        };
+        AppliedWrite { object, delta, note: note.map(OwnedNote::from), result, hlc, siblings }
+    }
+
+    /// Appends the note, if any, and then the result as the client gets it.
+    pub fn write_noted_result(&self, into: &mut Vec<u8>) {
+        self.note.iter().for_each(|note| note.borrow().write(into));
+        self.result.write(into);
+    }
 }
 
 /// What the client gets.
@@ -134,7 +98,7 @@ impl WriteResult {
         }
     }
 
-    pub(super) fn from_number(number: i64, hlc: Hlc) -> Self {
+    fn from_number(number: i64, hlc: Hlc) -> Self {
         match number {
             RESERVED | RESERVED_IN_DOUBT if hlc == reservation::TIMESTAMP => {
                 WriteResult::Reservation { is_in_doubt: number == RESERVED_IN_DOUBT }

@@ -1,8 +1,8 @@
 //! What a node tells the others about its release.
 
 use super::version::ClusterVersion;
-use crate::bytes::Reader;
-use crate::gossip::codec::{self, read_text, write_text};
+use crate::bytes::{Reader, read_text, write_text};
+use crate::gossip::codec;
 
 /// An announcement travels as gossip of kind 6.
 const HEADER: [u8; 2] = [codec::VERSION, 6];

@@ -4,11 +4,11 @@ use coronet_ring::causality::object::MAX_STORED_ACTORS;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::{
     CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
+use coronet_ring::rpc::Reply;
 use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 
 use crate::coordinate::world::build_get_request;
@@ -31,7 +31,7 @@ fn read_copies(copies: &[&[u8]]) -> Vec<Effect> {
     let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
     let mut get = GetCoordinator::start(request, &replicas, &mut effects);
     for (node, copy) in (1..).zip(copies) {
-        let response = ReplicaResponse::Copy(Some(copy.to_vec()));
+        let response = Reply::Copy(Some(copy.to_vec()));
         get.on_response(NodeId(node), response, 1, &mut budgets, &mut effects);
     }
     effects

@@ -1,10 +1,11 @@
 //! Whatever the order of responses, a write that is acknowledged during a move outlasts it.
 
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 use coronet_ring::{Hlc, NodeId};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -60,8 +61,8 @@ impl World {
             match effect {
                 Effect::Send { to, request } => {
                     let (hint_for, is_apply) = match request {
-                        ReplicaRequest::Apply { hint_for, .. } => (hint_for, true),
-                        ReplicaRequest::Merge { hint_for, .. } => (hint_for, false),
+                        Call::Apply { hint_for, .. } => (hint_for, true),
+                        Call::Merge { hint_for, .. } => (hint_for, false),
                         other => panic!("unexpected request {other:?}"),
                     };
                     self.open.push(OpenRequest {
@@ -93,7 +94,7 @@ impl World {
         self.record_effects(effects);
     }
 
-    fn build_response(&mut self, request: OpenRequest, event: Event) -> Option<ReplicaResponse> {
+    fn build_response(&mut self, request: OpenRequest, event: Event) -> Option<Reply> {
         match event {
             Event::Applied if request.is_apply => {
                 let is_refused_if_incomplete = false;
@@ -106,24 +107,17 @@ impl World {
             }
             Event::Stored | Event::Applied => {
                 self.copies.extend([request.node, request.copy_for]);
-                Some(if request.is_apply { build_applied(true) } else { ReplicaResponse::Stored })
+                Some(if request.is_apply { build_applied(true) } else { Reply::Stored })
             }
             Event::Refused(ReplicaError::Incomplete) if !request.is_refused_if_incomplete => None,
-            Event::Refused(error) => Some(ReplicaResponse::Refused(error)),
+            Event::Refused(error) => Some(Reply::Refused(error)),
             Event::Lost | Event::Delayed => None,
         }
     }
 }
 
-fn build_applied(stored: bool) -> ReplicaResponse {
-    ReplicaResponse::Applied {
-        delta: None,
-        object: Vec::new(),
-        context: Vec::new(),
-        hlc: Hlc(1),
-        siblings: 1,
-        stored,
-    }
+fn build_applied(stored: bool) -> Reply {
+    Reply::Applied { write: AppliedWrite::new(Vec::new(), None, &[], Hlc(1), 1), is_stored: stored }
 }
 
 fn generate_event() -> impl Strategy<Value = Event> {

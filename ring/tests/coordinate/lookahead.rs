@@ -5,12 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 use coronet_probe::{Bug, Watch};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, ChunkRoom, PartitionKeys};
-use coronet_ring::coordinate::message::{
-    KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::lookahead::{Chunk, ChunkRoom, PartitionKeys};
+use coronet_ring::coordinate::message::{KeySummary, ReplicaError};
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::coordinate::quorum::{Peer, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Conflicts, NodeId, PartitionId, PartitionMap, Subpartition};
 use proptest::prelude::*;
 
@@ -102,18 +101,13 @@ impl Cluster {
         PartitionKeys { entries, is_complete: true }
     }
 
-    fn respond(
-        &mut self,
-        node: NodeId,
-        first: PartitionId,
-        request: ReplicaRequest,
-    ) -> ReplicaResponse {
-        let ReplicaRequest::List { after, limit, .. } = request else { panic!("{request:?}") };
+    fn respond(&mut self, node: NodeId, first: PartitionId, request: Call) -> Reply {
+        let Call::List { after, limit, .. } = request else { panic!("{request:?}") };
         self.requests += 1;
         if !self.can_list(node, first) {
-            return ReplicaResponse::Refused(ReplicaError::Incomplete);
+            return Reply::Refused(ReplicaError::Incomplete);
         }
-        let mut room = ChunkRoom::new(ChunkLimit::decode(limit));
+        let mut room = ChunkRoom::new(limit);
         let requested = self.scan(node, first, &after.unwrap_or_default(), &mut room);
         let mut chunk = Chunk { requested, ahead: Vec::new() };
         let map = PartitionMap::new(self.partitions(), node.0 as u16 % 3 + 2).unwrap();
@@ -122,7 +116,7 @@ impl Cluster {
                 chunk.add_partition(partition, self.scan(node, partition, &[], &mut room));
             }
         }
-        chunk.into_response()
+        Reply::Keys(chunk)
     }
 
     fn list_page(&mut self, from: ListPosition, limit: u32) -> Page {
@@ -211,14 +205,6 @@ fn partition_that_a_replica_leaves_out_is_read_from_others() {
         let _watch = Watch::start(bug);
         let mut cluster = Cluster { incomplete: (2..9).collect(), ..Cluster::new(3, 64, 300) };
         assert_eq!(cluster.is_listed_exactly(1000), bug.is_none() || !coronet_probe::AVAILABLE);
-    }
-}
-
-#[test]
-fn malformed_sections_are_rejected() {
-    for (object, complete) in [(vec![1, 0, 2], true), (vec![1, 0, 2, 0], false)] {
-        let entries = vec![KeySummary { key: Vec::new(), object }];
-        assert_eq!(Chunk::from_response(ReplicaResponse::Keys { entries, complete }), None);
     }
 }
 

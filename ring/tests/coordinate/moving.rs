@@ -4,12 +4,13 @@ use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{
     CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 use coronet_ring::{Actor, Dot, Hlc, NodeId, Object};
 
 use crate::coordinate::world::{build_get_request, build_put_request};
@@ -65,8 +66,8 @@ impl MovingWrite {
         for effect in effects {
             match effect {
                 Effect::Send { to, request } => {
-                    self.sent.push((to.0, matches!(request, ReplicaRequest::Apply { .. })));
-                    if let ReplicaRequest::Merge { hint_for: Some(target), .. } = request {
+                    self.sent.push((to.0, matches!(request, Call::Apply { .. })));
+                    if let Call::Merge { hint_for: Some(target), .. } = request {
                         self.remote_hints.push((to.0, target.0));
                     }
                 }
@@ -84,7 +85,7 @@ impl MovingWrite {
         self.record_effects(effects);
     }
 
-    fn deliver_response(&mut self, from: u128, response: ReplicaResponse) {
+    fn deliver_response(&mut self, from: u128, response: Reply) {
         let mut effects = Vec::new();
         self.coordinator.on_response(NodeId(from), response, 1, &mut effects);
         self.record_effects(effects);
@@ -93,13 +94,9 @@ impl MovingWrite {
     fn deliver_applied(&mut self, from: u128) {
         let mut object = Vec::new();
         Object::default().encode(&mut object).unwrap();
-        let applied = ReplicaResponse::Applied {
-            delta: None,
-            object,
-            context: Vec::new(),
-            hlc: Hlc(1),
-            siblings: 1,
-            stored: true,
+        let applied = Reply::Applied {
+            write: AppliedWrite::new(object, None, &[], Hlc(1), 1),
+            is_stored: true,
         };
         self.deliver_response(from, applied);
     }
@@ -115,11 +112,11 @@ fn write_waits_for_a_quorum_of_both_sets() {
     assert_eq!(put.sent, [(1, true)]);
     put.deliver_applied(1);
     assert_eq!(put.sent[1..], [(2, false), (3, false), (4, false), (5, false)]);
-    put.deliver_response(2, ReplicaResponse::Stored);
+    put.deliver_response(2, Reply::Stored);
     assert!(!put.is_written(), "two of the old replicas, none of the new ones");
-    put.deliver_response(3, ReplicaResponse::Stored);
+    put.deliver_response(3, Reply::Stored);
     assert!(!put.is_written(), "one of the new replicas");
-    put.deliver_response(5, ReplicaResponse::Stored);
+    put.deliver_response(5, Reply::Stored);
     assert!(put.is_written());
 }
 
@@ -147,10 +144,10 @@ fn only_copy_on_a_leaving_replica_counts_once_it_has_a_hint() {
         let mut put = MovingWrite::start_with(&[1], &[2], down, false, QuorumMode::Sloppy);
         put.deliver_applied(1);
         if !is_down_at_first {
-            put.deliver_response(2, ReplicaResponse::Refused(ReplicaError::DiskFull));
+            put.deliver_response(2, Reply::Refused(ReplicaError::DiskFull));
         }
         assert_eq!((&put.outcome, &put.remote_hints[..]), (&None, &[(1, 2)][..]));
-        put.deliver_response(1, ReplicaResponse::Stored);
+        put.deliver_response(1, Reply::Stored);
         assert!(put.is_written());
     }
 }
@@ -159,14 +156,14 @@ fn only_copy_on_a_leaving_replica_counts_once_it_has_a_hint() {
 fn write_is_in_doubt_if_the_leaving_replica_cannot_store_the_hint() {
     let mut put = MovingWrite::start_with(&[1], &[2], &[2], false, QuorumMode::Sloppy);
     put.deliver_applied(1);
-    put.deliver_response(1, ReplicaResponse::Refused(ReplicaError::DiskFull));
+    put.deliver_response(1, Reply::Refused(ReplicaError::DiskFull));
     let error = CoordinationError::InDoubt { acknowledgments: 0, required: 1 };
     assert_eq!(put.outcome, Some(RequestOutcome::Failed(error)));
 }
 
 #[test]
 fn full_disk_is_reported_only_if_no_coordinator_has_a_quorum() {
-    let full = || ReplicaResponse::Refused(ReplicaError::DiskFull);
+    let full = || Reply::Refused(ReplicaError::DiskFull);
     let mut put = MovingWrite::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
     put.deliver_response(1, full());
     let error = CoordinationError::Unavailable { alive: 1, required: 2 };
@@ -181,11 +178,11 @@ fn full_disk_is_reported_only_if_no_coordinator_has_a_quorum() {
 fn surplus_copy_does_not_let_the_reply_overtake_the_hint() {
     let mut put = MovingWrite::start_with(&[1, 2, 3], &[4, 5, 6], &[4], false, QuorumMode::Sloppy);
     put.deliver_applied(1);
-    put.deliver_response(2, ReplicaResponse::Stored);
-    put.deliver_response(3, ReplicaResponse::Stored);
-    put.deliver_response(5, ReplicaResponse::Refused(ReplicaError::DiskFull));
+    put.deliver_response(2, Reply::Stored);
+    put.deliver_response(3, Reply::Stored);
+    put.deliver_response(5, Reply::Refused(ReplicaError::DiskFull));
     assert!(!put.is_written());
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert!(put.is_written());
 }
 
@@ -196,7 +193,7 @@ fn start_hint_behind_a_merge() -> MovingWrite {
     put.deliver_applied(2);
     put.deliver_applied(1);
     assert_eq!(put.sent, [(1, true), (2, true), (1, false), (1, false)]);
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert_eq!(put.remote_hints, [(1, 3)]);
     put
 }
@@ -204,9 +201,9 @@ fn start_hint_behind_a_merge() -> MovingWrite {
 #[test]
 fn response_to_an_earlier_merge_does_not_confirm_the_hint() {
     let mut put = start_hint_behind_a_merge();
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert!(!put.is_written());
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert!(put.is_written());
 }
 
@@ -214,12 +211,12 @@ fn response_to_an_earlier_merge_does_not_confirm_the_hint() {
 #[test]
 fn refused_hint_is_sent_again_although_an_earlier_merge_succeeds() {
     let mut put = start_hint_behind_a_merge();
-    put.deliver_response(1, ReplicaResponse::Refused(ReplicaError::Busy));
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Refused(ReplicaError::Busy));
+    put.deliver_response(1, Reply::Stored);
     assert!(!put.is_written());
     put.tick();
     assert_eq!(put.remote_hints, [(1, 3); 2]);
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert!(put.is_written());
 }
 
@@ -228,19 +225,19 @@ fn quorum_grows_with_the_second_set() {
     let mut put = MovingWrite::start(&[1], &[1, 2, 3]);
     put.deliver_applied(1);
     assert!(!put.is_written(), "a majority of three is two");
-    put.deliver_response(2, ReplicaResponse::Stored);
+    put.deliver_response(2, Reply::Stored);
     assert!(put.is_written());
 }
 
 #[test]
 fn incomplete_replica_counts_toward_the_quorum_but_applies_last() {
-    let incomplete = || ReplicaResponse::Refused(ReplicaError::Incomplete);
+    let incomplete = || Reply::Refused(ReplicaError::Incomplete);
     let start = || MovingWrite::start_with(&[1, 2, 3], &[], &[3], true, QuorumMode::Strict);
     let mut put = start();
     put.deliver_response(1, incomplete());
     put.deliver_applied(2);
     assert_eq!(put.sent, [(1, true), (2, true), (1, false)]);
-    put.deliver_response(1, ReplicaResponse::Stored);
+    put.deliver_response(1, Reply::Stored);
     assert!(put.is_written());
 
     let mut put = start();
@@ -260,8 +257,8 @@ fn monotonic_read_replies_once_the_next_set_has_its_result() {
     let mut object = Vec::new();
     let change = Change { value: Some(b"v"), ..Change::default() };
     apply(None, &change, Dot::new(Actor(1), 0), Hlc(1), &mut object).unwrap();
-    let refusal = ReplicaResponse::Refused(ReplicaError::DiskFull);
-    for (last, is_read) in [(ReplicaResponse::Stored, true), (refusal.clone(), false)] {
+    let refusal = Reply::Refused(ReplicaError::DiskFull);
+    for (last, is_read) in [(Reply::Stored, true), (refusal.clone(), false)] {
         let request = build_get_request(QuorumSize::Quorum, QuorumMode::Strict);
         let request = GetRequest { monotonic: true, ..request };
         let mut budgets = Budgets { repair: Budget::new(0, 0), hedge: Budget::new(0, 0) };
@@ -274,8 +271,8 @@ fn monotonic_read_replies_once_the_next_set_has_its_result() {
                 _ => None,
             })
         };
-        assert_eq!(respond(1, ReplicaResponse::Copy(Some(object.clone()))), None);
-        assert_eq!(respond(2, ReplicaResponse::Copy(Some(object.clone()))), None);
+        assert_eq!(respond(1, Reply::Copy(Some(object.clone()))), None);
+        assert_eq!(respond(2, Reply::Copy(Some(object.clone()))), None);
         assert_eq!(respond(3, refusal.clone()), None);
         assert_eq!(respond(4, last), Some(is_read));
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use coronet_net::report::{Step, shorten_id};
 use coronet_net::text::format_count;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::consensus::Verdict;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CausalContext, Dot, NodeId, ObjectRef};
 
 /// `elapsed` counts from the arrival of the request.
@@ -32,41 +32,40 @@ pub(super) fn describe_object(object: Option<&[u8]>) -> String {
     }
 }
 
-pub(super) fn describe_request(request: &ReplicaRequest) -> String {
-    let action = CallKind::of(request).action();
-    match Call::decode(request.clone()) {
-        Some(Call::Step(step)) => format!("{} with ballot {}", step.name(), step.ballot()),
-        call => match call.and_then(|call| call.find_hint_target()) {
-            Some(node) => format!("{action} as the fallback for {}", shorten_id(&node.to_string())),
-            None => action.to_owned(),
-        },
+pub(super) fn describe_request(request: &Call) -> String {
+    let action = request.kind().action();
+    match (request, request.find_hint_target()) {
+        (Call::Step(step), _) => format!("{} with ballot {}", step.name(), step.ballot()),
+        (_, Some(node)) => {
+            format!("{action} as the fallback for {}", shorten_id(&node.to_string()))
+        }
+        (_, None) => action.to_owned(),
     }
 }
 
-pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> String {
-    match Reply::decode(kind, response.clone()) {
-        Some(Reply::Report(object)) => format!("has more: {}", describe_object(Some(&object))),
-        Some(Reply::Applied { write, .. }) => {
+pub(super) fn describe_response(response: &Reply) -> String {
+    match response {
+        Reply::Report(object) => format!("has more: {}", describe_object(Some(object))),
+        Reply::Applied { write, .. } => {
             format!("applied: {}", describe_object(Some(&write.object)))
         }
-        Some(Reply::NeedsCopies) => "needs the copies of the other replicas".to_owned(),
-        Some(Reply::Stored) => "stored".to_owned(),
-        Some(Reply::Copy(object)) => describe_object(object.as_deref()),
-        Some(Reply::Digest(digest)) => format!("digest {digest:016x}"),
-        Some(Reply::Keys(chunk)) => {
-            let ahead: usize = chunk.ahead.iter().map(|it| it.keys.entries.len()).sum();
-            format_count(chunk.requested.entries.len() + ahead, "key")
-        }
-        Some(Reply::FeedChunk(chunk)) => format_count(chunk.entries.len(), "change"),
-        Some(Reply::Promise(promise)) => {
+        Reply::NeedsCopies => "needs the copies of the other replicas".to_owned(),
+        Reply::Stored => "stored".to_owned(),
+        Reply::Copy(object) => describe_object(object.as_deref()),
+        Reply::Digest(digest) => format!("digest {digest:016x}"),
+        Reply::Keys(chunk) => format_count(chunk.count_keys(), "key"),
+        Reply::FeedChunk(chunk) => format_count(chunk.entries.len(), "change"),
+        Reply::Promise(promise) => {
             format!("promised: {}", describe_object(promise.copy.as_deref()))
         }
-        Some(Reply::Outbid(ballot)) => format!("outbid by ballot {ballot}"),
-        Some(Reply::Verdict { verdict, .. }) => match verdict.written {
-            Some(_) => "the leader has written".to_owned(),
-            None => format!("the leader has found: {}", describe_object(verdict.found.as_deref())),
+        Reply::Outbid(ballot) => format!("outbid by ballot {ballot}"),
+        Reply::Verdict { verdict, .. } => match Verdict::decode(verdict).unwrap_or_default() {
+            Verdict { written: Some(_), .. } => "the leader has written".to_owned(),
+            Verdict { found, .. } => {
+                format!("the leader has found: {}", describe_object(found.as_deref()))
+            }
         },
-        Some(Reply::Results { results, .. }) => match results.first() {
+        Reply::Results { results, .. } => match results.first() {
             Some(Ok(verdict)) if verdict.written.is_some() => "has written".to_owned(),
             Some(Ok(verdict)) => {
                 format!("has found: {}", describe_object(verdict.found.as_deref()))
@@ -74,10 +73,10 @@ pub(super) fn describe_response(kind: CallKind, response: &ReplicaResponse) -> S
             Some(Err(error)) => format!("refused: {error}"),
             None => "unexpected response".to_owned(),
         },
-        Some(Reply::Coordinated(_)) => "has coordinated the mutation".to_owned(),
-        Some(Reply::Waiting) => "the leader is at work on earlier requests".to_owned(),
-        Some(Reply::InDoubt) => "the leader is in doubt".to_owned(),
-        Some(Reply::Refused(error)) => format!("refused: {error}"),
+        Reply::Coordinated(_) => "has coordinated the mutation".to_owned(),
+        Reply::Waiting => "the leader is at work on earlier requests".to_owned(),
+        Reply::InDoubt => "the leader is in doubt".to_owned(),
+        Reply::Refused(error) => format!("refused: {error}"),
         _ => "unexpected response".to_owned(),
     }
 }

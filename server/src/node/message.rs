@@ -22,11 +22,11 @@ use coronet_net::codec::{ChangeFormat, ClusterRequest, KeyspaceAction, KeyspaceR
 use coronet_net::report::{ReportKind, Step};
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::feed::coordinator::FeedRequest;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 use coronet_ring::{
     Conflicts, CoreId, Cycle, Epoch, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition,
 };
@@ -178,7 +178,7 @@ pub enum ControlMessage {
     /// A data core's response to a [`ShardRequest`].
     Response {
         rpc_id: u64,
-        response: ReplicaResponse,
+        response: Reply,
     },
     /// A data core will not respond: the request may or may not have been applied.
     ResponseLost {
@@ -263,7 +263,7 @@ pub enum Operation {
     /// A write that this node has applied already.
     PutApplied {
         options: PutOptions,
-        applied: ReplicaResponse,
+        applied: AppliedWrite,
         /// The data core chooses this id and reports the commit under it, see
         /// [`Self::first_rpc_id`].
         rpc_id: u64,
@@ -431,7 +431,7 @@ pub struct ShardRequest {
     pub topology: u64,
     /// The cycle in which the operation began.
     pub cycle: Cycle,
-    pub request: ReplicaRequest,
+    pub request: Call,
 }
 
 impl ShardRequest {

@@ -6,9 +6,7 @@
 use std::time::Duration;
 
 use coronet_lsm::Keyspace;
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::rpc::Reply;
 use futures_util::lock::Mutex;
 
 use super::message::{Operation, SecondaryMessage};
@@ -35,8 +33,10 @@ impl CoreMessage {
                 ..
             } => value,
             CoreMessage::Control(ControlMessage::Response { response, .. }) => {
-                let Some(copy) = find_copy(response) else { return 0 };
-                copy
+                return response
+                    .measure_copy()
+                    .filter(|bytes| *bytes >= MIN_COUNTED_BYTES)
+                    .unwrap_or(0);
             }
             CoreMessage::Control(ControlMessage::Coordinate(request)) => match &request.operation {
                 Operation::Get { own_copy: Some(Some(value)), .. } => value,
@@ -57,16 +57,6 @@ impl CoreMessage {
 #[inline]
 pub(super) fn count_value(value: Option<&[u8]>) -> usize {
     value.map(<[u8]>::len).filter(|bytes| *bytes >= MIN_COUNTED_BYTES).unwrap_or(0)
-}
-
-/// The stored object that a replica has read or reported.
-#[inline]
-pub(super) fn find_copy(response: &ReplicaResponse) -> Option<&Vec<u8>> {
-    match response {
-        ReplicaResponse::Copy(copy) => copy.as_ref(),
-        ReplicaResponse::Applied { object, .. } if Reply::is_report(response) => Some(object),
-        _ => None,
-    }
 }
 
 /// Whether a value may be sent now. `to` is called only for large values.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Request, StatsReply};
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::{ClientWrite, Durability};
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
     Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
@@ -31,10 +32,17 @@ fn write_key(node: &TestNode, key: &[u8]) -> Actor {
         deadline: None,
         topology: u64::MAX,
         cycle: Cycle(0),
-        request: ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: None },
+        request: Call::Apply {
+            write,
+            preface: Preface::default(),
+            durability: Durability::Durable,
+            hint_for: None,
+        },
     };
     let responses = node.send_shard_request(0, request);
-    let ReplicaResponse::Applied { object, .. } = &responses[0] else { panic!("{responses:?}") };
+    let Reply::Applied { write: AppliedWrite { object, .. }, .. } = &responses[0] else {
+        panic!("{responses:?}")
+    };
     ObjectRef::decode(object).unwrap().siblings().next().unwrap().dot.actor
 }
 

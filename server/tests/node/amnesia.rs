@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use crate::support::{TestNode, build_config};
 use coronet_ring::causality::object::ObjectRef;
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply, WriteResult};
 use coronet_ring::{Actor, Conflicts, Cycle, Dot, KeyspaceId, NodeId, merge};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
@@ -18,16 +17,11 @@ fn start_node(cores: u16) -> TestNode {
     TestNode::with(build_config(cores))
 }
 
-fn send_request(node: &TestNode, key: &[u8], request: ReplicaRequest) -> Vec<ReplicaResponse> {
+fn send_request(node: &TestNode, key: &[u8], request: Call) -> Vec<Reply> {
     send_request_in(node, KeyspaceId::DEFAULT, key, request)
 }
 
-fn send_request_in(
-    node: &TestNode,
-    keyspace: KeyspaceId,
-    key: &[u8],
-    request: ReplicaRequest,
-) -> Vec<ReplicaResponse> {
+fn send_request_in(node: &TestNode, keyspace: KeyspaceId, key: &[u8], request: Call) -> Vec<Reply> {
     let partition = node.map.partition_of(key);
     let key = key.to_vec();
     let core = node.map.core_of(partition).0;
@@ -61,20 +55,25 @@ fn apply_write_in(
     let value = Some(value.to_vec());
     let context = context.to_vec();
     let write = ClientWrite { value, context, ..ClientWrite::default() };
-    let request = ReplicaRequest::Apply { write, durability: Durability::Buffered, hint_for: None };
+    let request = Call::Apply {
+        write,
+        preface: Preface::default(),
+        durability: Durability::Buffered,
+        hint_for: None,
+    };
     match send_request_in(node, keyspace, key, request).into_iter().next() {
-        Some(ReplicaResponse::Applied { object, context, .. }) => (object, context),
+        Some(Reply::Applied {
+            write: AppliedWrite { object, result: WriteResult::Context(context), .. },
+            ..
+        }) => (object, context),
         other => panic!("{other:?}"),
     }
 }
 
 fn merge_object(node: &TestNode, key: &[u8], object: &[u8]) {
-    let request = ReplicaRequest::Merge {
-        object: object.to_vec(),
-        durability: Durability::Buffered,
-        hint_for: None,
-    };
-    assert_eq!(send_request(node, key, request), [ReplicaResponse::Stored]);
+    let request =
+        Call::Merge { object: object.to_vec(), durability: Durability::Buffered, hint_for: None };
+    assert_eq!(send_request(node, key, request), [Reply::Stored]);
 }
 
 fn decode_dots(object: &[u8]) -> Vec<Dot> {
@@ -185,9 +184,14 @@ fn merge_is_not_limited_by_the_size_of_a_value() {
     let value = Some(vec![3; 16]);
     let context = Vec::new();
     let write = ClientWrite { value, context, ..ClientWrite::default() };
-    let request = ReplicaRequest::Apply { write, durability: Durability::Buffered, hint_for: None };
+    let request = Call::Apply {
+        write,
+        preface: Preface::default(),
+        durability: Durability::Buffered,
+        hint_for: None,
+    };
     let refused = send_request(&one, b"k", request);
-    let [ReplicaResponse::Refused(ReplicaError::TooLarge { bytes, limit })] = refused[..] else {
+    let [Reply::Refused(ReplicaError::TooLarge { bytes, limit })] = refused[..] else {
         panic!("{refused:?}");
     };
     assert!(bytes > 32 << 10 && limit == 16 << 10, "{bytes} of {limit}");
@@ -230,8 +234,7 @@ fn object_dropped_by_age_is_not_a_lost_write() {
         // The node's counter is above the old dot.
         (0..5).for_each(|n| drop(apply_write(&node, format!("k{n}").as_bytes(), b"v", b"")));
         node.advance_time(hour * 2);
-        let request =
-            ReplicaRequest::Merge { object: old, durability: Durability::Buffered, hint_for: None };
+        let request = Call::Merge { object: old, durability: Durability::Buffered, hint_for: None };
         // The keyspace has no copy of the key, as if the engine had dropped it.
         send_request_in(&node, keyspace, b"k", request);
         assert_eq!(count_renewals(&node), renewals, "{options:?}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Conn, Reply, TestNode, build_config, decode_values, parse_replies};
+use crate::support::{Conn, Received, TestNode, build_config, decode_values, parse_replies};
 use coronet_net::codec::{ErrorReply, Hello, HelloReply, KeyListBuf, PutBody, Request};
 use coronet_net::{ErrorCode, Op, RequestHeader, Status};
 use coronet_ring::CoreId;
@@ -85,7 +85,7 @@ fn invalid_request_is_refused_and_the_connection_stays_open() {
     );
     conn.send(&conn.header(), &Request::Get { key: b"" });
     conn.send_bytes(&ping);
-    let statuses: Vec<_> = conn.take_replies().iter().map(Reply::status).collect();
+    let statuses: Vec<_> = conn.take_replies().iter().map(Received::status).collect();
     let expected = [
         Status::Error(ErrorCode::UnsupportedVersion),
         Status::Error(ErrorCode::UnknownOp),

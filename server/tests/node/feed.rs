@@ -2,7 +2,6 @@
 //! feed is switched on.
 
 use coronet_net::Status;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::rpc::{Call, CallKind, Reply};
@@ -36,7 +35,7 @@ fn define_default(node: &TestNode, version: u64, options: &[(&str, &str)]) {
     node.cores[0].on_core_message(CoreMessage::DefineKeyspace(Box::new(definition)));
 }
 
-fn send_request(node: &TestNode, request: ReplicaRequest) -> Option<ReplicaResponse> {
+fn send_request(node: &TestNode, request: Call) -> Option<Reply> {
     let request = ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
@@ -53,8 +52,8 @@ fn send_request(node: &TestNode, request: ReplicaRequest) -> Option<ReplicaRespo
 fn read_log(node: &TestNode, offset: LogOffset) -> LogChunk {
     let log = PartitionId(0);
     let read = LogRead { log, start: LogStart::At(offset), prefix: Vec::new(), max_bytes: 1000 };
-    match send_request(node, ReplicaRequest::ReadFeed(read)) {
-        Some(ReplicaResponse::FeedChunk(chunk)) => *chunk,
+    match send_request(node, Call::ReadFeed(read)) {
+        Some(Reply::FeedChunk(chunk)) => *chunk,
         other => panic!("expected a chunk, got {other:?}"),
     }
 }
@@ -97,9 +96,9 @@ fn write_is_served_while_a_feed_is_switched_on() {
 fn switch_to_linearizable_is_confirmed_only_after_earlier_definitions() {
     let node = TestNode::new(1);
     let is_confirmed = || {
-        let response = send_request(&node, Call::DescribeKeyspace.encode()).unwrap();
-        match Reply::decode(CallKind::DescribeKeyspace, response) {
-            Some(Reply::Counters(flags)) => flags[0].1 > 0,
+        let response = send_request(&node, Call::DescribeKeyspace).unwrap();
+        match response {
+            Reply::Counters(flags) => flags[0].1 > 0,
             other => panic!("expected counters, got {other:?}"),
         }
     };

@@ -8,14 +8,13 @@ use coronet_ring::consensus::{HandoverRequest, Register, Step};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeyDigest, KnownKeys, LeafKeysPage, ReplicaError, ReplicaRequest,
-    ReplicaResponse,
+    ClientWrite, Durability, KeyDigest, KnownKeys, LeafKeysPage, ReplicaError,
 };
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
-use coronet_ring::rpc::Call;
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::topology::{Command, StaleStep};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
@@ -40,7 +39,7 @@ pub fn publish_topology(node: &TestNode, topology: &Topology) {
 }
 
 /// A request of a coordinator that knows `topology`.
-fn build_request(node: &TestNode, topology: &Topology, request: ReplicaRequest) -> ShardRequest {
+fn build_request(node: &TestNode, topology: &Topology, request: Call) -> ShardRequest {
     ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
@@ -53,24 +52,25 @@ fn build_request(node: &TestNode, topology: &Topology, request: ReplicaRequest) 
     }
 }
 
-fn build_write() -> ReplicaRequest {
+fn build_write() -> Call {
     let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: None }
+    Call::Apply {
+        write,
+        preface: Preface::default(),
+        durability: Durability::Durable,
+        hint_for: None,
+    }
 }
 
-fn write_key(node: &TestNode, topology: &Topology) -> ReplicaResponse {
+fn write_key(node: &TestNode, topology: &Topology) -> Reply {
     node.send_shard_request(0, build_request(node, topology, build_write())).pop().unwrap()
 }
 
 pub fn list_partition(node: &TestNode, topology: &Topology) -> Vec<KeyDigest> {
-    let list = ReplicaRequest::ListLeaves {
-        leaves: LeafSet::ALL,
-        after: None,
-        is_transfer: true,
-        known: None,
-    };
+    let list =
+        Call::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true, known: None };
     match node.send_shard_request(0, build_request(node, topology, list)).pop() {
-        Some(ReplicaResponse::LeafKeys(page)) => page.entries,
+        Some(Reply::Page(page)) => page.entries,
         other => panic!("expected keys, got {other:?}"),
     }
 }
@@ -90,25 +90,20 @@ fn only_an_outdated_write_is_refused_once_an_added_replica_has_listed_the_partit
     // A relay lists whole partitions at any time.
     send(
         &filling,
-        ReplicaRequest::ListLeaves {
-            leaves: LeafSet::ALL,
-            after: None,
-            is_transfer: false,
-            known: None,
-        },
+        Call::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: false, known: None },
     );
-    assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &first), Reply::Stored);
     assert_eq!(list_partition(&node, &filling).len(), 1);
-    assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
-    let read = send(&first, ReplicaRequest::Read { max_inline_bytes: u32::MAX });
-    assert!(matches!(read[..], [ReplicaResponse::Copy(Some(_))]), "the old replicas serve reads");
+    assert_eq!(write_key(&node, &first), Reply::Refused(ReplicaError::NotReplica));
+    let read = send(&first, Call::Read { max_inline_bytes: u32::MAX });
+    assert!(matches!(read[..], [Reply::Copy(Some(_))]), "the old replicas serve reads");
 }
 
 #[test]
 fn listing_includes_a_write_that_waits_for_its_object() {
     let node = TestNode::new(1);
     let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    assert_eq!(write_key(&node, &topology), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &topology), Reply::Stored);
     // After a flush and a restart, the object is only on disk.
     let client = node.connect_client(0);
     for filler in 0..16 {
@@ -131,14 +126,14 @@ fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
     let mut register = Register::default();
     (register.ballot, register.key) = (1, b"k".to_vec());
     let commit = Step::Store { register, object: Some(build_object(2, Some(b"v"))) };
-    let commit = || build_request(&node, &topology, Call::Step(commit.clone()).encode());
-    let list = build_request(&node, &topology, Call::Handover(HandoverRequest::List(0)).encode());
+    let commit = || build_request(&node, &topology, Call::Step(commit.clone()));
+    let list = build_request(&node, &topology, Call::Handover(HandoverRequest::List(0)));
     // The first step waits for the creation of its tree.
     node.cores[0].on_core_message(CoreMessage::ShardRequest(commit()));
     let list = CoreMessage::ShardRequest(ShardRequest { rpc_id: 2, ..list });
-    let refusal = ReplicaResponse::Refused(ReplicaError::Outdated);
+    let refusal = Reply::Refused(ReplicaError::Outdated);
     assert_eq!(node.collect_responses(0, 1, list), [refusal]);
-    assert_eq!(node.send_shard_request(0, commit()), [ReplicaResponse::Stored]);
+    assert_eq!(node.send_shard_request(0, commit()), [Reply::Stored]);
 }
 
 #[test]
@@ -150,15 +145,15 @@ fn outdated_write_gets_a_hint_during_a_change_and_is_refused_after_it() {
     let filling =
         first.apply(&Command::Begin { target, lost: [].into(), counts: [].into() }).unwrap();
     publish_topology(&node, &filling);
-    assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &filling), Reply::Stored);
     assert!(!node.has_hint_for(SUCCESSOR));
-    assert_eq!(write_key(&node, &first), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &first), Reply::Stored);
     assert!(node.has_hint_for(SUCCESSOR));
 
     let partitions = filling.list_unfilled(SUCCESSOR);
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
     publish_topology(&node, &settling.apply(&Command::Finish { epoch }).unwrap());
-    assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
+    assert_eq!(write_key(&node, &first), Reply::Refused(ReplicaError::NotReplica));
 }
 
 /// The hint goes to another replica in place of its absent target, but this node is the only one.
@@ -179,11 +174,15 @@ fn hint_that_is_rerouted_to_its_own_node_is_kept_and_backs_off() {
     };
     let key = (0..100).map(|salt| node.find_key(0, salt)).find(is_leaving).unwrap();
     let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    let apply =
-        ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for: Some(SUCCESSOR) };
+    let apply = Call::Apply {
+        write,
+        preface: Preface::default(),
+        durability: Durability::Durable,
+        hint_for: Some(SUCCESSOR),
+    };
     let partition = node.map.partition_of(&key);
     let request = ShardRequest { partition, key, ..build_request(&node, &topology, apply) };
-    assert_eq!(node.send_shard_request(0, request).pop(), Some(ReplicaResponse::Stored));
+    assert_eq!(node.send_shard_request(0, request).pop(), Some(Reply::Stored));
 
     node.cores[0].on_core_message(CoreMessage::ReplayHints { target: SUCCESSOR });
     node.settle();
@@ -198,18 +197,19 @@ fn fallback_postpones_collection_only_if_it_serves_a_copy() {
     let topology = Topology::first(place_all_partitions(SUCCESSOR, Epoch(1)));
     publish_topology(&node, &topology);
     let send = |request| node.send_shard_request(0, build_request(&node, &topology, request));
-    let read = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
-    assert_eq!(send(read.clone()), [ReplicaResponse::Copy(None)]);
+    let read = Call::Read { max_inline_bytes: u32::MAX };
+    assert_eq!(send(read.clone()), [Reply::Copy(None)]);
     assert!(!node.take_disturbance());
 
     let write = ClientWrite { value: Some(vec![1]), ..ClientWrite::default() };
-    send(ReplicaRequest::Apply {
+    send(Call::Apply {
+        preface: Preface::default(),
         write,
         durability: Durability::Durable,
         hint_for: Some(SUCCESSOR),
     });
     assert!(node.take_disturbance());
-    assert!(matches!(send(read)[..], [ReplicaResponse::Copy(Some(_))]));
+    assert!(matches!(send(read)[..], [Reply::Copy(Some(_))]));
     assert!(node.take_disturbance());
 }
 
@@ -224,31 +224,33 @@ fn import_that_was_read_before_a_clearance_is_refused() {
     publish_topology(&node, &cleared);
     let send =
         |request| node.send_shard_request(0, build_request(&node, &cleared, request)).remove(0);
-    let ReplicaResponse::Applied { object, .. } = send(build_write()) else { panic!("no write") };
+    let Reply::Applied { write: AppliedWrite { object, .. }, .. } = send(build_write()) else {
+        panic!("no write")
+    };
     let import = |read_in: &Topology| {
-        send(ReplicaRequest::Relay(RelayRequest::Import {
+        send(Call::Relay(RelayRequest::Import {
             object: object.clone(),
             regions_version: read_in.regions().version,
             hint_for: None,
         }))
     };
-    assert_eq!(import(&paired), ReplicaResponse::Refused(ReplicaError::Outdated));
-    assert_eq!(import(&cleared), ReplicaResponse::Stored);
+    assert_eq!(import(&paired), Reply::Refused(ReplicaError::Outdated));
+    assert_eq!(import(&cleared), Reply::Stored);
 }
 
 #[test]
 fn listing_sends_the_objects_that_the_new_replica_lacks() {
     let node = TestNode::new(1);
     let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    assert_eq!(write_key(&node, &topology), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &topology), Reply::Stored);
     let list = |until: &[u8], hashes: &[u64]| -> LeafKeysPage {
         let known =
             KnownKeys { until: Some(until.into()), hashes: hashes.iter().copied().collect() };
         let known = Some(Box::new(known));
         let leaves = LeafSet::ALL;
-        let list = ReplicaRequest::ListLeaves { leaves, after: None, is_transfer: true, known };
+        let list = Call::ListLeaves { leaves, after: None, is_transfer: true, known };
         match node.send_shard_request(0, build_request(&node, &topology, list)).pop() {
-            Some(ReplicaResponse::LeafKeys(page)) => page,
+            Some(Reply::Page(page)) => page,
             other => panic!("expected keys, got {other:?}"),
         }
     };
@@ -274,13 +276,13 @@ fn outdated_write_is_refused_once_the_successor_has_listed_the_partition() {
     let settling = filling.apply(&Command::Filled { epoch, node: SUCCESSOR, partitions }).unwrap();
     for stage in [&filling, &settling] {
         publish_topology(&node, stage);
-        assert_eq!(write_key(&node, &first), ReplicaResponse::Refused(ReplicaError::NotReplica));
-        assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
+        assert_eq!(write_key(&node, &first), Reply::Refused(ReplicaError::NotReplica));
+        assert_eq!(write_key(&node, &filling), Reply::Stored);
     }
 }
 
 /// What the coordinator of a read with R = 2 sends: a request for a copy, and one for a digest.
-fn build_reads(monotonic: bool) -> Vec<ReplicaRequest> {
+fn build_reads(monotonic: bool) -> Vec<Call> {
     let replicas = [1, 2].map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).into();
     let (quorum, mode) = (QuorumSize::All, QuorumMode::Strict);
     let request = GetRequest { quorum, mode, monotonic, deadline: 9, hedge_at: 9, failover_at: 9 };
@@ -305,11 +307,11 @@ fn outdated_monotonic_read_is_refused_once_the_successor_has_listed_the_partitio
     let count_refusals = |known, monotonic| {
         let send = |read| node.send_shard_request(0, build_request(&node, known, read));
         let responses = build_reads(monotonic).into_iter().flat_map(send);
-        responses.filter(|it| *it == ReplicaResponse::Refused(ReplicaError::NotReplica)).count()
+        responses.filter(|it| *it == Reply::Refused(ReplicaError::NotReplica)).count()
     };
     assert_eq!(count_refusals(&first, true), 0);
     list_partition(&node, &filling);
-    assert_eq!(write_key(&node, &filling), ReplicaResponse::Stored);
+    assert_eq!(write_key(&node, &filling), Reply::Stored);
     assert_eq!(count_refusals(&first, true), 2);
     assert_eq!(count_refusals(&first, false), 0);
     assert_eq!(count_refusals(&filling, true), 0);

@@ -5,14 +5,13 @@ use std::time::Duration;
 use crate::support::{TestNode, build_config};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Quorum, RequestHeader};
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::region::message::RelayRequest;
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, ShardRequest};
 
-fn send_request(node: &TestNode, n: u32, request: ReplicaRequest) -> Vec<ReplicaResponse> {
+fn send_request(node: &TestNode, n: u32, request: Call) -> Vec<Reply> {
     let key = n.to_le_bytes().to_vec();
     let request = ShardRequest {
         topology: 1,
@@ -27,16 +26,16 @@ fn send_request(node: &TestNode, n: u32, request: ReplicaRequest) -> Vec<Replica
     node.send_shard_request(0, request)
 }
 
-fn build_write(hint_for: Option<NodeId>) -> ReplicaRequest {
+fn build_write(hint_for: Option<NodeId>) -> Call {
     let write = ClientWrite { value: Some(vec![0; 1000]), ..ClientWrite::default() };
-    ReplicaRequest::Apply { write, durability: Durability::Durable, hint_for }
+    Call::Apply { write, preface: Preface::default(), durability: Durability::Durable, hint_for }
 }
 
 /// Returns whether the node has stored 1000 bytes in place of `target`.
 fn try_write_as_fallback(node: &TestNode, n: u32, target: NodeId) -> bool {
     match send_request(node, n, build_write(Some(target)))[..] {
-        [_, ReplicaResponse::Stored] => true,
-        [ReplicaResponse::Refused(ReplicaError::DiskFull)] => false,
+        [_, Reply::Stored] => true,
+        [Reply::Refused(ReplicaError::DiskFull)] => false,
         ref other => panic!("{other:?}"),
     }
 }
@@ -71,13 +70,12 @@ fn hints_of_a_relay_become_partition_hints_at_the_limit() {
     node.pretend_replicas();
     for n in 0..30 {
         let written = send_request(&node, n, build_write(None)).remove(0);
-        let ReplicaResponse::Applied { object, .. } = written else { panic!("{written:?}") };
+        let Reply::Applied { write: AppliedWrite { object, .. }, .. } = written else {
+            panic!("{written:?}")
+        };
         let hint_for = Some(NodeId(101));
         let import = RelayRequest::Import { object, regions_version: 0, hint_for };
-        assert_eq!(
-            send_request(&node, n, ReplicaRequest::Relay(import)),
-            [ReplicaResponse::Stored]
-        );
+        assert_eq!(send_request(&node, n, Call::Relay(import)), [Reply::Stored]);
     }
     let overflows = node.cores[0].shard().unwrap().stats().node.hint_overflows;
     assert!((20..30).contains(&overflows), "{overflows} of 30 hints were replaced");

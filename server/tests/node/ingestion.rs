@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use coronet_ring::anti_entropy::leaves::{LeafSet, compute_contribution, sum_leaves};
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{
-    Durability, KeyObject, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{Durability, KeyObject, ReplicaError};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, key_hash};
 use coronet_server::node::{CopiedPage, CoreMessage, ShardRequest};
 use coronet_sim::Faults;
@@ -46,7 +45,7 @@ pub fn send_page(
     Ok(node.ingest_page(page).rest?.iter().map(|returned| returned.key[0]).collect())
 }
 
-fn build_request(key: u8, request: ReplicaRequest) -> ShardRequest {
+fn build_request(key: u8, request: Call) -> ShardRequest {
     ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
@@ -59,26 +58,26 @@ fn build_request(key: u8, request: ReplicaRequest) -> ShardRequest {
     }
 }
 
-pub fn send_request(node: &TestNode, key: u8, request: ReplicaRequest) -> ReplicaResponse {
+pub fn send_request(node: &TestNode, key: u8, request: Call) -> Reply {
     node.send_shard_request(0, build_request(key, request)).pop().unwrap()
 }
 
-fn build_merge() -> ReplicaRequest {
+fn build_merge() -> Call {
     let object = build_object(2, Some(b"concurrent"));
-    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for: None }
+    Call::Merge { object, durability: Durability::Durable, hint_for: None }
 }
 
-fn build_listing() -> ReplicaRequest {
-    ReplicaRequest::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true, known: None }
+fn build_listing() -> Call {
+    Call::ListLeaves { leaves: LeafSet::ALL, after: None, is_transfer: true, known: None }
 }
 
 fn merge_sibling(node: &TestNode, key: u8) {
-    assert_eq!(send_request(node, key, build_merge()), ReplicaResponse::Stored);
+    assert_eq!(send_request(node, key, build_merge()), Reply::Stored);
 }
 
 fn fetch_object(node: &TestNode, key: u8) -> Option<Vec<u8>> {
-    match send_request(node, key, ReplicaRequest::Fetch) {
-        ReplicaResponse::Copy(copy) => copy,
+    match send_request(node, key, Call::Fetch) {
+        Reply::Copy(copy) => copy,
         other => panic!("expected a copy, got {other:?}"),
     }
 }
@@ -125,8 +124,8 @@ fn pages_share_an_sstable_in_spite_of_writes_to_other_keys() {
     assert_eq!(count_tables(&node), 1);
     let contributions = (1..=4)
         .map(|key| compute_contribution(key_hash(&[key]), fetch_object(&node, key).as_deref()));
-    let sum_request = ReplicaRequest::SumLeaves { known_total: None };
-    let ReplicaResponse::LeafSums(Some(sums)) = send_request(&node, 0, sum_request) else {
+    let sum_request = Call::SumLeaves { known_total: None };
+    let Reply::LeafSums(Some(sums)) = send_request(&node, 0, sum_request) else {
         panic!("no sums")
     };
     assert_eq!(sum_leaves(&sums), contributions.fold(0, u64::wrapping_add));
@@ -147,9 +146,7 @@ fn existing_deleted_invalid_and_unordered_objects_are_returned() {
 fn listing_includes_the_uncommitted_objects() {
     let node = TestNode::new(1);
     assert_eq!(send_page(&node, build_copies(&[1, 2]), false), Ok(vec![]));
-    let ReplicaResponse::LeafKeys(page) = send_request(&node, 0, build_listing()) else {
-        panic!("no keys")
-    };
+    let Reply::Page(page) = send_request(&node, 0, build_listing()) else { panic!("no keys") };
     assert_eq!(page.entries.len(), 2);
 }
 
@@ -168,7 +165,7 @@ fn failed_commit_releases_the_keys_and_fails_the_session() {
 
 #[test]
 fn stuck_commit_refuses_writes_beyond_a_limit_and_all_when_a_listing_gives_up() {
-    const BUSY: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+    const BUSY: Reply = Reply::Refused(ReplicaError::Busy);
     let node = TestNode::new(1);
     assert_eq!(send_page(&node, build_copies(&[1]), false), Ok(vec![]));
     node.env().hang_disk(Duration::from_secs(20));
@@ -178,7 +175,7 @@ fn stuck_commit_refuses_writes_beyond_a_limit_and_all_when_a_listing_gives_up() 
     assert_eq!(node.send_shard_request(0, build_request(1, build_merge())), [BUSY]);
     assert_eq!(node.send_shard_request(0, build_request(0, build_listing())), []);
     node.advance_time(Duration::from_secs(30));
-    let responses = node.send_shard_request(0, build_request(1, ReplicaRequest::Fetch));
+    let responses = node.send_shard_request(0, build_request(1, Call::Fetch));
     assert_eq!(responses.iter().filter(|response| **response == BUSY).count(), 257);
     assert_eq!(count_siblings(&node, 1), 1);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Conn, Reply, TestNode, decode_context, decode_values};
+use crate::support::{Conn, Received, TestNode, decode_context, decode_values};
 use coronet_net::codec::{
     KeyListBuf, KeyspaceAction, KeyspaceInfo, KeyspaceReply, KeyspaceRequest, ListBody, ListPage,
     Request, Settings, StatsReply,
@@ -36,12 +36,12 @@ fn create_keyspace(node: &TestNode, name: &str, settings: &[(&str, &str)]) {
     assert_eq!(made[0].name.as_str(), name);
 }
 
-fn send_request(conn: &Conn<'_>, keyspace: &str, request: &Request<'_>) -> Reply {
+fn send_request(conn: &Conn<'_>, keyspace: &str, request: &Request<'_>) -> Received {
     let header = RequestHeader { keyspace: KeyspaceId::of(keyspace), ..conn.header() };
     conn.call_with(&header, request)
 }
 
-fn put_value(conn: &Conn<'_>, keyspace: &str, key: &[u8], value: &[u8]) -> Reply {
+fn put_value(conn: &Conn<'_>, keyspace: &str, key: &[u8], value: &[u8]) -> Received {
     put_with_context(conn, keyspace, key, value, b"")
 }
 
@@ -51,12 +51,12 @@ fn put_with_context(
     key: &[u8],
     value: &[u8],
     context: &[u8],
-) -> Reply {
+) -> Received {
     let put = coronet_net::codec::PutBody { key, context, value };
     send_request(conn, keyspace, &Request::Put(put))
 }
 
-fn get_value(conn: &Conn<'_>, keyspace: &str, key: &[u8]) -> Reply {
+fn get_value(conn: &Conn<'_>, keyspace: &str, key: &[u8]) -> Received {
     send_request(conn, keyspace, &Request::Get { key })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use coronet_net::codec::{ListBody, ListPage, Request, StatsReply};
 use coronet_probe::Bug;
 use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit};
-use coronet_ring::coordinate::message::ReplicaRequest;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::topology::Command;
 use coronet_ring::{Cycle, Epoch, Horizon, KeyspaceId, PartitionId, Topology};
 use coronet_server::node::{
@@ -34,14 +34,12 @@ fn request_chunk(node: &TestNode, limit: ChunkLimit) -> Chunk {
         deadline: None,
         topology: u64::MAX,
         cycle: Cycle(0),
-        request: ReplicaRequest::List { prefix: b"k".to_vec(), after: None, limit: limit.encode() },
+        request: Call::List { prefix: b"k".to_vec(), after: None, limit },
     };
-    Chunk::from_response(node.send_shard_request(0, request).remove(0)).unwrap()
-}
-
-fn count_keys(chunk: &Chunk) -> usize {
-    let ahead = chunk.ahead.iter().map(|section| section.keys.entries.len());
-    chunk.requested.entries.len() + ahead.sum::<usize>()
+    let Reply::Keys(chunk) = node.send_shard_request(0, request).remove(0) else {
+        panic!("no keys")
+    };
+    chunk
 }
 
 fn list_partitions_ahead(chunk: &Chunk) -> Vec<u16> {
@@ -63,7 +61,7 @@ fn empty_partitions_need_no_scan() {
     let page = ListPage::decode(&reply.body).unwrap();
     assert_eq!((page.len(), page.cursor().len(), count_scans() - before), (3, 0, 4));
     let chunk = request_chunk(&node, WHOLE_CORE);
-    assert_eq!((count_keys(&chunk), chunk.ahead.len(), count_scans() - before), (3, 4, 8));
+    assert_eq!((chunk.count_keys(), chunk.ahead.len(), count_scans() - before), (3, 4, 8));
 }
 
 #[test]
@@ -74,15 +72,15 @@ fn lookahead_ends_with_the_core_or_at_a_limit() {
     assert_eq!(list_partitions_ahead(&whole), Vec::from_iter(1..32));
     for keys in 1..12 {
         let cut = request_chunk(&node, ChunkLimit { keys, ..WHOLE_CORE });
-        assert_eq!(count_keys(&cut), usize::from(keys));
+        assert_eq!(cut.count_keys(), usize::from(keys));
         for (part, all) in cut.ahead.iter().zip(&whole.ahead) {
             assert_eq!(part.keys.is_complete, part.keys.entries == all.keys.entries);
         }
     }
     let short = request_chunk(&node, ChunkLimit { lookahead: 10, ..WHOLE_CORE });
-    assert!(whole.ahead.starts_with(&short.ahead) && (10..20).contains(&count_keys(&short)));
+    assert!(whole.ahead.starts_with(&short.ahead) && (10..20).contains(&short.count_keys()));
     // The largest limit that a coordinator of 4d45d51d sends.
-    assert_eq!(request_chunk(&node, ChunkLimit::decode(10_000)).ahead, []);
+    assert_eq!(request_chunk(&node, ChunkLimit { keys: 10_000, lookahead: 0 }).ahead, []);
 }
 
 #[test]

@@ -8,9 +8,8 @@ use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{
-    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{Durability, ReplicaError};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::topology::Command;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{
@@ -61,7 +60,7 @@ fn build_record<'a>(topology: &Topology, key: &'a [u8], object: &'a [u8]) -> Rec
     }
 }
 
-fn send_record(node: &TestNode, record: &Record<'_>) -> Vec<ReplicaResponse> {
+fn send_record(node: &TestNode, record: &Record<'_>) -> Vec<Reply> {
     node.collect_responses(0, record.rpc_id, CoreMessage::from_record(record, Nanos(u64::MAX)))
 }
 
@@ -95,15 +94,15 @@ fn has_bytes_and_sums_of_merges() -> bool {
         }
         let head = Some(hash_head(base.as_deref()));
         let record = Record { head, ..build_record(&topology, &[1], &object) };
-        assert_eq!(send_record(&fast, &record).pop(), Some(ReplicaResponse::Stored));
-        send_request(&general, 1, record.action.to_request());
+        assert_eq!(send_record(&fast, &record).pop(), Some(Reply::Stored));
+        send_request(&general, 1, record.action.to_call());
         let [actual, expected] = [&fast, &general].map(|node| {
-            let reads = [ReplicaRequest::Fetch, ReplicaRequest::SumLeaves { known_total: None }];
+            let reads = [Call::Fetch, Call::SumLeaves { known_total: None }];
             reads.map(|read| send_request(node, 1, read))
         });
         match expected {
             _ if actual != expected => return false,
-            [ReplicaResponse::Copy(merged), _] if rng.below(2) == 0 => copies[issuer] = merged,
+            [Reply::Copy(merged), _] if rng.below(2) == 0 => copies[issuer] = merged,
             _ => {}
         }
     }
@@ -153,7 +152,7 @@ fn outdated_record_is_refused_once_the_successor_has_listed_the_partition() {
         list_partition(&node, &filling);
         let (object, partition) = (build_object(2, Some(b"v")), node.map.partition_of(b"k"));
         let record = Record { partition, ..build_record(&first, b"k", &object) };
-        send_record(&node, &record) == [ReplicaResponse::Refused(ReplicaError::NotReplica)]
+        send_record(&node, &record) == [Reply::Refused(ReplicaError::NotReplica)]
     });
 }
 
@@ -167,8 +166,8 @@ fn read_returns_the_copy_only_if_its_head_differs() {
         let action = RecordAction::Read { max_inline_bytes: u32::MAX };
         let read = |head| send_record(&node, &Record { action, head: Some(head), ..write });
         let head = hash_head(Some(&object));
-        assert_eq!(read(head), [ReplicaResponse::Digest(head)]);
-        read(head ^ 1) == [ReplicaResponse::Copy(Some(object.clone()))]
+        assert_eq!(read(head), [Reply::Digest(head)]);
+        read(head ^ 1) == [Reply::Copy(Some(object.clone()))]
     });
 }
 
@@ -206,19 +205,19 @@ fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
             let replaced = base.as_deref().map(|base| ObjectRef::decode(base).unwrap());
             let sum = replaced.map(|it| Contribution::of(key_hash(&name), &it, || 0).lasting);
             let message = CoreMessage::from_summed_record(&record, sum, Nanos(u64::MAX));
-            assert_eq!(fast.collect_responses(0, 1, message).pop(), Some(ReplicaResponse::Stored));
-            send_request(&general, key, record.action.to_request());
+            assert_eq!(fast.collect_responses(0, 1, message).pop(), Some(Reply::Stored));
+            send_request(&general, key, record.action.to_call());
         }
         if step % 11 == 0 {
             let (object, durability) = (&build_object(2, Some(b"sibling")), Durability::Durable);
             for node in [&fast, &general] {
-                send_request(node, key, RecordAction::Merge { object, durability }.to_request());
+                send_request(node, key, RecordAction::Merge { object, durability }.to_call());
             }
         }
         copies[usize::from(key)] = Some(object);
     }
     for key in 0..250 {
-        for read in [ReplicaRequest::Fetch, ReplicaRequest::SumLeaves { known_total: None }] {
+        for read in [Call::Fetch, Call::SumLeaves { known_total: None }] {
             assert_eq!(send_request(&fast, key, read.clone()), send_request(&general, key, read));
         }
     }

@@ -1,8 +1,8 @@
 //! What a data core reports to the relay of another region.
 
 use coronet_net::front_end::FrontEndProtocol;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::region::message::RelayRequest;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 use coronet_server::node::{ConnKind, ShardRequest};
 
@@ -17,10 +17,10 @@ fn list_expiring_keyspaces(node: &TestNode) -> Vec<KeyspaceId> {
         deadline: None,
         topology: u64::MAX,
         cycle: Cycle(0),
-        request: ReplicaRequest::Relay(RelayRequest::ListJournal { cursor: Vec::new() }),
+        request: Call::Relay(RelayRequest::ListJournal { cursor: Vec::new() }),
     };
     match node.send_shard_request(0, request).pop() {
-        Some(ReplicaResponse::KeyPage(page)) => page.expiring,
+        Some(Reply::KeyPage(page)) => page.expiring,
         other => panic!("expected a page, got {other:?}"),
     }
 }

@@ -14,10 +14,11 @@ use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Hello, PutBody, Request};
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::placement::table::PlacedNode;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
     Cluster, ClusterConfig, CollectionTask, ConnId, ConnKind, Control, ControlId, ControlMessage,
@@ -127,12 +128,12 @@ pub struct TestNode {
 }
 
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub struct Received {
     pub header: ReplyHeader,
     pub body: Vec<u8>,
 }
 
-impl Reply {
+impl Received {
     pub fn status(&self) -> Status {
         self.header.status
     }
@@ -236,7 +237,7 @@ impl TestNode {
         let mut refused = 0;
         for (_, message) in self.messages.borrow_mut().iter_mut() {
             if let CoreMessage::StoreHint(ShardRequest { rpc_id, .. }) = *message {
-                let response = ReplicaResponse::Refused(ReplicaError::Busy);
+                let response = Reply::Refused(ReplicaError::Busy);
                 *message = CoreMessage::Control(ControlMessage::Response { rpc_id, response });
                 refused += 1;
             }
@@ -275,7 +276,7 @@ impl TestNode {
     }
 
     /// Sends a request to a data core as the control core does; returns the responses.
-    pub fn send_shard_request(&self, core: u16, request: ShardRequest) -> Vec<ReplicaResponse> {
+    pub fn send_shard_request(&self, core: u16, request: ShardRequest) -> Vec<Reply> {
         self.collect_responses(core, request.rpc_id, CoreMessage::ShardRequest(request))
     }
 
@@ -284,12 +285,7 @@ impl TestNode {
         self.messages.take().into_iter().map(|(_, message)| message).collect()
     }
 
-    pub fn collect_responses(
-        &self,
-        core: u16,
-        rpc_id: u64,
-        request: CoreMessage,
-    ) -> Vec<ReplicaResponse> {
+    pub fn collect_responses(&self, core: u16, rpc_id: u64, request: CoreMessage) -> Vec<Reply> {
         self.cores[usize::from(core)].on_core_message(request);
         let mut responses = Vec::new();
         for _ in 0..20 {
@@ -450,41 +446,41 @@ impl Conn<'_> {
     }
 
     /// Takes the connection's output, which must be whole replies.
-    pub fn take_replies(&self) -> Vec<Reply> {
+    pub fn take_replies(&self) -> Vec<Received> {
         let (bytes, _) = self.take();
         parse_replies(&bytes)
     }
 
     /// Sends a request, runs the node until it is idle and returns the last reply.
-    pub fn call_with(&self, header: &RequestHeader, request: &Request<'_>) -> Reply {
+    pub fn call_with(&self, header: &RequestHeader, request: &Request<'_>) -> Received {
         self.send(header, request);
         self.node.settle();
         self.take_replies().pop().expect("a reply")
     }
 
-    pub fn call(&self, request: &Request<'_>) -> Reply {
+    pub fn call(&self, request: &Request<'_>) -> Received {
         self.call_with(&self.header(), request)
     }
 
-    pub fn put(&self, key: &[u8], value: &[u8]) -> Reply {
+    pub fn put(&self, key: &[u8], value: &[u8]) -> Received {
         self.put_with(key, value, b"")
     }
 
-    pub fn put_with(&self, key: &[u8], value: &[u8], context: &[u8]) -> Reply {
+    pub fn put_with(&self, key: &[u8], value: &[u8], context: &[u8]) -> Received {
         self.call(&Request::Put(PutBody { key, context, value }))
     }
 
-    pub fn get(&self, key: &[u8]) -> Reply {
+    pub fn get(&self, key: &[u8]) -> Received {
         self.call(&Request::Get { key })
     }
 }
 
-pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
+pub fn parse_replies(mut bytes: &[u8]) -> Vec<Received> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
         match ReplyFrame::parse(bytes, u32::MAX).expect("well-formed reply") {
             ParseOutcome::Frame { frame, consumed } => {
-                found.push(Reply { header: frame.header, body: frame.body.to_vec() });
+                found.push(Received { header: frame.header, body: frame.body.to_vec() });
                 bytes = &bytes[consumed..];
             }
             ParseOutcome::Incomplete { .. } => panic!("truncated reply"),
@@ -493,11 +489,11 @@ pub fn parse_replies(mut bytes: &[u8]) -> Vec<Reply> {
     found
 }
 
-pub fn decode_values(reply: &Reply) -> Vec<Vec<u8>> {
+pub fn decode_values(reply: &Received) -> Vec<Vec<u8>> {
     let siblings = coronet_net::codec::GetReply::decode(&reply.body).expect("siblings");
     siblings.iter().map(|sibling| sibling.value.to_vec()).collect()
 }
 
-pub fn decode_context(reply: &Reply) -> Vec<u8> {
+pub fn decode_context(reply: &Received) -> Vec<u8> {
     coronet_net::codec::GetReply::decode(&reply.body).expect("siblings").context().to_vec()
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::update::{self, Change, WriteKind};
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::{ClientWrite, Durability};
 use coronet_ring::data_types::{self, Issuer, Mutation, TypedValue, read_value};
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Horizon, KeyspaceId, ObjectRef};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 
@@ -35,7 +36,7 @@ fn build_worn_object(kind: WriteKind, actors: u64) -> Vec<u8> {
     stored.unwrap()
 }
 
-fn send_request(node: &TestNode, request: ReplicaRequest) -> ReplicaResponse {
+fn send_request(node: &TestNode, request: Call) -> Reply {
     let request = ShardRequest {
         rpc_id: 1,
         keyspace: KeyspaceId::DEFAULT,
@@ -50,17 +51,17 @@ fn send_request(node: &TestNode, request: ReplicaRequest) -> ReplicaResponse {
 }
 
 fn merge_object(node: &TestNode, object: Vec<u8>) {
-    let merge = ReplicaRequest::Merge { object, durability: DURABILITY, hint_for: None };
-    assert_eq!(send_request(node, merge), ReplicaResponse::Stored);
+    let merge = Call::Merge { object, durability: DURABILITY, hint_for: None };
+    assert_eq!(send_request(node, merge), Reply::Stored);
 }
 
 fn write_key(node: &TestNode, kind: WriteKind) -> Option<Vec<u8>> {
     let write = build_write(kind);
     match send_request(
         node,
-        ReplicaRequest::Apply { write, durability: DURABILITY, hint_for: None },
+        Call::Apply { write, preface: Preface::default(), durability: DURABILITY, hint_for: None },
     ) {
-        ReplicaResponse::Applied { object, .. } => Some(object),
+        Reply::Applied { write: AppliedWrite { object, .. }, .. } => Some(object),
         _ => None,
     }
 }

@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums, subtract_sums, sum_leaves};
-use coronet_ring::coordinate::message::{
-    KeyDigest, LeafKeysPage, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
+use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage, ReplicaError};
 use coronet_ring::region::message::WrittenKey;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 use futures_util::future::try_join;
 use futures_util::{StreamExt, stream};
@@ -228,9 +227,9 @@ impl<E: RelayEnv> Comparison<'_, E> {
         node: NodeId,
         known_total: Option<u64>,
     ) -> Result<Option<Box<LeafSums>>, RelayError> {
-        let request = ReplicaRequest::SumLeaves { known_total };
+        let request = Call::SumLeaves { known_total };
         match end.call_replica(node, self.theirs.at, &[], request).await? {
-            ReplicaResponse::LeafSums(sums) => Ok(sums),
+            Reply::LeafSums(sums) => Ok(sums),
             _ => Err(RelayError::Malformed),
         }
     }
@@ -241,8 +240,7 @@ impl<E: RelayEnv> Comparison<'_, E> {
         let mut result = Ok(());
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let request =
-                ReplicaRequest::ListLeaves { leaves, after, is_transfer: false, known: None };
+            let request = Call::ListLeaves { leaves, after, is_transfer: false, known: None };
             let (ours, theirs) = retry_step(self.inflow.env, || self.fetch_pages(&request)).await?;
             // Both pages cover the keys up to the earlier end.
             after = ours.next.iter().chain(&theirs.next).min().cloned();
@@ -258,16 +256,14 @@ impl<E: RelayEnv> Comparison<'_, E> {
 
     async fn fetch_pages(
         &self,
-        request: &ReplicaRequest,
+        request: &Call,
     ) -> Result<(LeafKeysPage, LeafKeysPage), RelayError> {
         let route = self.open_route()?;
         let at = self.theirs.at;
         let ours = route.home.call_replica(self.ours, at, &[], request.clone());
         let theirs = route.partner.call_replica(self.theirs.node, at, &[], request.clone());
         match try_join(ours, theirs).await? {
-            (ReplicaResponse::LeafKeys(ours), ReplicaResponse::LeafKeys(theirs)) => {
-                Ok((ours, theirs))
-            }
+            (Reply::Page(ours), Reply::Page(theirs)) => Ok((ours, theirs)),
             _ => Err(RelayError::Malformed),
         }
     }

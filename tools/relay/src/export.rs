@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{NodeId, ObjectRef, PartitionId, merge_all};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -114,10 +114,10 @@ async fn read_small_copies<E: RelayEnv>(
     written: &WrittenKey,
 ) -> Result<Option<Vec<Option<Vec<u8>>>>, RelayError> {
     let at = home.view.locate_key(written.keyspace, &written.key);
-    let read = ReplicaRequest::Read { max_inline_bytes: MAX_SMALL_OBJECT_BYTES };
+    let read = Call::Read { max_inline_bytes: MAX_SMALL_OBJECT_BYTES };
     let reads = sources.iter().map(|node| home.call_replica(*node, at, &written.key, read.clone()));
     let copies = try_join_all(reads).await?.into_iter().map(|response| match response {
-        ReplicaResponse::Copy(copy) => Some(copy),
+        Reply::Copy(copy) => Some(copy),
         _ => None,
     });
     Ok(copies.collect())

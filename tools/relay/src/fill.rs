@@ -6,10 +6,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse, hash_object};
+use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::WrittenKey;
 use coronet_ring::region::partners::Partner;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, ObjectRef};
 use futures_util::future::{Either, join, select};
 
@@ -107,10 +108,10 @@ async fn fetch_digest<E: RelayEnv>(
     let at = partner.view.locate_key(written.keyspace, &written.key);
     let mut failure = RelayError::TooFewNodes;
     for node in partner.view.list_readable(at) {
-        let read = ReplicaRequest::Read { max_inline_bytes: 0 };
+        let read = Call::Read { max_inline_bytes: 0 };
         match partner.call_replica(node, at, &written.key, read).await {
-            Ok(ReplicaResponse::Digest(digest)) => return Ok(Some(digest)),
-            Ok(ReplicaResponse::Copy(copy)) => return Ok(copy.as_deref().map(hash_object)),
+            Ok(Reply::Digest(digest)) => return Ok(Some(digest)),
+            Ok(Reply::Copy(copy)) => return Ok(copy.as_deref().map(hash_object)),
             Ok(_) => failure = RelayError::Malformed,
             Err(error) => failure = error,
         }

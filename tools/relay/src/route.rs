@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use coronet_net::codec::ClusterRequest;
 use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::gateway::{GatewayClient, VIEW_INTERVAL};
@@ -79,8 +79,8 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
         node: NodeId,
         at: KeyspacePartition,
         key: &[u8],
-        request: ReplicaRequest,
-    ) -> Result<ReplicaResponse, RelayError> {
+        request: Call,
+    ) -> Result<Reply, RelayError> {
         if !self.view.is_reachable(node) {
             return Err(RelayError::TooFewNodes);
         }
@@ -101,7 +101,7 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
             return Err(RelayError::Malformed);
         };
         match response {
-            ReplicaResponse::Refused(error) => Err(RelayError::Refused(node, error)),
+            Reply::Refused(error) => Err(RelayError::Refused(node, error)),
             response => Ok(response),
         }
     }
@@ -114,8 +114,8 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
         request: RelayRequest,
     ) -> Result<KeyPage, RelayError> {
         let at = KeyspacePartition::whole(KeyspaceId::DEFAULT, partition);
-        match self.call_replica(node, at, &[], ReplicaRequest::Relay(request)).await? {
-            ReplicaResponse::KeyPage(page) => Ok(*page),
+        match self.call_replica(node, at, &[], Call::Relay(request)).await? {
+            Reply::KeyPage(page) => Ok(*page),
             _ => Err(RelayError::Malformed),
         }
     }
@@ -126,9 +126,9 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
         written: &WrittenKey,
     ) -> Result<Option<Vec<u8>>, RelayError> {
         let at = self.view.locate_key(written.keyspace, &written.key);
-        let request = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+        let request = Call::Read { max_inline_bytes: u32::MAX };
         match self.call_replica(node, at, &written.key, request).await? {
-            ReplicaResponse::Copy(copy) => Ok(copy),
+            Reply::Copy(copy) => Ok(copy),
             _ => Err(RelayError::Malformed),
         }
     }
@@ -143,8 +143,8 @@ impl<E: RelayEnv> RouteEnd<'_, E> {
         let at = self.view.locate_key(written.keyspace, &written.key);
         let regions_version = self.view.regions().version;
         let import = RelayRequest::Import { object: object.to_vec(), regions_version, hint_for };
-        match self.call_replica(node, at, &written.key, ReplicaRequest::Relay(import)).await? {
-            ReplicaResponse::Stored => Ok(()),
+        match self.call_replica(node, at, &written.key, Call::Relay(import)).await? {
+            Reply::Stored => Ok(()),
             _ => Err(RelayError::Malformed),
         }
     }

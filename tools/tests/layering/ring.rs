@@ -1,4 +1,4 @@
-//! The order of the modules in `ring`, and who may know how a message travels.
+//! The order of the modules in `ring`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,23 +67,4 @@ fn modules_of_ring_import_only_lower_layers() {
         }
     }
     assert!(wrong.is_empty(), "move the shared type down, or let the caller pass it: {wrong:#?}");
-}
-
-#[test]
-fn only_the_codec_names_carriers() {
-    let carriers = [
-        "ReplicaRequest::ListForgotten",
-        "ReplicaRequest::MergeDelta",
-        "ReplicaResponse::LeafKeys",
-    ];
-    // These old helpers decode a copy of the message.
-    let helpers = ["::from_request", "::from_response", "::decode_request(&request"];
-    let mut naming = Vec::new();
-    for source in ["ring/src", "server/src"].into_iter().flat_map(|dir| read_crate(dir, "")) {
-        let is_exempt = source.module.split("::").any(|it| it == "legacy") || is_test(&source);
-        if !is_exempt && carriers.iter().chain(&helpers).any(|word| source.code.contains(word)) {
-            naming.push(source.module);
-        }
-    }
-    assert_eq!(naming, ["rpc::carriers"], "use `Call` and `Reply`");
 }

@@ -1,4 +1,4 @@
-//! Fixed bytes of peer protocol 6: each message, and each variant inside one.
+//! Fixed bytes of the peer protocol: each message, and each variant inside one.
 
 use coronet_net::ParseOutcome;
 use coronet_net::peer::{
@@ -7,13 +7,15 @@ use coronet_net::peer::{
 use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
+use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
 use coronet_ring::coordinate::message::{
     ClientWrite, Durability, KeyDigest, KeyObject, KeySummary, KnownKeys, LeafKeysPage,
-    ReplicaError, ReplicaRequest, ReplicaResponse,
+    ReplicaError,
 };
 use coronet_ring::data_types::MutationError;
 use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
+use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
 use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Expiry, Hlc, Horizon, Incarnation, KeyspaceId, NodeId, PartitionId,
 };
@@ -29,7 +31,7 @@ fn pin_message(name: &str, message: PeerMessage) {
     assert_eq!(PeerMessage::decode(&bytes), Ok(message));
 }
 
-fn pin_request(name: &str, request: ReplicaRequest) {
+fn pin_request(name: &str, request: Call) {
     let message = PeerMessage::Request {
         rpc_id: 1,
         topology: 2,
@@ -43,7 +45,7 @@ fn pin_request(name: &str, request: ReplicaRequest) {
     pin_message(&format!("request.{name}"), message);
 }
 
-fn pin_response(name: &str, response: ReplicaResponse) {
+fn pin_response(name: &str, response: Reply) {
     pin_message(&format!("response.{name}"), PeerMessage::Response { rpc_id: 1, response });
 }
 
@@ -69,13 +71,13 @@ fn writes_have_fixed_bytes() {
             if_unchanged: has_options,
             is_last_resort: !has_options,
         };
-        pin_request(name, ReplicaRequest::Apply { write, durability, hint_for });
+        pin_request(name, Call::Apply { write, preface: Preface::default(), durability, hint_for });
     }
     let durability = Durability::Durable;
-    pin_request("merge", ReplicaRequest::Merge { object: "object".into(), durability, hint_for });
+    pin_request("merge", Call::Merge { object: "object".into(), durability, hint_for });
     pin_request(
         "merge_delta",
-        ReplicaRequest::MergeDelta { delta: "delta".into(), durability, hint_for: None },
+        Call::MergeDelta { delta: "delta".into(), durability, hint_for: None },
     );
 }
 
@@ -85,19 +87,23 @@ fn other_requests_have_fixed_bytes() {
     let known = Some(Box::new(KnownKeys { until: Some("until".into()), hashes: [7].into() }));
     let leaves = LeafSet::from_range(3..=70);
     for (name, request) in [
-        ("read", ReplicaRequest::Read { max_inline_bytes: 7 }),
-        ("fetch", ReplicaRequest::Fetch),
-        ("list", ReplicaRequest::List { prefix: "prefix".into(), after: after(), limit: 7 }),
-        ("sum_leaves", ReplicaRequest::SumLeaves { known_total: Some(7) }),
-        ("recount_leaves", ReplicaRequest::RecountLeaves),
+        ("read", Call::Read { max_inline_bytes: 7 }),
+        ("fetch", Call::Fetch),
         (
-            "list_leaves",
-            ReplicaRequest::ListLeaves { leaves, after: after(), is_transfer: false, known },
+            "list",
+            Call::List {
+                prefix: "prefix".into(),
+                after: after(),
+                limit: ChunkLimit { keys: 7, lookahead: 0 },
+            },
         ),
-        ("list_garbage", ReplicaRequest::ListGarbage { cycle: Cycle(7), after: after() }),
-        ("take_over", ReplicaRequest::TakeOver { copy: Some("copy".into()) }),
-        ("list_forgotten", ReplicaRequest::ListForgotten { after: after() }),
-        ("drop_ghosts", ReplicaRequest::DropGhosts { dots: vec![Dot::new(Actor(7), 8)] }),
+        ("sum_leaves", Call::SumLeaves { known_total: Some(7) }),
+        ("recount_leaves", Call::RecountLeaves),
+        ("list_leaves", Call::ListLeaves { leaves, after: after(), is_transfer: false, known }),
+        ("list_garbage", Call::ListGarbage { cycle: Cycle(7), after: after() }),
+        ("take_over", Call::TakeOver { copy: Some("copy".into()) }),
+        ("list_forgotten", Call::ListForgotten { after: after() }),
+        ("drop_ghosts", Call::DropGhosts { dots: vec![Dot::new(Actor(7), 8)] }),
     ] {
         pin_request(name, request);
     }
@@ -109,7 +115,7 @@ fn feed_messages_have_fixed_bytes() {
         [("head", LogStart::Head), ("oldest", LogStart::Oldest), ("at", LogStart::At(OFFSET))]
     {
         let read = LogRead { log: PartitionId(7), start, prefix: "prefix".into(), max_bytes: 8 };
-        pin_request(&format!("read_feed.{name}"), ReplicaRequest::ReadFeed(read));
+        pin_request(&format!("read_feed.{name}"), Call::ReadFeed(read));
     }
     for (name, end) in [
         ("head", ChunkEnd::Head),
@@ -121,7 +127,7 @@ fn feed_messages_have_fixed_bytes() {
         let entries = vec![LogEntry { offset: OFFSET, key: "key".into(), object: "object".into() }];
         let next = LogOffset { index: 4, stamp: 5 };
         let chunk = LogChunk { entries, next, end, other_logs: vec![PartitionId(6)] };
-        pin_response(&format!("feed_chunk.{name}"), ReplicaResponse::FeedChunk(Box::new(chunk)));
+        pin_response(&format!("feed_chunk.{name}"), Reply::FeedChunk(Box::new(chunk)));
     }
 }
 
@@ -133,7 +139,7 @@ fn relay_messages_have_fixed_bytes() {
         ("list_journal", RelayRequest::ListJournal { cursor: "cursor".into() }),
         ("list_candidates", RelayRequest::ListCandidates { cycles: 7..8, cursor: "cursor".into() }),
     ] {
-        pin_request(name, ReplicaRequest::Relay(request));
+        pin_request(name, Call::Relay(request));
     }
     let key = WrittenKey { keyspace: KeyspaceId(2), key: "key".into(), digest: 3, bytes: 4 };
     let page = KeyPage {
@@ -143,19 +149,15 @@ fn relay_messages_have_fixed_bytes() {
         has_gap: false,
         expiring: vec![KeyspaceId(5)],
     };
-    pin_response("key_page", ReplicaResponse::KeyPage(Box::new(page)));
+    pin_response("key_page", Reply::KeyPage(Box::new(page)));
     pin_message("relay_report", PeerMessage::RelayReport(build_relay_report()));
 }
 
 #[test]
 fn responses_have_fixed_bytes() {
-    let applied = ReplicaResponse::Applied {
-        object: "object".into(),
-        delta: Some("delta".into()),
-        context: "context".into(),
-        hlc: Hlc(2),
-        siblings: 3,
-        stored: true,
+    let applied = Reply::Applied {
+        write: AppliedWrite::new("object".into(), Some("delta".into()), b"context", Hlc(2), 3),
+        is_stored: true,
     };
     let entries = vec![KeySummary { key: "key".into(), object: "object".into() }];
     let page = LeafKeysPage {
@@ -167,14 +169,20 @@ fn responses_have_fixed_bytes() {
     let sums = Box::new(std::array::from_fn(|leaf| 3_u64.saturating_sub(leaf as u64)));
     for (name, response) in [
         ("applied", applied),
-        ("stored", ReplicaResponse::Stored),
-        ("copy", ReplicaResponse::Copy(Some("object".into()))),
-        ("no_copy", ReplicaResponse::Copy(None)),
-        ("digest", ReplicaResponse::Digest(2)),
-        ("keys", ReplicaResponse::Keys { entries, complete: true }),
-        ("leaf_sums", ReplicaResponse::LeafSums(Some(sums))),
-        ("equal_sums", ReplicaResponse::LeafSums(None)),
-        ("leaf_keys", ReplicaResponse::LeafKeys(page)),
+        ("stored", Reply::Stored),
+        ("copy", Reply::Copy(Some("object".into()))),
+        ("no_copy", Reply::Copy(None)),
+        ("digest", Reply::Digest(2)),
+        (
+            "keys",
+            Reply::Keys(Chunk {
+                requested: PartitionKeys { entries, is_complete: true },
+                ahead: Vec::new(),
+            }),
+        ),
+        ("leaf_sums", Reply::LeafSums(Some(sums))),
+        ("equal_sums", Reply::LeafSums(None)),
+        ("leaf_keys", Reply::Page(page)),
     ] {
         pin_response(name, response);
     }
@@ -206,7 +214,7 @@ fn refusals_have_fixed_bytes() {
         ("mutation.malformed", ReplicaError::Mutation(MutationError::Malformed)),
         ("too_large", ReplicaError::TooLarge { bytes: 3, limit: 2 }),
     ] {
-        pin_response(&format!("refused.{name}"), ReplicaResponse::Refused(error));
+        pin_response(&format!("refused.{name}"), Reply::Refused(error));
     }
 }
 

@@ -6,8 +6,8 @@ use super::{Pull, READ, Repair, build_merge};
 use crate::NodeId;
 use crate::anti_entropy::session::{SessionEffect, SourceTrust};
 use crate::causality::merge::merge_all;
-use crate::coordinate::message::{ReplicaError, ReplicaRequest};
-use crate::rpc::Reply;
+use crate::coordinate::message::ReplicaError;
+use crate::rpc::{Call, Reply};
 
 impl Repair {
     /// Returns whether the session can continue.
@@ -48,7 +48,7 @@ impl Repair {
         let Some(repair) = self.keys.get_mut(key) else { return };
         repair.is_lost[at] = true;
         let to = self.listings[at].node;
-        effects.push(SessionEffect::Send { to, key: key.to_vec(), request: ReplicaRequest::Fetch });
+        effects.push(SessionEffect::Send { to, key: key.to_vec(), request: Call::Fetch });
     }
 
     fn on_copy(
@@ -102,7 +102,7 @@ impl Repair {
         }
         if self.pull == Some(Pull::TakeOver) && !is_theirs_lost && ours != theirs {
             repair.pending_merges = 1;
-            let request = ReplicaRequest::TakeOver { copy: theirs.clone() };
+            let request = Call::TakeOver { copy: theirs.clone() };
             return effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
         let trusted = match self.trust {
@@ -120,7 +120,7 @@ impl Repair {
             && !dots.is_empty()
         {
             repair.pending_merges += 1;
-            let request = ReplicaRequest::DropGhosts { dots };
+            let request = Call::DropGhosts { dots };
             effects.push(SessionEffect::Send { to: me, key: key.to_vec(), request });
         }
         for (listing, copy) in self.listings.iter().zip([ours, theirs]) {

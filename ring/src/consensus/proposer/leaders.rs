@@ -8,12 +8,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{FORWARD_TIMEOUT, Phase, Proposer, QUEUE_TIMEOUT};
 use crate::anti_entropy::leaves::leaf_of;
 use crate::causality::repetition::Repetition;
-use crate::consensus::operation::Operation;
+use crate::consensus::operation::{Operation, Verdict};
 use crate::consensus::round::{MAX_CONGESTION_TIME, World};
-use crate::coordinate::message::{ReplicaError, ReplicaResponse};
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::quorum::CoordinationError;
 use crate::coordinate::{Effect, Micros};
-use crate::rpc::{Call, CallKind, Reply};
+use crate::rpc::{Call, Reply};
 use crate::{NodeId, ObjectRef, key_hash};
 
 impl Proposer {
@@ -42,7 +42,7 @@ impl Proposer {
                 self.basis = (world.topology, world.cycle);
                 (self.forwarded_at, self.silent_since) = (world.now, world.now);
                 world.ballots.record_forward(self.task.operation.estimate_bytes(), world.now);
-                let request = Call::encode_forward(&self.task.operation);
+                let request = Call::Forward(Arc::clone(&self.task.operation));
                 effects.push(Effect::Send { to, request });
                 let until = if is_last { self.deadline } else { world.now + self.forward_timeout };
                 (Phase::Forwarded(to), until)
@@ -67,7 +67,9 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         match reply {
-            Some(Reply::Verdict { verdict, acks }) => {
+            Some(Reply::Verdict { verdict, acks })
+                if let Some(verdict) = Verdict::decode(&verdict) =>
+            {
                 return self.reply(verdict.into_outcome(acks), effects);
             }
             Some(Reply::Refused(error)) if error.is_final() => {
@@ -133,7 +135,7 @@ impl Proposer {
         self.silent_since = world.now;
         let read = Operation { n: self.task.operation.n, ..Operation::default() };
         self.basis = (world.topology, world.cycle);
-        effects.push(Effect::Send { to: leader, request: Call::encode_forward(&read) });
+        effects.push(Effect::Send { to: leader, request: Call::Forward(Arc::new(read)) });
         (self.phase, self.wakes_at) = (Phase::Inquiring(leader), world.now + self.forward_timeout);
     }
 
@@ -154,7 +156,8 @@ impl Proposer {
         effects: &mut Vec<Effect>,
     ) {
         let applied = reply.as_ref().and_then(|reply| {
-            let Reply::Verdict { verdict: read, acks } = reply else { return None };
+            let Reply::Verdict { verdict, acks } = reply else { return None };
+            let read = Verdict::decode(verdict)?;
             let current = read.found.as_deref().map_or(Ok(ObjectRef::default()), ObjectRef::decode);
             Some((self.task.find_applied(&current.ok()?, world.ballots.actor), *acks))
         });
@@ -177,9 +180,4 @@ impl Proposer {
 pub fn find_leader(key: &[u8], replicas: impl Iterator<Item = NodeId>) -> Option<NodeId> {
     let seed = leaf_of(key_hash(key)).into();
     replicas.max_by_key(|node| xxh3_64_with_seed(&node.0.to_le_bytes(), seed))
-}
-
-/// `None` only if the leader is silent.
-pub(super) fn decode_leader_reply(response: Option<ReplicaResponse>) -> Option<Reply> {
-    response.map(|it| Reply::decode(CallKind::Forward, it).unwrap_or(Reply::InDoubt))
 }

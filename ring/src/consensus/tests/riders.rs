@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::causality::repetition::Repetition;
+use crate::rpc::Call;
 
 fn queue_write(world: &mut World<'_>, request: &ConditionalWrite<'_>, token: u8) -> Proposer {
     queue_attempt(world, request, token, None)
@@ -41,7 +42,7 @@ fn propose_with_riders(world: &mut World<'_>) -> (Proposer, Register) {
     holder.take_turn(world, effects);
     (0..2).for_each(|it| holder.on_response(NodeId(it), promise(None), world, effects));
     let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no accept") };
-    let Some(Step::Store { register, .. }) = Step::from_request(request) else { panic!() };
+    let Step::Store { register, .. } = to_step(request) else { panic!() };
     (holder, register)
 }
 
@@ -60,10 +61,10 @@ fn next_round_gives_all_riders_the_results_of_the_proposal_that_it_finds() {
         let (mut holder, register) = propose_with_riders(world);
         let effects = &mut Vec::new();
         holder.take_turn(world, effects);
-        let found = Promise { register, ..Promise::default() }.to_response();
+        let found = Reply::Promise(Promise { register, ..Promise::default() });
         (0..2).for_each(|it| holder.on_response(NodeId(it), Some(found.clone()), world, effects));
         for from in [0, 1, 0, 1] {
-            holder.on_response(NodeId(from), Some(ReplicaResponse::Stored), world, effects);
+            holder.on_response(NodeId(from), Some(Reply::Stored), world, effects);
         }
         let previous = holder.take_fates().0.into_iter().map(|(_, fate)| match fate {
             Fate::Decided(Ok(Verdict { written: Some(_), found: Some(object), .. }), _) => {
@@ -102,7 +103,7 @@ fn pause_for_a_rival_leaves_time_for_the_rider_with_the_first_deadline() {
             }
             world.now = 400_000;
             // The first refusal makes the round ask all replicas.
-            holder.on_response(NodeId(0), Some(ReplicaResponse::Digest(999)), world, effects);
+            holder.on_response(NodeId(0), Some(Reply::Digest(999)), world, effects);
             outbid(&mut holder, world, effects);
             assert_eq!(holder.next_tick(), Some(world.now + pause));
         });
@@ -150,10 +151,15 @@ fn round_takes_large_writes_by_the_bytes_that_it_copies() {
             for from in 0..3 {
                 let promise =
                     Promise { copy: copy.clone(), wall_micros: 2000, ..Promise::default() };
-                holder.on_response(NodeId(from), Some(promise.to_response()), world, effects);
+                holder.on_response(
+                    NodeId(from),
+                    Some(Reply::Promise(promise.clone())),
+                    world,
+                    effects,
+                );
             }
             for from in [0, 1, 0, 1] {
-                holder.on_response(NodeId(from), Some(ReplicaResponse::Stored), world, effects);
+                holder.on_response(NodeId(from), Some(Reply::Stored), world, effects);
             }
             let (fates, _) = holder.take_fates();
             // A key remembers only a few retries, and refuses the others as too old.
@@ -191,8 +197,10 @@ fn only_replica_gets_8_mib_of_overwrites_and_only_those_can_be_in_doubt() {
         let (value, effects) = (vec![7; 1_000_000], &mut Vec::new());
         let put = ConditionalWrite::new(Condition::Always, Action::Put(&value));
         let mut holder = start_crowd(world, &put, None, effects);
-        let Some(Effect::Send { request, .. }) = effects.last() else { panic!("no round") };
-        assert_eq!(request.count_object_bytes() / value.len(), 8);
+        let Some(Effect::Send { request: Call::Decide(round), .. }) = effects.last() else {
+            panic!("no round")
+        };
+        assert_eq!(round.operations.len(), 8);
         holder.on_response(world.me, None, world, effects);
         let (fates, _) = holder.take_fates();
         let (sent, unsent) = fates.split_at(7);

@@ -22,7 +22,7 @@ use std::borrow::Cow;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::budget::Budgets;
-use super::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use super::message::ReplicaError;
 use super::outcome::RequestOutcome;
 use super::quorum::{
     AckSummary, CoordinationError, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
@@ -30,7 +30,7 @@ use super::quorum::{
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
-use crate::rpc::{Call, CallKind, Reply};
+use crate::rpc::{Call, Reply};
 use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;
@@ -92,7 +92,7 @@ impl GetCoordinator {
     ) -> GetCoordinator {
         let mut get = Self::start_reads(request, replicas, true, effects);
         if let Some(own) = replicas.replicas.first() {
-            get.on_response(own.node, ReplicaResponse::Copy(copy), now, budgets, effects);
+            get.on_response(own.node, Reply::Copy(copy), now, budgets, effects);
         }
         get
     }
@@ -150,12 +150,11 @@ impl GetCoordinator {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        response: ReplicaResponse,
+        reply: Reply,
         now: Micros,
         budgets: &mut Budgets,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(reply) = Reply::decode(CallKind::Read, response) else { return };
         if matches!(reply, Reply::Refused(ReplicaError::Busy))
             && self.postpone_write_back(from, now)
         {
@@ -304,13 +303,12 @@ impl GetCoordinator {
         });
     }
 
-    fn build_read(&self, is_whole: bool) -> ReplicaRequest {
+    fn build_read(&self, is_whole: bool) -> Call {
         let max_inline_bytes = if is_whole { u32::MAX } else { MAX_INLINE_BYTES };
-        let call = match self.request.monotonic {
+        match self.request.monotonic {
             true => Call::MonotonicRead { is_whole },
             false => Call::Read { max_inline_bytes },
-        };
-        call.encode()
+        }
     }
 
     fn fail_slot(&mut self, at: usize, effects: &mut Vec<Effect>) {

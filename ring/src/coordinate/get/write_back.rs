@@ -6,10 +6,11 @@ use coronet_probe::{Mark, mark};
 
 use super::GetCoordinator;
 use super::slots::{SlotState, WriteBackState};
-use crate::coordinate::message::{Durability, ReplicaRequest};
+use crate::coordinate::message::Durability;
 use crate::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, saturate_to_u8};
 use crate::coordinate::{Effect, Micros};
 use crate::ids::NodeId;
+use crate::rpc::Call;
 
 /// Twice the time after which a WAL without room asks for a retry.
 const BUSY_BACKOFF: Micros = 10_000;
@@ -40,7 +41,7 @@ impl WriteBack {
 
 fn build_merge(to: NodeId, object: &[u8]) -> Effect {
     let durability = Durability::Durable;
-    let request = ReplicaRequest::Merge { object: object.to_vec(), durability, hint_for: None };
+    let request = Call::Merge { object: object.to_vec(), durability, hint_for: None };
     Effect::Send { to, request }
 }
 

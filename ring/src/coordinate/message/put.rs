@@ -1,12 +1,14 @@
 //! A client write with its parameters.
 
 use super::{ClientWrite, Durability};
+use crate::causality::repetition::Repetition;
 use crate::coordinate::Micros;
 use crate::coordinate::quorum::{QuorumMode, QuorumSize};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutRequest {
     pub write: ClientWrite,
+    pub repetition: Option<Repetition>,
     pub options: PutOptions,
 }
 

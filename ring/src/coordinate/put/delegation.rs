@@ -2,30 +2,34 @@
 //!
 //! The request takes the place of the first apply request, so a lost one fails over as that does.
 
+use crate::rpc::{Call, Coordinated, Preface, Reply};
 use coronet_probe::{Bug, seeded};
 
 use super::rounds::Round;
 use super::slots::SlotState;
 use super::{PutCoordinator, PutRequest};
-use crate::coordinate::message::{ReplicaError, ReplicaRequest};
+use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
 use crate::coordinate::quorum::CoordinationError;
 use crate::coordinate::{Effect, Micros};
-use crate::rpc::{Call, Coordinated, Reply};
 
 impl PutCoordinator {
     /// Call with the effects of the start, for the first attempt of a mutation that
-    /// [can share a step](crate::data_types::can_apply_together). Needs cluster version 3.
+    /// [can share a step](crate::data_types::can_apply_together).
     pub fn delegate(&mut self, now: Micros, effects: &mut [Effect]) {
         self.awaits_delegate = self.round == Round::Probe;
         let [.., Effect::Send { request, .. }] = effects else { return };
-        let ReplicaRequest::Apply { write, hint_for: None, .. } = request else { return };
+        let Call::Apply { write, preface, hint_for: None, .. } = request else { return };
         // The refusal of a probe would pass for that of the delegate.
-        if self.slots[self.issuer].is_reading() {
+        if self.slots[self.issuer].is_reading() || *preface != Preface::default() {
             return;
         }
-        let put = PutRequest { write: std::mem::take(write), options: self.options.clone() };
-        *request = Call::Delegate(Box::new(put)).encode();
+        let put = PutRequest {
+            write: std::mem::take(write),
+            repetition: None,
+            options: self.options.clone(),
+        };
+        *request = Call::Delegate(Box::new(put));
         self.is_delegated = true;
         // The delegate replies only with its quorum, after the mutations that wait before this one.
         self.apply_deadline = now.midpoint(self.options.deadline);

@@ -30,14 +30,14 @@ pub use start::IssuerResponse;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::message::{ClientWrite, ReplicaError, ReplicaRequest, ReplicaResponse};
+use super::message::{ClientWrite, ReplicaError};
 use super::outcome::RequestOutcome;
 use super::quorum::{CoordinationError, QuorumSize, saturate_to_u8};
 use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
 use crate::causality::repetition::Repetition;
 use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
-use crate::rpc::{AppliedWrite, Call, CallKind, OwnedPreface, Reply};
+use crate::rpc::{AppliedWrite, Call, Preface, Reply};
 use rounds::Round;
 use slots::{SlotState, WriteSlots};
 
@@ -55,7 +55,7 @@ pub struct PutCoordinator {
     options: PutOptions,
     /// `None` if the coordinator started with an applied write.
     write: Option<ClientWrite>,
-    preface: OwnedPreface,
+    preface: Preface,
     /// W as a number.
     required: usize,
     /// W of the second replica set; 0 unless the partition moves.
@@ -101,7 +101,7 @@ impl PutCoordinator {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        response: ReplicaResponse,
+        mut reply: Reply,
         now: Micros,
         effects: &mut Vec<Effect>,
     ) {
@@ -111,8 +111,6 @@ impl PutCoordinator {
         if self.phase.is_done() {
             return;
         }
-        let kind = if self.applied.is_none() { CallKind::Apply } else { CallKind::MergeDelta };
-        let Some(mut reply) = Reply::decode(kind, response) else { return };
         if self.collect_copy(at, &mut reply, effects) {
             return self.advance_request(now, effects);
         }
@@ -177,10 +175,12 @@ impl PutCoordinator {
                     self.pass_to_next_issuer(now, effects);
                 }
             }
-            Reply::NeedsCopies | Reply::Refused(ReplicaError::MissingBase)
-                if self.slots[at].state != SlotState::Pending => {}
-            Reply::NeedsCopies => self.inform_issuer(at, now, effects),
-            Reply::Refused(ReplicaError::MissingBase) => self.send_merge(at, effects),
+            // Either may be the late reply to an earlier call.
+            Reply::NeedsCopies | Reply::Refused(ReplicaError::MissingBase) => match self.applied {
+                _ if self.slots[at].state != SlotState::Pending => {}
+                None => self.inform_issuer(at, now, effects),
+                Some(_) => self.send_merge(at, effects),
+            },
             Reply::Refused(error) => {
                 self.was_busy |= error == ReplicaError::Busy;
                 self.was_full |= error == ReplicaError::DiskFull;
@@ -197,7 +197,7 @@ impl PutCoordinator {
             self.slots[at].state = SlotState::Busy;
             let bytes = match &self.applied {
                 Some(applied) => applied.object.len() as u64,
-                None => self.preface.copies.count_bytes() as u64,
+                None => self.preface.count_copy_bytes() as u64,
             };
             let backoff = MIN_BUSY_BACKOFF << self.busy_retries.min(6);
             self.busy_retry_at = now.saturating_add(backoff.max(bytes / RESENT_BYTES_PER_MICRO));
@@ -336,24 +336,26 @@ impl PutCoordinator {
         if self.maybe_applied && write.kind.is_mutation() {
             write.kind = WriteKind::RetriedMutation;
         }
-        let mut preface = self.preface.borrow();
+        let mut preface = self.preface.clone();
         if self.maybe_applied && self.announces_failovers {
             // Another issuing replica may have applied the write.
             preface.repetition.get_or_insert(Repetition::Failover);
         }
-        let write = Call::add_preface(write, &preface);
         self.issuer = at;
         self.is_delegated = false;
         self.open_applies += 1;
-        let bytes = write.value.as_ref().map_or(0, Vec::len) + write.context.len();
+        let bytes = write.value.as_ref().map_or(0, Vec::len)
+            + write.context.len()
+            + preface.count_copy_bytes();
         let transfer_time = (bytes / TRANSFER_UNIT_BYTES) as u64 * TRANSFER_UNIT_TIME;
         let transfer_time = transfer_time.min(self.options.deadline.saturating_sub(now) / 4);
         let timeout = self.options.apply_timeout.max(1).saturating_add(transfer_time);
         self.apply_deadline = now.saturating_add(timeout);
         let slot = &mut self.slots[at];
         slot.record_request();
-        let request = ReplicaRequest::Apply {
+        let request = Call::Apply {
             write: ClientWrite { is_last_resort: slot.is_incomplete, ..write },
+            preface,
             durability: self.options.durability,
             hint_for: slot.hint_for(),
         };
@@ -404,7 +406,7 @@ impl PutCoordinator {
         };
         slot.record_request();
         let durability = self.options.durability;
-        let request = Call::MergeDelta { delta, durability, hint_for: None }.encode();
+        let request = Call::MergeDelta { delta, durability, hint_for: None };
         effects.push(Effect::Send { to: slot.assigned.node, request });
     }
 
@@ -412,7 +414,7 @@ impl PutCoordinator {
         let Some(applied) = &self.applied else { return };
         let slot = &mut self.slots[at];
         slot.record_request();
-        let request = ReplicaRequest::Merge {
+        let request = Call::Merge {
             object: applied.object.clone(),
             durability: self.options.durability,
             hint_for: slot.successor.or(slot.hint_for()),

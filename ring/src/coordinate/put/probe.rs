@@ -6,8 +6,8 @@
 use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::ReadState;
-use crate::coordinate::message::ReplicaRequest;
 use crate::coordinate::{Effect, Micros};
+use crate::rpc::Call;
 
 impl PutCoordinator {
     /// A node has refused to apply the write. The caller advances the request.
@@ -38,7 +38,7 @@ impl PutCoordinator {
             ReadState::Unsent if is_due => {
                 self.slots[at].read = ReadState::Pending;
                 self.apply_deadline = now.saturating_add(self.options.apply_timeout.max(1));
-                let request = ReplicaRequest::Read { max_inline_bytes: 0 };
+                let request = Call::Read { max_inline_bytes: 0 };
                 effects.push(Effect::Send { to: self.slots[at].assigned.node, request });
             }
             ReadState::Pending if is_due => match self.slots.find_last_resort() {

@@ -7,10 +7,10 @@ use super::PutCoordinator;
 use super::slots::{ReadState, Refusal, SlotState};
 use crate::causality::merge::merge_all;
 use crate::causality::second_step::FirstStep;
-use crate::coordinate::message::{ClientWrite, ReplicaRequest};
+use crate::coordinate::message::ClientWrite;
 use crate::coordinate::{Effect, Micros};
 use crate::ids::NodeId;
-use crate::rpc::{AppliedWrite, OwnedNote, OwnedPreface, Reply, WriteResult};
+use crate::rpc::{AppliedWrite, Call, OwnedNote, Preface, Reply, WriteResult};
 
 /// The objects of a second step must fit into one message between nodes.
 const MAX_STEP_BYTES: usize = 256 << 20;
@@ -110,7 +110,7 @@ impl PutCoordinator {
         self.round = Round::Lookup { missing: missing.unwrap_or(0) };
         for at in 0..self.slots.len() {
             if self.slots[at].start_lookup() {
-                let request = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+                let request = Call::Read { max_inline_bytes: u32::MAX };
                 effects.push(Effect::Send { to: self.slots[at].assigned.node, request });
             }
         }
@@ -152,7 +152,7 @@ impl PutCoordinator {
         self.round = Round::FirstStep;
         let copies = std::mem::take(&mut self.copies);
         let merged = merge_all(copies.iter().map(Vec::as_slice)).ok().flatten();
-        self.preface.copies = merged.as_deref().into_iter().collect();
+        self.preface.copies = merged.into_iter().collect();
         self.preface.is_informed = true;
         if self.is_quorum(SlotState::is_usable) {
             self.send_apply(now, effects);
@@ -265,9 +265,8 @@ impl PutCoordinator {
             self.abandon_write(effects);
             return true;
         }
-        let copies = [&applied.object].into_iter().chain(&reports).map(Vec::as_slice).collect();
-        self.preface =
-            OwnedPreface { note: Some(Box::new(note.clone())), copies, ..OwnedPreface::default() };
+        let copies = [applied.object.clone()].into_iter().chain(reports).collect();
+        self.preface = Preface { note: Some(Box::new(note.clone())), copies, ..Preface::default() };
         let has_sent_write = self.write.replace(ClientWrite::default()).is_some();
         let removed = match applied.result {
             WriteResult::Number(removed) => Some(removed),

@@ -3,17 +3,17 @@
 use super::rounds::Round;
 use super::slots::{SlotState, WriteSlots};
 use super::{PutCoordinator, PutOptions, PutRequest};
-use crate::coordinate::message::{ClientWrite, ReplicaResponse};
+use crate::coordinate::message::ClientWrite;
 use crate::coordinate::quorum::ReplicaSet;
 use crate::coordinate::{Effect, Micros, Phase};
 use crate::ids::NodeId;
-use crate::rpc::OwnedPreface;
+use crate::rpc::{Preface, Reply};
 
 /// The result of a write that the issuing replica applied before its coordinator started.
 #[derive(Debug)]
 pub struct IssuerResponse {
     pub from: NodeId,
-    pub body: ReplicaResponse,
+    pub body: Reply,
 }
 
 impl PutCoordinator {
@@ -51,8 +51,9 @@ impl PutCoordinator {
         now: Micros,
         effects: &mut Vec<Effect>,
     ) -> PutCoordinator {
-        let PutRequest { write, options } = request;
+        let PutRequest { write, repetition, options } = request;
         let mut put = PutCoordinator::new(options, Some(write), replicas, now);
+        put.preface.repetition = repetition;
         let n = replicas.replicas.len();
         let Some(required) = put.options.quorum.count_required(n) else {
             put.fail_request(put.options.quorum.to_out_of_range_error(n), effects);
@@ -101,16 +102,14 @@ impl PutCoordinator {
     /// Assigns a node to each copy. Nothing is sent yet.
     fn new(
         options: PutOptions,
-        mut write: Option<ClientWrite>,
+        write: Option<ClientWrite>,
         replicas: &ReplicaSet,
         now: Micros,
     ) -> PutCoordinator {
         let n_moving = replicas.moving.len();
-        // A malformed preface stays in the context, and the replica refuses it.
-        let preface = write.as_mut().and_then(OwnedPreface::split).unwrap_or_default();
         PutCoordinator {
             write,
-            preface,
+            preface: Preface::default(),
             required: 0,
             required_moving: options.quorum.count_required(n_moving).unwrap_or(n_moving),
             slots: WriteSlots::new(replicas, options.mode),

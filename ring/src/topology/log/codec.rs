@@ -31,8 +31,7 @@ use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Me
 use super::super::codec::decode_creation;
 use super::super::document::{Command, StaleMark, Topology};
 use super::report::{Memory, PendingCommand, Report};
-use crate::bytes::Reader;
-use crate::gossip::codec::{read_text, write_text};
+use crate::bytes::{Reader, read_text, write_text};
 use crate::ids::{Epoch, NodeId};
 use crate::upgrade::VersionRaise;
 

@@ -15,7 +15,7 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, WriteKind, apply,
 };
-use coronet_ring::coordinate::preface::Preface;
+use coronet_ring::rpc::Note;
 use coronet_ring::{Actor, Conflicts, Dot, Expiry, Hlc, ObjectRef, Token, select_visible};
 
 use crate::rng::Rng;
@@ -284,14 +284,9 @@ fn preface_and_pinned_token_have_fixed_bytes() {
     let pinned = [&[4, 25, 0, 0, 0][..], &[0; 8], &hash, &hlc, &[0]].concat();
     let readings = [&[9, 16, 0, 0, 0, 1, 0][..], &one, &[0, 0], &4600_u32.to_le_bytes()].concat();
     assert!(a.bytes().ends_with(&[pinned, readings].concat()));
-    let mut preface = Preface::new(Some(Repetition::Retry));
-    preface.first_step = FirstStep::describe(&change, &applied);
-    preface.copies = vec![b"copy"];
-    let note = [&[255, 4][..], &one, &one, &hlc, &first, &[0; 4]].concat();
-    let bytes = [&[255, 2, 38, 0, 0, 0][..], &note, &[1, 4, 0, 0, 0], b"copy"].concat();
-    assert_eq!(preface.encode(&[]), bytes);
-    assert_eq!(Preface::decode(&bytes), Some((preface, &[][..])));
-    assert!((1..bytes.len()).all(|len| Preface::decode(&bytes[..len]).is_none()));
+    let mut written = Vec::new();
+    Note::after_first_step(FirstStep::describe(&change, &applied).unwrap()).write(&mut written);
+    assert_eq!(written, [&[255, 4][..], &one, &one, &hlc, &first, &[0; 4]].concat());
 }
 
 #[test]

@@ -3,11 +3,10 @@
 use coronet_ring::NodeId;
 use coronet_ring::causality::reservation::RESERVED;
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::preface::build_report;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 
 use super::*;
 use crate::coordinate::world::build_put_request;
@@ -58,7 +57,7 @@ fn coordinate(
     issuer: &Replica,
     context: Vec<u8>,
     hlc: Hlc,
-) -> impl FnMut(u128, ReplicaResponse) -> Vec<Effect> {
+) -> impl FnMut(u128, Reply) -> Vec<Effect> {
     let replicas = (1..=3).map(|id| Peer { node: NodeId(id), rack: 0, alive: true }).collect();
     let replicas = ReplicaSet { replicas, ..ReplicaSet::default() };
     let request = build_put_request(b"value", QuorumSize::Quorum, QuorumMode::Strict);
@@ -71,7 +70,10 @@ fn coordinate(
     let object = issuer.bytes().to_vec();
     respond(
         1,
-        ReplicaResponse::Applied { object, delta: None, context, hlc, siblings: 1, stored: true },
+        Reply::Applied {
+            write: AppliedWrite::new(object, None, &context, hlc, 1),
+            is_stored: true,
+        },
     );
     respond
 }
@@ -84,7 +86,7 @@ fn replaced_value_fails_a_reservation_but_no_repeated_mutation_with_the_same_res
     other.put(2);
     let is_refused = [Hlc(0), Hlc(1)].map(|hlc| {
         let mut respond = coordinate(&issuer, RESERVED.to_le_bytes().to_vec(), hlc);
-        let effects = respond(2, build_report(other.bytes().to_vec()));
+        let effects = respond(2, Reply::Report(other.bytes().to_vec()));
         matches!(effects[..], [Effect::Reply(RequestOutcome::Failed(_))])
     });
     assert_eq!(is_refused, [true, false]);
@@ -101,14 +103,11 @@ fn write_with_a_context_replies_once_w_replicas_have_the_reservation_that_it_has
     other.merge(&issuer);
 
     let mut respond = coordinate(&issuer, Vec::new(), Hlc(1));
-    respond(2, build_report(other.bytes().to_vec()));
-    let is_spread = |effect: &Effect| matches!(effect, Effect::Send { request: ReplicaRequest::Merge { object, .. }, .. } if object == other.bytes());
-    assert_eq!(
-        Vec::from_iter(respond(2, ReplicaResponse::Stored).iter().map(is_spread)),
-        [true; 3]
-    );
+    respond(2, Reply::Report(other.bytes().to_vec()));
+    let is_spread = |effect: &Effect| matches!(effect, Effect::Send { request: Call::Merge { object, .. }, .. } if object == other.bytes());
+    assert_eq!(Vec::from_iter(respond(2, Reply::Stored).iter().map(is_spread)), [true; 3]);
     // The first response of node 3 is for the object without the reservation.
-    assert_eq!([2, 3].map(|from| respond(from, ReplicaResponse::Stored).len()), [0, 0]);
-    let last = respond(3, ReplicaResponse::Stored);
+    assert_eq!([2, 3].map(|from| respond(from, Reply::Stored).len()), [0, 0]);
+    let last = respond(3, Reply::Stored);
     assert!(matches!(last[0], Effect::Reply(RequestOutcome::Written { .. })));
 }

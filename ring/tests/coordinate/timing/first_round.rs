@@ -1,7 +1,6 @@
 //! The reads before a write: probes and lookups.
 
 use coronet_ring::causality::repetition::Repetition;
-use coronet_ring::coordinate::preface::Preface;
 
 use super::*;
 
@@ -29,19 +28,19 @@ impl Run {
     /// A repeated write, whose lookup node 1 has answered.
     fn start_lookup(quorum: QuorumSize) -> Run {
         let mut request = build_put_request(b"v", quorum, QuorumMode::Strict);
-        request.write.context = Preface::new(Some(Repetition::Retry)).encode(&[]);
+        request.repetition = Some(Repetition::Retry);
         let mut effects = Vec::new();
         let put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
         let mut run = Run { put, effects };
-        assert_eq!(run.respond(1, ReplicaResponse::Copy(None)), ["read 1", "read 2", "read 3"]);
+        assert_eq!(run.respond(1, Reply::Copy(None)), ["read 1", "read 2", "read 3"]);
         run
     }
 
     fn take(&mut self) -> Vec<String> {
         let described = self.effects.drain(..).filter_map(|effect| match effect {
             Effect::Send { to, request } => Some(match request {
-                ReplicaRequest::Read { .. } => format!("read {}", to.0),
-                ReplicaRequest::Apply { write, .. } => format!("{:?} {}", write.kind, to.0),
+                Call::Read { .. } => format!("read {}", to.0),
+                Call::Apply { write, .. } => format!("{:?} {}", write.kind, to.0),
                 _ => format!("merge {}", to.0),
             }),
             Effect::Reply(RequestOutcome::Failed(error)) => Some(format!("{error:?}")),
@@ -53,7 +52,7 @@ impl Run {
         described.collect()
     }
 
-    fn respond(&mut self, node: u128, response: ReplicaResponse) -> Vec<String> {
+    fn respond(&mut self, node: u128, response: Reply) -> Vec<String> {
         self.put.on_response(NodeId(node), response, 1, &mut self.effects);
         self.take()
     }
@@ -78,13 +77,13 @@ fn only_a_mutation_for_a_quiet_node_needs_a_probe() {
 
 #[test]
 fn mutation_avoids_a_silent_replica_and_is_no_retry() {
-    let digest = || ReplicaResponse::Digest(hash_object(&encode_object(1)));
+    let digest = || Reply::Digest(hash_object(&encode_object(1)));
     let mut run = Run::start_write(WriteKind::Mutation, false);
     assert_eq!(run.tick(), ["read 1", "read 2"]);
     assert_eq!(run.respond(2, digest()), ["Mutation 2"]);
     assert_eq!(run.respond(2, build_applied(true)), ["merge 1", "merge 3"]);
     assert!(run.respond(1, digest()).is_empty());
-    assert_eq!(run.respond(3, ReplicaResponse::Stored), ["written to 2"]);
+    assert_eq!(run.respond(3, Reply::Stored), ["written to 2"]);
 }
 
 #[test]
@@ -92,16 +91,16 @@ fn mutation_waits_for_any_replica_if_all_are_silent() {
     let mut run = Run::start_write(WriteKind::Mutation, false);
     assert_eq!([run.tick(), run.tick(), run.tick()].concat(), ["read 1", "read 2", "read 3"]);
     assert_eq!(run.put.next_tick(), Some(DEADLINE));
-    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Mutation 3"]);
+    assert_eq!(run.respond(3, Reply::Copy(None)), ["Mutation 3"]);
 }
 
 #[test]
 fn refused_mutation_goes_to_no_silent_replica() {
-    let refusal = |error| ReplicaResponse::Refused(error);
+    let refusal = |error| Reply::Refused(error);
     let mut run = Run::start_write(WriteKind::Mutation, true);
     assert_eq!(run.respond(1, refusal(ReplicaError::Incomplete)), ["Mutation 1", "read 2"]);
     assert_eq!(run.tick(), ["read 3"]);
-    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Mutation 3"]);
+    assert_eq!(run.respond(3, Reply::Copy(None)), ["Mutation 3"]);
     assert!(run.respond(3, refusal(ReplicaError::Incomplete)).is_empty());
     assert_eq!(run.tick(), ["Mutation 1"]);
     assert_eq!(run.respond(1, refusal(ReplicaError::Changed)), ["Refused(Changed)"]);
@@ -124,11 +123,11 @@ fn replica_that_refuses_a_lookup_does_not_count_toward_the_quorum() {
         (ReplicaError::Incomplete, "Unavailable { alive: 1, required: 2 }"),
     ] {
         let mut run = Run::start_lookup(QuorumSize::Quorum);
-        run.respond(2, ReplicaResponse::Refused(error));
+        run.respond(2, Reply::Refused(error));
         assert_eq!(run.fail(3), [reply]);
 
         let mut run = Run::start_lookup(QuorumSize::AVAILABLE);
-        run.respond(2, ReplicaResponse::Refused(error));
+        run.respond(2, Reply::Refused(error));
         assert_eq!(run.fail(3), ["Plain 1"]);
         assert_eq!(run.respond(1, build_applied(true)), ["written to 1"]);
     }
@@ -137,18 +136,18 @@ fn replica_that_refuses_a_lookup_does_not_count_toward_the_quorum() {
 #[test]
 fn incomplete_replica_counts_if_all_others_were_read() {
     let mut run = Run::start_lookup(QuorumSize::Count(3));
-    run.respond(2, ReplicaResponse::Refused(ReplicaError::Incomplete));
-    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Plain 1"]);
+    run.respond(2, Reply::Refused(ReplicaError::Incomplete));
+    assert_eq!(run.respond(3, Reply::Copy(None)), ["Plain 1"]);
 }
 
 #[test]
 fn lookup_sends_no_read_beside_a_pending_probe() {
     let mut run = Run::start_write(WriteKind::Mutation, false);
     run.tick();
-    run.respond(2, ReplicaResponse::Copy(None));
-    let refusal = ReplicaResponse::Refused(ReplicaError::MissingBase);
+    run.respond(2, Reply::Copy(None));
+    let refusal = Reply::Refused(ReplicaError::MissingBase);
     assert_eq!(run.respond(2, refusal), ["read 2", "read 3"]);
-    assert!(run.respond(1, ReplicaResponse::Digest(hash_object(&encode_object(1)))).is_empty());
-    assert!(run.respond(2, ReplicaResponse::Copy(None)).is_empty());
-    assert_eq!(run.respond(3, ReplicaResponse::Copy(None)), ["Mutation 1"]);
+    assert!(run.respond(1, Reply::Digest(hash_object(&encode_object(1)))).is_empty());
+    assert!(run.respond(2, Reply::Copy(None)).is_empty());
+    assert_eq!(run.respond(3, Reply::Copy(None)), ["Mutation 1"]);
 }

@@ -11,14 +11,13 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::message::{
-    ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
-};
+use coronet_ring::coordinate::message::{ReplicaError, hash_object};
 use coronet_ring::coordinate::outcome::{ListPosition, RequestOutcome};
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{
     CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
 };
+use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 use coronet_ring::{
     Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling, Subpartition,
 };
@@ -56,14 +55,10 @@ fn encode_sized_object(counter: u64, bytes: usize) -> Vec<u8> {
     bytes
 }
 
-fn build_applied(stored: bool) -> ReplicaResponse {
-    ReplicaResponse::Applied {
-        delta: None,
-        object: encode_object(1),
-        context: vec![1],
-        hlc: Hlc(1),
-        siblings: 1,
-        stored,
+fn build_applied(stored: bool) -> Reply {
+    Reply::Applied {
+        write: AppliedWrite::new(encode_object(1), None, &[1], Hlc(1), 1),
+        is_stored: stored,
     }
 }
 
@@ -100,8 +95,8 @@ fn write_that_its_coordinator_has_applied_only_needs_the_others() {
     };
     let mut put = start(&build_replica_set(3, 0), &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None));
-    put.on_response(NodeId(1), ReplicaResponse::Stored, 1, &mut effects);
-    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, &mut effects);
+    put.on_response(NodeId(1), Reply::Stored, 1, &mut effects);
+    put.on_response(NodeId(3), Reply::Stored, 2, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
     // If the other replicas fail after the apply, the outcome is "in doubt", never "not applied".
     let mut cut_off = build_replica_set(3, 0);
@@ -125,10 +120,10 @@ fn put_that_awaits_all_replies_with_the_last_one_or_after_half_of_its_time() {
         let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
         put.await_all_replicas(0);
         put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
-        put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
+        put.on_response(NodeId(2), Reply::Stored, 2, &mut effects);
         assert_eq!((take_sent(&mut effects).1, put.next_tick()), (None, Some(DEADLINE / 2)));
         match has_response {
-            true => put.on_response(NodeId(3), ReplicaResponse::Stored, 3, &mut effects),
+            true => put.on_response(NodeId(3), Reply::Stored, 3, &mut effects),
             false => put.tick(DEADLINE / 2, &mut effects),
         }
         let Some(RequestOutcome::Written { acks, .. }) = take_sent(&mut effects).1 else {
@@ -146,11 +141,11 @@ fn put_replies_at_w_and_late_replicas_get_hints() {
     assert_eq!(take_sent(&mut effects), (vec![1], None), "one replica applies the write");
     put.on_response(NodeId(1), build_applied(false), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None), "the others merge it at once");
-    put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, 2, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None);
-    put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, 2, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None, "a duplicate response counts once");
-    put.on_response(NodeId(1), ReplicaResponse::Stored, 3, &mut effects);
+    put.on_response(NodeId(1), Reply::Stored, 3, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(
         matches!(reply, Some(RequestOutcome::Written { acks, .. }) if acks.acknowledgments == 2)
@@ -225,9 +220,9 @@ fn refused_apply_moves_to_the_next_replica_until_too_few_are_left() {
     let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
-    put.on_response(NodeId(1), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
+    put.on_response(NodeId(1), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
-    put.on_response(NodeId(2), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
+    put.on_response(NodeId(2), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
     let busy = CoordinationError::Refused(ReplicaError::Busy);
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(busy)), "not applied");
 }
@@ -239,7 +234,7 @@ fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
     let mut effects = Vec::new();
     let request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Sloppy);
     let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
-    let busy = || ReplicaResponse::Refused(ReplicaError::Busy);
+    let busy = || Reply::Refused(ReplicaError::Busy);
     put.on_response(NodeId(1), busy(), 1, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
     put.clone().on_response(NodeId(2), busy(), 2, &mut effects);
@@ -247,7 +242,7 @@ fn busy_first_replica_gets_the_object_if_the_quorum_needs_it() {
     assert_eq!(take_sent(&mut effects), (vec![], Some(refusal)), "both are busy");
     put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1], None));
-    put.on_response(NodeId(1), ReplicaResponse::Stored, 3, &mut effects);
+    put.on_response(NodeId(1), Reply::Stored, 3, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
 }
@@ -260,7 +255,7 @@ fn busy_first_replica_gets_the_object_if_the_quorum_needs_its_rack() {
     let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
     request.options.min_racks = 2;
     let mut put = PutCoordinator::start(request, &replicas, 0, &mut effects);
-    put.on_response(NodeId(1), ReplicaResponse::Refused(ReplicaError::Busy), 1, &mut effects);
+    put.on_response(NodeId(1), Reply::Refused(ReplicaError::Busy), 1, &mut effects);
     put.on_response(NodeId(2), build_applied(true), 2, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2, 1, 3], None));
 }
@@ -272,7 +267,7 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
-    let busy = || ReplicaResponse::Refused(ReplicaError::Busy);
+    let busy = || Reply::Refused(ReplicaError::Busy);
     put.on_response(NodeId(2), busy(), 1, &mut effects);
     put.on_response(NodeId(3), busy(), 1, &mut effects);
     assert!(effects.is_empty(), "{effects:?}");
@@ -281,7 +276,7 @@ fn busy_replicas_get_the_object_again_while_the_quorum_needs_them() {
     put.tick(retry_at, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![2, 3], None));
     put.on_response(NodeId(3), busy(), retry_at, &mut effects);
-    put.on_response(NodeId(2), ReplicaResponse::Stored, retry_at, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, retry_at, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { .. })), "{reply:?}");
     put.tick(put.next_tick().unwrap(), &mut effects);
@@ -297,7 +292,7 @@ fn busy_replica_is_retried_with_doubling_backoff() {
     put.on_response(NodeId(1), build_applied(true), 0, &mut effects);
     let mut now = 0;
     for delay in [10_000, 20_000, 40_000] {
-        let busy = ReplicaResponse::Refused(ReplicaError::Busy);
+        let busy = Reply::Refused(ReplicaError::Busy);
         put.on_response(NodeId(2), busy, now, &mut effects);
         now += delay;
         assert_eq!(put.next_tick(), Some(now));
@@ -317,7 +312,7 @@ fn late_responses_are_awaited_for_two_seconds() {
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     assert_eq!(put.next_tick(), Some(minute));
-    put.on_response(NodeId(2), ReplicaResponse::Stored, 5, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, 5, &mut effects);
     assert_eq!(put.next_tick(), Some(2_000_005));
     effects.clear();
     put.tick(2_000_005, &mut effects);
@@ -329,7 +324,7 @@ fn late_responses_are_awaited_for_two_seconds() {
     let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
     for node in [2, 3] {
-        let copy = ReplicaResponse::Copy(Some(encode_object(1)));
+        let copy = Reply::Copy(Some(encode_object(1)));
         get.on_response(NodeId(node), copy, hedge_at, &mut budgets, &mut effects);
     }
     assert_eq!(get.next_tick(), Some(hedge_at + 2_000_000));
@@ -345,15 +340,15 @@ fn fallback_replaces_a_replica_that_fails_during_a_write() {
     put.on_response(NodeId(1), build_applied(true), 1, &mut effects);
     take_sent(&mut effects);
     put.on_failed(NodeId(3), 1, &mut effects);
-    let Some(Effect::Send { to: NodeId(4), request: ReplicaRequest::Merge { hint_for, .. } }) =
+    let Some(Effect::Send { to: NodeId(4), request: Call::Merge { hint_for, .. } }) =
         effects.first()
     else {
         panic!("{effects:?}")
     };
     assert_eq!(*hint_for, Some(NodeId(3)));
     effects.clear();
-    put.on_response(NodeId(2), ReplicaResponse::Stored, 2, &mut effects);
-    put.on_response(NodeId(4), ReplicaResponse::Stored, 2, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, 2, &mut effects);
+    put.on_response(NodeId(4), Reply::Stored, 2, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Written { acks, .. }) if acks.sloppy));
 }
@@ -370,21 +365,16 @@ fn mutation_fails_over_as_a_retry_and_falls_back_from_delta_to_object() {
     request.write.token = Some([1; 16]);
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     put.on_failed(NodeId(1), 1, &mut effects);
-    let ReplicaRequest::Apply { write, .. } = take_request(&mut effects) else { panic!() };
+    let Call::Apply { write, .. } = take_request(&mut effects) else { panic!() };
     assert_eq!(write.kind, WriteKind::RetriedMutation);
     let mut applied = build_applied(true);
-    if let ReplicaResponse::Applied { delta, .. } = &mut applied {
+    if let Reply::Applied { write: AppliedWrite { delta, .. }, .. } = &mut applied {
         *delta = Some(vec![1]);
     }
     put.on_response(NodeId(2), applied, 2, &mut effects);
-    assert!(matches!(take_request(&mut effects), ReplicaRequest::MergeDelta { .. }));
-    put.on_response(
-        NodeId(3),
-        ReplicaResponse::Refused(ReplicaError::MissingBase),
-        3,
-        &mut effects,
-    );
-    assert!(matches!(take_request(&mut effects), ReplicaRequest::Merge { .. }));
+    assert!(matches!(take_request(&mut effects), Call::MergeDelta { .. }));
+    put.on_response(NodeId(3), Reply::Refused(ReplicaError::MissingBase), 3, &mut effects);
+    assert!(matches!(take_request(&mut effects), Call::Merge { .. }));
 }
 
 #[test]
@@ -396,16 +386,16 @@ fn mutation_waits_for_its_slow_replica_if_another_has_no_receipt() {
     let now = request.options.apply_timeout;
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 0), 0, &mut effects);
     put.tick(now, &mut effects);
-    put.on_response(NodeId(2), ReplicaResponse::Refused(ReplicaError::TooOld), now, &mut effects);
+    put.on_response(NodeId(2), Reply::Refused(ReplicaError::TooOld), now, &mut effects);
     put.on_response(NodeId(1), build_applied(true), now, &mut effects);
-    put.on_response(NodeId(2), ReplicaResponse::Stored, now, &mut effects);
+    put.on_response(NodeId(2), Reply::Stored, now, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Written { .. })));
 }
 
 #[test]
 fn write_that_is_too_old_for_its_failover_has_the_outcome_of_its_slow_replica() {
-    let too_old = || ReplicaResponse::Refused(ReplicaError::TooOld);
-    let finish = |slow: Option<ReplicaResponse>| {
+    let too_old = || Reply::Refused(ReplicaError::TooOld);
+    let finish = |slow: Option<Reply>| {
         let mut effects = Vec::new();
         let mut request = build_put_request(b"v", QuorumSize::Count(2), QuorumMode::Strict);
         request.write.token = Some([1; 16]);
@@ -415,7 +405,7 @@ fn write_that_is_too_old_for_its_failover_has_the_outcome_of_its_slow_replica() 
         put.on_response(NodeId(2), too_old(), now, &mut effects);
         if let Some(response) = slow {
             put.on_response(NodeId(1), response, now, &mut effects);
-            put.on_response(NodeId(2), ReplicaResponse::Stored, now, &mut effects);
+            put.on_response(NodeId(2), Reply::Stored, now, &mut effects);
         } else {
             put.on_failed(NodeId(1), now, &mut effects);
             put.on_response(NodeId(2), too_old(), now, &mut effects);

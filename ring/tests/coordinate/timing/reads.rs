@@ -1,6 +1,7 @@
 //! When reads are hedged, fail over and reply.
 
 use super::*;
+use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
 
 #[test]
 fn own_copy_counts_toward_r() {
@@ -18,7 +19,7 @@ fn own_copy_counts_toward_r() {
         &mut effects,
     );
     assert_eq!(take_sent(&mut effects), (vec![2], None));
-    get.on_response(NodeId(2), ReplicaResponse::Digest(other), 1, &mut budgets, &mut effects);
+    get.on_response(NodeId(2), Reply::Digest(other), 1, &mut budgets, &mut effects);
     assert!(matches!(take_sent(&mut effects).1, Some(RequestOutcome::Read { .. })));
     // The copy alone is enough, and no other replica is left.
     let mut alone = build_replica_set(2, 0);
@@ -42,10 +43,10 @@ fn slow_read_is_hedged_once_within_the_budget() {
         get.tick(hedge_at + 1, &mut budgets, &mut effects);
         let sent = take_sent(&mut effects).0;
         assert_eq!(sent, if tokens > 0 { vec![3] } else { vec![] });
-        get.on_response(NodeId(2), ReplicaResponse::Copy(None), 3, &mut budgets, &mut effects);
+        get.on_response(NodeId(2), Reply::Copy(None), 3, &mut budgets, &mut effects);
         get.on_response(
             NodeId(3),
-            ReplicaResponse::Copy(Some(encode_object(1))),
+            Reply::Copy(Some(encode_object(1))),
             3,
             &mut budgets,
             &mut effects,
@@ -78,8 +79,7 @@ fn hedge_and_failover_fetch_no_second_long_copy() {
         );
         effects.clear();
         get.tick(at, &mut budgets, &mut effects);
-        let request =
-            ReplicaRequest::Read { max_inline_bytes: if is_whole { u32::MAX } else { 512 } };
+        let request = Call::Read { max_inline_bytes: if is_whole { u32::MAX } else { 512 } };
         assert_eq!(effects, [Effect::Send { to: NodeId(3), request }]);
     }
 }
@@ -112,13 +112,13 @@ fn read_of_a_stuck_replica_goes_to_the_others_without_budget() {
         assert!(effects.is_empty(), "{effects:?}");
         assert_eq!(get.next_tick(), Some(failover_at));
         get.tick(failover_at, &mut budgets, &mut effects);
-        let whole = ReplicaRequest::Read { max_inline_bytes: u32::MAX };
+        let whole = Call::Read { max_inline_bytes: u32::MAX };
         let send = |to| Effect::Send { to: NodeId(to), request: whole.clone() };
         assert_eq!(effects, (u128::from(r) + 1..=3).map(send).collect::<Vec<_>>());
         effects.clear();
         assert_eq!(get.next_tick(), Some(DEADLINE));
         for node in [2, 3] {
-            let copy = ReplicaResponse::Copy(Some(encode_object(1)));
+            let copy = Reply::Copy(Some(encode_object(1)));
             get.on_response(NodeId(node), copy, failover_at, &mut budgets, &mut effects);
         }
         let (_, reply) = take_sent(&mut effects);
@@ -162,7 +162,10 @@ fn listing_of_a_stuck_replica_continues_with_the_others() {
     assert_eq!(take_sent(&mut effects).0, [3]);
     assert_eq!(list.next_tick(), Some(DEADLINE));
     for node in [1, 3] {
-        let keys = ReplicaResponse::Keys { entries: Vec::new(), complete: true };
+        let keys = Reply::Keys(Chunk {
+            requested: PartitionKeys { entries: Vec::new(), is_complete: true },
+            ahead: Vec::new(),
+        });
         let chunk = ChunkResponse { from: NodeId(node), partition: PartitionId(0), body: keys };
         list.on_response(chunk, failover_at, &OnePartition, &mut effects);
     }
@@ -177,7 +180,7 @@ fn read_that_all_replicas_refuse_as_busy_is_busy() {
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
     let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
     for node in [1, 2] {
-        let busy = ReplicaResponse::Refused(ReplicaError::Busy);
+        let busy = Reply::Refused(ReplicaError::Busy);
         get.on_response(NodeId(node), busy, 1, &mut budgets, &mut effects);
     }
     let busy = CoordinationError::Refused(ReplicaError::Busy);
@@ -191,16 +194,16 @@ fn monotonic_read_whose_write_back_is_refused_twice_as_busy_is_busy() {
     let request = build_get_request(QuorumSize::Count(1), QuorumMode::Strict);
     let request = GetRequest { monotonic: true, ..request };
     let mut get = GetCoordinator::start(request, &build_replica_set(2, 0), &mut effects);
-    let copy = ReplicaResponse::Copy(Some(encode_object(1)));
+    let copy = Reply::Copy(Some(encode_object(1)));
     get.on_response(NodeId(1), copy, 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![1, 2], None));
-    let busy = ReplicaResponse::Refused(ReplicaError::Busy);
+    let busy = Reply::Refused(ReplicaError::Busy);
     get.on_response(NodeId(2), busy.clone(), 2, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects), (vec![], None));
     let now = 10_002;
     get.tick(now, &mut budgets, &mut effects);
-    assert!(matches!(effects[0], Effect::Send { request: ReplicaRequest::Merge { .. }, .. }));
-    get.clone().on_response(NodeId(2), ReplicaResponse::Stored, now, &mut budgets, &mut effects);
+    assert!(matches!(effects[0], Effect::Send { request: Call::Merge { .. }, .. }));
+    get.clone().on_response(NodeId(2), Reply::Stored, now, &mut budgets, &mut effects);
     assert!(!matches!(take_sent(&mut effects).1, None | Some(RequestOutcome::Failed(_))));
     get.on_response(NodeId(2), busy, now, &mut budgets, &mut effects);
     let busy = CoordinationError::Refused(ReplicaError::Busy);
@@ -215,23 +218,11 @@ fn stale_copy_that_arrives_after_the_reply_is_repaired() {
     let hedge_at = request.hedge_at;
     let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
     get.tick(hedge_at, &mut budgets, &mut effects);
-    get.on_response(
-        NodeId(2),
-        ReplicaResponse::Copy(Some(encode_object(2))),
-        3,
-        &mut budgets,
-        &mut effects,
-    );
-    get.on_response(
-        NodeId(3),
-        ReplicaResponse::Copy(Some(encode_object(2))),
-        3,
-        &mut budgets,
-        &mut effects,
-    );
+    get.on_response(NodeId(2), Reply::Copy(Some(encode_object(2))), 3, &mut budgets, &mut effects);
+    get.on_response(NodeId(3), Reply::Copy(Some(encode_object(2))), 3, &mut budgets, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Read { acks, .. }) if !acks.repaired));
-    get.on_response(NodeId(1), ReplicaResponse::Copy(None), 4, &mut budgets, &mut effects);
+    get.on_response(NodeId(1), Reply::Copy(None), 4, &mut budgets, &mut effects);
     let repair = Effect::Repair { to: NodeId(1), object: encode_object(2) };
     assert_eq!(effects, [repair, Effect::Done]);
 }
@@ -245,13 +236,7 @@ fn large_values_are_repaired_at_20_mb_per_second() {
             let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
             let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
             for (node, copy) in [(1, Some(encode_sized_object(1, bytes))), (2, None)] {
-                get.on_response(
-                    NodeId(node),
-                    ReplicaResponse::Copy(copy),
-                    now,
-                    &mut budgets,
-                    &mut effects,
-                );
+                get.on_response(NodeId(node), Reply::Copy(copy), now, &mut budgets, &mut effects);
             }
             effects.iter().any(|effect| matches!(effect, Effect::Repair { .. }))
         });
@@ -271,15 +256,9 @@ fn empty_fallback_does_not_count_while_a_replica_can_respond() {
         &mut effects,
     );
     assert_eq!(take_sent(&mut effects).0, [2, 4], "also the fallback of the unreachable replica");
-    get.on_response(NodeId(4), ReplicaResponse::Copy(None), 1, &mut budgets, &mut effects);
+    get.on_response(NodeId(4), Reply::Copy(None), 1, &mut budgets, &mut effects);
     assert_eq!(take_sent(&mut effects).1, None);
-    get.on_response(
-        NodeId(2),
-        ReplicaResponse::Copy(Some(encode_object(1))),
-        2,
-        &mut budgets,
-        &mut effects,
-    );
+    get.on_response(NodeId(2), Reply::Copy(Some(encode_object(1))), 2, &mut budgets, &mut effects);
     let (_, reply) = take_sent(&mut effects);
     assert!(matches!(reply, Some(RequestOutcome::Read { object: Some(_), .. })));
 }
@@ -290,7 +269,7 @@ fn read_fails_at_its_deadline_with_the_number_of_responses() {
     let mut budgets = build_budgets(0);
     let request = build_get_request(QuorumSize::Count(2), QuorumMode::Strict);
     let mut get = GetCoordinator::start(request, &build_replica_set(3, 0), &mut effects);
-    get.on_response(NodeId(1), ReplicaResponse::Copy(None), 1, &mut budgets, &mut effects);
+    get.on_response(NodeId(1), Reply::Copy(None), 1, &mut budgets, &mut effects);
     get.tick(DEADLINE, &mut budgets, &mut effects);
     let few = CoordinationError::TooFewResponses { responses: 1, required: 2 };
     assert_eq!(take_sent(&mut effects).1, Some(RequestOutcome::Failed(few)));

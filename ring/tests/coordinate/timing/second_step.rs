@@ -2,15 +2,14 @@
 
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::preface::Note;
-use coronet_ring::rpc::{AppliedWrite, Reply, WriteResult};
+use coronet_ring::rpc::{AppliedWrite, Note, Reply, WriteResult};
 
 use super::*;
 
 const APPLY_TIMEOUT: u64 = DEADLINE / 4;
-const BUSY: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+const BUSY: Reply = Reply::Refused(ReplicaError::Busy);
 
-fn build_step(is_second_step: bool) -> ReplicaResponse {
+fn build_step(is_second_step: bool) -> Reply {
     let change =
         Change { value: Some(b"v"), token: Some(&[1; 16]), replace: true, ..Change::default() };
     let mut object = Vec::new();
@@ -20,7 +19,7 @@ fn build_step(is_second_step: bool) -> ReplicaResponse {
     let note = Some(build_note(first_step).into());
     let result = WriteResult::Context(vec![1]);
     let write = AppliedWrite { object, delta: None, note, result, hlc: Hlc(1), siblings: 1 };
-    Reply::Applied { write, is_stored: true }.encode()
+    Reply::Applied { write, is_stored: true }
 }
 
 /// Node 1 has got the second step. Node 3 has not answered the first.
@@ -34,8 +33,8 @@ fn start_with_report(bytes: usize, effects: &mut Vec<Effect>) -> PutCoordinator 
     request.options.apply_timeout = APPLY_TIMEOUT;
     let mut put = PutCoordinator::start(request, &build_replica_set(3, 2), 0, effects);
     put.on_response(NodeId(1), build_step(false), 1, effects);
-    put.on_response(NodeId(2), Reply::Report(encode_sized_object(7, bytes)).encode(), 1, effects);
-    put.on_response(NodeId(2), ReplicaResponse::Stored, 1, effects);
+    put.on_response(NodeId(2), Reply::Report(encode_sized_object(7, bytes)), 1, effects);
+    put.on_response(NodeId(2), Reply::Stored, 1, effects);
     assert_eq!(take_sent(effects), (vec![1, 2, 3, 1], None));
     put
 }
@@ -58,7 +57,7 @@ fn second_step_that_all_replicas_refuse_as_busy_succeeds_later() {
     assert_eq!(take_sent(effects), (vec![1], None));
     put.on_response(NodeId(1), build_step(true), now, effects);
     assert_eq!(take_sent(effects), (vec![2, 3], None));
-    put.on_response(NodeId(3), ReplicaResponse::Stored, now, effects);
+    put.on_response(NodeId(3), Reply::Stored, now, effects);
     assert!(matches!(take_sent(effects).1, Some(RequestOutcome::Written { .. })));
 }
 
@@ -66,7 +65,7 @@ fn second_step_that_all_replicas_refuse_as_busy_succeeds_later() {
 fn second_step_that_is_refused_until_its_deadline_is_in_doubt_and_leaves_hints() {
     let effects = &mut Vec::new();
     let mut put = start_second_step(effects);
-    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    put.on_response(NodeId(3), Reply::Stored, 2, effects);
     let mut now = 2;
     while now < DEADLINE {
         take_sent(effects);
@@ -100,7 +99,7 @@ fn second_step_avoids_a_replica_that_owes_a_response_and_pauses_for_all_its_byte
 fn second_step_returns_to_busy_replicas_while_another_hangs() {
     let effects = &mut Vec::new();
     let mut put = start_second_step(effects);
-    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    put.on_response(NodeId(3), Reply::Stored, 2, effects);
     [1, 2].into_iter().for_each(|node| put.on_response(NodeId(node), BUSY, 2, effects));
     assert_eq!(take_sent(effects), (vec![2, 3], None));
     assert_eq!(tick(&mut put, effects).1, []);
@@ -116,7 +115,7 @@ fn second_step_returns_to_busy_replicas_while_another_hangs() {
 fn second_step_goes_to_a_fallback_once_all_busy_replicas_have_failed() {
     let effects = &mut Vec::new();
     let mut put = start_second_step(effects);
-    put.on_response(NodeId(3), ReplicaResponse::Stored, 2, effects);
+    put.on_response(NodeId(3), Reply::Stored, 2, effects);
     refuse_on_all_replicas(&mut put, 2, effects);
     (1..=3).for_each(|node| put.on_failed(NodeId(node), 3, effects));
     assert_eq!(take_sent(effects), (vec![4], None));

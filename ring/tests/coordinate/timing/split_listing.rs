@@ -1,5 +1,6 @@
 //! Listings of a partition whose halves have different replicas.
 
+use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
 use coronet_ring::coordinate::message::KeySummary;
 use coronet_ring::coordinate::outcome::Page;
 
@@ -48,7 +49,10 @@ fn start_listing(limit: u32, effects: &mut Vec<Effect>) -> ListCoordinator {
 /// The objects are damaged, so each key counts as live.
 fn send_keys(list: &mut ListCoordinator, node: u128, keys: &[Vec<u8>], effects: &mut Vec<Effect>) {
     let entries = keys.iter().map(|key| KeySummary { key: key.clone(), object: vec![0xFF] });
-    let body = ReplicaResponse::Keys { entries: entries.collect(), complete: true };
+    let body = Reply::Keys(Chunk {
+        requested: PartitionKeys { entries: entries.collect(), is_complete: true },
+        ahead: Vec::new(),
+    });
     let chunk = ChunkResponse { from: NodeId(node), partition: PartitionId(0), body };
     list.on_response(chunk, 1, &TwoHalves, effects);
 }

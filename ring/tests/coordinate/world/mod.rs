@@ -14,11 +14,12 @@ use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
 use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, ReplicaError, ReplicaRequest, ReplicaResponse, hash_object,
+    ClientWrite, Durability, KeySummary, ReplicaError, hash_object,
 };
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
 use coronet_ring::coordinate::put::{PutCoordinator, PutOptions, PutRequest};
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId,
     Subpartition, merge,
@@ -45,8 +46,8 @@ enum Coordinator {
 }
 
 enum Message {
-    Request(NodeId, ReplicaRequest),
-    Response(NodeId, ReplicaResponse),
+    Request(NodeId, Call),
+    Response(NodeId, Reply),
     /// The coordinator learns that the node is down.
     Failure(NodeId),
     Repair(NodeId, Vec<u8>),
@@ -290,6 +291,7 @@ pub fn build_write(value: &[u8]) -> ClientWrite {
 
 pub fn build_put_request(value: &[u8], quorum: QuorumSize, mode: QuorumMode) -> PutRequest {
     PutRequest {
+        repetition: None,
         write: build_write(value),
         options: PutOptions {
             quorum,

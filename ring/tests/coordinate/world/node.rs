@@ -1,6 +1,8 @@
 //! A replica in memory.
 
 use super::*;
+use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
+use coronet_ring::rpc::{AppliedWrite, MAX_MONOTONIC_INLINE_BYTES};
 
 /// A key and its encoded object.
 type Hint = (Vec<u8>, Vec<u8>);
@@ -25,43 +27,28 @@ impl Node {
         }
     }
 
-    pub fn handle_request(
-        &mut self,
-        me: NodeId,
-        key: &[u8],
-        request: ReplicaRequest,
-    ) -> Vec<ReplicaResponse> {
+    pub fn handle_request(&mut self, me: NodeId, key: &[u8], request: Call) -> Vec<Reply> {
         match request {
-            ReplicaRequest::Apply { write, hint_for, .. } => {
-                self.apply_write(me, key, &write, hint_for)
-            }
-            ReplicaRequest::Merge { object, hint_for, .. } => {
+            Call::Apply { write, hint_for, .. } => self.apply_write(me, key, &write, hint_for),
+            Call::Merge { object, hint_for, .. } => {
                 self.merge_object(key, &object);
                 self.store_hint(key, hint_for);
-                vec![ReplicaResponse::Stored]
+                vec![Reply::Stored]
             }
-            ReplicaRequest::Read { max_inline_bytes } => vec![match self.store.get(key) {
+            Call::MonotonicRead { is_whole } => {
+                let max_inline_bytes = if is_whole { u32::MAX } else { MAX_MONOTONIC_INLINE_BYTES };
+                self.handle_request(me, key, Call::Read { max_inline_bytes })
+            }
+            Call::Read { max_inline_bytes } => vec![match self.store.get(key) {
                 Some(copy) if copy.len() > max_inline_bytes as usize => {
-                    ReplicaResponse::Digest(hash_object(copy))
+                    Reply::Digest(hash_object(copy))
                 }
-                copy => ReplicaResponse::Copy(copy.cloned()),
+                copy => Reply::Copy(copy.cloned()),
             }],
-            ReplicaRequest::List { prefix, after, limit } => {
-                vec![self.list_keys(&prefix, after, limit)]
+            Call::List { prefix, after, limit } => {
+                vec![self.list_keys(&prefix, after, limit.keys)]
             }
-            ReplicaRequest::SumLeaves { .. }
-            | ReplicaRequest::Fetch
-            | ReplicaRequest::TakeOver { .. }
-            | ReplicaRequest::ReadFeed(_)
-            | ReplicaRequest::MergeDelta { .. }
-            | ReplicaRequest::Relay(_)
-            | ReplicaRequest::ListForgotten { .. }
-            | ReplicaRequest::DropGhosts { .. }
-            | ReplicaRequest::ListGarbage { .. }
-            | ReplicaRequest::RecountLeaves
-            | ReplicaRequest::ListLeaves { .. } => {
-                vec![ReplicaResponse::Refused(ReplicaError::Invalid)]
-            }
+            _ => vec![Reply::Refused(ReplicaError::Invalid)],
         }
     }
 
@@ -71,13 +58,13 @@ impl Node {
         key: &[u8],
         write: &ClientWrite,
         hint_for: Option<NodeId>,
-    ) -> Vec<ReplicaResponse> {
+    ) -> Vec<Reply> {
         let hash = coronet_ring::key_hash(key);
         let context = match write.context.is_empty() {
             true => None,
             false => match CausalContext::decode(&write.context, hash, SECRET) {
                 Ok(context) => Some(context),
-                Err(_) => return vec![ReplicaResponse::Refused(ReplicaError::BadContext)],
+                Err(_) => return vec![Reply::Refused(ReplicaError::BadContext)],
             },
         };
         let change = Change {
@@ -91,7 +78,7 @@ impl Node {
         let mut object = Vec::new();
         let stored = self.store.get(key).map(Vec::as_slice);
         let Ok(applied) = apply(stored, &change, last_dot, Hlc(1), &mut object) else {
-            return vec![ReplicaResponse::Refused(ReplicaError::TooManySiblings)];
+            return vec![Reply::Refused(ReplicaError::TooManySiblings)];
         };
         self.last_counter = self.last_counter.max(applied.dot.map_or(0, |dot| dot.counter));
         self.store.insert(key.to_vec(), object.clone());
@@ -99,15 +86,17 @@ impl Node {
         let mut context = Vec::new();
         applied.context.encode(hash, SECRET, &mut context).unwrap();
         vec![
-            ReplicaResponse::Applied {
-                delta: None,
-                object,
-                context,
-                hlc: applied.hlc,
-                siblings: applied.siblings as u16,
-                stored: false,
+            Reply::Applied {
+                write: AppliedWrite::new(
+                    object,
+                    None,
+                    &context,
+                    applied.hlc,
+                    applied.siblings as u16,
+                ),
+                is_stored: false,
             },
-            ReplicaResponse::Stored,
+            Reply::Stored,
         ]
     }
 
@@ -118,7 +107,7 @@ impl Node {
         }
     }
 
-    fn list_keys(&self, prefix: &[u8], after: Option<Vec<u8>>, limit: u32) -> ReplicaResponse {
+    fn list_keys(&self, prefix: &[u8], after: Option<Vec<u8>>, limit: u16) -> Reply {
         let mut rest = self
             .store
             .iter()
@@ -128,6 +117,9 @@ impl Node {
             object: summarize(&ObjectRef::decode(object).unwrap()).unwrap(),
         });
         let entries = entries.collect();
-        ReplicaResponse::Keys { entries, complete: rest.next().is_none() }
+        Reply::Keys(Chunk {
+            requested: PartitionKeys { entries, is_complete: rest.next().is_none() },
+            ahead: Vec::new(),
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use coronet_net::codec::{CommandAction, OperatorCommand, StatsReply};
 use coronet_net::{ErrorCode, Status};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CoreId, Epoch, KeyspaceId, NodeId, PartitionId, PartitionMap};
@@ -21,7 +21,6 @@ fn to_call(action: &CommandAction) -> Call {
 
 struct Job {
     reply_to: ReplyAddress,
-    kind: CallKind,
     /// One entry for each data core that has not replied.
     pending: Vec<NodeId>,
     sums: BTreeMap<String, u64>,
@@ -51,12 +50,11 @@ impl<E: NodeEnv> Commands<E> {
             Ok(cores) => cores,
             Err((code, text)) => return self.send_error(reply_to, code, &text),
         };
-        let request = to_call(&command.action).encode();
+        let request = to_call(&command.action);
         let pending = cores.iter().map(|(node, _)| *node).collect();
         self.last_id += 1;
         let id = self.last_id;
-        let kind = CallKind::of(&request);
-        self.jobs.insert(id, Job { reply_to, kind, pending, sums: BTreeMap::new() });
+        self.jobs.insert(id, Job { reply_to, pending, sums: BTreeMap::new() });
         for (node, partition) in cores {
             let request = OutgoingRequest {
                 keyspace: KeyspaceId::of(&command.keyspace),
@@ -67,7 +65,7 @@ impl<E: NodeEnv> Commands<E> {
                 request: request.clone(),
             };
             if let Err(error) = coordination.send_request(node, request, RpcPurpose::Command(id)) {
-                return self.on_response(id, node, ReplicaResponse::Refused(error));
+                return self.on_response(id, node, Reply::Refused(error));
             }
         }
     }
@@ -99,11 +97,11 @@ impl<E: NodeEnv> Commands<E> {
         Ok(cores)
     }
 
-    pub(super) fn on_response(&mut self, id: u64, from: NodeId, response: ReplicaResponse) {
+    pub(super) fn on_response(&mut self, id: u64, from: NodeId, response: Reply) {
         let Some(mut job) = self.jobs.remove(&id) else { return };
-        let counters = match Reply::decode(job.kind, response) {
-            Some(Reply::Counters(counters)) => counters,
-            Some(Reply::Refused(error)) => {
+        let counters = match response {
+            Reply::Counters(counters) => counters,
+            Reply::Refused(error) => {
                 return self.send_error(
                     job.reply_to,
                     to_code(error),

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::front_end::view::Endpoint;
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::placement::table::MAX_NODES;
-use coronet_ring::rpc::{Advertisement, Call, CallKind, Reply, RespAddress};
+use coronet_ring::rpc::{Advertisement, Call, Reply, RespAddress};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
@@ -116,15 +115,15 @@ impl Discovery {
             key: Vec::new(),
             deadline: None,
             cycle: coordination.admission().cycle(),
-            request: Call::Advertise(Box::new(own.clone())).encode(),
+            request: Call::Advertise(Box::new(own.clone())),
         };
         // After an error the delivery stays due.
         let _ = coordination.send_request(to.id, request, RpcPurpose::Advertisement(self.revision));
     }
 
-    pub(super) fn on_response(&mut self, revision: u64, from: NodeId, response: ReplicaResponse) {
+    pub(super) fn on_response(&mut self, revision: u64, from: NodeId, response: Reply) {
         if revision == self.revision
-            && Reply::decode(CallKind::Advertise, response) == Some(Reply::Stored)
+            && response == Reply::Stored
             && let Some(delivery) = self.deliveries.get_mut(&from)
         {
             delivery.due = None;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 
 use super::Cluster;
 use super::coordination::Coordination;
@@ -44,7 +44,7 @@ impl<E: NodeEnv> CoordinationHandle<E> {
     }
 
     /// A response from a data core of this node.
-    pub fn on_response(&self, rpc_id: u64, response: ReplicaResponse) {
+    pub fn on_response(&self, rpc_id: u64, response: Reply) {
         let me = self.borrow().me();
         self.borrow().on_response(me, rpc_id, response);
         self.finish_update();

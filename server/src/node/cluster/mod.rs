@@ -42,8 +42,7 @@ use std::rc::Rc;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::OperatorCommand;
 use coronet_net::front_end::view::Endpoint;
-use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_ring::rpc::{Advertisement, RespAddress};
+use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
 use crate::node::control_layout::ControlLayout;
@@ -185,8 +184,13 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_state(|state| state.repair.on_ingested(result, &mut state.coordination));
     }
 
-    pub(super) fn on_page_fetched(&self, call: PageCall, response: ReplicaResponse) {
-        let rpc = SessionRpc { session: call.session, key: Vec::new(), cycle: call.cycle };
+    pub(super) fn on_page_fetched(&self, call: PageCall, response: Reply) {
+        let rpc = SessionRpc {
+            session: call.session,
+            key: Vec::new(),
+            cycle: call.cycle,
+            kind: CallKind::ListLeaves { is_transfer: true },
+        };
         self.update_state(|state| {
             state.repair.on_session_response(&rpc, call.source, response, &mut state.coordination);
         });

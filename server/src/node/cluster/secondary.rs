@@ -4,7 +4,8 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Epoch, PartitionMap};
 
 use super::config::ClusterConfig;
@@ -132,7 +133,7 @@ impl<E: NodeEnv> State<E> {
     }
 
     fn on_event(&mut self, event: CoordinationEvent) {
-        const LOST: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::Busy);
+        const LOST: Reply = Reply::Refused(ReplicaError::Busy);
         match event {
             CoordinationEvent::LinksChanged => self.report_status(),
             CoordinationEvent::Response {
@@ -152,19 +153,24 @@ impl<E: NodeEnv> State<E> {
         }
     }
 
-    fn fetch_page(&mut self, call: PageCall, request: ReplicaRequest) {
+    fn fetch_page(&mut self, call: PageCall, request: Call) {
         let PageCall { session, source, keyspace, partition, cycle } = call;
         let deadline = Some(self.coordination.env().now().after(BACKGROUND_RPC_TIMEOUT));
         let request =
             OutgoingRequest { keyspace, partition, key: Vec::new(), deadline, cycle, request };
-        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session, key: Vec::new(), cycle });
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc {
+            session,
+            key: Vec::new(),
+            cycle,
+            kind: request.request.kind(),
+        });
         self.pending_pages.insert(session, call);
         if let Err(error) = self.coordination.send_request(source, request, purpose) {
-            self.return_page(session, ReplicaResponse::Refused(error));
+            self.return_page(session, Reply::Refused(error));
         }
     }
 
-    fn return_page(&mut self, session: u64, response: ReplicaResponse) {
+    fn return_page(&mut self, session: u64, response: Reply) {
         let Some(call) = self.pending_pages.remove(&session) else { return };
         let message = SecondaryMessage::PageFetched(Box::new((call, response)));
         let primary = self.layout.address_of(ControlId::PRIMARY);

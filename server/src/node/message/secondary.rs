@@ -9,8 +9,7 @@ use coronet_net::front_end::view::{Figures, NodeView};
 use coronet_net::peer::PeerHandshake;
 use coronet_ring::consensus::Operation;
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::rpc::Advertisement;
+use coronet_ring::rpc::{Advertisement, Call, Reply};
 use coronet_ring::time::TimeBase;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 
@@ -46,7 +45,7 @@ pub enum SecondaryMessage {
     /// For any control core.
     Consensus(Box<ConsensusRequest>),
     /// For the primary control core.
-    PageFetched(Box<(PageCall, ReplicaResponse)>),
+    PageFetched(Box<(PageCall, Reply)>),
     /// For the primary control core.
     Command(Box<(ReplyAddress, OperatorCommand)>),
     /// For the primary control core, ahead of the other counters of a data core.
@@ -55,7 +54,7 @@ pub enum SecondaryMessage {
         clients: Box<ClientStats>,
     },
     /// Sends the request of a transfer or rebuild, so that this core receives and decodes the page.
-    FetchPage(Box<(PageCall, ReplicaRequest)>),
+    FetchPage(Box<(PageCall, Call)>),
     /// Comes through every data core, ahead of the requests that the core has begun under this
     /// view. With an older view the coordinator of an applied write could leave out new replicas.
     Placement(PlacementView),

@@ -71,9 +71,7 @@ impl<E: NodeEnv> Shard<E> {
                 }
                 context.send_to_control(ControlMessage::Pong { core: context.me(), condition });
             }
-            CoreMessage::ShardRequest(call)
-                if CallKind::of(&call.request) == CallKind::Delegate =>
-            {
+            CoreMessage::ShardRequest(call) if call.request.kind() == CallKind::Delegate => {
                 inner.requests.execute_delegated(call);
             }
             CoreMessage::ShardRequest(request) => inner.replica.admit_replica_request(request),

@@ -6,7 +6,7 @@ mod time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::{Conn, Reply, TestNode, build_config, decode_context, decode_values};
+use crate::support::{Conn, Received, TestNode, build_config, decode_context, decode_values};
 use coronet_net::codec::{
     DeleteBody, KeyListBuf, ListBody, ListPage, MultiGetResults, PutBody, PutReply, Request,
     RouteReply, StatsReply,
@@ -15,7 +15,7 @@ use coronet_net::{Consistency, ErrorCode, Quorum, ReplyFlags, RequestHeader, Sta
 use coronet_ring::{CoreId, PartitionId};
 use coronet_server::node::BlindWrites;
 
-fn decode_put_context(reply: &Reply) -> Vec<u8> {
+fn decode_put_context(reply: &Received) -> Vec<u8> {
     assert_eq!(reply.status(), Status::Ok);
     PutReply::decode(&reply.body).unwrap().context.to_vec()
 }
@@ -285,7 +285,7 @@ fn draining_node_finishes_requests_and_refuses_new_ones() {
     conn.send(&conn.header(), &Request::Get { key: b"k" });
     assert_eq!(conn.core().in_flight(), 1);
     node.settle();
-    let statuses: Vec<_> = conn.take_replies().iter().map(Reply::status).collect();
+    let statuses: Vec<_> = conn.take_replies().iter().map(Received::status).collect();
     assert_eq!(statuses, [Status::Error(ErrorCode::ShuttingDown), Status::Ok]);
     let shard = conn.core().shard().unwrap().clone();
     node.sim.block_on(async move { shard.close().await }).unwrap();
@@ -307,7 +307,7 @@ fn client_is_dismissed_only_after_its_replies_and_is_then_not_served() {
     conn.send(&conn.header(), &put);
     assert_eq!(conn.core().in_flight(), 0);
     let replies = conn.take_replies();
-    let statuses: Vec<_> = replies.iter().map(Reply::status).collect();
+    let statuses: Vec<_> = replies.iter().map(Received::status).collect();
     assert_eq!(statuses, [Status::Ok, Status::Error(ErrorCode::ShuttingDown)]);
     assert_eq!(replies[1].header.request_id, 0);
     assert!(unaware.take_replies().is_empty());

@@ -2,8 +2,7 @@
 
 use coronet_net::frame::ParseOutcome;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{Call, Reply};
 
 /// Messages of one batch that are described; the others are counted.
 const MAX_DESCRIBED_MESSAGES: usize = 6;
@@ -61,25 +60,27 @@ fn describe_message(message: &PeerMessage) -> String {
         PeerMessage::TopologyLog(_) => "topology log".to_owned(),
         PeerMessage::Request { rpc_id, key, request, .. } => {
             let verb = match request {
-                ReplicaRequest::Merge { hint_for: Some(_), .. } => "store a hint for",
-                _ => CallKind::of(request).action(),
+                Call::Merge { hint_for: Some(_), .. } => "store a hint for",
+                _ => request.kind().action(),
             };
             format!("{verb} {} (RPC {rpc_id})", String::from_utf8_lossy(key))
         }
         PeerMessage::Response { rpc_id, response } => {
             let what = match response {
-                ReplicaResponse::Applied { .. } => "applied".to_owned(),
-                ReplicaResponse::Stored => "stored".to_owned(),
-                ReplicaResponse::Copy(Some(copy)) => format!("a copy of {} bytes", copy.len()),
-                ReplicaResponse::Copy(None) => "no copy".to_owned(),
-                ReplicaResponse::KeyPage(page) => format!("{} written keys", page.entries.len()),
-                ReplicaResponse::Digest(_) => "a digest".to_owned(),
-                ReplicaResponse::Keys { .. } => "keys".to_owned(),
-                ReplicaResponse::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),
-                ReplicaResponse::LeafSums(None) => "equal".to_owned(),
-                ReplicaResponse::LeafSums(Some(_)) => "sums of its leaves".to_owned(),
-                ReplicaResponse::LeafKeys(page) => format!("{} keys", page.entries.len()),
-                ReplicaResponse::Refused(error) => format!("refused: {error:?}"),
+                Reply::Applied { .. } => "applied".to_owned(),
+                Reply::Report(_) => "has more".to_owned(),
+                Reply::Stored => "stored".to_owned(),
+                Reply::Copy(Some(copy)) => format!("a copy of {} bytes", copy.len()),
+                Reply::Copy(None) => "no copy".to_owned(),
+                Reply::KeyPage(page) => format!("{} written keys", page.entries.len()),
+                Reply::Digest(_) => "a digest".to_owned(),
+                Reply::Keys { .. } => "keys".to_owned(),
+                Reply::FeedChunk(chunk) => format!("{} changes", chunk.entries.len()),
+                Reply::LeafSums(None) => "equal".to_owned(),
+                Reply::LeafSums(Some(_)) => "sums of its leaves".to_owned(),
+                Reply::Page(page) => format!("{} keys", page.entries.len()),
+                Reply::Refused(error) => format!("refused: {error:?}"),
+                other => format!("{other:?}"),
             };
             format!("{what} (response to RPC {rpc_id})")
         }
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn caption_lists_six_messages_and_counts_the_rest() {
-        let stored = PeerMessage::Response { rpc_id: 7, response: ReplicaResponse::Stored };
+        let stored = PeerMessage::Response { rpc_id: 7, response: Reply::Stored };
         let gossip = PeerMessage::Gossip(vec![1]);
         let mut bytes = encode_batch(std::slice::from_ref(&gossip));
         assert_eq!(describe_frames(&bytes), ("gossip".to_owned(), false));

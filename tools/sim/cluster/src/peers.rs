@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Env;
 use coronet_ring::anti_entropy::leaves::LeafSums;
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 use coronet_server::node::{ConnId, ConnKind, CoreId, CoreMessage, ShardRequest};
 
@@ -85,10 +85,10 @@ impl NodeTransport {
         key: &[u8],
     ) -> Option<Option<Vec<u8>>> {
         let partition = PartitionMap::new(partitions, 1).ok()?.partition_of(key);
-        let request = ReplicaRequest::Fetch;
+        let request = Call::Fetch;
         let target = ProbeTarget { keyspace, partition, key };
         match self.send_rpc(partitions, target, request)?.await.ok()? {
-            ReplicaResponse::Copy(copy) => Some(copy),
+            Reply::Copy(copy) => Some(copy),
             _ => None,
         }
     }
@@ -100,10 +100,10 @@ impl NodeTransport {
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> Option<Box<LeafSums>> {
-        let request = ReplicaRequest::SumLeaves { known_total: None };
+        let request = Call::SumLeaves { known_total: None };
         let target = ProbeTarget { keyspace, partition, key: b"" };
         match self.send_rpc(partitions, target, request)?.await.ok()? {
-            ReplicaResponse::LeafSums(sums) => sums,
+            Reply::LeafSums(sums) => sums,
             _ => None,
         }
     }
@@ -113,8 +113,8 @@ impl NodeTransport {
         self: &Rc<Self>,
         partitions: u32,
         target: ProbeTarget<'_>,
-        request: ReplicaRequest,
-    ) -> Option<tokio::sync::oneshot::Receiver<ReplicaResponse>> {
+        request: Call,
+    ) -> Option<tokio::sync::oneshot::Receiver<Reply>> {
         let core = PartitionMap::new(partitions, self.data_cores()).ok()?.core_of(target.partition);
         let node = self.node_core(core)?;
         let rpc_id = FIRST_PROBE_ID + self.issue_conn_id().0;

@@ -3,8 +3,7 @@
 use coronet_net::peer::record::RecordAction;
 use coronet_net::peer::{Batch, Frame, FrameKind, PeerMessage};
 use coronet_net::{Op, ParseOutcome, RequestFrame};
-use coronet_ring::coordinate::message::{ReplicaRequest, ReplicaResponse};
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_server::node::CoreMessage;
 use serde::Deserialize;
 
@@ -139,10 +138,8 @@ impl ServiceTimes {
             return prices.sum();
         };
         match &request.request {
-            ReplicaRequest::Apply { write, .. } => {
-                self.price_write(write.value.as_ref().map_or(0, Vec::len))
-            }
-            ReplicaRequest::Merge { object, .. } => self.price_write(object.len()),
+            Call::Apply { write, .. } => self.price_write(write.value.as_ref().map_or(0, Vec::len)),
+            Call::Merge { object, .. } => self.price_write(object.len()),
             _ => self.read,
         }
     }
@@ -153,13 +150,12 @@ impl PeerTraffic {
         let bytes = encoded.len() as u64;
         match PeerMessage::decode(encoded) {
             Ok(PeerMessage::Request { timeout_us: 0, .. }) => self.hints += bytes,
-            Ok(PeerMessage::Request { request, .. }) if is_comparison(CallKind::of(&request)) => {
+            Ok(PeerMessage::Request { request, .. }) if is_comparison(request.kind()) => {
                 self.comparisons += bytes;
             }
-            Ok(PeerMessage::Response {
-                response: ReplicaResponse::LeafSums(_) | ReplicaResponse::LeafKeys(_),
-                ..
-            }) => self.comparisons += bytes,
+            Ok(PeerMessage::Response { response: Reply::LeafSums(_) | Reply::Page(_), .. }) => {
+                self.comparisons += bytes
+            }
             Ok(PeerMessage::Request { .. } | PeerMessage::Response { .. }) | Err(_) => {}
             Ok(_) => self.gossip += bytes,
         }
@@ -204,7 +200,7 @@ mod tests {
             keyspace: 0,
             partition: PartitionId(0),
             key: Vec::new(),
-            request: Call::Sums(SumsRequest::Compare { known_total: None }).encode(),
+            request: Call::Sums(SumsRequest::Compare { known_total: None }),
         };
         message.write(&mut bytes);
         let mut traffic = PeerTraffic::default();

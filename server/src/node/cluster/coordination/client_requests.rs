@@ -14,7 +14,7 @@ use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::coordinate::quorum::{CoordinationError, ReplicaSet};
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{CallKind, Reply};
 use coronet_ring::upgrade::ClusterVersion;
 
 use super::Coordination;
@@ -45,7 +45,7 @@ impl Operation {
                 own_copy.iter().flatten().map(Vec::len).sum::<usize>()
             }
             Operation::Put(put) => put.write.value.as_ref().map_or(0, Vec::len),
-            Operation::PutApplied { applied, .. } => applied.count_object_bytes(),
+            Operation::PutApplied { applied, .. } => applied.object.len(),
             Operation::List(_) => 0,
             Operation::Watch(watch) => watch.prefix.len(),
         }
@@ -160,18 +160,17 @@ impl<E: NodeEnv> Coordination<E> {
         effects.retain(|effect| {
             let Effect::Send { to: node, ref request } = *effect else { return true };
             let Some(rpc_id) = slot.find_rpc_id(node) else { return true };
-            let purpose = RpcPurpose::Request { id, partition, kind: CallKind::of(request) };
+            let purpose = RpcPurpose::Request { id, partition, kind: request.kind() };
             self.requests.add_rpc_as(rpc_id, PendingRpc { node, purpose, sent_at: slot.sent_at() });
             false
         });
         self.run_effects(id, effects);
-        let kind = slot.call_kind();
         if let Some((from, response)) = slot.remove_report() {
-            self.handle_input(id, Input::Response { from, partition, kind, response });
+            self.handle_input(id, Input::Response { from, partition, response });
         }
         for (from, rpc_id, response) in slot.list_responses() {
             self.requests.remove_rpc(rpc_id);
-            self.handle_input(id, Input::Response { from, partition, kind, response });
+            self.handle_input(id, Input::Response { from, partition, response });
         }
     }
 
@@ -264,7 +263,10 @@ impl<E: NodeEnv> Coordination<E> {
             }
             Operation::PutApplied { options, applied, rpc_id } => {
                 commit_rpc = Some(rpc_id);
-                let applied = IssuerResponse { from: self.me, body: applied };
+                let applied = IssuerResponse {
+                    from: self.me,
+                    body: Reply::Applied { write: applied, is_stored: false },
+                };
                 let put =
                     PutCoordinator::start_applied(options, applied, &replicas, now, &mut effects);
                 Coordinator::Put(put)

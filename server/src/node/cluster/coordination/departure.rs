@@ -9,14 +9,15 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 
 use crate::node::cluster::peers::{LaneId, Lanes};
 
 /// No request has this id.
 pub(super) const RPC_ID: u64 = 0;
-const NOTICE: ReplicaResponse = ReplicaResponse::Refused(ReplicaError::ShuttingDown);
-const CONFIRMATION: ReplicaResponse = ReplicaResponse::Stored;
+const NOTICE: Reply = Reply::Refused(ReplicaError::ShuttingDown);
+const CONFIRMATION: Reply = Reply::Stored;
 /// Nodes that are stuck or of an earlier release do not confirm.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
@@ -42,12 +43,7 @@ impl Departures {
         if now < self.deadline { self.awaited.len() } else { 0 }
     }
 
-    pub fn on_message(
-        &mut self,
-        link: (LaneId, NodeId),
-        body: &ReplicaResponse,
-        lanes: &mut Lanes,
-    ) {
+    pub fn on_message(&mut self, link: (LaneId, NodeId), body: &Reply, lanes: &mut Lanes) {
         if *body == CONFIRMATION {
             self.awaited.retain(|awaited| *awaited != link);
         } else if *body == NOTICE && !self.owed.contains(&link) {
@@ -70,6 +66,6 @@ impl Departures {
     }
 }
 
-fn send(lanes: &mut Lanes, (lane, to): (LaneId, NodeId), response: ReplicaResponse) {
+fn send(lanes: &mut Lanes, (lane, to): (LaneId, NodeId), response: Reply) {
     lanes[lane].links_mut().send(to, &PeerMessage::Response { rpc_id: RPC_ID, response });
 }

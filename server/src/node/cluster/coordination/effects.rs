@@ -7,7 +7,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::Replication;
 use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::rpc::{CallKind, Reply};
@@ -134,7 +134,7 @@ impl<E: NodeEnv> Coordination<E> {
         let has_notices = self.replica_sets.cluster_version() >= ClusterVersion::THIRD;
         if has_notices && self.turns.is_advancing(now) {
             for Forwarder { lane, node, rpc_id } in self.forwarders.take_due_notices(now) {
-                let notice = PeerMessage::Response { rpc_id, response: Reply::Waiting.encode() };
+                let notice = PeerMessage::Response { rpc_id, response: Reply::Waiting };
                 self.lanes[lane].links_mut().send(node, &notice);
             }
         }
@@ -176,7 +176,7 @@ impl<E: NodeEnv> Coordination<E> {
                         continue;
                     };
                     let Some(info) = self.requests.get(id) else { continue };
-                    let kind = CallKind::of(&request);
+                    let kind = request.kind();
                     // The inquiries of two nodes must not wait for each other's window.
                     if kind == CallKind::Forward {
                         self.round_window.end_round(id);
@@ -191,8 +191,8 @@ impl<E: NodeEnv> Coordination<E> {
                     };
                     let purpose = RpcPurpose::Request { id, partition, kind };
                     if let Err(error) = self.send_request(to, request, purpose) {
-                        let response = ReplicaResponse::Refused(error);
-                        let input = Input::Response { from: to, partition, kind, response };
+                        let response = Reply::Refused(error);
+                        let input = Input::Response { from: to, partition, response };
                         queue.extend(self.step_coordinator(id, input));
                     }
                 }
@@ -239,10 +239,10 @@ impl<E: NodeEnv> Coordination<E> {
         self.turns.remove_inquiry(id);
         if let Some(Forwarder { lane, node, rpc_id }) = self.forwarders.take(id) {
             let links = self.lanes[lane].links_mut();
-            let response = match Reply::encode_outcome(outcome) {
-                refusal @ ReplicaResponse::Refused(_) => refusal,
+            let response = match to_leader_reply(outcome) {
+                refusal @ Reply::Refused(_) => refusal,
                 verdict => match limit_response(verdict, || links.undelivered_bytes(node)) {
-                    ReplicaResponse::Refused(_) => Reply::InDoubt.encode(),
+                    Reply::Refused(_) => Reply::InDoubt,
                     verdict => verdict,
                 },
             };
@@ -291,7 +291,22 @@ impl<E: NodeEnv> Coordination<E> {
 }
 
 /// A promise carries the stored value. The only replica tells its size with the results.
-fn measure_stored_value(response: &ReplicaResponse) -> Option<usize> {
-    let told = || Reply::find_stored_bytes(response).map(|bytes| bytes as usize);
-    transit::find_copy(response).map(Vec::len).or_else(told)
+fn measure_stored_value(response: &Reply) -> Option<usize> {
+    match response {
+        Reply::Results { stored_bytes, .. } => Some(*stored_bytes as usize),
+        _ => response.measure_copy(),
+    }
+}
+
+/// The reply to a forwarded operation. The leader's outcome has the bytes of the verdict.
+fn to_leader_reply(outcome: RequestOutcome) -> Reply {
+    match outcome {
+        RequestOutcome::Written { context: verdict, acks, .. }
+        | RequestOutcome::Read { object: Some(verdict), acks } => Reply::Verdict { verdict, acks },
+        RequestOutcome::Failed(CoordinationError::Refused(error)) => error.into(),
+        RequestOutcome::Failed(CoordinationError::Unavailable { .. }) => {
+            ReplicaError::NotReplica.into()
+        }
+        _ => Reply::InDoubt,
+    }
 }

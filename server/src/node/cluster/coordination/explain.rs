@@ -5,8 +5,7 @@ use std::time::Duration;
 use coronet_net::report::Step;
 use coronet_ring::NodeId;
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::ReplicaRequest;
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::Call;
 
 use super::requests::{Input, RequestInfo};
 use crate::node::explain::{
@@ -47,9 +46,11 @@ impl ExplainedTurn {
             Operation::Get { own_copy: Some(copy), .. } => {
                 self.add_step("local", me, describe_object(copy.as_deref()))
             }
-            Operation::PutApplied { applied, .. } => {
-                self.add_step("local", me, describe_response(CallKind::Apply, applied))
-            }
+            Operation::PutApplied { applied, .. } => self.add_step(
+                "local",
+                me,
+                format!("applied: {}", describe_object(Some(&applied.object))),
+            ),
             _ => {}
         }
         self
@@ -57,8 +58,8 @@ impl ExplainedTurn {
 
     pub(super) fn with_input(mut self, input: &Input) -> Self {
         match input {
-            Input::Response { from, kind, response, .. } => {
-                self.add_step("response", *from, describe_response(*kind, response))
+            Input::Response { from, response, .. } => {
+                self.add_step("response", *from, describe_response(response))
             }
             Input::NodeFailed(node) => {
                 self.add_step("failure", *node, "will not respond".to_owned())
@@ -72,7 +73,9 @@ impl ExplainedTurn {
     pub(super) fn send_steps(mut self, env: &impl NodeEnv, effects: &[Effect]) {
         for effect in effects {
             match effect {
-                Effect::Send { to, request: ReplicaRequest::Read { .. } } if self.is_tick => {
+                Effect::Send { to, request: Call::Read { .. } | Call::MonotonicRead { .. } }
+                    if self.is_tick =>
+                {
                     self.add_step("hedge", *to, "read, because another replica is slow".to_owned());
                 }
                 Effect::Send { to, request } => {

@@ -41,7 +41,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{PeerHandshake, PeerMessage};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{Cycle, NodeId, PartitionMap};
 
 use crate::node::cluster::config::ClusterConfig;
@@ -89,7 +89,7 @@ pub(super) enum CoordinationEvent {
     Response {
         from: NodeId,
         purpose: RpcPurpose,
-        response: ReplicaResponse,
+        response: Reply,
     },
     ResponseLost(RpcPurpose),
 }

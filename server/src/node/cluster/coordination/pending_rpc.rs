@@ -24,6 +24,7 @@ pub struct SessionRpc {
     /// Empty if the request concerns the partition.
     pub key: Vec<u8>,
     pub cycle: Cycle,
+    pub kind: CallKind,
 }
 
 /// The kind of an inventory, with the number that its planner has chosen.
@@ -37,7 +38,6 @@ pub enum RpcPurpose {
     Request {
         id: u64,
         partition: PartitionId,
-        /// Tells what the response means.
         kind: CallKind,
     },
     /// Read repair: the response is ignored.
@@ -67,6 +67,20 @@ pub enum RpcPurpose {
         bytes: Option<u64>,
         deadline: Option<Nanos>,
     },
+}
+
+impl RpcPurpose {
+    /// `Some` for each call that can have a [disguised reply](coronet_net::peer::identify_reply).
+    pub(super) fn find_call_kind(&self) -> Option<CallKind> {
+        match self {
+            RpcPurpose::Request { kind, .. } | RpcPurpose::AntiEntropy(SessionRpc { kind, .. }) => {
+                Some(*kind)
+            }
+            RpcPurpose::Inventory(InventoryRpc::Totals(_)) => Some(CallKind::ListTotals),
+            RpcPurpose::Inventory(InventoryRpc::Garbage(_)) => Some(CallKind::ListGarbagePlaces),
+            _ => None,
+        }
+    }
 }
 
 pub(super) struct PendingRpc {

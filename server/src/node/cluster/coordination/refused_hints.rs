@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::ReplicaRequest;
+use coronet_ring::rpc::Call;
 
 use super::rpc::OutgoingRequest;
 use crate::node::PartitionHint;
@@ -46,7 +46,7 @@ impl RefusedHints {
     pub(super) fn push_partition(&mut self, hint: &OutgoingRequest, me: NodeId) {
         self.replaced += usize::from(!hint.key.is_empty());
         let target = match hint.request {
-            ReplicaRequest::Merge { hint_for: Some(target), .. } => target,
+            Call::Merge { hint_for: Some(target), .. } => target,
             _ => me,
         };
         self.partitions.insert(PartitionHint {
@@ -80,7 +80,7 @@ mod tests {
             partition: PartitionId(0),
             key: b"k".to_vec(),
             deadline: None,
-            request: ReplicaRequest::Merge {
+            request: Call::Merge {
                 object: vec![0; bytes],
                 durability: Durability::Durable,
                 hint_for: Some(NodeId(2)),

@@ -7,14 +7,14 @@ use coronet_ring::consensus::{Fate, Proposer, World};
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::coordinate::{Effect, Micros};
 use coronet_ring::feed::coordinator::FeedCoordinator;
 use coronet_ring::feed::log::LogId;
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
 use smallvec::SmallVec;
 
@@ -24,7 +24,6 @@ use crate::node::cluster::peers::{LaneId, MAX_QUEUED_BYTES};
 use crate::node::counters::CoordinationCounters;
 use crate::node::map::{Map, new_map};
 use crate::node::message::ReplyTo;
-use crate::node::transit::find_copy;
 use crate::node::{ControlId, to_micros};
 
 const READ_REPAIRS_PER_SECOND: u32 = 2_000;
@@ -111,7 +110,7 @@ pub(super) struct Coordinators {
 }
 
 pub(super) enum Input {
-    Response { from: NodeId, partition: PartitionId, kind: CallKind, response: ReplicaResponse },
+    Response { from: NodeId, partition: PartitionId, response: Reply },
     NodeFailed(NodeId),
     Tick,
 }
@@ -224,11 +223,11 @@ impl Coordinators {
     }
 
     /// The partition of an RPC: that of the key or feed log, or the one that a listing has reached.
-    pub(super) fn find_partition(&self, id: u64, rpc: &ReplicaRequest) -> Option<PartitionId> {
+    pub(super) fn find_partition(&self, id: u64, rpc: &Call) -> Option<PartitionId> {
         let request = self.running.get(&id)?;
         Some(match (&request.coordinator, rpc) {
             (Coordinator::List(list), _) => list.partition(),
-            (_, ReplicaRequest::ReadFeed(read)) => read.log,
+            (_, Call::ReadFeed(read)) => read.log,
             _ => request.info.partition,
         })
     }
@@ -419,7 +418,7 @@ impl Coordinators {
                     let error = CoordinationError::Refused(ReplicaError::Busy);
                     return vec![Effect::Reply(RequestOutcome::Failed(error)), Effect::Done];
                 };
-                if find_copy(response).is_some() {
+                if response.measure_copy().is_some() {
                     let mut effects = Vec::new();
                     put.abandon_write(&mut effects);
                     return effects;

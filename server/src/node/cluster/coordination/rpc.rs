@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
-use coronet_net::peer::{ENVELOPES_SINCE, PeerMessage};
+use coronet_net::peer::{PeerMessage, identify_reply};
 use coronet_probe::Promotion;
-use coronet_ring::coordinate::message::{
-    Durability, ReplicaError, ReplicaRequest, ReplicaResponse,
-};
-use coronet_ring::rpc::{Call, CallKind, Envelope, Reply};
+use coronet_ring::coordinate::message::{Durability, ReplicaError};
+use coronet_ring::rpc::{Call, CallKind, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::admission::to_shard_request;
@@ -34,7 +32,7 @@ pub struct OutgoingRequest {
     pub deadline: Option<Nanos>,
     /// The cycle in which the operation began.
     pub cycle: Cycle,
-    pub request: ReplicaRequest,
+    pub request: Call,
 }
 
 impl OutgoingRequest {
@@ -58,13 +56,14 @@ impl OutgoingRequest {
             key: Vec::new(),
             cycle: Cycle(u64::MAX), // without an object it is never outdated
             deadline: None,
-            request: Call::HintPartition { target: hint.target }.encode(),
+            request: Call::HintPartition { target: hint.target },
         }
     }
 
     /// Bytes of the key and the object.
     pub(super) fn size(&self) -> usize {
-        self.key.len() + self.request.count_object_bytes()
+        let object = if let Call::Merge { object, .. } = &self.request { object.len() } else { 0 };
+        self.key.len() + object
     }
 
     fn into_shard_request(self, rpc_id: u64, topology: u64) -> ShardRequest {
@@ -81,20 +80,20 @@ impl OutgoingRequest {
     }
 }
 
-pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> ReplicaRequest {
-    ReplicaRequest::Merge { object, durability: Durability::Durable, hint_for }
+pub fn build_merge_request(object: Vec<u8>, hint_for: Option<NodeId>) -> Call {
+    Call::Merge { object, durability: Durability::Durable, hint_for }
 }
 
 /// Feed reads and lookaheads scan and a leader queues, so their latency says nothing of a GET.
-fn can_predict_reads(kind: CallKind, response: &ReplicaResponse) -> bool {
+fn can_predict_reads(kind: CallKind, response: &Reply) -> bool {
     match kind {
         CallKind::Prepare
         | CallKind::Store
         | CallKind::Forward
         | CallKind::Decide
         | CallKind::Delegate => false,
-        CallKind::ReadFeed => matches!(response, ReplicaResponse::Refused(_)),
-        CallKind::List => !Reply::has_lookahead(response),
+        CallKind::ReadFeed => matches!(response, Reply::Refused(_)),
+        CallKind::List => !matches!(response, Reply::Keys(chunk) if !chunk.ahead.is_empty()),
         _ => true,
     }
 }
@@ -125,12 +124,6 @@ impl<E: NodeEnv> Coordination<E> {
             // has gossiped. Transfers rely on that.
             _ => LaneId::FIRST,
         };
-        // The other node would close the link.
-        if Envelope::find_in_request(&request.request).is_some()
-            && self.is_older(lane, to, ENVELOPES_SINCE)
-        {
-            return Err(ReplicaError::Invalid);
-        }
         let rpc_id = self.requests.add_rpc(PendingRpc { node: to, purpose, sent_at: now });
         if to == self.me {
             self.send_to_shard(request.into_shard_request(rpc_id, topology));
@@ -154,11 +147,6 @@ impl<E: NodeEnv> Coordination<E> {
             self.requests.remove_rpc(rpc_id);
         }
         sent
-    }
-
-    /// Whether the link to the node has a peer protocol version below this one.
-    fn is_older(&self, lane: LaneId, node: NodeId, version: u8) -> bool {
-        self.lanes[lane].links().outbound_version(node).is_some_and(|it| it < version)
     }
 
     /// Handles the records and answers of the fast path; all other messages become link events.
@@ -219,7 +207,7 @@ impl<E: NodeEnv> Coordination<E> {
             let answer = answer.resolve(&batch.arena);
             let arrival = Arrival { from: self.me, rpc_id, answer: Some(answer), now };
             if self.fast_requests.take_answer(arrival, &mut self.outbox).is_none() {
-                self.on_response(self.me, rpc_id, answer.to_response());
+                self.on_response(self.me, rpc_id, answer.to_reply());
             }
         }
         self.inbound_records.send_answers(&batch.arena, &mut self.lanes);
@@ -244,16 +232,13 @@ impl<E: NodeEnv> Coordination<E> {
             // The coordinator no longer waits for a response.
             return self.lanes[lane].finish_request(from, bytes);
         }
-        let kind = CallKind::of(&request.request);
+        let kind = request.request.kind();
         let sender = Forwarder { lane, node: from, rpc_id };
         if let Err(error) = self.admission.check_request(&request, kind, &self.replica_sets) {
             return self.refuse_inbound_request(sender, bytes, error);
         }
-        if kind == CallKind::Forward {
-            let leaf = request.subpartition();
-            let Some(Call::Forward(operation)) = Call::decode(request.request) else {
-                return self.refuse_inbound_request(sender, bytes, ReplicaError::Invalid);
-            };
+        let leaf = request.subpartition();
+        if let Call::Forward(operation) = request.request {
             // Two nodes whose room is taken by each other's operations could finish none.
             self.lanes[lane].finish_request(from, bytes);
             let request = ConsensusRequest {
@@ -262,7 +247,7 @@ impl<E: NodeEnv> Coordination<E> {
                 leaf,
                 key: request.key,
                 deadline: to_micros(deadline.unwrap_or(now)),
-                operation: *operation,
+                operation: Arc::unwrap_or_clone(operation),
             };
             return self.start_proposer(request, Some(sender));
         }
@@ -278,7 +263,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     fn refuse_inbound_request(&mut self, sender: Forwarder, bytes: u64, error: ReplicaError) {
         let Forwarder { lane, node, rpc_id } = sender;
-        let response = Reply::Refused(error).encode();
+        let response = Reply::Refused(error);
         self.lanes[lane].links_mut().send(node, &PeerMessage::Response { rpc_id, response });
         self.lanes[lane].finish_request(node, bytes);
     }
@@ -323,11 +308,16 @@ impl<E: NodeEnv> Coordination<E> {
     }
 
     /// A response from another node, or from a data core of this one (`from` is this node).
-    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, response: ReplicaResponse) {
-        let is_last = !matches!(response, ReplicaResponse::Applied { stored: false, .. })
-            && !Reply::is_waiting(&response);
-        let is_report = Reply::is_report(&response);
+    pub fn on_response(&mut self, from: NodeId, rpc_id: u64, mut response: Reply) {
+        let is_report = matches!(response, Reply::Report(_));
+        let is_last = !is_report
+            && !matches!(response, Reply::Applied { is_stored: false, .. } | Reply::Waiting);
         let Some(rpc) = self.match_response(from, rpc_id, is_report, is_last) else { return };
+        if from != self.me
+            && let Some(kind) = rpc.purpose.find_call_kind()
+        {
+            response = identify_reply(kind, response);
+        }
         match rpc.purpose {
             RpcPurpose::Inbound { lane, rpc_id, bytes, .. } => {
                 self.lanes[lane]
@@ -347,10 +337,10 @@ impl<E: NodeEnv> Coordination<E> {
                 if from != self.me && can_predict_reads(kind, &response) {
                     self.latencies.record_response(from, rpc.sent_at, self.env.now());
                 }
-                self.handle_input(id, Input::Response { from, partition, kind, response });
+                self.handle_input(id, Input::Response { from, partition, response });
             }
             RpcPurpose::HintDelivery(delivery) => {
-                let is_stored = response == ReplicaResponse::Stored;
+                let is_stored = response == Reply::Stored;
                 self.env.send(delivery.core, CoreMessage::HintResponse { delivery, is_stored });
             }
             purpose @ (RpcPurpose::Relay(_)
@@ -362,11 +352,11 @@ impl<E: NodeEnv> Coordination<E> {
                 self.events.push_back(CoordinationEvent::Response { from, purpose, response });
             }
             RpcPurpose::StoreHint(hint) => match response {
-                ReplicaResponse::Refused(ReplicaError::Busy | ReplicaError::DiskFull) => {
+                Reply::Refused(ReplicaError::Busy | ReplicaError::DiskFull) => {
                     self.refused_hints.push(*hint, self.me);
                 }
                 // The object may be a ghost now, but the target still lacks the write.
-                ReplicaResponse::Refused(ReplicaError::Outdated) => {
+                Reply::Refused(ReplicaError::Outdated) => {
                     self.refused_hints.push_partition(&hint, self.me);
                 }
                 _ => {}

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::Reply;
 
 use crate::node::expected_size::ExpectedSize;
-use crate::node::transit::{MIN_COUNTED_BYTES, find_copy};
+use crate::node::transit::MIN_COUNTED_BYTES;
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
@@ -24,13 +25,10 @@ const RESPONSE_OVERHEAD_BYTES: usize = 64;
 /// Refuses a large copy while 128 MiB are on their way to its node: the running reads have found
 /// far larger values than expected.
 #[inline]
-pub fn limit_response(
-    response: ReplicaResponse,
-    undelivered_bytes: impl FnOnce() -> Option<u64>,
-) -> ReplicaResponse {
-    let is_large = find_copy(&response).is_some_and(|copy| copy.len() >= MIN_COUNTED_BYTES);
+pub fn limit_response(response: Reply, undelivered_bytes: impl FnOnce() -> Option<u64>) -> Reply {
+    let is_large = response.measure_copy().is_some_and(|bytes| bytes >= MIN_COUNTED_BYTES);
     if is_large && undelivered_bytes().is_some_and(|bytes| bytes >= 4 * MAX_RESPONSE_BYTES as u64) {
-        return ReplicaResponse::Refused(ReplicaError::Busy);
+        return Reply::Refused(ReplicaError::Busy);
     }
     response
 }
@@ -213,9 +211,9 @@ mod tests {
 
     #[test]
     fn full_link_refuses_only_large_copies() {
-        let copy = |bytes| ReplicaResponse::Copy(Some(vec![0; bytes]));
+        let copy = |bytes| Reply::Copy(Some(vec![0; bytes]));
         let full = || Some(128 << 20);
-        assert_eq!(limit_response(copy(4096), full), ReplicaResponse::Refused(ReplicaError::Busy));
+        assert_eq!(limit_response(copy(4096), full), Reply::Refused(ReplicaError::Busy));
         assert_eq!(limit_response(copy(4096), || Some(127 << 20)), copy(4096));
         assert_eq!(limit_response(copy(100), full), copy(100));
     }

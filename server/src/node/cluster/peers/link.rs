@@ -278,7 +278,7 @@ impl PeerLink {
 #[cfg(test)]
 mod tests {
     use coronet_ring::PartitionId;
-    use coronet_ring::coordinate::message::ReplicaRequest;
+    use coronet_ring::rpc::Call;
 
     use super::*;
 
@@ -320,7 +320,7 @@ mod tests {
                 keyspace: 0,
                 partition: PartitionId(0),
                 key: b"k".to_vec(),
-                request: ReplicaRequest::Read { max_inline_bytes: 9 },
+                request: Call::Read { max_inline_bytes: 9 },
             };
             let mut encoded = Vec::new();
             message.write(&mut encoded);

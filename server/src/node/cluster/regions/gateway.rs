@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use coronet_net::ErrorCode;
 use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaRequest, ReplicaResponse};
-use coronet_ring::rpc::CallKind;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, NodeId};
 
 use crate::node::cluster::coordination::{
@@ -46,11 +46,11 @@ impl Gateway {
             }),
         };
         if let Err(error) = sent {
-            self.finish_call(coordination.env(), id, ReplicaResponse::Refused(error));
+            self.finish_call(coordination.env(), id, Reply::Refused(error));
         }
     }
 
-    pub fn finish_call(&mut self, env: &impl NodeEnv, id: u64, response: ReplicaResponse) {
+    pub fn finish_call(&mut self, env: &impl NodeEnv, id: u64, response: Reply) {
         if let Some(call) = self.calls.remove(&id) {
             let message = PeerMessage::Response { rpc_id: 0, response };
             call.reply_to.send_ok(env, |body| message.write(body));
@@ -89,7 +89,7 @@ fn decode_request<E: NodeEnv>(
     let known = coordination.replica_sets().topology().ok_or(ReplicaError::NotReplica)?;
     if !is_permitted(&request)
         || known.regions().partners.is_empty()
-        || !coordination.admission().is_valid_target(partition, &key, CallKind::of(&request))
+        || !coordination.admission().is_valid_target(partition, &key, request.kind())
     {
         return Err(ReplicaError::Invalid);
     }
@@ -104,12 +104,9 @@ fn decode_request<E: NodeEnv>(
     Ok(OutgoingRequest { keyspace: KeyspaceId(keyspace), partition, key, deadline, cycle, request })
 }
 
-fn is_permitted(request: &ReplicaRequest) -> bool {
+fn is_permitted(request: &Call) -> bool {
     matches!(
         request,
-        ReplicaRequest::Relay(_)
-            | ReplicaRequest::Read { .. }
-            | ReplicaRequest::SumLeaves { .. }
-            | ReplicaRequest::ListLeaves { .. }
+        Call::Relay(_) | Call::Read { .. } | Call::SumLeaves { .. } | Call::ListLeaves { .. }
     )
 }

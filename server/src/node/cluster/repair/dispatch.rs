@@ -4,7 +4,7 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 
 use super::copies::{Copies, CopyBatch};
@@ -117,7 +117,7 @@ impl<E: NodeEnv> Repair<E> {
         &mut self,
         rpc: &SessionRpc,
         from: NodeId,
-        response: ReplicaResponse,
+        response: Reply,
         coordination: &mut Coordination<E>,
     ) {
         if self.runner.is_bulk_pull(rpc.session) && from != coordination.me() {

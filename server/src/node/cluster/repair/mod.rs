@@ -39,8 +39,7 @@ use coronet_net::ErrorCode;
 use coronet_net::codec::StatsReply;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::collection::cycles::Progress;
-use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CoreId, Horizon, KeyspaceId, NodeId, PartitionMap};
 
 use crate::node::cluster::config::ClusterConfig;
@@ -279,7 +278,7 @@ impl<E: NodeEnv> Repair<E> {
                 key: Vec::new(),
                 deadline: Some(self.env.now().after(BACKGROUND_RPC_TIMEOUT)),
                 cycle: self.collection.cycle(),
-                request: Call::Inventory(request).encode(),
+                request: Call::Inventory(request),
             };
             if context.coordination.send_request(to, request, RpcPurpose::Inventory(rpc)).is_err() {
                 self.on_inventory(rpc, None, context.membership.members());
@@ -291,23 +290,17 @@ impl<E: NodeEnv> Repair<E> {
     pub(super) fn on_inventory(
         &mut self,
         rpc: InventoryRpc,
-        response: Option<ReplicaResponse>,
+        response: Option<Reply>,
         members: &Members,
     ) {
         let now = self.env.now();
-        let decode = |kind| Reply::decode(kind, response?);
         match rpc {
-            InventoryRpc::Totals(id) => self.rounds.walks_mut().on_inventory(
-                id,
-                decode(CallKind::ListTotals),
-                to_micros(now),
-                members,
-            ),
-            InventoryRpc::Garbage(id) => self.collection.sources_mut().on_inventory(
-                id,
-                decode(CallKind::ListGarbagePlaces),
-                now,
-            ),
+            InventoryRpc::Totals(id) => {
+                self.rounds.walks_mut().on_inventory(id, response, to_micros(now), members)
+            }
+            InventoryRpc::Garbage(id) => {
+                self.collection.sources_mut().on_inventory(id, response, now)
+            }
         }
     }
 

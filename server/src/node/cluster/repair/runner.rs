@@ -7,7 +7,8 @@ use coronet_ring::anti_entropy::session::{
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::{KeyObject, ReplicaRequest, ReplicaResponse};
+use coronet_ring::coordinate::message::KeyObject;
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
 
 use super::session::{PlannedSession, SessionPurpose, SessionResult};
@@ -239,13 +240,12 @@ impl<E: NodeEnv> Runner<E> {
         &self,
         id: u64,
         key: Vec<u8>,
-        request: ReplicaRequest,
+        request: Call,
         own_cycle: Cycle,
     ) -> Option<OutgoingRequest> {
         let running = self.sessions.get(&id)?;
         // A merge carries copies as old as the requests that have read them.
-        let has_copy =
-            matches!(request, ReplicaRequest::Merge { .. } | ReplicaRequest::TakeOver { .. });
+        let has_copy = matches!(request, Call::Merge { .. } | Call::TakeOver { .. });
         let cycle = match running.pull() {
             Some(Pull::Return { cycle, .. }) => cycle,
             _ if has_copy => running.read_in,
@@ -277,12 +277,16 @@ impl<E: NodeEnv> Runner<E> {
         let Some(request) = request else { return Vec::new() };
         let key = request.key.clone();
         let cycle = request.cycle;
-        let purpose = RpcPurpose::AntiEntropy(SessionRpc { session: id, key: key.clone(), cycle });
+        let purpose = RpcPurpose::AntiEntropy(SessionRpc {
+            session: id,
+            key: key.clone(),
+            cycle,
+            kind: request.request.kind(),
+        });
         let Err(error) = coordination.send_request(to, request, purpose) else {
             return Vec::new();
         };
-        let response =
-            SessionResponse { from: to, key: &key, body: ReplicaResponse::Refused(error) };
+        let response = SessionResponse { from: to, key: &key, body: Reply::Refused(error) };
         self.step_session(id, |session, now, throttle, effects| {
             session.on_response(response, now, throttle, effects);
         })
@@ -298,7 +302,7 @@ impl<E: NodeEnv> Runner<E> {
     ) -> Option<OutgoingRequest> {
         let control = self.layout.choose_control_core(outgoing.partition, self.env.core());
         match &mut outgoing.request {
-            ReplicaRequest::ListLeaves { after: Some(_), known: Some(_), is_transfer, .. }
+            Call::ListLeaves { after: Some(_), known: Some(_), is_transfer, .. }
                 if control != ControlId::PRIMARY =>
             {
                 *is_transfer = false
@@ -348,7 +352,7 @@ impl<E: NodeEnv> Runner<E> {
         &mut self,
         rpc: &SessionRpc,
         from: NodeId,
-        response: ReplicaResponse,
+        response: Reply,
     ) -> SessionTurn {
         let id = rpc.session;
         let key = rpc.key.as_slice();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::anti_entropy::session::Pull;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, PartitionId, PartitionMap, Subpartition};
 
@@ -70,7 +70,7 @@ impl Transfer {
     }
 
     /// Counts the objects in another node's response to a transfer or a rebuild.
-    pub(super) fn record_fetched(&mut self, response: &ReplicaResponse) {
+    pub(super) fn record_fetched(&mut self, response: &Reply) {
         self.fetched_bytes += response.count_fetched_bytes() as u64;
     }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::gossip::member::Member;
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
 
 use crate::node::NodeEnv;
@@ -146,7 +146,7 @@ impl<E: NodeEnv> Agreements<E> {
             partition: PartitionId(map.range_of(core).start),
             key: Vec::new(),
             deadline: Some(self.env.now().after(AGREEMENT_TIMEOUT)),
-            request: call.encode(),
+            request: call,
         };
         // After a failure the next check follows in 100 ms.
         let _ = coordination.send_request(
@@ -161,16 +161,12 @@ impl<E: NodeEnv> Agreements<E> {
         from: NodeId,
         keyspace: KeyspaceId,
         core: CoreId,
-        response: &ReplicaResponse,
+        response: &Reply,
     ) {
-        let served = match Reply::decode(CallKind::DescribeKeyspace, response.clone()) {
+        let served = match response {
             // A replica checks for an incomplete partition only in a keyspace that it has.
-            Some(Reply::LeafSums(_) | Reply::Refused(ReplicaError::Incomplete)) => {
-                Awaited::Keyspace
-            }
-            Some(Reply::Counters(flags))
-                if flags.iter().any(|it| it.0 == LINEARIZABLE && it.1 > 0) =>
-            {
+            Reply::LeafSums(_) | Reply::Refused(ReplicaError::Incomplete) => Awaited::Keyspace,
+            Reply::Counters(flags) if flags.iter().any(|it| it.0 == LINEARIZABLE && it.1 > 0) => {
                 Awaited::Order
             }
             _ => return,

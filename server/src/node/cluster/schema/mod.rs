@@ -19,8 +19,8 @@ use std::rc::Rc;
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
+use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
@@ -177,7 +177,7 @@ impl<E: NodeEnv> Schema<E> {
         from: NodeId,
         keyspace: KeyspaceId,
         core: CoreId,
-        response: &ReplicaResponse,
+        response: &Reply,
     ) {
         self.agreements.on_keyspace_check(from, keyspace, core, response);
         self.drop_checks.record_response(keyspace, (from, core), response);

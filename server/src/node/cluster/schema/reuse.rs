@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::Member;
+use coronet_ring::rpc::Reply;
 use coronet_ring::{CoreId, KeyspaceId, NodeId, Topology};
 
 use crate::node::cluster::membership::Members;
@@ -78,12 +79,12 @@ impl DropChecks {
         &mut self,
         keyspace: KeyspaceId,
         from: (NodeId, CoreId),
-        response: &ReplicaResponse,
+        response: &Reply,
     ) {
         let Some(check) = self.running.get_mut(&keyspace) else { return };
         let count = check.confirmations.entry(from).or_default();
         *count = match response {
-            ReplicaResponse::Refused(ReplicaError::UnknownKeyspace) => count.saturating_add(1),
+            Reply::Refused(ReplicaError::UnknownKeyspace) => count.saturating_add(1),
             _ => 0,
         };
     }

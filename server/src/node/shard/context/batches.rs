@@ -51,7 +51,7 @@ impl<E: NodeEnv> Context<E> {
     #[inline(always)]
     pub fn send_answer(&self, rpc_id: u64, answer: Answer<'_>) {
         if FastId::decode(rpc_id).is_none() || answer.count_copy_bytes() >= MIN_COUNTED_BYTES {
-            return self.send_response(rpc_id, answer.to_response());
+            return self.send_reply(rpc_id, answer.to_reply());
         }
         let batch = &mut *self.open_batch(ControlId::of_rpc(rpc_id));
         batch.answers.push((rpc_id, BatchedAnswer::new(answer, &mut batch.arena)));

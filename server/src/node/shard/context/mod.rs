@@ -25,7 +25,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::OperatorCommand;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Interpreter;
-use coronet_ring::coordinate::message::{ReplicaError, ReplicaResponse};
+use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::ClusterVersion;
@@ -263,11 +263,7 @@ impl<E: NodeEnv> Context<E> {
         self.env.send(to, CoreMessage::Secondary(SecondaryMessage::RespNews(Box::new(news))));
     }
 
-    pub fn send_reply(&self, rpc_id: u64, reply: Reply) {
-        self.send_response(rpc_id, reply.encode());
-    }
-
-    fn send_response(&self, rpc_id: u64, response: ReplicaResponse) {
+    pub fn send_reply(&self, rpc_id: u64, response: Reply) {
         self.send_to_control(ControlMessage::Response { rpc_id, response });
     }
 

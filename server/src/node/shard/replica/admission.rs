@@ -29,13 +29,10 @@ impl<E: NodeEnv> Replica<E> {
     /// Executes a request whose sender relies on the response, unless the sender is fenced or this
     /// node is a fallback replica without room for the hint.
     pub fn admit_replica_request(self: &Rc<Self>, request: ShardRequest) {
-        let kind = CallKind::of(&request.request);
-        let (request, mut call) = match CallHeader::decode(request) {
-            (request, None) => {
-                return self.context.refuse_rpc(request.rpc_id, ReplicaError::Invalid);
-            }
-            (request, Some(Call::Step(step))) => return self.admit_step(&request, step),
-            (request, Some(call)) => (request, call),
+        let kind = request.request.kind();
+        let (request, mut call) = match CallHeader::split(request) {
+            (request, Call::Step(step)) => return self.admit_step(&request, step),
+            other => other,
         };
         // A relay requests a hint only from a replica that has stored the object.
         let is_hint_only = kind == CallKind::Import && call.find_hint_target().is_some();
@@ -76,10 +73,8 @@ impl<E: NodeEnv> Replica<E> {
 
     /// Stores the hint of a coordinator of this node.
     pub fn store_own_hint(self: &Rc<Self>, request: ShardRequest) {
-        match CallHeader::decode(request) {
-            (request, Some(call)) => self.admit_hint(request, call),
-            (request, None) => self.context.refuse_rpc(request.rpc_id, ReplicaError::Invalid),
-        }
+        let (request, call) = CallHeader::split(request);
+        self.admit_hint(request, call);
     }
 
     /// Stores a hint, or a partition hint in its place.

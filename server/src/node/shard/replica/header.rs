@@ -18,12 +18,11 @@ pub(super) struct CallHeader {
 }
 
 impl CallHeader {
-    /// Also returns the call, unless it is malformed.
-    pub(super) fn decode(request: ShardRequest) -> (Self, Option<Call>) {
+    pub(super) fn split(request: ShardRequest) -> (Self, Call) {
         let ShardRequest { rpc_id, keyspace, partition, key, deadline, topology, cycle, request } =
             request;
         let header = CallHeader { rpc_id, keyspace, partition, key, deadline, topology, cycle };
-        (header, Call::decode(request))
+        (header, request)
     }
 
     /// The leaf of the key, or the whole partition if the call has none.

@@ -68,7 +68,7 @@ impl<E: NodeEnv> Replica<E> {
                     deadline: Some(inbound.deadline),
                     topology: record.topology,
                     cycle: record.cycle,
-                    request: record.action.to_request(),
+                    request: record.action.to_call(),
                 });
             }
         }

@@ -14,7 +14,7 @@ use coronet_ring::collection::garbage::drop_ghosts;
 use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
 use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
-use coronet_ring::rpc::{OwnedPreface, Reply};
+use coronet_ring::rpc::{Preface, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
 
 use crate::node::counters::{Counters, count};
@@ -62,12 +62,12 @@ impl<E: NodeEnv> CopyWriter<'_, E> {
         key: &[u8],
         stored: Option<&[u8]>,
         write: &ClientWrite,
-        preface: &OwnedPreface,
+        preface: &Preface,
     ) -> Result<Vec<u8>, NotApplied> {
         let mut object = Vec::new();
         let entry = StoredEntry { key, stored };
         let issuer = KeyIssuer { dots: self.store.dots(), keyspace: &self.options.keyspace, entry };
-        let applied = issuer.apply_request(write, &preface.borrow(), &mut object)?;
+        let applied = issuer.apply_request(write, preface, &mut object)?;
         if self.store.incomplete().len() > 0 && self.can_pass_on_ghost(entry, &object) {
             return Err(ReplicaError::Incomplete.into());
         }

@@ -9,9 +9,8 @@ use coronet_ring::ObjectRef;
 use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::update::{AppliedChange, ChangeError};
-use coronet_ring::coordinate::message::ReplicaResponse;
-use coronet_ring::coordinate::preface::{Note, write_noted_reply};
 use coronet_ring::coordinate::put::PutOptions;
+use coronet_ring::rpc::{AppliedWrite, Note};
 
 use super::parsed_write::ParsedWrite;
 use crate::node::counters::count;
@@ -77,14 +76,8 @@ impl Scratch {
         options: &PutOptions,
         rpc_id: u64,
     ) -> Operation {
-        let applied = ReplicaResponse::Applied {
-            object,
-            delta,
-            context: self.context.clone(),
-            hlc: applied.hlc,
-            siblings: u16::try_from(applied.siblings).unwrap_or(u16::MAX),
-            stored: false,
-        };
+        let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
+        let applied = AppliedWrite::new(object, delta, &self.context, applied.hlc, siblings);
         Operation::PutApplied { options: options.clone(), applied, rpc_id }
     }
 
@@ -104,7 +97,9 @@ impl<E: NodeEnv> LocalWrite<'_, E> {
     ) -> Result<(), RequestError> {
         into.clear();
         let secret = self.store.context().config().context_secret;
-        write_noted_reply(note, applied, self.write.hash, secret, into)
+        note.iter().for_each(|note| note.write(into));
+        applied
+            .write_reply(self.write.hash, secret, into)
             .map_err(|error| RequestError::new(ErrorCode::InvalidArgument, error.to_string()))
     }
 

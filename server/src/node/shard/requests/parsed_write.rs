@@ -7,7 +7,6 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::update::{Attempt, Change, WriteKind};
 use coronet_ring::coordinate::message::ClientWrite;
-use coronet_ring::coordinate::preface::Preface;
 use coronet_ring::coordinate::put::{PutOptions, PutRequest};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Expiry, Token};
@@ -57,7 +56,7 @@ impl ParsedWrite {
         let write = ClientWrite {
             kind: self.kind,
             value: value.map(<[u8]>::to_vec),
-            context: Preface::new(self.repetition).encode(context),
+            context: context.to_vec(),
             replace: self.replace,
             token: self.token,
             first_attempt: self.first_attempt,
@@ -65,7 +64,11 @@ impl ParsedWrite {
             if_unchanged: self.if_unchanged,
             is_last_resort: false,
         };
-        Operation::Put(PutRequest { write, options: self.options.clone() })
+        Operation::Put(PutRequest {
+            write,
+            repetition: self.repetition,
+            options: self.options.clone(),
+        })
     }
 }
 

@@ -18,8 +18,8 @@ use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
 use coronet_ring::collection::retired::MAX_UNWORN_ACTORS;
-use coronet_ring::coordinate::preface::Note;
 use coronet_ring::data_types::{MutationError, can_apply_together};
+use coronet_ring::rpc::Note;
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 

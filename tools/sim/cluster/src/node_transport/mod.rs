@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::{Env, Nanos};
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::ReplicaResponse;
+use coronet_ring::rpc::Reply;
 use coronet_ring::upgrade::Release;
 use coronet_server::node::{ConnId, ControlMessage, CoreId, CoreMessage, NodeCore, OutputState};
 use coronet_sim::{Rng, SimEnv};
@@ -74,7 +74,7 @@ pub struct NodeTransport {
     release: RefCell<Release>,
     node_id: Cell<Option<NodeId>>,
     /// Pending [`NodeTransport::fetch_copy`] calls by RPC id.
-    pub(super) probes: RefCell<BTreeMap<u64, tokio::sync::oneshot::Sender<ReplicaResponse>>>,
+    pub(super) probes: RefCell<BTreeMap<u64, tokio::sync::oneshot::Sender<Reply>>>,
 }
 
 /// Lowest RPC id of [`NodeTransport::fetch_copy`]; nodes count from 1.

@@ -5,7 +5,6 @@
 
 use coronet_net::peer::PeerMessage;
 use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::rpc::Reply;
 use coronet_ring::{Hlc, ObjectRef};
 
@@ -18,7 +17,7 @@ const MAX_SIZE_FACTOR: usize = 4;
 pub(super) struct HeldReport {
     /// Of the replica in its set.
     pub position: usize,
-    pub response: ReplicaResponse,
+    pub response: Reply,
     /// When the write stops waiting for the other replicas.
     pub due: Micros,
 }
@@ -30,14 +29,10 @@ impl HeldReport {
         let Ok(PeerMessage::Response { response, .. }) = PeerMessage::decode(short) else {
             return None;
         };
-        let ReplicaResponse::Applied { object, .. } = &response else { return None };
+        let Reply::Report(object) = &response else { return None };
         let oldest = ObjectRef::skim(object).ok()?.siblings().map(|it| it.hlc).min()?;
         let is_recent = hlc.micros().saturating_sub(oldest.micros()) <= MAX_SIBLING_AGE;
-        (is_recent && Reply::is_report(&response)).then_some(HeldReport {
-            position,
-            response,
-            due: Micros::MAX,
-        })
+        is_recent.then_some(HeldReport { position, response, due: Micros::MAX })
     }
 }
 
@@ -53,7 +48,7 @@ mod tests {
         let change = Change { value: Some(&[7; 100]), ..Change::default() };
         let (mut copy, mut message) = (Vec::new(), Vec::new());
         apply(None, &change, Dot::new(Actor(1), 0), Hlc::from_micros(1000), &mut copy).unwrap();
-        let response = Reply::Report(copy.clone()).encode();
+        let response = Reply::Report(copy.clone());
         PeerMessage::Response { rpc_id: 1, response }.write(&mut message);
         let is_held = |written, micros| {
             HeldReport::decode(1, &message, written, Hlc::from_micros(micros)).is_some()

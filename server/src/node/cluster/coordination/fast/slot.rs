@@ -6,11 +6,10 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::ChangeFormat;
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::coordinate::message::ReplicaResponse;
 use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::coordinate::quorum::{AckSummary, Peer, ReplicaSet};
 use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{AppliedWrite, Reply};
 use coronet_ring::{NodeId, Replication};
 
 use super::report::HeldReport;
@@ -245,20 +244,13 @@ impl Slot {
         Some(self.ticket.bytes(get.selection.filter(|_| !seeded(Bug::ExcerptRepairsReplica))?))
     }
 
-    pub fn call_kind(&self) -> CallKind {
-        match self.ticket.request().operation {
-            FastOperation::Put(_) => CallKind::Merge,
-            FastOperation::Get(_) => CallKind::Read,
-        }
-    }
-
     /// With its sender. It precedes all of [`Self::list_responses`].
-    pub fn remove_report(&mut self) -> Option<(NodeId, ReplicaResponse)> {
+    pub fn remove_report(&mut self) -> Option<(NodeId, Reply)> {
         self.report.take().map(|it| (self.replicas.replicas[it.position].node, it.response))
     }
 
     /// The last responses so far, each with its sender and RPC id.
-    pub fn list_responses(&self) -> impl Iterator<Item = (NodeId, u64, ReplicaResponse)> {
+    pub fn list_responses(&self) -> impl Iterator<Item = (NodeId, u64, Reply)> {
         let request = self.ticket.request();
         let (mask, answer) = match &request.operation {
             FastOperation::Put(_) => (self.agreed, Answer::Stored),
@@ -268,7 +260,7 @@ impl Slot {
             FastOperation::Get(_) => (self.agreed & !OWN, Answer::Copy(self.ticket.find_copy())),
         };
         self.select(mask)
-            .map(move |(at, peer)| (peer.node, request.rpc_id + at as u64, answer.to_response()))
+            .map(move |(at, peer)| (peer.node, request.rpc_id + at as u64, answer.to_reply()))
     }
 
     /// The request as its data core would have sent it on the general path.
@@ -282,14 +274,13 @@ impl Slot {
             },
             FastOperation::Put(put) => Operation::PutApplied {
                 options: PutOptions { deadline: self.due, ..put.options },
-                applied: ReplicaResponse::Applied {
-                    object: self.ticket.bytes(put.object).to_vec(),
-                    delta: None,
-                    context: self.ticket.bytes(put.context).to_vec(),
-                    hlc: put.hlc,
-                    siblings: put.siblings,
-                    stored: false,
-                },
+                applied: AppliedWrite::new(
+                    self.ticket.bytes(put.object).to_vec(),
+                    None,
+                    self.ticket.bytes(put.context),
+                    put.hlc,
+                    put.siblings,
+                ),
                 rpc_id: request.rpc_id,
             },
         };

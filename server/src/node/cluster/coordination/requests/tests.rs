@@ -1,5 +1,6 @@
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::CallKind;
 use coronet_ring::{CoreId, Subpartition};
 
 use super::*;
@@ -60,13 +61,8 @@ fn finished_requests_release_their_bytes() {
     requests.take_reply_address(first);
     assert!(requests.has_room_for(100) && !requests.has_room_for(101));
     // The response of a replica also counts.
-    let response = ReplicaResponse::Copy(Some(vec![0; 60]));
-    let input = Input::Response {
-        from: NodeId(1),
-        partition: PartitionId(0),
-        kind: CallKind::Read,
-        response,
-    };
+    let response = Reply::Copy(Some(vec![0; 60]));
+    let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
     requests.handle_input(first, input, &ThreeReplicas, Nanos(1));
     assert!(requests.has_room_for(40) && !requests.has_room_for(41));
     let second = start_get(&mut requests, 40);
@@ -85,13 +81,8 @@ fn read_is_busy_if_its_copy_does_not_fit() {
     let large = start_get(&mut requests, MAX_RUNNING_BYTES - 100);
     let small = start_get(&mut requests, 0);
     let mut respond = |bytes| {
-        let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
-        let input = Input::Response {
-            from: NodeId(1),
-            partition: PartitionId(0),
-            kind: CallKind::Read,
-            response,
-        };
+        let response = Reply::Copy(Some(vec![0; bytes]));
+        let input = Input::Response { from: NodeId(1), partition: PartitionId(0), response };
         requests.handle_input(small, input, &ThreeReplicas, Nanos(1))
     };
     assert!(!respond(100).contains(&Effect::Done));
@@ -154,9 +145,9 @@ fn read_gets_no_large_copy_while_the_others_hold_192_mib() {
     {
         let mut requests = Coordinators::new(ControlId::PRIMARY);
         let (_, read) = (start_get(&mut requests, held), start_get(&mut requests, 0));
-        let response = ReplicaResponse::Copy(Some(vec![0; bytes]));
+        let response = Reply::Copy(Some(vec![0; bytes]));
         let (from, partition) = (NodeId(1), PartitionId(0));
-        let input = Input::Response { from, partition, kind: CallKind::Read, response };
+        let input = Input::Response { from, partition, response };
         let effects = requests.handle_input(read, input, &ThreeReplicas, Nanos(1));
         assert_eq!(effects.contains(&Effect::Done), is_refused);
     }

@@ -372,7 +372,8 @@ impl PeerLinks {
 mod tests {
     use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
     use coronet_net::peer::Credit;
-    use coronet_ring::coordinate::message::{Durability, ReplicaRequest};
+    use coronet_ring::coordinate::message::Durability;
+    use coronet_ring::rpc::Call;
     use coronet_ring::{Epoch, Incarnation, PartitionId};
 
     use super::*;
@@ -388,7 +389,7 @@ mod tests {
             keyspace: 0,
             partition: PartitionId(0),
             key: b"k".to_vec(),
-            request: ReplicaRequest::Merge { object, durability, hint_for: None },
+            request: Call::Merge { object, durability, hint_for: None },
         }
     }
 

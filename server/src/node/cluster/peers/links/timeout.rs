@@ -89,7 +89,7 @@ impl PeerLinks {
 #[cfg(test)]
 mod tests {
     use coronet_net::peer::{PeerHandshake, PeerMessage};
-    use coronet_ring::coordinate::message::ReplicaRequest;
+    use coronet_ring::rpc::Call;
     use coronet_ring::{Epoch, Incarnation, PartitionId};
 
     use super::*;
@@ -200,7 +200,7 @@ mod tests {
             keyspace: 0,
             partition: PartitionId(0),
             key: b"k".to_vec(),
-            request: ReplicaRequest::Read { max_inline_bytes: 0 },
+            request: Call::Read { max_inline_bytes: 0 },
         };
         assert_eq!(pair.here.send_request(THERE, |into| message.write(into), None), Ok(()));
         assert!(pair.advance_time(STALL_TIMEOUT * 3, true).is_empty());

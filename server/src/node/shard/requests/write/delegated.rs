@@ -40,12 +40,10 @@ impl<E: NodeEnv> Writes<E> {
     /// Returns the proxy that gets the result.
     fn queue_delegated(self: &Rc<Self>, call: ShardRequest) -> Result<PendingReply, ReplicaError> {
         let leaf = call.subpartition();
-        let (Some(Call::Delegate(put)), Some(deadline)) =
-            (Call::decode(call.request), call.deadline)
-        else {
+        let (Call::Delegate(put), Some(deadline)) = (call.request, call.deadline) else {
             return Err(ReplicaError::Invalid);
         };
-        let PutRequest { write, options } = *put;
+        let PutRequest { write, options, .. } = *put;
         let keyspace = self.store.keyspaces().get(call.keyspace).ok_or(DECLINED)?;
         let replicas = self.context.replicas(leaf, keyspace.replication());
         let path = self.context.choose_write_path(&options, &replicas);

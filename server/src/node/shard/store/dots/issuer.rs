@@ -12,9 +12,8 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
 use coronet_ring::coordinate::delta::encode_delta;
 use coronet_ring::coordinate::message::{ClientWrite, ReplicaError};
-use coronet_ring::coordinate::preface::{Note, Preface};
 use coronet_ring::data_types::{MutationError, can_lack_read_increments};
-use coronet_ring::rpc::{AppliedWrite, OwnedNote, OwnedPreface, Reply, WriteResult};
+use coronet_ring::rpc::{AppliedWrite, Note, OwnedNote, Preface, Reply, WriteResult};
 use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
@@ -58,7 +57,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     pub fn apply_request(
         &self,
         write: &ClientWrite,
-        preface: &Preface<'_>,
+        preface: &Preface,
         object: &mut Vec<u8>,
     ) -> Result<AppliedWrite, NotApplied> {
         let secret = self.dots.context.config().context_secret;
@@ -66,7 +65,9 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
         let merged = self.merge_copies(&preface.copies)?;
         let stored = merged.as_deref().or(self.entry.stored);
         let informed = KeyIssuer { entry: StoredEntry { stored, ..self.entry }, ..*self };
-        let (applied, note) = if let Some(first) = preface.first_step {
+        let (applied, note) = if let Some(first) =
+            preface.note.as_deref().map(OwnedNote::first_step)
+        {
             let applied =
                 informed.take_second_step(first, preface, object).map_err(ReplicaError::from)?;
             (applied, Some(Note::after_second_step(first)))
@@ -103,7 +104,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     pub fn describe_replacement(
         &self,
         write: &ClientWrite,
-        preface: &OwnedPreface,
+        preface: &Preface,
     ) -> Option<Replacement> {
         if !preface.copies.is_empty() || preface.note.is_some() || preface.repetition.is_some() {
             return None;
@@ -185,7 +186,7 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     }
 
     /// `None` without copies.
-    fn merge_copies(&self, copies: &[&[u8]]) -> Result<Option<Vec<u8>>, ReplicaError> {
+    fn merge_copies(&self, copies: &[Vec<u8>]) -> Result<Option<Vec<u8>>, ReplicaError> {
         if copies.is_empty() {
             return Ok(None);
         }
@@ -195,19 +196,20 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
             let copy = ObjectRef::decode(copy).map_err(|_| ReplicaError::Invalid)?;
             self.dots.compare_own_dots(self.keyspace, key, own.as_ref(), &copy);
         }
-        let all = stored.into_iter().chain(copies.iter().copied());
+        let all = stored.into_iter().chain(copies.iter().map(Vec::as_slice));
         merge_all(all).map_err(|_| ReplicaError::Corrupt)
     }
 
     fn take_second_step(
         &self,
         first: FirstStep<'_>,
-        preface: &Preface<'_>,
+        preface: &Preface,
         object: &mut Vec<u8>,
     ) -> Result<AppliedChange, ChangeError> {
         let StoredEntry { key, stored } = self.entry;
         let now = self.dots.engine.wall_micros();
-        let step = SecondStep::new(first, &preface.copies, now)?;
+        let copies: Vec<_> = preface.copies.iter().map(Vec::as_slice).collect();
+        let step = SecondStep::new(first, &copies, now)?;
         if let Some(change) = step.to_typed_change()? {
             return self.apply(&Change { ttl: self.keyspace.settings.ttl, ..change }, None, object);
         }

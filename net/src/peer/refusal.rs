@@ -1,8 +1,11 @@
 //! The bytes of a refusal: its number, and the fields of those that have any.
 
-use crate::bytes::Reader;
-use crate::coordinate::message::ReplicaError;
-use crate::data_types::MutationError;
+use coronet_ring::bytes::Reader;
+use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::data_types::MutationError;
+
+use super::fields::{DecodeResult, require_field};
+use super::message::MessageError;
 
 /// Errors of replicas, indexed by their number on the wire.
 const REPLICA_ERRORS: [ReplicaError; 22] = [
@@ -33,25 +36,23 @@ const REPLICA_ERRORS: [ReplicaError; 22] = [
 /// Wire number of [`ReplicaError::TooLarge`], which is followed by `bytes` and `limit`.
 const REFUSED_TOO_LARGE: u8 = 13;
 
-impl ReplicaError {
-    pub fn write(self, into: &mut Vec<u8>) {
-        let ReplicaError::TooLarge { bytes, limit } = self else {
-            let number = REPLICA_ERRORS.iter().position(|known| *known == self);
-            return into.push(number.unwrap_or_default() as u8);
-        };
+pub(super) fn write_refusal(error: ReplicaError, into: &mut Vec<u8>) -> u8 {
+    if let ReplicaError::TooLarge { bytes, limit } = error {
         into.push(REFUSED_TOO_LARGE);
         into.extend_from_slice(&bytes.to_le_bytes());
         into.extend_from_slice(&limit.to_le_bytes());
+    } else {
+        into.push(REPLICA_ERRORS.iter().position(|known| *known == error).unwrap_or_default() as u8);
     }
+    super::kinds::RESPONSE_REFUSED
+}
 
-    /// Reads what follows the number. `None` if bytes are missing; `Some(None)` for an unknown number.
-    pub fn read(number: u8, reader: &mut Reader<'_>) -> Option<Option<Self>> {
-        if number == REFUSED_TOO_LARGE {
-            return Some(Some(ReplicaError::TooLarge {
-                bytes: reader.u64()?,
-                limit: reader.u64()?,
-            }));
-        }
-        Some(REPLICA_ERRORS.get(usize::from(number)).copied())
+pub(super) fn read_refusal(reader: &mut Reader<'_>) -> DecodeResult<ReplicaError> {
+    let value = require_field(reader.u8())?;
+    if value == REFUSED_TOO_LARGE {
+        let (bytes, limit) = (require_field(reader.u64())?, require_field(reader.u64())?);
+        return Ok(ReplicaError::TooLarge { bytes, limit });
     }
+    let error = REPLICA_ERRORS.get(usize::from(value)).copied();
+    error.ok_or(MessageError::Unknown { what: "replica error", value })
 }
