@@ -53,7 +53,7 @@ mod write;
 
 pub use block::Codec;
 pub use cache::{BlockCache, CacheStats, Summarizer};
-pub use compaction::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
+pub use compaction::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, TreePolicy};
 pub use engine::{
     Checkpoint, CompactionFilter, Engine, FilterDecision, Ingestion, Keyspace, remove_spare_segment,
 };

@@ -15,7 +15,7 @@ use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable, Topolog
 
 use crate::codec::{
     CheckpointFile, Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage,
-    MultiGetResults, OperatorCommand, PutReply, Request, RouteReply, SelectiveGet, StatsReply,
+    MultiGetResults, PutReply, Request, RouteReply, SelectiveGet, StatsReply,
     TopologyReply, WatchPage,
 };
 use crate::frame::{
@@ -99,7 +99,6 @@ pub fn check_reply_stream(mut bytes: &[u8]) {
 
 /// Decodes the input as the request body of every operation.
 pub fn check_request_bodies(body: &[u8]) {
-    let _ = OperatorCommand::decode(body);
     let limits = Limits::new(1 << 10, 1 << 16);
     for op in Op::ALL {
         let frame = RequestFrame { header: RequestHeader::new(op, 0), token: None, body };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coronet_net::codec::{CommandAction, OperatorCommand};
+use coronet_net::codec::AdminRequest;
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_net::peer::{PeerMessage, SettingsDigest, identify_reply};
 use coronet_ring::anti_entropy::inventory::{
@@ -417,13 +417,12 @@ fn delegation_has_fixed_bytes() {
 
 #[test]
 fn operator_commands_have_fixed_bytes() {
-    let action = CommandAction::Compact { starts: true };
-    let command = OperatorCommand { keyspace: "carts".into(), is_for_all_nodes: true, action };
+let command = AdminRequest::Compact { keyspace: "carts", is_for_all_nodes: true, starts: true };
     let mut bytes = Vec::new();
     command.write(&mut bytes);
     let bytes = pin_bytes("request.command.compact", &bytes);
-    assert_eq!(OperatorCommand::decode(&bytes), Ok(command));
-    assert!((0..bytes.len()).all(|len| OperatorCommand::decode(&bytes[..len]).is_err()));
+    assert_eq!(AdminRequest::decode(&bytes), Ok(command));
+    assert!((0..bytes.len()).all(|len| AdminRequest::decode(&bytes[..len]).is_err()));
 }
 
 #[test]
@@ -439,16 +438,17 @@ fn records_and_settings_have_fixed_bytes() {
             partition: PartitionId(6),
             key: b"key",
             action,
-            head: Some(8),
+            head: Some(8), sum: None,
         };
         let mut bytes = Vec::new();
         record.write(&mut bytes);
         assert_eq!(Record::parse(&pin_bytes(&format!("peer.record.{name}"), &bytes)), Some(record));
         if action == merge {
             bytes.clear();
-            record.write_with_sum(Some(9), &mut bytes);
+            let summed = Record { sum: Some(9), ..record };
+summed.write(&mut bytes);
             let pinned = pin_bytes("peer.record.summed_merge", &bytes);
-            assert_eq!(Record::parse_with_sum(&pinned), Some((record, Some(9))));
+            assert_eq!(Record::parse(&pinned), Some(summed));
         }
     }
     let mut digest = SettingsDigest::new(1, 2);

@@ -3,6 +3,7 @@
 //! The runs first move to one level, oldest first, which costs only manifest edits. The rewrite is
 //! then an ordinary job. It is long, but leaves the levels above it free for new data.
 
+use super::policy::LastLevel;
 use super::picker::{
     Action, CompactionPick, PickContext, pick_for_level, pick_in_place, pick_level, select_oldest,
 };
@@ -29,7 +30,7 @@ pub(super) struct Tiers {
 impl Tiers {
     pub fn of(shape: &Shape, policy: &TreePolicy) -> Option<Tiers> {
         let last = shape.last_level();
-        (policy.last_runs == 0 && last > 1).then(|| Tiers {
+        (policy.last == LastLevel::Bounded && last > 1).then(|| Tiers {
             upper_bytes: (1..last).map(|level| shape.level_bytes(level)).sum(),
             last_bytes: shape.level_bytes(last),
             level1_capacity: policy.level1_bytes,

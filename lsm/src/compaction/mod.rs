@@ -36,7 +36,7 @@ mod step;
 mod tombstones;
 
 pub(crate) use compactor::{Compactor, PolicySource};
-pub use policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
+pub use policy::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, TreePolicy};
 pub(crate) use shape::{RunShape, Shape, ShapeChunk, TableShape};
 pub(crate) use tombstones::TombstoneShare;
 

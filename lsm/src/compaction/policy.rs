@@ -48,10 +48,27 @@ pub struct TreePolicy {
     pub table_bytes: u64,
     /// Shapes of level 1, 2 and so on, 1 to 6. The last one applies to all deeper levels.
     pub levels: Vec<LevelShape>,
-    /// Maximum number of sorted runs in the last level, the deepest that has SSTables, 1 to 99.
-    /// Or 0 for a *bounded* tree: one run, which all upper levels join when they reach a quarter of
-    /// its size.
-    pub last_runs: u32,
+    /// The deepest level that has SSTables.
+    pub last: LastLevel,
+}
+
+/// The shape of the last level of a tree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastLevel {
+    /// At most so many sorted runs, 1 to 99.
+    Runs(u32),
+    /// One run, which all upper levels join when they reach a quarter of its size.
+    Bounded,
+}
+
+impl LastLevel {
+    /// Maximum number of sorted runs.
+    pub fn runs(self) -> u32 {
+        match self {
+            LastLevel::Runs(runs) => runs,
+            LastLevel::Bounded => 1,
+        }
+    }
 }
 
 /// Compacts SSTables written in the same window of time, and drops the oldest.
@@ -96,28 +113,26 @@ impl FifoPolicy {
 impl CompactionPolicy {
     /// One run per level, fanout 10: fast reads, little obsolete data.
     pub fn leveled() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(LEVELED_FANOUT, 1, 1))
+        CompactionPolicy::Tree(TreePolicy::uniform(LEVELED_FANOUT, 1,LastLevel::Runs(1)))
     }
 
     /// Up to three runs per level, fanout 4 (size-tiered): low write amplification.
     pub fn tiered() -> Self {
         CompactionPolicy::Tree(TreePolicy::uniform(
             TIERED_FANOUT,
-            TIERED_FANOUT - 1,
-            TIERED_FANOUT - 1,
-        ))
+            TIERED_FANOUT - 1,LastLevel::Runs(TIERED_FANOUT - 1)))
     }
 
     /// Tiered, but with one run in the last level: nearly the write amplification of tiered, and
     /// nearly the point reads and space of leveled.
     pub fn lazy_leveled() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1, 1))
+        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1,LastLevel::Runs(1)))
     }
 
     /// Like [`Self::lazy_leveled`], but all upper levels join the last one when they reach a
     /// quarter of its size: half the write amplification of leveled, and little obsolete data.
     pub fn bounded() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1, 0))
+        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1,LastLevel::Bounded))
     }
 
     /// Drops tables by age, by total size, or both.
@@ -146,9 +161,9 @@ impl CompactionPolicy {
         matches!(self, CompactionPolicy::Fifo(_))
     }
 
-    /// Whether this is a tree with a [bound](TreePolicy::last_runs) on its upper levels.
+    /// Whether this is a tree with a [bound](LastLevel::Bounded) on its upper levels.
     pub fn is_bounded(&self) -> bool {
-        self.tree().is_some_and(|tree| tree.last_runs == 0)
+        self.tree().is_some_and(|tree| tree.last == LastLevel::Bounded)
     }
 
     /// The parameters of the levels; `None` for FIFO.
@@ -188,13 +203,13 @@ impl CompactionPolicy {
 
 impl TreePolicy {
     /// The same shape for every level, with the sizes of the presets.
-    pub(super) fn uniform(fanout: u32, runs: u32, last_runs: u32) -> Self {
+    pub(super) fn uniform(fanout: u32, runs: u32, last: LastLevel) -> Self {
         TreePolicy {
             level0_runs: 4,
             level1_bytes: LEVEL1_RUN_BYTES * u64::from(runs),
             table_bytes: 64 << 20,
             levels: vec![LevelShape { fanout, runs }],
-            last_runs,
+last,
         }
     }
 
@@ -213,7 +228,7 @@ impl TreePolicy {
 
     /// Maximum number of runs in a level from 1 on, where `last` is the last level.
     pub fn runs(&self, level: usize, last: usize) -> usize {
-        let runs = if level >= last { self.last_runs.max(1) } else { self.shape(level).runs };
+        let runs = if level >= last { self.last.runs() } else { self.shape(level).runs };
         runs as usize
     }
 
@@ -224,7 +239,7 @@ impl TreePolicy {
             check_range("runs", shape.runs, 1, 99)?;
         }
         check_range("level0", self.level0_runs, 1, 64)?;
-        check_range("last", self.last_runs, 0, 99)?;
+        check_range("last", self.last.runs(), 1, 99)?;
         if self.level1_bytes == 0 || self.table_bytes == 0 {
             return Err(format!(
                 "level1 is {} and table is {}, use at least 1 byte for both",

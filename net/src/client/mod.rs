@@ -65,7 +65,6 @@ mod builder;
 mod call;
 mod clock;
 mod cluster;
-mod command;
 mod conditional;
 mod discovery;
 mod error;

@@ -12,6 +12,7 @@ const ACTION_REPAIR: u8 = 5;
 const ACTION_LIST_CHECKPOINTS: u8 = 6;
 const ACTION_REMOVE_CHECKPOINT: u8 = 7;
 const ACTION_SET: u8 = 8;
+const ACTION_COMPACT: u8 = 9;
 
 pub const MAX_CHECKPOINT_NAME_BYTES: usize = 64;
 
@@ -46,6 +47,8 @@ pub enum AdminRequest<'a> {
     },
     /// Changes a live setting until the node restarts.
     Set { name: &'a str, value: &'a str },
+    /// Reports on the rewrite of a keyspace, after starting one if asked.
+    Compact { keyspace: &'a str, is_for_all_nodes: bool, starts: bool },
 }
 
 impl<'a> AdminRequest<'a> {
@@ -67,24 +70,24 @@ impl<'a> AdminRequest<'a> {
             }
             ACTION_REPAIR => {
                 let keyspace = read_text(&mut reader, "keyspace")?;
-                let is_full = match reader.u8().ok_or(DecodeError::Truncated("full"))? {
-                    0 => false,
-                    1 => true,
-                    _ => return Err(DecodeError::OutOfBounds("full")),
-                };
-                AdminRequest::Repair { keyspace, is_full }
+AdminRequest::Repair { keyspace, is_full: read_flag(&mut reader, "full")? }
             }
             ACTION_SET => AdminRequest::Set {
                 name: read_text(&mut reader, "setting name")?,
                 value: read_text(&mut reader, "setting value")?,
             },
+ACTION_COMPACT => AdminRequest::Compact {
+ is_for_all_nodes: read_flag(&mut reader, "all nodes")?,
+ keyspace: read_text(&mut reader, "keyspace")?,
+ starts: read_flag(&mut reader, "start")?,
+},
             _ => return Err(DecodeError::OutOfBounds("action")),
         };
         expect_end(&reader)?;
         Ok(request)
     }
 
-    pub(crate) fn write(&self, body: &mut Vec<u8>) {
+    pub fn write(&self, body: &mut Vec<u8>) {
         match self {
             AdminRequest::ScrubRate(rate) => {
                 body.push(ACTION_SCRUB_RATE);
@@ -111,7 +114,20 @@ impl<'a> AdminRequest<'a> {
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
                 write_u16_bytes(body, |body| body.extend_from_slice(value.as_bytes()));
             }
+AdminRequest::Compact { keyspace, is_for_all_nodes, starts } => {
+ body.extend([ACTION_COMPACT, u8::from(*is_for_all_nodes)]);
+ write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
+ body.push(u8::from(*starts));
+}
         }
+    }
+}
+
+fn read_flag(reader: &mut Reader<'_>, field: &'static str) -> Result<bool, DecodeError> {
+    match reader.u8().ok_or(DecodeError::Truncated(field))? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(DecodeError::OutOfBounds(field)),
     }
 }
 

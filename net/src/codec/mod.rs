@@ -12,7 +12,6 @@
 mod admin;
 mod checkpoint;
 mod cluster;
-mod command;
 mod conditional;
 mod credentials;
 mod cursor;
@@ -32,7 +31,6 @@ mod watch;
 pub use admin::{AdminRequest, MAX_CHECKPOINT_NAME_BYTES, is_valid_checkpoint_name};
 pub use checkpoint::{CheckpointAction, CheckpointFile, CheckpointRequest};
 pub use cluster::ClusterRequest;
-pub use command::{CommandAction, OperatorCommand};
 pub use conditional::ConditionalReply;
 pub use credentials::{Credentials, CredentialsBuf, MAX_CREDENTIAL_BYTES};
 pub use cursor::{Cursor, CursorError};

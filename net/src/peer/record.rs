@@ -34,6 +34,8 @@ pub struct Record<'a> {
     /// The [hash of a head](coronet_ring::ObjectRef::hash_head). A replica whose copy has it stores
     /// the object of a merge unchanged, and answers a read with this hash as the digest.
     pub head: Option<u64>,
+    /// What the object with that head adds to the sums of its leaf.
+    pub sum: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,14 +52,9 @@ pub enum Answer<'a> {
 }
 
 impl<'a> Record<'a> {
-    #[inline]
-    pub fn write(&self, into: &mut Vec<u8>) {
-        self.write_with_sum(None, into);
-    }
 
-    /// `sum`: what the object with the record's head adds to the sums of its leaf.
     #[inline(always)]
-    pub fn write_with_sum(&self, sum: Option<u64>, into: &mut Vec<u8>) {
+    pub fn write(&self, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
         header[0] = match self.action {
             RecordAction::Merge { .. } => kinds::REQUEST_MERGE,
@@ -84,19 +81,14 @@ impl<'a> Record<'a> {
         }
         let Some(head) = self.head else { return into.push(0) };
         let mut end = [0; 27];
-        end[..6].copy_from_slice(if sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
+        end[..6].copy_from_slice(if self.sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
         end[6..14].copy_from_slice(&head.to_le_bytes());
-        let Some(sum) = sum else { return into.extend_from_slice(&end[..14]) };
+        let Some(sum) = self.sum else { return into.extend_from_slice(&end[..14]) };
         end[14..19].copy_from_slice(&SUM_PREFIX);
         end[19..].copy_from_slice(&sum.to_le_bytes());
         into.extend_from_slice(&end);
     }
 
-    /// `None` for any other message, also for a merge with a hint or with further extensions.
-    #[inline(always)]
-    pub fn parse(message: &'a [u8]) -> Option<Self> {
-        Self::parse_with_sum(message).map(|(record, _)| record)
-    }
 
     /// Only for a message that is a record.
     #[inline]
@@ -105,9 +97,9 @@ impl<'a> Record<'a> {
         Some((KeyspaceId(reader.u32()?), PartitionId(reader.u16()?), read_slice(&mut reader)?))
     }
 
-    /// See [`Self::write_with_sum`].
+    /// `None` for any other message, also for a merge with a hint or with further extensions.
     #[inline(always)]
-    pub fn parse_with_sum(message: &'a [u8]) -> Option<(Self, Option<u64>)> {
+    pub fn parse(message: &'a [u8]) -> Option<Self> {
         let (header, rest) = message.split_first_chunk::<HEADER_BYTES>()?;
         let mut header = Reader::new(header);
         let mut rest = Reader::new(rest);
@@ -121,18 +113,18 @@ impl<'a> Record<'a> {
             partition: PartitionId(header.u16()?),
             key: rest.take(header.u32()? as usize)?,
             action: RecordAction::read(kind, &mut rest)?,
-            head: None,
+head: None, sum: None,
         };
         let read_last = |end: &[u8]| Some(u64::from_le_bytes(end.try_into().ok()?));
         let (head, sum) = match rest.rest() {
-            [0] => return Some((record, None)),
+            [0] => return Some(record),
             end @ [1, ..] => (read_last(end.strip_prefix(&HEAD_PREFIX)?)?, None),
             end => {
                 let (head, end) = end.strip_prefix(&SUMMED_HEAD_PREFIX)?.split_first_chunk()?;
                 (u64::from_le_bytes(*head), Some(read_last(end.strip_prefix(&SUM_PREFIX)?)?))
             }
         };
-        Some((Record { head: Some(head), ..record }, sum))
+        Some(Record { head: Some(head), sum, ..record })
     }
 }
 
@@ -285,7 +277,7 @@ mod tests {
                     partition: PartitionId(6),
                     key: b"key",
                     action,
-                    head,
+head, sum: None,
                 };
                 let mut bytes = Vec::new();
                 record.write(&mut bytes);
@@ -296,8 +288,8 @@ mod tests {
                 );
                 compare_with_decoder(&bytes);
                 bytes.clear();
-                record.write_with_sum(Some(9), &mut bytes);
-                assert_eq!(Record::parse_with_sum(&bytes), Some((record, head.and(Some(9)))));
+                Record { sum: Some(9), ..record }.write(&mut bytes);
+                assert_eq!(Record::parse(&bytes), Some(Record { sum: head.and(Some(9)), ..record }));
                 assert_eq!(bytes.ends_with(b"\x04\x08\0\0\0\x09\0\0\0\0\0\0\0"), head.is_some());
                 compare_with_decoder(&bytes);
             }

@@ -62,33 +62,7 @@ impl VersionStatus {
         VersionStatus { cluster_version: cluster_version.0, nodes }
     }
 
-    /// The status as JSON, with the members `versions` and `clocks`.
-    pub fn encode_in(&self, status: &NodeStatus, clocks: &ClockStatus) -> String {
-        self.encode_with_concerns(status, clocks, &[], &VoterStatus::default())
-    }
 
-    /// Like [`Self::encode_in`], with the members `concerns` and `voters`, too.
-    pub fn encode_with_concerns(
-        &self,
-        status: &NodeStatus,
-        clocks: &ClockStatus,
-        concerns: &[Concern],
-        voters: &VoterStatus,
-    ) -> String {
-        StatusDocument {
-            status,
-            versions: self,
-            clocks,
-            concerns,
-            voters,
-            storage: &[],
-            users: None,
-            rebuilding: &[],
-            history: &[],
-            machine: None,
-        }
-        .encode()
-    }
 }
 
 impl NodeRelease {

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use coronet_ring::KeyspaceId;
+use coronet_ring::rpc::Call;
+use crate::node::message::ReplicaCommand;
 use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::{CoreId, Epoch};
@@ -28,6 +31,10 @@ impl From<&AdminRequest<'_>> for AdminCommand {
                 let is_full = *is_full;
                 return AdminCommand::Repair(RepairCommand { keyspace, is_full });
             }
+&AdminRequest::Compact { keyspace, is_for_all_nodes, starts } => {
+let (keyspace, call) = (KeyspaceId::of(keyspace), Box::new(Call::Compact { starts }));
+return AdminCommand::Replicas(ReplicaCommand { keyspace, is_for_all_nodes, call });
+}
         })
     }
 }
@@ -159,6 +166,7 @@ mod tests {
             op: Op::Admin.to_u8(),
             arrived: Nanos(0),
             cost: 0,
+            route: Default::default(),
             tag: Default::default(),
         };
         let messages = jobs.start_job(reply_to, task, 2);

@@ -121,7 +121,7 @@ impl<E: NodeEnv> Control<E> {
         state.resp = Some(ViewPublisher::new(first, state.layout.data_cores, state.env.now()));
     }
 
-    pub(super) fn on_resp_news(&self, news: RespNews) {
+    fn on_resp_news(&self, news: RespNews) {
         match news {
             RespNews::Advertisement(advertisement) => self.cluster.on_advertisement(advertisement),
             RespNews::ClusterClient => self.cluster.record_cluster_client(),
@@ -137,16 +137,11 @@ impl<E: NodeEnv> Control<E> {
         &self.cluster
     }
 
-    pub(super) fn on_client_stats(&self, collection: u64, clients: &ClientStats) {
-        if let Some(collection) = self.state.borrow_mut().collections.get_mut(&collection) {
-            collection.clients.add(clients);
-        }
-    }
 
     pub fn on_message(&self, message: ControlMessage) {
         match message {
-            // `NodeCore` passes these three to the coordination of its control core.
-            ControlMessage::Coordinate(_)
+            // `NodeCore` passes these to the coordination of its control core.
+            ControlMessage::Coordinate(_) | ControlMessage::Propose(_) | ControlMessage::Batch(_)
             | ControlMessage::Response { .. }
             | ControlMessage::ResponseLost { .. } => {}
             ControlMessage::SecondaryStatus { from, status } => {
@@ -167,11 +162,22 @@ impl<E: NodeEnv> Control<E> {
             ControlMessage::Rebuild(losses) => self.cluster.start_rebuild(&losses),
             ControlMessage::CleanedUp { core, stage } => self.cluster.on_cleaned_up(core, stage),
             ControlMessage::Stats(reply_to) => self.state.borrow_mut().collect_stats(reply_to),
+ControlMessage::PageFetched(page) => self.cluster.on_page_fetched(page.0, page.1),
+ControlMessage::RespNews(news) => self.on_resp_news(*news),
+ControlMessage::ClientStats { collection, clients } => {
+ if let Some(collection) = self.state.borrow_mut().collections.get_mut(&collection) {
+ collection.clients.add(&clients);
+ }
+}
+ControlMessage::CpuTime { core, thread, micros } => {
+ let state = &mut *self.state.borrow_mut();
+ let sample = CpuSample { thread, cpu_micros: micros, taken_at: state.env.now() };
+ state.health.record_cpu(core, Some(sample));
+}
+ControlMessage::Admin { reply_to, command: AdminCommand::Replicas(command) } => {
+ self.cluster.on_replica_command(reply_to, &command);
+}
             ControlMessage::CoreStats { collection, stats, cpu_micros } => {
-                let now = self.state.borrow().env.now();
-                if let Some((core, sample)) = CpuSample::from_stats(collection, cpu_micros, now) {
-                    return self.state.borrow_mut().health.record_cpu(core, Some(sample));
-                }
                 let cluster = self.cluster.counters();
                 self.state.borrow_mut().on_core_stats(collection, &stats, cpu_micros, cluster);
             }
@@ -238,7 +244,7 @@ impl<E: NodeEnv> Control<E> {
         self.cluster.set_repair_rate(live.repair_rate);
         let resp = crate::config::resp::derive_settings(&state.settings);
         for core in (0..state.layout.data_cores).map(CoreId) {
-            state.env.send(core, CoreMessage::Secondary(SecondaryMessage::RespSettings(resp)));
+            state.env.send(core, CoreMessage::RespSettings(resp));
         }
         state.start_admin_job(reply_to, AdminTask::ApplySettings(live));
     }

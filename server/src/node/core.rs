@@ -1,7 +1,6 @@
 //! What a shell drives on one core: a shard, a control core, or both.
 
 use super::access::ClientOrigin;
-use super::message::SecondaryMessage;
 use super::{
     ConnId, ConnKind, Control, ControlMessage, CoordinationHandle, CoreMessage, NodeEnv,
     OutputState, SecondaryControl, Shard,
@@ -108,43 +107,7 @@ impl<E: NodeEnv> NodeCore<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
-            (CoreMessage::Secondary(SecondaryMessage::Consensus(request)), _) => {
-                if let Some(coordination) = &self.coordination {
-                    coordination.start_proposer(*request);
-                }
-            }
-            (CoreMessage::Secondary(SecondaryMessage::PageFetched(page)), _) => {
-                if let Some(CoordinationHandle::Primary(cluster)) = &self.coordination {
-                    cluster.on_page_fetched(page.0, page.1);
-                }
-            }
-            (CoreMessage::Secondary(SecondaryMessage::Command(command)), _) => {
-                if let Some(CoordinationHandle::Primary(cluster)) = &self.coordination {
-                    cluster.on_operator_command(command.0, &command.1);
-                }
-            }
-            (CoreMessage::Secondary(SecondaryMessage::ClientStats { collection, clients }), _) => {
-                if let Some(control) = self.control() {
-                    control.on_client_stats(collection, &clients);
-                }
-            }
-            (CoreMessage::Secondary(SecondaryMessage::RespNews(news)), _) => {
-                if let Some(control) = self.control() {
-                    control.on_resp_news(*news);
-                }
-            }
-            (CoreMessage::Secondary(SecondaryMessage::FromData(batch)), _) => {
-                self.coordination.iter().for_each(|coordination| coordination.on_batch(&batch));
-            }
-            (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary)))
-                if !matches!(
-                    message,
-                    SecondaryMessage::Time(_)
-                        | SecondaryMessage::FromControl(_)
-                        | SecondaryMessage::RespSettings(_)
-                        | SecondaryMessage::RespView(_)
-                ) =>
-            {
+(CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary))) => {
                 secondary.on_message(message);
             }
             (message, _) => {
@@ -217,6 +180,8 @@ impl<E: NodeEnv> NodeCore<E> {
         let Some(coordination) = &self.coordination else { return };
         match message {
             ControlMessage::Coordinate(request) => coordination.coordinate_request(*request),
+ControlMessage::Propose(request) => coordination.start_proposer(*request),
+ControlMessage::Batch(batch) => coordination.on_batch(&batch),
             ControlMessage::Response { rpc_id, response } => {
                 coordination.on_response(rpc_id, response)
             }

@@ -35,6 +35,7 @@ mod outbox;
 mod replica_sets;
 mod reply;
 mod report_collector;
+mod request;
 mod resp_view;
 mod scripts;
 pub mod shard;
@@ -61,7 +62,8 @@ pub use message::{
     RepairCommand, ReplyAddress, ReplyTo, ShardRequest,
 };
 use monitor::CpuSample;
-pub use monitor::{CoreCondition, CoreReport, RequestTag};
+pub use monitor::{CoreCondition, CoreReport};
+pub use request::{RequestTag, Route};
 pub use replica_sets::{MemberView, PlacementView};
 pub use shard::{Limits, OpenError, Shard, ShardConfig};
 

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::message::{Arena, ControlBatch, DataBatch, SecondaryMessage};
+use crate::node::ControlMessage;
+use super::message::{Arena, ControlBatch, DataBatch, };
 use super::{CoreId, CoreMessage, NodeEnv};
 
 /// A batch of 32 KiB is sent before it takes a further entry.
@@ -17,7 +18,7 @@ pub(super) trait CoreBatch: Default {
     fn clear(&mut self);
     /// An empty batch that holds about as much without growing.
     fn new_like(&self) -> Self;
-    fn wrap(batch: Arc<Self>) -> SecondaryMessage;
+    fn wrap(batch: Arc<Self>) -> CoreMessage;
 }
 
 pub(super) struct Outbox<B> {
@@ -86,7 +87,7 @@ impl<B: CoreBatch> Outbox<B> {
             self.sent.pop_front();
         }
         self.sent.push_back(Arc::clone(&shared));
-        env.send(to, CoreMessage::Secondary(B::wrap(shared)));
+        env.send(to, B::wrap(shared));
     }
 
     fn reclaim_batches(&mut self) {
@@ -126,8 +127,8 @@ impl CoreBatch for DataBatch {
         }
     }
 
-    fn wrap(batch: Arc<Self>) -> SecondaryMessage {
-        SecondaryMessage::FromData(batch)
+    fn wrap(batch: Arc<Self>) -> CoreMessage {
+        CoreMessage::Control(ControlMessage::Batch(batch))
     }
 }
 
@@ -154,7 +155,7 @@ impl CoreBatch for ControlBatch {
         }
     }
 
-    fn wrap(batch: Arc<Self>) -> SecondaryMessage {
-        SecondaryMessage::FromControl(batch)
+    fn wrap(batch: Arc<Self>) -> CoreMessage {
+        CoreMessage::Batch(batch)
     }
 }

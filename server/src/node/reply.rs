@@ -1,5 +1,6 @@
 //! Replies to clients: where they go, and their headers.
 
+use crate::node::request::Protocol;
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::ErrorReply;
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, ReplyHeader, Status};
@@ -30,7 +31,7 @@ impl PendingReply {
 
     /// Whether a front end reads the reply, which then needs no checksum.
     pub(super) fn is_translated(&self) -> bool {
-        self.to.tag.is_translated
+        self.to.route.protocol != Protocol::Binary
     }
 
     pub(super) fn set_queue_position(&mut self, position: QueuePosition) {
@@ -140,6 +141,7 @@ mod tests {
             op: 4,
             arrived,
             cost: 0,
+            route: Default::default(),
             tag: Default::default(),
         };
         let epoch = Epoch(9);

@@ -7,7 +7,6 @@ use coronet_net::front_end::view::{Endpoint, Figures, NodeView};
 use coronet_net::report::HEALTHY;
 use coronet_ring::CoreId;
 
-use super::message::SecondaryMessage;
 use super::monitor::Health;
 use super::{Cluster, CoreMessage, NodeEnv};
 
@@ -46,8 +45,8 @@ impl ViewPublisher {
         if view != *self.view {
             self.view = Arc::new(view);
             for core in (0..).map(CoreId).take(self.figures.len()) {
-                let message = SecondaryMessage::RespView(Arc::clone(&self.view));
-                env.send(core, CoreMessage::Secondary(message));
+                let message = CoreMessage::RespView(Arc::clone(&self.view));
+                env.send(core, message);
             }
         }
     }

@@ -9,7 +9,7 @@ use coronet_lsm::Keyspace;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use futures_util::lock::Mutex;
 
-use super::message::{Operation, SecondaryMessage};
+use super::message::{Operation, };
 use super::{ControlMessage, CoreId, CoreMessage, NodeEnv};
 
 /// Smaller values are not counted: they cost about as much as the state of their request, and the
@@ -42,10 +42,10 @@ impl CoreMessage {
                 Operation::Get { own_copy: Some(Some(value)), .. } => value,
                 _ => return 0,
             },
-            CoreMessage::Secondary(SecondaryMessage::FromData(batch)) => {
+            CoreMessage::Control(ControlMessage::Batch(batch)) => {
                 return batch.transit_bytes;
             }
-            CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
+            CoreMessage::Batch(batch) => {
                 return batch.transit_bytes;
             }
             _ => return 0,

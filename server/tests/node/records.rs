@@ -56,7 +56,7 @@ fn build_record<'a>(topology: &Topology, key: &'a [u8], object: &'a [u8]) -> Rec
         partition: PartitionId(0),
         key,
         action: RecordAction::Merge { object, durability: Durability::Durable },
-        head: Some(hash_head(None)),
+        head: Some(hash_head(None)), sum: None,
     }
 }
 
@@ -204,7 +204,7 @@ fn records_of_cold_keys_leave_the_bytes_and_sums_of_merges() {
             let record = Record { head, ..build_record(&topology, &name, &object) };
             let replaced = base.as_deref().map(|base| ObjectRef::decode(base).unwrap());
             let sum = replaced.map(|it| Contribution::of(key_hash(&name), &it, || 0).lasting);
-            let message = CoreMessage::from_summed_record(&record, sum, Nanos(u64::MAX));
+            let message = CoreMessage::from_record(&Record { sum, ..record }, Nanos(u64::MAX));
             assert_eq!(fast.collect_responses(0, 1, message).pop(), Some(Reply::Stored));
             send_request(&general, key, record.action.to_call());
         }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anstream::{eprint, eprintln};
 use clap::Args;
+use coronet_net::client::RequestOptions;
 use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError};
-use coronet_net::codec::{CommandAction, OperatorCommand, StatsReply};
+use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::text::format_bytes;
 use serde::Serialize;
 
@@ -69,9 +70,8 @@ async fn compact_keyspace(
     is_for_all_nodes: bool,
 ) -> Result<Rewritten, CliError> {
     let send = async |starts| {
-        let action = CommandAction::Compact { starts };
-        let command = OperatorCommand { keyspace: keyspace.clone(), is_for_all_nodes, action };
-        client.send_command(&command).await.map_err(explain_error)
+let request = AdminRequest::Compact { keyspace: &keyspace, is_for_all_nodes, starts };
+client.admin(request, &RequestOptions::new()).await
     };
     let get = |reply: &StatsReply, name| reply.get(name).unwrap_or(0);
     let mut reply = send(true).await?;
@@ -96,12 +96,3 @@ async fn compact_keyspace(
     Ok(Rewritten { bytes_after: get(&reply, "disk_bytes"), keyspace, bytes_before })
 }
 
-/// A node of an earlier release knows no such action.
-fn explain_error(error: ClientError) -> CliError {
-    match error.code() {
-        Some(ErrorCode::InvalidArgument) => {
-            CliError::new(Exit::Failed, "this node cannot compact on request: upgrade it")
-        }
-        _ => error.into(),
-    }
-}

@@ -1,5 +1,6 @@
 //! The configurations to compare, and their keyspace settings.
 
+use coronet_lsm::LastLevel;
 use coronet_lsm::{CompactionPolicy, LevelShape, Options, TreePolicy};
 use coronet_net::text::format_size_setting;
 use serde::{Deserialize, Serialize};
@@ -47,17 +48,16 @@ impl Strategy {
         }
     }
 
-    /// Maximum number of sorted runs in each upper level, and in the last level, as in
-    /// [`TreePolicy::last_runs`].
-    pub fn max_runs(self, fanout: u32) -> (u32, u32) {
+    /// Maximum number of sorted runs in each upper level, and the last level.
+    pub fn max_runs(self, fanout: u32) -> (u32, LastLevel) {
         let tiered = fanout.saturating_sub(1);
         match self {
-            Strategy::Leveled => (1, 1),
-            Strategy::LazyLeveled => (tiered, 1),
-            Strategy::Tiered => (tiered, tiered),
-            Strategy::Bounded => (tiered, 0),
-            Strategy::Default => (default_tree().levels[0].runs, default_tree().last_runs),
-            Strategy::Runs(runs) => (runs, runs),
+            Strategy::Leveled => (1, LastLevel::Runs(1)),
+            Strategy::LazyLeveled => (tiered, LastLevel::Runs(1)),
+            Strategy::Tiered => (tiered, LastLevel::Runs(tiered)),
+            Strategy::Bounded => (tiered, LastLevel::Bounded),
+            Strategy::Default => (default_tree().levels[0].runs, default_tree().last),
+            Strategy::Runs(runs) => (runs, LastLevel::Runs(runs)),
         }
     }
 
@@ -199,14 +199,14 @@ impl Configuration {
             let table_bytes = self.tuning.table_bytes;
             return CompactionPolicy::Tree(TreePolicy { level1_bytes, table_bytes, ..full });
         }
-        let (runs, last_runs) = self.strategy.max_runs(self.fanout);
+        let (runs, last) = self.strategy.max_runs(self.fanout);
         let batch_bytes = self.tuning.memtable_bytes * u64::from(LEVEL0_RUNS);
         CompactionPolicy::Tree(TreePolicy {
             level0_runs: LEVEL0_RUNS,
             level1_bytes: batch_bytes * u64::from(self.fanout.saturating_sub(1)),
             table_bytes: self.tuning.table_bytes,
             levels: vec![LevelShape { fanout: self.fanout, runs }],
-            last_runs,
+            last,
         })
     }
 

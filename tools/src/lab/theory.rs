@@ -1,6 +1,7 @@
 //! What theory expects under uniform overwrites (`docs/internals/MEASURING.md`), and whether it
 //! holds.
 
+use coronet_lsm::LastLevel;
 use super::experiment::{Experiment, Origin};
 use super::grid::Strategy;
 use super::metric::{Figures, Metric};
@@ -24,12 +25,12 @@ pub const MIN_TURNOVER: f64 = 2.0;
 /// Averages over time, for data that would fill `memtables` memtables. The number of levels is not
 /// rounded, so the last level is always full.
 pub fn predict_figures(strategy: Strategy, fanout: u32, memtables: f64) -> Figures {
-    let (upper_runs, last_runs) = strategy.max_runs(fanout);
+    let (upper_runs, last) = strategy.max_runs(fanout);
     let t = f64::from(fanout);
     let k = f64::from(upper_runs).min(t - 1.0);
-    let z = f64::from(last_runs.max(1)).min(t - 1.0);
+    let z = f64::from(last.runs()).min(t - 1.0);
     // The size of the last level as a multiple of what joins it.
-    let last_fanout = if last_runs == 0 { t.max(4.0) } else { t };
+    let last_fanout = if last == LastLevel::Bounded { t.max(4.0) } else { t };
     let level0 = f64::from(strategy.level0_runs());
     let upper_levels = (memtables / level0 / last_fanout).log(t).max(0.0);
     let writes = 1.0 + upper_levels * ((t - 1.0) / k + 1.0) / 2.0 + (last_fanout + z - 1.0) / z;

@@ -56,7 +56,7 @@ pub fn format_audit_line(
 /// Whether a request is logged although it is permitted.
 pub fn is_audited(request: &Request<'_>) -> bool {
     match request {
-        Request::Admin(_) => true,
+Request::Admin(request) => !matches!(request, AdminRequest::Compact { starts: false, .. }),
         Request::Checkpoint(request) => {
             matches!(request.action, CheckpointAction::List { .. })
         }

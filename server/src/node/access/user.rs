@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, OperatorCommand, Request};
+use coronet_net::codec::{AdminRequest, ClusterRequest, KeyspaceAction, Request};
 use coronet_net::report::ReportKind;
 
 use super::grant::SCRIPT_RIGHT;
@@ -63,6 +63,7 @@ impl User {
             Request::Admin(AdminRequest::Repair { keyspace, .. }) if !keyspace.is_empty() => {
                 on_keyspace(keyspace)
             }
+Request::Admin(AdminRequest::Compact { keyspace, .. }) => on_keyspace(keyspace),
             Request::Stats
             | Request::Report(_)
             | Request::Cluster(ClusterRequest::View | ClusterRequest::RegionState { .. }) => {
@@ -90,9 +91,6 @@ impl User {
         Ok(self.require_right(Right::Write, scope, key).is_ok())
     }
 
-    pub(crate) fn check_command(&self, command: &OperatorCommand) -> Result<(), Right> {
-        self.require_right(Right::Admin, Scope::Keyspace(&command.keyspace), b"")
-    }
 
     fn require_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> Result<(), Right> {
         let is_granted = self.grants.iter().any(|grant| grant.has_right(right, scope, key));

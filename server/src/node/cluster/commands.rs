@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use coronet_net::codec::{CommandAction, OperatorCommand, StatsReply};
+use crate::node::message::ReplicaCommand;
+use coronet_net::codec::StatsReply;
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::rpc::{Call, CallKind, Reply};
@@ -13,11 +14,6 @@ use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};
 use super::membership::Members;
 use crate::node::{NodeEnv, ReplyAddress};
 
-fn to_call(action: &CommandAction) -> Call {
-    match *action {
-        CommandAction::Compact { starts } => Call::Compact { starts },
-    }
-}
 
 struct Job {
     reply_to: ReplyAddress,
@@ -42,7 +38,7 @@ impl<E: NodeEnv> Commands<E> {
     pub(super) fn start_job(
         &mut self,
         reply_to: ReplyAddress,
-        command: &OperatorCommand,
+        command: &ReplicaCommand,
         members: &Members,
         coordination: &mut Coordination<E>,
     ) {
@@ -50,19 +46,18 @@ impl<E: NodeEnv> Commands<E> {
             Ok(cores) => cores,
             Err((code, text)) => return self.send_error(reply_to, code, &text),
         };
-        let request = to_call(&command.action);
         let pending = cores.iter().map(|(node, _)| *node).collect();
         self.last_id += 1;
         let id = self.last_id;
         self.jobs.insert(id, Job { reply_to, pending, sums: BTreeMap::new() });
         for (node, partition) in cores {
             let request = OutgoingRequest {
-                keyspace: KeyspaceId::of(&command.keyspace),
+                keyspace: command.keyspace,
                 partition,
                 key: Vec::new(),
                 deadline: None,
                 cycle: coordination.admission().cycle(),
-                request: request.clone(),
+                request: Call::clone(&command.call),
             };
             if let Err(error) = coordination.send_request(node, request, RpcPurpose::Command(id)) {
                 return self.on_response(id, node, Reply::Refused(error));
@@ -73,7 +68,7 @@ impl<E: NodeEnv> Commands<E> {
     /// Each data core that takes part, by its node and its first partition.
     fn list_cores(
         &self,
-        command: &OperatorCommand,
+        command: &ReplicaCommand,
         members: &Members,
     ) -> Result<Vec<(NodeId, PartitionId)>, (ErrorCode, String)> {
         let mut nodes = vec![members.me()];

@@ -39,8 +39,8 @@ mod secondary;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
+use crate::node::message::ReplicaCommand;
 use coronet_lsm::env::{Nanos, TaskClass};
-use coronet_net::codec::OperatorCommand;
 use coronet_net::front_end::view::Endpoint;
 use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
@@ -132,7 +132,7 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_repair(|repair, context| repair.on_repair_command(reply_to, command, context));
     }
 
-    pub(super) fn on_operator_command(&self, reply_to: ReplyAddress, command: &OperatorCommand) {
+    pub(super) fn on_replica_command(&self, reply_to: ReplyAddress, command: &ReplicaCommand) {
         self.update_state(|state| {
             let members = state.membership.members();
             state.commands.start_job(reply_to, command, members, &mut state.coordination);

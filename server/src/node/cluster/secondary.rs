@@ -100,17 +100,6 @@ impl<E: NodeEnv> State<E> {
                 }
             }
             SecondaryMessage::Links(plan) => coordination.set_link_plan(*plan),
-            // `NodeCore` routes these elsewhere.
-            SecondaryMessage::Time(_)
-            | SecondaryMessage::RespSettings(_)
-            | SecondaryMessage::RespView(_)
-            | SecondaryMessage::RespNews(_)
-            | SecondaryMessage::FromControl(_)
-            | SecondaryMessage::Consensus(_)
-            | SecondaryMessage::PageFetched(_)
-            | SecondaryMessage::Command(_)
-            | SecondaryMessage::ClientStats { .. }
-            | SecondaryMessage::FromData(_) => {}
             SecondaryMessage::FetchPage(page) => self.fetch_page(page.0, page.1),
             SecondaryMessage::Cycle(cycle) => coordination.set_cycle(cycle),
             SecondaryMessage::CollectStats { collection } => {
@@ -172,7 +161,7 @@ impl<E: NodeEnv> State<E> {
 
     fn return_page(&mut self, session: u64, response: Reply) {
         let Some(call) = self.pending_pages.remove(&session) else { return };
-        let message = SecondaryMessage::PageFetched(Box::new((call, response)));
+        let message = ControlMessage::PageFetched(Box::new((call, response)));
         let primary = self.layout.address_of(ControlId::PRIMARY);
         self.coordination.env().send(primary, CoreMessage::Secondary(message));
     }

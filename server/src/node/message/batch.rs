@@ -11,7 +11,7 @@ use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::coordinate::quorum::AckSummary;
 use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Subpartition};
 
-use super::{CoreMessage, PendingReply, SecondaryMessage};
+use super::{CoreMessage, PendingReply, };
 
 /// Larger objects take the general path: their cost is in their bytes.
 pub const MAX_RECORD_BYTES: usize = 16 << 10;
@@ -189,21 +189,17 @@ pub struct InboundRecord {
 impl CoreMessage {
     /// Brings the request of another node to a data core, as a control core does.
     pub fn from_record(record: &Record<'_>, deadline: Nanos) -> Self {
-        Self::from_summed_record(record, None, deadline)
-    }
-
-    pub fn from_summed_record(record: &Record<'_>, sum: Option<u64>, deadline: Nanos) -> Self {
         let mut bytes = Vec::new();
-        record.write_with_sum(sum, &mut bytes);
+        record.write(&mut bytes);
         let mut batch = ControlBatch::default();
         let message = batch.arena.push(&bytes);
         batch.records.push(InboundRecord { rpc_id: record.rpc_id, deadline, message });
-        CoreMessage::Secondary(SecondaryMessage::FromControl(Arc::new(batch)))
+        CoreMessage::Batch(Arc::new(batch))
     }
 
     /// The requests of other nodes that the message brings to a data core in a batch.
     pub fn list_records(&self) -> Vec<Record<'_>> {
-        let CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) = self else {
+        let CoreMessage::Batch(batch) = self else {
             return Vec::new();
         };
         batch.records.iter().filter_map(|it| Record::parse(batch.arena.get(it.message))).collect()

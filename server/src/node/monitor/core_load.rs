@@ -13,9 +13,6 @@ const MAX_SAMPLES: usize = 6;
 const SATURATED_PERCENT: u64 = 85;
 /// More control cores help only if the data cores have this much more room.
 const MIN_GAP_PERCENT: u64 = 15;
-/// The variants of [`ControlMessage`] are released, so a sample travels as `CoreStats`. Its
-/// collection is this number plus the address of the core; those of STATS count up from 0.
-const FIRST_SAMPLE_COLLECTION: u64 = 1 << 63;
 
 /// The CPU time of the thread that runs a core.
 #[derive(Debug, Clone, Copy)]
@@ -33,23 +30,9 @@ impl CpuSample {
     }
 
     pub(crate) fn to_message(self, core: CoreId) -> ControlMessage {
-        ControlMessage::CoreStats {
-            collection: FIRST_SAMPLE_COLLECTION + u64::from(core.0),
-            stats: Box::default(),
-            cpu_micros: Some((self.thread, self.cpu_micros)),
-        }
+ControlMessage::CpuTime { core, thread: self.thread, micros: self.cpu_micros }
     }
 
-    /// Returns the sender and its sample, which counts as taken on arrival.
-    pub(crate) fn from_stats(
-        collection: u64,
-        cpu_micros: Option<(CoreId, u64)>,
-        now: Nanos,
-    ) -> Option<(CoreId, Self)> {
-        let core = u16::try_from(collection.checked_sub(FIRST_SAMPLE_COLLECTION)?).ok()?;
-        let (thread, cpu_micros) = cpu_micros?;
-        Some((CoreId(core), CpuSample { thread, cpu_micros, taken_at: now }))
-    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -142,17 +125,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn sample_is_told_from_a_collection_of_stats() {
-        let sent = CpuSample { thread: CoreId(1), cpu_micros: 70, taken_at: Nanos(0) };
-        let ControlMessage::CoreStats { collection, cpu_micros, .. } = sent.to_message(CoreId(5))
-        else {
-            panic!("another message")
-        };
-        let (core, sample) = CpuSample::from_stats(collection, cpu_micros, Nanos(9)).unwrap();
-        assert_eq!((core, sample.thread, sample.cpu_micros), (CoreId(5), CoreId(1), 70));
-        assert!(CpuSample::from_stats(5, cpu_micros, Nanos(9)).is_none());
-    }
 
     #[test]
     fn load_covers_the_last_five_seconds() {

@@ -1,6 +1,6 @@
 //! Monitoring: what a node reports to operators (`docs/operating/MONITORING.md`).
 //!
-//! A request is observed by the data core that holds its connection. It gets a [`RequestTag`] when
+//! A request is observed by the data core that holds its connection. It gets a [`RequestTag`](super::RequestTag) when
 //! it arrives, which travels in its reply address. Replies that leave together are recorded
 //! together, with the one reading of the clock that their connection takes anyway: in [`requests`]
 //! (results and latency), [`hot_keys`] (a sample) and [`slow_log`]. Nothing is allocated per
@@ -26,7 +26,7 @@ mod report;
 mod requests;
 mod slow_log;
 pub(super) mod status;
-mod tag;
+mod replies;
 mod usage;
 
 pub(super) use core_load::CpuSample;
@@ -38,6 +38,5 @@ pub use report::CoreReport;
 pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog, StoreReport, UsersReport};
 pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
-pub use tag::RequestTag;
-pub(super) use tag::{KeyStart, ReplyGroup, RequestResult};
+pub(super) use replies::{ReplyGroup, RequestResult};
 pub(super) use usage::NodeUsage;

@@ -6,7 +6,7 @@ use coronet_net::Quorum;
 use coronet_ring::KeyspaceId;
 use coronet_ring::placement::table::MAX_REPLICAS;
 
-use super::tag::{ReplyGroup, RequestResult};
+use super::replies::{ReplyGroup, RequestResult};
 use crate::node::counters::{OpLatencies, TimedOp};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,7 +7,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::text::format_count;
 use coronet_ring::KeyspaceId;
 
-use super::tag::ReplyGroup;
+use super::replies::ReplyGroup;
 use crate::node::counters::TimedOp;
 
 pub(super) const MAX_SLOW_REQUESTS: usize = 32;

@@ -19,7 +19,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::Request { .. }
             | CoreMessage::ReadKeys(_)
             | CoreMessage::ShardRequest(_)
-            | CoreMessage::Secondary(SecondaryMessage::FromControl(_))
+            | CoreMessage::Batch(_)
                 if !context.has_placement() =>
             {
                 inner.early_messages.borrow_mut().push(message);
@@ -39,9 +39,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
                 let clients = Box::new(inner.live_bytes.collect_client_stats(&stats));
-                let primary = context.config().control_layout().address_of(ControlId::PRIMARY);
-                let message = SecondaryMessage::ClientStats { collection, clients };
-                context.env().send(primary, CoreMessage::Secondary(message));
+context.send_to_control(ControlMessage::ClientStats { collection, clients });
                 let cpu_micros = context.env().cpu_micros().map(|micros| (context.me(), micros));
                 context.send_to_control(ControlMessage::CoreStats {
                     collection,
@@ -93,14 +91,14 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::HintResponse { delivery, is_stored } => {
                 inner.handoff.on_hint_response(*delivery, is_stored);
             }
-            CoreMessage::Secondary(SecondaryMessage::Time(time)) => {
+            CoreMessage::Time(time) => {
                 store.adopt_time(time);
             }
-            CoreMessage::Secondary(SecondaryMessage::RespSettings(settings)) => {
+            CoreMessage::RespSettings(settings) => {
                 context.set_resp_settings(settings);
             }
-            CoreMessage::Secondary(SecondaryMessage::RespView(view)) => self.set_resp_view(view),
-            CoreMessage::Secondary(SecondaryMessage::FromControl(batch)) => {
+            CoreMessage::RespView(view) => self.set_resp_view(view),
+            CoreMessage::Batch(batch) => {
                 inner.replica.execute_records(&batch);
                 inner.requests.send_fast_replies(&batch.replies);
             }

@@ -56,7 +56,7 @@ fn user_reaches_only_what_is_granted() {
         site.expect_failure(&format!("{line} {SHOP}"), 7, "lacks the right");
     }
     site.expect_success(&format!("compact carts {ADMIN}"));
-    wait_for_log(&node, "user=\"admin\" detail=\"ADMIN OperatorCommand { keyspace: \\\"carts");
+    wait_for_log(&node, "user=\"admin\" detail=\"ADMIN Compact { keyspace: \\\"carts");
     wait_for_log(&node, "user=\"admin\" detail=\"KEYSPACE Create carts");
     wait_for_log(&node, "user=\"shop\" detail=\"PUT a in");
     assert!(!node.read_log().contains("secret"));

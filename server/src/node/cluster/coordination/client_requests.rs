@@ -55,7 +55,7 @@ impl Operation {
 impl CoordinatedRequest {
     /// Whether this is a read of a linearizable keyspace, which equal copies have not answered.
     fn needs_round(&self) -> bool {
-        matches!(&self.reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_linearizable)
+        matches!(&self.reply_to, ReplyTo::Client(client) if client.reply.to.route.is_linearizable())
     }
 
     fn into_round(self) -> ConsensusRequest {
@@ -178,7 +178,7 @@ impl<E: NodeEnv> Coordination<E> {
     fn choose_delegation(&mut self, id: u64, reply_to: &ReplyTo, replicas: &ReplicaSet) -> bool {
         let ReplyTo::Client(client) = reply_to else { return false };
         let is_running = |id| self.requests.get(id).is_some_and(|info| info.reply_to.is_some());
-        client.reply.to.tag.can_delegate
+        client.reply.to.route.can_delegate
             && !self.replica_sets.contains_me(replicas)
             && self.replica_sets.cluster_version() >= ClusterVersion::THIRD
             && self.crowds.record(client.hash, id, is_running)
@@ -207,7 +207,7 @@ impl<E: NodeEnv> Coordination<E> {
         let current = || (self.replica_sets.get(leaf, replication), self.replica_sets.version());
         let (mut replicas, topology) = promoted.map_or_else(current, Slot::placement);
         let is_delegated = self.choose_delegation(id, &reply_to, &replicas);
-        let is_for_first_replica = matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.tag.is_for_first_replica);
+        let is_for_first_replica = matches!(&reply_to, ReplyTo::Client(client) if client.reply.to.route.is_for_first_replica);
         if matches!(operation, Operation::Put(_)) && (is_delegated || is_for_first_replica) {
             let first = self.replica_sets.find_first_replica(leaf);
             Rc::make_mut(&mut replicas).replicas.sort_by_key(|peer| Some(peer.node) != first);

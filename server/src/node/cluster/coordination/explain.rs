@@ -31,7 +31,7 @@ impl ExplainedTurn {
             ReplyTo::Client(client) => (client.address(), None),
             ReplyTo::MultiGet { index, explained, .. } => (explained.as_deref()?, Some(*index)),
         };
-        to.tag.is_explained.then(|| ExplainedTurn {
+        to.route.is_explained.then(|| ExplainedTurn {
             to: *to,
             key_index,
             elapsed: env.now().since(to.arrived),

@@ -9,7 +9,7 @@ use coronet_ring::time::{ClockMessage, ClusterClock, MAX_OFFSET_MICROS, TimeBase
 use coronet_ring::{CoreId, NodeId};
 
 use crate::node::cluster::peers::PeerLinks;
-use crate::node::message::{ClusterTime, SecondaryMessage};
+use crate::node::message::{ClusterTime, };
 use crate::node::{CoreMessage, NodeEnv, to_micros};
 
 /// One node is asked per interval. That is enough for drift; a node announces its steps itself.
@@ -121,7 +121,7 @@ impl<E: NodeEnv> ClockDriver<E> {
         };
         if self.published.replace(time) != Some(time) {
             for core in (0..self.data_cores).map(CoreId) {
-                self.env.send(core, CoreMessage::Secondary(SecondaryMessage::Time(time)));
+                self.env.send(core, CoreMessage::Time(time));
             }
         }
         if self.clock.take_change() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Credentials, OperatorCommand, Request};
+use coronet_net::codec::{Credentials, Request};
 use coronet_net::report::ReportKind;
 use coronet_net::{ErrorCode, Op};
 use coronet_ring::{KeyspaceId, NodeId};
@@ -260,29 +260,6 @@ impl<E: NodeEnv> AccessControl<E> {
         Ok(())
     }
 
-    /// Like [`Self::authorize_request`].
-    pub(super) fn authorize_command(
-        &self,
-        conn: &Connection,
-        command: &OperatorCommand,
-    ) -> Result<(), RequestError> {
-        let user = conn.session.as_ref().and_then(|session| session.user.as_ref());
-        let user = user.ok_or(RequestError::new(ErrorCode::Unauthenticated, "log in first"))?;
-        let detail = format!("{} {command:?}", Op::Admin);
-        if let Err(right) = user.check_command(command) {
-            return Err(self.deny_request(
-                conn.session.as_deref(),
-                user,
-                right.name(),
-                Op::Admin,
-                &detail,
-            ));
-        }
-        if command.action.is_audited() {
-            self.log_event(conn.session.as_deref(), "admin", &user.name, &detail);
-        }
-        Ok(())
-    }
 
     /// Returns whether the script may write.
     pub(super) fn authorize_script(

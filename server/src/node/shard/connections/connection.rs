@@ -454,7 +454,7 @@ impl Connection {
     }
 
     pub(super) fn record_reply_size(&mut self, to: &ReplyAddress, bytes: usize) {
-        if to.op == Op::Get.to_u8() || to.op == Op::List.to_u8() || to.tag.is_linearizable {
+        if to.op == Op::Get.to_u8() || to.op == Op::List.to_u8() || to.route.is_linearizable() {
             self.expected_reply.record(bytes);
         }
     }

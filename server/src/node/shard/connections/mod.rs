@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Credentials, OperatorCommand, Request};
+use coronet_net::codec::{Credentials, Request};
 use coronet_net::{ReplyHeader, RequestFlags, RequestHeader};
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
@@ -162,13 +162,6 @@ impl<E: NodeEnv> Connections<E> {
         access.authorize_script(session, &self.keyspaces, keyspace, key)
     }
 
-    pub fn authorize_command(
-        &self,
-        conn: &Connection,
-        command: &OperatorCommand,
-    ) -> Result<(), RequestError> {
-        self.access.get().map_or(Ok(()), |access| access.authorize_command(conn, command))
-    }
 
     /// Refuses a request if this core is overloaded. A forwarded one was admitted by its own core.
     #[inline]

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use crate::node::request::{KeyStart, Order, Protocol, RequestTag, Route};
 use coronet_lsm::env::Nanos;
 use coronet_net::codec::Request;
 use coronet_net::{Op, ReplyFlags, ReplyFrame, RequestFlags};
@@ -12,8 +13,8 @@ use super::Connections;
 use super::connection::Connection;
 use crate::node::counters::{OpLatencies, TimedOp, add};
 use crate::node::monitor::{
-    CoreReport, CountedKey, History, HotKeys, KeyStart, LargestValues, ReplyGroup, RequestResult,
-    RequestStats, RequestTag, Sampler, SlowLog, StoreReport, find_window,
+    CoreReport, CountedKey, History, HotKeys, LargestValues, ReplyGroup, RequestResult,
+    RequestStats, Sampler, SlowLog, StoreReport, find_window,
 };
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::{ControlMessage, CoreStats, NodeEnv, ReplyAddress};
@@ -91,7 +92,7 @@ impl<E: NodeEnv> Connections<E> {
         &self,
         conn: &mut Connection,
         request: &DecodedRequest<'_>,
-    ) -> RequestTag {
+    ) -> (Route, RequestTag) {
         let header = request.header;
         let keyspace = header.keyspace;
         let monitor = &mut *self.monitor.borrow_mut();
@@ -118,18 +119,15 @@ impl<E: NodeEnv> Connections<E> {
             self.explainer.start_explanation(conn, request);
         }
         let quorum = if header.op.is_write() { header.w } else { header.r };
-        let is_translated = conn.front_end.is_some();
-        RequestTag {
-            keyspace,
-            quorum,
-            is_explained,
-            is_linearizable: header.flags.contains(RequestFlags::LINEARIZABLE),
-            is_translated,
-            is_redis: conn.is_redis(),
-            sample,
-            key: KeyStart::of(key),
-            ..RequestTag::default()
-        }
+let protocol = match conn.front_end {
+ None => Protocol::Binary,
+ Some(_) if conn.is_redis() => Protocol::Redis,
+ Some(_) => Protocol::Http,
+};
+let is_ordered = header.flags.contains(RequestFlags::LINEARIZABLE);
+let order = if is_ordered { Order::Requested } else { Order::Unordered };
+let route = Route { protocol, order, is_explained, ..Route::default() };
+(route, RequestTag { keyspace, quorum, sample, key: KeyStart::of(key), ..RequestTag::default() })
     }
 
     /// Records the reply whose last frame begins at `start` of the output. `state` is the result of
@@ -151,7 +149,7 @@ impl<E: NodeEnv> Connections<E> {
             flags: reply.header.flags,
             count: 1,
         });
-        if to.tag.is_explained {
+        if to.route.is_explained {
             self.explainer.finish_explanation(conn, to, start, state);
         }
     }

@@ -86,6 +86,7 @@ impl<E: NodeEnv> Connections<E> {
             op: op.to_u8(),
             arrived: self.context.env().now(),
             cost: 0,
+            route: Default::default(),
             tag: Default::default(),
         };
         let model = self.context.new_reply(to, 0);

@@ -61,7 +61,7 @@ impl<E: NodeEnv> Connections<E> {
         write(&mut conn.output);
         let bytes = conn.output.len() - start;
         let is_read = to.op == Op::Get.to_u8() || to.op == Op::Watch.to_u8();
-        if (is_read || to.tag.is_linearizable) && !self.table.has_room_for_reply(&conn, start) {
+        if (is_read || to.route.is_linearizable()) && !self.table.has_room_for_reply(&conn, start) {
             let code = if is_read { ErrorCode::Busy } else { ErrorCode::InDoubt };
             let unread = RequestError::too_many_unread_bytes(conn.output_len() - bytes);
             replace_reply(&mut conn.output, start, to, &RequestError { code, ..unread });

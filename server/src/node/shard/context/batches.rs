@@ -17,7 +17,7 @@ impl<E: NodeEnv> Context<E> {
     /// Only a general coordinator explains its steps.
     #[inline]
     pub fn has_fast_path(&self, reply: &PendingReply) -> bool {
-        !reply.to.tag.is_explained
+        !reply.to.route.is_explained
             && self.cluster_version() > ClusterVersion::FIRST
             && Promotion::has_fast_path()
     }

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::OperatorCommand;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Interpreter;
 use coronet_ring::coordinate::message::ReplicaError;
@@ -35,7 +34,7 @@ use coronet_ring::{
 
 use crate::node::control_layout::ControlId;
 use crate::node::counters::Counters;
-use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews, SecondaryMessage};
+use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews, };
 use crate::node::outbox::Outbox;
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::scripts::new_interpreter;
@@ -234,7 +233,7 @@ impl<E: NodeEnv> Context<E> {
         let control = self.choose_control_core(request.leaf.partition);
         let to = self.config.control_layout().address_of(control);
         self.outbox.borrow_mut().flush_to(&self.env, to);
-        self.env.send(to, CoreMessage::Secondary(SecondaryMessage::Consensus(Box::new(request))));
+        self.env.send(to, CoreMessage::Control(ControlMessage::Propose(Box::new(request))));
     }
 
     pub fn has_peers(&self) -> bool {
@@ -252,15 +251,9 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow().is_write_target(self.config.node_id, leaf, replication)
     }
 
-    pub fn send_command(&self, reply_to: ReplyAddress, command: OperatorCommand) {
-        let to = self.config.control_layout().address_of(ControlId::PRIMARY);
-        let message = SecondaryMessage::Command(Box::new((reply_to, command)));
-        self.env.send(to, CoreMessage::Secondary(message));
-    }
 
     pub fn send_resp_news(&self, news: RespNews) {
-        let to = self.config.control_layout().address_of(ControlId::PRIMARY);
-        self.env.send(to, CoreMessage::Secondary(SecondaryMessage::RespNews(Box::new(news))));
+self.send_to_control(ControlMessage::RespNews(Box::new(news)));
     }
 
     pub fn send_reply(&self, rpc_id: u64, response: Reply) {

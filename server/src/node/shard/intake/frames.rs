@@ -2,7 +2,7 @@
 
 use coronet_lsm::PrefetchedGroup;
 use coronet_lsm::env::Nanos;
-use coronet_net::codec::{Hello, HelloReply, OperatorCommand, Request, negotiate_version};
+use coronet_net::codec::{Hello, HelloReply, Request, negotiate_version};
 use coronet_net::limits::PRE_HELLO_MAX_FRAME_BYTES;
 use coronet_net::{
     ErrorCode, FrameError, FrameSource, FrameWriter, Limits, Op, ParseOutcome, ReplyHeader,
@@ -227,6 +227,7 @@ impl<E: NodeEnv> Intake<E> {
             op: frame.header.op.to_u8(),
             arrived: conn.arrived(),
             cost: conn.estimate_cost(&frame.header, received.bytes.len()),
+            route: Default::default(),
             tag: RequestTag::default(),
         };
         let deadline_us = frame.header.deadline_us;
@@ -246,7 +247,6 @@ impl<E: NodeEnv> Intake<E> {
             return reply.write_error(&error, &mut conn.output);
         }
         match Request::decode(frame, self.context.wire_limits()) {
-            Err(_) if OperatorCommand::is_in(frame) => self.start_command(conn, &reply, frame),
             Err(error) => {
                 count(&self.context.counters().protocol_errors);
                 let error = RequestError::new(error.code(), error.to_string());
@@ -262,7 +262,7 @@ impl<E: NodeEnv> Intake<E> {
                 }
                 let token = frame.token;
                 let request = DecodedRequest { header, token, body, frame: received.bytes, now };
-                reply.to.tag = self.connections.observe_request(conn, &request);
+                (reply.to.route, reply.to.tag) = self.connections.observe_request(conn, &request);
                 let start = conn.output.len();
                 conn.holdup.deadline_us = 0;
                 match self.requests.execute_request(&request, &mut reply, &mut conn.output) {
@@ -285,22 +285,6 @@ impl<E: NodeEnv> Intake<E> {
         }
     }
 
-    #[cold]
-    fn start_command(&self, conn: &mut Connection, reply: &PendingReply, frame: &RequestFrame<'_>) {
-        let command = OperatorCommand::decode(frame.body)
-            .map_err(|error| RequestError::new(error.code(), error.to_string()))
-            .and_then(|it| self.connections.authorize_command(conn, &it).map(|()| it));
-        match command {
-            Ok(command) => {
-                self.context.send_command(reply.to, command);
-                self.connections.table().start_request(conn, reply.to.cost);
-            }
-            Err(error) => {
-                conn.is_closing |= conn.is_anonymous();
-                reply.write_error(&error, &mut conn.output);
-            }
-        }
-    }
 
     fn reply_to_hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
         let Some(version) = negotiate_version(hello.min_version, hello.max_version) else {

@@ -51,7 +51,7 @@ impl<E: NodeEnv> Replica<E> {
         for (at, (inbound, key)) in group.iter().zip(keys).enumerate() {
             prefetched.iter().for_each(|rows| self.store.engine().prefetch_next(rows, at));
             // The control core has parsed the same bytes.
-            let Some((record, sum)) = Record::parse_with_sum(arena.get(inbound.message)) else {
+            let Some(record) = Record::parse(arena.get(inbound.message)) else {
                 continue;
             };
             let is_current = now < inbound.deadline
@@ -59,7 +59,7 @@ impl<E: NodeEnv> Replica<E> {
                 && self.store.check_cycle(record.cycle).is_ok()
                 && !self.context.is_draining()
                 && !Promotion::is_forced(|| self.context.env().random());
-            if !is_current || self.execute_record(inbound.rpc_id, &record, key, sum).is_none() {
+            if !is_current || self.execute_record(inbound.rpc_id, &record, key).is_none() {
                 self.admit_replica_request(ShardRequest {
                     rpc_id: inbound.rpc_id,
                     keyspace: record.keyspace,
@@ -82,13 +82,12 @@ impl<E: NodeEnv> Replica<E> {
         rpc_id: u64,
         record: &Record<'_>,
         engine_key: &[u8],
-        sum: Option<u64>,
     ) -> Option<()> {
         let keyspace = &self.store.keyspaces().get(record.keyspace)?;
         let head = record.head;
         match record.action {
             RecordAction::Merge { object, durability } => {
-                let admitted = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum };
+                let admitted = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum: record.sum };
                 if self.replace_copy(&admitted, object, durability).is_none() {
                     let options = WriteOptions {
                         rpc_id,

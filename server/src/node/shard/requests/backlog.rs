@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::node::request::Order;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
@@ -92,9 +93,7 @@ pub(super) fn has_waited_too_long(reply: &PendingReply, now: Nanos) -> bool {
 /// Whether a write that is "too old" has only waited, and so is "busy". That of a conditional write
 /// can also mean that its result is lost.
 pub(super) fn has_aged_here(reply: &PendingReply, now: Nanos) -> bool {
-    let tag = &reply.to.tag;
-    tag.is_first_attempt
-        && (tag.is_plain || !tag.is_linearizable)
+    reply.to.route.is_first_attempt && reply.to.route.order != Order::Requested
         && now.since(reply.to.arrived) >= MIN_AGING_TIME
 }
 
@@ -126,7 +125,7 @@ impl<E: NodeEnv> Requests<E> {
 
     fn can_hold(&self, request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
         request.header.op.is_write()
-            && !reply.to.tag.is_explained
+            && !reply.to.route.is_explained
             && self.context.replica_sets().member_count() > 1
     }
 
@@ -167,7 +166,7 @@ impl<E: NodeEnv> Requests<E> {
             key: routed.key.key.to_vec(),
             w: request.header.w,
             consistency: request.header.consistency,
-            is_redis: reply.to.tag.is_redis,
+            is_redis: reply.to.route.is_redis(),
         });
         let mut queue = self.backlog.0.borrow_mut();
         let max_wait = queue.pace().limit_expected_wait(measure_timeout(reply));
@@ -205,7 +204,7 @@ impl<E: NodeEnv> Requests<E> {
         matches!(&request.body, Request::Put(put) if put.context.is_empty())
             && replaces
             && !others.into_iter().any(|flag| request.header.flags.contains(flag))
-            && !reply.to.tag.is_linearizable
+            && !reply.to.route.is_linearizable()
             && !keyspace.is_linearizable(&self.context)
     }
 
@@ -218,7 +217,7 @@ impl<E: NodeEnv> Requests<E> {
         if !is_ordered || request.token.is_none() || !self.is_blind_overwrite(routed, reply) {
             return false;
         }
-        let defaults = keyspace.quorum_defaults(reply.to.tag.is_redis);
+        let defaults = keyspace.quorum_defaults(reply.to.route.is_redis());
         let quorum = self.context.build_put_options(request.header, defaults, request.now).quorum;
         let peers = &self.context.replicas(key.leaf, keyspace.replication()).replicas;
         quorum.count_required(peers.len()) > Some(1)
@@ -287,9 +286,9 @@ impl<E: NodeEnv> Requests<E> {
             let key =
                 request.body.key().and_then(|key| self.router.route_key(keyspace, key, proxy));
             let routed = key.map(|key| RoutedRequest { request, keyspace, key });
-            proxy.to.tag.is_for_first_replica =
+            proxy.to.route.is_for_first_replica =
                 routed.is_some_and(|it| self.is_for_first_replica(&it, proxy));
-            proxy.to.tag.is_first_attempt = find_repetition(request.header).is_none();
+            proxy.to.route.is_first_attempt = find_repetition(request.header).is_none();
             self.route_request(request, keyspace, proxy, &mut output)
         });
         match state {

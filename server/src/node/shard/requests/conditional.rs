@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::node::request::Order;
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::Request;
 use coronet_net::front_end::KeyOrder;
@@ -84,7 +85,7 @@ impl<E: NodeEnv> Conditionals<E> {
         reply: &mut PendingReply,
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
-        let is_plain = !reply.to.tag.is_linearizable;
+        let is_plain = !reply.to.route.is_linearizable();
         let is_valid = is_plain || matches!(request.body, Request::Get { .. } | Request::Put(_));
         let Some(key) = request.body.key().filter(|_| is_valid) else {
             let text = "only GET and PUT can have the flag LINEARIZABLE";
@@ -98,7 +99,7 @@ impl<E: NodeEnv> Conditionals<E> {
             let text = "a conditional request waits for a majority on any racks: omit the racks";
             return Err(RequestError::new(ErrorCode::InvalidArgument, text));
         }
-        (reply.to.tag.is_linearizable, reply.to.tag.is_plain) = (true, is_plain);
+        reply.to.route.order = if is_plain { Order::Implied } else { Order::Requested };
         let routed = &RoutedRequest { request, keyspace, key };
         let is_raised = self.context.cluster_version() >= ClusterVersion::THIRD;
         // With the flag, a read also buries the proposals that it does not return.
@@ -108,7 +109,7 @@ impl<E: NodeEnv> Conditionals<E> {
         let write = Proposal { store: &self.store, routed, reply }.build_write()?;
         let is_script = write.as_ref().is_some_and(Write::is_script);
         // Only that front end checks the setting and the rights.
-        if is_script && !reply.to.tag.is_redis {
+        if is_script && !reply.to.route.is_redis() {
             return Err(RequestError::new(
                 ErrorCode::InvalidArgument,
                 "only Redis clients can send scripts",
@@ -136,7 +137,7 @@ impl<E: NodeEnv> Conditionals<E> {
         reply: &mut PendingReply,
         agreement: Agreement,
     ) -> Result<ReplyState, RequestError> {
-        (reply.to.tag.is_linearizable, reply.to.tag.is_plain) = (true, true);
+        reply.to.route.order = Order::Implied;
         let write = Proposal { store: &self.store, routed, reply }.build_write()?;
         let mut request = build_request(routed, reply, write);
         if let (Some(ReplyTo::Client(client)), Agreement::BeforeSpread) =

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request, RouteReply};
 use coronet_net::{
     ErrorCode, FrameSource, FrameWriter, ParseOutcome, RequestFlags, RequestFrame, Status,
@@ -21,7 +22,7 @@ use crate::node::{ControlMessage, NodeEnv, PendingReply};
 /// A mutation that is being spread has had its round.
 fn can_order(request: &DecodedRequest<'_>, reply: &PendingReply) -> bool {
     let is_write = request.header.op.is_write();
-    !reply.to.tag.is_agreed
+    reply.to.route.order != Order::Agreed
         && !seeded(if is_write { Bug::OrderedWriteIsPlain } else { Bug::OrderedReadIsPlain })
 }
 
@@ -35,7 +36,7 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
-            let error = if reply.to.tag.is_agreed { RequestError::not_spread() } else { error };
+            let error = if reply.to.route.order == Order::Agreed { RequestError::not_spread() } else { error };
             reply.write_error(&error, out);
             ReplyState::Written
         });
@@ -76,7 +77,7 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> Result<ReplyState, RequestError> {
         match &request.body {
-            _ if reply.to.tag.is_linearizable => {
+            _ if reply.to.route.is_linearizable() => {
                 self.conditionals.execute(request, keyspace, reply, out)
             }
             Request::Get { .. }
@@ -103,7 +104,7 @@ impl<E: NodeEnv> Requests<E> {
                     Some(key) => {
                         let routed = RoutedRequest { request, keyspace, key };
                         if request.header.flags.contains(RequestFlags::GIVEN_TOKEN)
-                            && !reply.to.tag.is_agreed
+                            && reply.to.route.order != Order::Agreed
                             && let Some(agreement) = choose_agreement(&self.context, &routed)
                         {
                             return self.conditionals.execute_mutation(&routed, reply, agreement);

@@ -98,7 +98,7 @@ impl<E: NodeEnv> MultiGets<E> {
             reply: reply.clone(),
             request: self.context.build_get_request(
                 header,
-                keyspace.quorum_defaults(reply.to.tag.is_redis),
+                keyspace.quorum_defaults(reply.to.route.is_redis()),
                 arrived,
                 request.now,
             ),
@@ -170,7 +170,7 @@ impl<E: NodeEnv> MultiGets<E> {
             let keyspace = multi_get.keyspace.id;
             let request = request.clone();
             let to = &multi_get.reply.to;
-            let explained = to.tag.is_explained.then(|| Box::new(*to));
+            let explained = to.route.is_explained.then(|| Box::new(*to));
             let reads = KeyReads {
                 reply_to: self.context.me(),
                 multi_get: id,

@@ -1,5 +1,6 @@
 //! Replies to requests that have waited for a coordinator or for their commit.
 
+use crate::node::request::Order;
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
 use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
@@ -84,7 +85,7 @@ impl<E: NodeEnv> Requests<E> {
         let write_failure = |error: &RequestError, acks: &AckSummary, out: &mut Vec<u8>| {
             write_error(out, &build_header(error.code.into(), acks), error);
         };
-        let is_linearizable = client.reply.to.tag.is_linearizable;
+        let is_linearizable = client.reply.to.route.is_linearizable();
         match outcome {
             RequestOutcome::Written { context: verdict, acks, .. }
             | RequestOutcome::Read { object: Some(verdict), acks }
@@ -98,7 +99,7 @@ impl<E: NodeEnv> Requests<E> {
                     write_failure(&RequestError::damaged_verdict(), acks, out);
                 }
             }
-            RequestOutcome::Failed(error) if client.reply.to.tag.is_agreed => {
+            RequestOutcome::Failed(error) if client.reply.to.route.order == Order::Agreed => {
                 write_failure(&RequestError::not_spread(), &count_known_acks(error), out);
             }
             RequestOutcome::Failed(CoordinationError::Refused(ReplicaError::TooOld))

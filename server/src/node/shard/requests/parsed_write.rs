@@ -87,7 +87,7 @@ pub(super) fn must_bind_token<E: NodeEnv>(
     reply: &PendingReply,
 ) -> bool {
     header.flags.contains(RequestFlags::GIVEN_TOKEN)
-        && !reply.to.tag.is_redis
+        && !reply.to.route.is_redis()
         && (context.cluster_version() >= ClusterVersion::THIRD
             || context.expects_first_raise()
             || (context.config().is_new_node && context.replica_sets().member_count() == 1))

@@ -1,5 +1,6 @@
 //! Describes a client's write for a proposer.
 
+use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::{ErrorCode, Quorum, RequestFlags};
 use coronet_probe::{Bug, seeded};
@@ -44,7 +45,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
     fn build_unbound(&self) -> Result<Option<Write>, RequestError> {
         let request = self.routed.request;
         let (context, action) = match request.body {
-            Request::Put(put) if !self.reply.to.tag.is_plain => {
+            Request::Put(put) if self.reply.to.route.order != Order::Implied => {
                 return self.build_conditional(&put).map(Some);
             }
             Request::Put(put) if is_touch(request.header) => (put.context, Action::Touch),
@@ -69,12 +70,12 @@ impl<E: NodeEnv> Proposal<'_, E> {
         count(if action == Some(Action::Delete) { &counters.deletes } else { &counters.puts });
         let mut terms = self.build_terms();
         // A deletion or a touch leaves any plain value that it has missed.
-        terms.awaits_all = self.reply.to.tag.is_redis
+        terms.awaits_all = self.reply.to.route.is_redis()
             && !terms.is_linearizable
             && !matches!(action, Some(Action::Delete | Action::Touch))
             && !seeded(Bug::IssuerNotAwaited);
         // RESP names a W for the commands that Redis clients know as plain ones.
-        if self.reply.to.tag.is_redis && header.w != Quorum::DEFAULT {
+        if self.reply.to.route.is_redis() && header.w != Quorum::DEFAULT {
             terms.is_dated = true;
             self.require_quorum(&mut terms)?;
         }
@@ -124,7 +125,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
     /// Adds what the request asks for beyond a majority, or refuses it.
     fn require_quorum(&self, terms: &mut Terms) -> Result<(), RequestError> {
         let RoutedRequest { request, keyspace, key } = *self.routed;
-        let defaults = keyspace.quorum_defaults(self.reply.to.tag.is_redis);
+        let defaults = keyspace.quorum_defaults(self.reply.to.route.is_redis());
         let options = self.context().build_put_options(request.header, defaults, request.now);
         let options = PutOptions { mode: QuorumMode::Strict, ..options };
         let set = self.context().replicas(key.leaf, keyspace.replication());

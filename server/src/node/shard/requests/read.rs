@@ -99,7 +99,7 @@ impl<E: NodeEnv> Reads<E> {
             context_secret: self.context.config().context_secret,
             conflicts,
             now,
-            is_redis: reply.to.tag.is_redis,
+            is_redis: reply.to.route.is_redis(),
             has_peers: self.context.has_peers(),
         }
     }
@@ -132,14 +132,14 @@ impl<E: NodeEnv> Reads<E> {
         let replicas = self.context.require_replicas(key.leaf, keyspace.replication())?;
         let mut get = self.context.build_get_request(
             request.header,
-            keyspace.quorum_defaults(reply.to.tag.is_redis),
+            keyspace.quorum_defaults(reply.to.route.is_redis()),
             reply.to.arrived,
             request.now,
         );
         if let Some(wait) = self.connections.estimate_read_wait(request.now) {
             postpone_failover(&mut get, wait, request.now);
         }
-        if reply.to.tag.is_linearizable {
+        if reply.to.route.is_linearizable() {
             (get.quorum, get.mode, get.monotonic) = (QuorumSize::Quorum, QuorumMode::Strict, true);
         }
         let path = self.choose_path(keyspace, key, &get, &replicas);
@@ -206,7 +206,7 @@ impl<E: NodeEnv> Reads<E> {
 
     #[inline(always)]
     fn can_use_fast_path(&self, get: &GetRequest, reply: &PendingReply) -> bool {
-        (!get.monotonic || reply.to.tag.is_linearizable) && self.context.has_fast_path(reply)
+        (!get.monotonic || reply.to.route.is_linearizable()) && self.context.has_fast_path(reply)
     }
 
     fn start_quorum_read(
@@ -224,7 +224,7 @@ impl<E: NodeEnv> Reads<E> {
             self.router.start_coordinator(build_client().into(), keyspace, key, operation);
         };
         // An explanation shows the steps of its own read.
-        let can_share = !reply.to.tag.is_explained;
+        let can_share = !reply.to.route.is_explained;
         // The cost has the size of the connection's recent replies, of which an excerpt says nothing.
         let start_without_copy = || {
             if can_share && (reply.to.cost >= MIN_LARGE_BYTES || !request.selection().is_empty()) {
@@ -283,7 +283,7 @@ impl<E: NodeEnv> Reads<E> {
             Some(excerpt) => excerpt.len() > MAX_EXCERPT_BYTES,
             None => copy.is_some_and(|copy| copy.len() > MAX_RECORD_BYTES),
         };
-        let is_ordered = target.reply.to.tag.is_linearizable;
+        let is_ordered = target.reply.to.route.is_linearizable();
         let tested_at = is_ordered.then(|| self.store.engine().wall_micros() / 1000);
         if is_large || tested_at.zip(copy).is_some_and(|(now, copy)| has_expired_part(copy, now)) {
             return false;

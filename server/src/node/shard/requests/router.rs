@@ -248,7 +248,7 @@ impl DecodedRequest<'_> {
         reply: &PendingReply,
     ) -> ClientReply {
         let mut reply = reply.clone();
-        reply.to.tag.is_first_attempt = find_repetition(self.header).is_none();
+        reply.to.route.is_first_attempt = find_repetition(self.header).is_none();
         ClientReply {
             reply,
             keyspace: keyspace.id,

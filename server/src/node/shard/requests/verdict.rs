@@ -1,5 +1,6 @@
 //! Turns the verdict of a proposer into a reply.
 
+use crate::node::request::Order;
 use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutReply};
 use coronet_net::{FrameWriter, Op, ReplyHeader};
 use coronet_ring::consensus::Verdict;
@@ -40,7 +41,7 @@ pub(super) fn write_verdict(
             }
         }
     }
-    if reply.to.tag.is_plain {
+    if reply.to.route.order == Order::Implied {
         write_put_reply(header, written?.hlc, &context, out);
         return Some(());
     }
@@ -54,7 +55,7 @@ pub(super) fn write_verdict(
 
 /// The advice for plain requests does not apply: no smaller quorum would do.
 pub(super) fn describe_failure(reply: &PendingReply, error: &CoordinationError) -> RequestError {
-    let is_conditional = !reply.to.tag.is_plain && !reply.to.tag.is_redis;
+    let is_conditional = reply.to.route.order != Order::Implied && !reply.to.route.is_redis();
     let text = match error {
         CoordinationError::Unavailable { alive, required } => {
             let what = if is_conditional { "a conditional request" } else { "the request" };

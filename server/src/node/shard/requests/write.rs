@@ -10,6 +10,7 @@ mod second_pass;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use crate::node::request::Order;
 use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
 use coronet_ring::causality::object::count_actors;
@@ -118,7 +119,7 @@ impl<E: NodeEnv> Writes<E> {
         if must_bind_token(&self.context, request.header, reply) {
             write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
         }
-        if reply.to.tag.is_agreed {
+        if reply.to.route.order == Order::Agreed {
             write.kind = WriteKind::RetriedMutation;
         } else if pass == Pass::First {
             self.count_write(&write, value);
@@ -132,7 +133,7 @@ impl<E: NodeEnv> Writes<E> {
             && path != WritePath::Remote
             && self.can_join_group(routed, &write.to_change(value), &scratch.key)
             && write.repetition.is_none()
-            && !reply.to.tag.is_explained
+            && !reply.to.route.is_explained
         {
             let member = self.queue_write(keyspace, reply, write, (context, value))?;
             self.join_group(member, &scratch.key, path);
@@ -165,7 +166,7 @@ impl<E: NodeEnv> Writes<E> {
             WritePath::First if self.store.is_incomplete(key.leaf.partition, keyspace) => None,
             // The coordinator looks for an earlier attempt first.
             WritePath::First if write.repetition.is_some() => None,
-            WritePath::First if reply.to.tag.is_for_first_replica => None,
+            WritePath::First if reply.to.route.is_for_first_replica => None,
             WritePath::First => {
                 match self.apply_as_issuer(&mut scratch, &local, &routed.to_target(reply))? {
                     Issued::NeedsRead
@@ -184,9 +185,9 @@ impl<E: NodeEnv> Writes<E> {
         // If this core has not applied the write, the coordinator chooses the issuing replica.
         let operation = operation.unwrap_or_else(|| write.to_operation(context, value));
         let mut client = request.build_client_reply(keyspace, key.hash, reply);
-        client.reply.to.tag.can_delegate = path == WritePath::Remote
+        client.reply.to.route.can_delegate = path == WritePath::Remote
             && write.repetition.is_none()
-            && !reply.to.tag.is_explained
+            && !reply.to.route.is_explained
             && keyspace.can_combine_writes()
             && can_apply_together(&write.to_change(value));
         self.router.start_coordinator(client.into(), keyspace, key, operation);
@@ -252,7 +253,7 @@ impl<E: NodeEnv> Writes<E> {
             replace: conflicts == Conflicts::LastWriteWins || blind_replace,
             options: self.context.build_put_options(
                 request.header,
-                keyspace.quorum_defaults(reply.to.tag.is_redis),
+                keyspace.quorum_defaults(reply.to.route.is_redis()),
                 reply.to.arrived,
             ),
             hash,

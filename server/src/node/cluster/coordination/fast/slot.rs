@@ -81,14 +81,14 @@ impl Slot {
         let timeout_us = compute_timeout_micros(deadline, self.sent_at);
         let mut record = build_record(&self.ticket, self.topology, timeout_us);
         let own_id = record.rpc_id;
-        let sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
+        record.sum = if let FastOperation::Put(put) = operation { put.base_sum } else { None };
         let last = asked - 1 + choose_equal(&replicas[asked - 1..], sets, lanes);
         for position in (1..asked).map(|at| if at + 1 == asked { last } else { at }) {
             let peer = &replicas[position];
             record.rpc_id = own_id + position as u64;
             let lane = lanes.choose_lane(peer.node, record.partition);
             let links = lanes[lane].links_mut();
-            let write = |into: &mut Vec<u8>| record.write_with_sum(sum, into);
+            let write = |into: &mut Vec<u8>| record.write(into);
             if links.send_request(peer.node, write, Some(deadline)).is_err() {
                 return false;
             }
@@ -335,7 +335,7 @@ fn build_record(ticket: &Ticket, topology: u64, timeout_us: u32) -> Record<'_> {
         partition: request.leaf.partition,
         key: ticket.bytes(request.key),
         action,
-        head,
+        head, sum: None,
     }
 }
 
@@ -348,7 +348,7 @@ mod tests {
 
     use super::*;
     use crate::node::message::{DataBatch, FastPut, FastRequest, ReplyAddress};
-    use crate::node::monitor::RequestTag;
+    use crate::node::RequestTag;
     use crate::node::{ConnId, CoreId, PendingReply};
 
     /// A write that nodes 0 to 2 have got.
@@ -362,7 +362,7 @@ mod tests {
             op: 0,
             arrived: Nanos(0),
             cost: 0,
-            tag,
+             route: Default::default(), tag,
         };
         let options = PutOptions {
             quorum: QuorumSize::All,

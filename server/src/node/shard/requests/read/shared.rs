@@ -120,7 +120,7 @@ impl<E: NodeEnv> SharedReads<E> {
 
     #[cold]
     pub fn on_outcome(&self, reply: &PendingReply, outcome: RequestOutcome) {
-        let is_ordered = reply.to.tag.is_linearizable;
+        let is_ordered = reply.to.route.is_linearizable();
         let (object, acks, tested_at) = match outcome {
             RequestOutcome::Read { object, acks } if !is_ordered => (Ok(object), acks, None),
             RequestOutcome::Read { object: Some(bytes), acks }
@@ -238,8 +238,8 @@ impl<E: NodeEnv> Reads<E> {
             keyspace: keyspace.id,
             key: key.key.to_vec(),
             terms: (request.header.r, request.header.consistency),
-            is_redis: reply.to.tag.is_redis,
-            is_linearizable: reply.to.tag.is_linearizable,
+            is_redis: reply.to.route.is_redis(),
+            is_linearizable: reply.to.route.is_linearizable(),
             timeout_class: measure_timeout(reply).as_millis().max(1).ilog2(),
         };
         let client = request.build_client_reply(keyspace, key.hash, reply);

@@ -6,6 +6,7 @@
 use std::pin::pin;
 use std::rc::Rc;
 
+use crate::node::request::Order;
 use coronet_lsm::env::TaskClass;
 use futures_util::future::select;
 
@@ -40,8 +41,7 @@ impl<E: NodeEnv> Writes<E> {
     /// Runs on the core of the connection, which has got the outcome of the agreement.
     pub fn spread_mutation(self: &Rc<Self>, frame: &[u8], mut reply: PendingReply) {
         reply.is_forwarded = false;
-        reply.to.tag.is_linearizable = false;
-        reply.to.tag.is_agreed = true;
+        reply.to.route.order = Order::Agreed;
         if self.repeat_write(frame, &mut reply).is_err() {
             self.connections.send_error(&reply, &RequestError::not_spread());
         }

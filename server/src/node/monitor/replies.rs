@@ -1,71 +1,9 @@
-//! The data that monitoring stores about a request until its reply is sent.
-
-use std::fmt;
-use std::num::NonZeroU64;
+//! The replies that monitoring counts.
 
 use coronet_lsm::env::Nanos;
-use coronet_net::text::{escape_bytes, escape_start};
-use coronet_net::{ErrorCode, Quorum, ReplyFlags, Status};
-use coronet_ring::KeyspaceId;
+use coronet_net::{ErrorCode, ReplyFlags, Status};
 
-use crate::node::load_shedding::QueuePosition;
-
-const KEY_START_BYTES: usize = 32;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RequestTag {
-    pub(crate) keyspace: KeyspaceId,
-    /// R or W, as the client has sent it.
-    pub(crate) quorum: Quorum,
-    pub(crate) is_explained: bool,
-    /// A proposer decides the request.
-    pub(crate) is_linearizable: bool,
-    /// The request has no condition, and gets the reply of a plain one.
-    pub(crate) is_plain: bool,
-    /// A majority has the mutation already.
-    pub(crate) is_agreed: bool,
-    /// The first replica of the key is to issue the write, so that it does not collide.
-    pub(crate) is_for_first_replica: bool,
-    /// A replica could apply the mutation together with others.
-    pub(crate) can_delegate: bool,
-    /// The client has not sent the request before. Set only for a coordinator.
-    pub(crate) is_first_attempt: bool,
-    /// A front end reads the reply.
-    pub(crate) is_translated: bool,
-    /// That front end serves a Redis client.
-    pub(crate) is_redis: bool,
-    /// Identifies the key among the hot keys, if the request is in their sample.
-    pub(crate) sample: Option<NonZeroU64>,
-    pub(crate) key: KeyStart,
-    pub(crate) position: QueuePosition,
-}
-
-/// The first 32 bytes of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct KeyStart {
-    bytes: [u8; KEY_START_BYTES],
-    /// Length of the whole key, capped at 255.
-    len: u8,
-}
-
-impl KeyStart {
-    #[inline]
-    pub fn of(key: &[u8]) -> Self {
-        let mut bytes = [0; KEY_START_BYTES];
-        let kept = key.len().min(KEY_START_BYTES);
-        bytes[..kept].copy_from_slice(&key[..kept]);
-        KeyStart { bytes, len: u8::try_from(key.len()).unwrap_or(u8::MAX) }
-    }
-}
-
-impl fmt::Display for KeyStart {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.bytes.get(..usize::from(self.len)) {
-            Some(whole) => f.write_str(&escape_bytes(whole)),
-            None => f.write_str(&escape_start(&self.bytes)),
-        }
-    }
-}
+use crate::node::RequestTag;
 
 /// The statuses of replies, by what an operator would do about them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

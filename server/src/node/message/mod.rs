@@ -1,0 +1,20 @@
+//! Messages between the cores of one node: plain data, below all code that handles it.
+
+mod address;
+mod batch;
+mod commands;
+mod control_core;
+mod data_core;
+mod ingestion;
+mod secondary;
+
+pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyTo};
+pub use batch::{
+    Arena, BatchedAnswer, ControlBatch, DataBatch, FastGet, FastOperation, FastPut, FastRequest,
+    InboundRecord, MAX_RECORD_BYTES, Ticket,
+};
+pub use commands::{AdminCommand, AdminResult, ClusterCommand, CoreDone, KeyspaceCommand, RepairCommand, ReplicaCommand};
+pub use control_core::{CollectionReport, ConsensusRequest, ControlMessage, CoordinatedRequest, DefinitionResult, HintDelivery, Loss, Operation, PartitionHint, RespNews, SecondaryStatus};
+pub use data_core::{AdminTask, ClusterTime, CollectionTask, CoreMessage, KeyReads, PasswordVerdict, ShardRequest};
+pub use ingestion::{CopiedPage, IngestionResult};
+pub use secondary::{LinkPlan, LinkedPeer, PageCall, SecondaryMessage};

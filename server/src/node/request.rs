@@ -1,0 +1,98 @@
+//! What travels with a client's request through all cores, until its reply is sent.
+
+use std::fmt;
+use std::num::NonZeroU64;
+
+use coronet_net::Quorum;
+use coronet_net::text::{escape_bytes, escape_start};
+use coronet_ring::KeyspaceId;
+
+use super::load_shedding::QueuePosition;
+
+const KEY_START_BYTES: usize = 32;
+
+/// How a request is served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Route {
+    pub(crate) protocol: Protocol,
+    pub(crate) order: Order,
+    pub(crate) is_explained: bool,
+    /// The first replica of the key is to issue the write, so that it does not collide.
+    pub(crate) is_for_first_replica: bool,
+    /// A replica could apply the mutation together with others.
+    pub(crate) can_delegate: bool,
+    /// The client has not sent the request before. Set only for a coordinator.
+    pub(crate) is_first_attempt: bool,
+}
+
+/// What the client speaks. A front end translates the reply to any other than `Binary`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Protocol {
+    #[default]
+    Binary,
+    Http,
+    Redis,
+}
+
+/// Whether rounds order the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Order {
+    #[default]
+    Unordered,
+    /// The client has asked for a round, and gets the reply of a conditional request.
+    Requested,
+    /// The request needs a round, but has no condition and gets the reply of a plain one.
+    Implied,
+    /// The mutation has had its round, and is spread to further replicas.
+    Agreed,
+}
+
+impl Route {
+    /// Whether a proposer decides the request.
+    pub(crate) fn is_linearizable(self) -> bool {
+        matches!(self.order, Order::Requested | Order::Implied)
+    }
+
+    pub(crate) fn is_redis(self) -> bool {
+        self.protocol == Protocol::Redis
+    }
+}
+
+/// What monitoring and load shedding remember of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RequestTag {
+    pub(crate) keyspace: KeyspaceId,
+    /// R or W, as the client has sent it.
+    pub(crate) quorum: Quorum,
+    /// Identifies the key among the hot keys, if the request is in their sample.
+    pub(crate) sample: Option<NonZeroU64>,
+    pub(crate) key: KeyStart,
+    pub(crate) position: QueuePosition,
+}
+
+/// The first 32 bytes of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct KeyStart {
+    bytes: [u8; KEY_START_BYTES],
+    /// Length of the whole key, capped at 255.
+    len: u8,
+}
+
+impl KeyStart {
+    #[inline]
+    pub fn of(key: &[u8]) -> Self {
+        let mut bytes = [0; KEY_START_BYTES];
+        let kept = key.len().min(KEY_START_BYTES);
+        bytes[..kept].copy_from_slice(&key[..kept]);
+        KeyStart { bytes, len: u8::try_from(key.len()).unwrap_or(u8::MAX) }
+    }
+}
+
+impl fmt::Display for KeyStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.bytes.get(..usize::from(self.len)) {
+            Some(whole) => f.write_str(&escape_bytes(whole)),
+            None => f.write_str(&escape_start(&self.bytes)),
+        }
+    }
+}
