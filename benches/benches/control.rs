@@ -22,12 +22,10 @@ use std::time::{Duration, Instant};
 use coronet_lsm::env::Env;
 use coronet_ring::causality::update::{self, Change};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::message::Durability;
-use coronet_ring::coordinate::put::PutOptions;
-use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::rpc::{AppliedWrite, Call, Reply};
+use coronet_ring::quorum::{QuorumMode, QuorumSize};
+use coronet_ring::rpc::{AppliedWrite, Call, Durability, PutOptions, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Incarnation, KeyspaceId, NodeId, PartitionMap};
 use coronet_server::node::{
     Cluster, ClusterConfig, ConnId, ConnKind, CoordinatedRequest, CoordinationHandle, CoreId,

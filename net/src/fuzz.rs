@@ -15,8 +15,8 @@ use coronet_ring::{CausalContext, KeyspaceId, ObjectRef, PlacementTable, Topolog
 
 use crate::codec::{
     CheckpointFile, Cursor, ErrorReply, GetReply, Hello, HelloReply, KeyList, ListBody, ListPage,
-    MultiGetResults, PutReply, Request, RouteReply, SelectiveGet, StatsReply,
-    TopologyReply, WatchPage,
+    MultiGetResults, PutReply, Request, RouteReply, SelectiveGet, StatsReply, TopologyReply,
+    WatchPage,
 };
 use crate::frame::{
     FrameSource, FrameWriter, ParseOutcome, ReplyFrame, RequestFlags, RequestFrame, RequestHeader,

@@ -28,9 +28,9 @@ pub mod report;
 pub mod text;
 pub mod typed_json;
 
-pub use coronet_ring::coordinate::message::Durability;
-pub use coronet_ring::coordinate::quorum::QuorumMode;
 pub use coronet_ring::data_types::{DataType, Mutation, MutationOp, TypedValue};
+pub use coronet_ring::quorum::QuorumMode;
+pub use coronet_ring::rpc::Durability;
 pub use error::{ErrorCode, Status};
 pub use frame::{
     Consistency, FrameError, FrameSource, FrameWriter, ParseOutcome, Quorum, ReplyFlags,

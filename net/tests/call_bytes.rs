@@ -6,30 +6,29 @@ use std::time::Duration;
 use coronet_net::codec::AdminRequest;
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_net::peer::{PeerMessage, SettingsDigest, identify_reply};
-use coronet_ring::anti_entropy::inventory::{
-    GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
-};
-use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
-use coronet_ring::anti_entropy::log::LogPosition;
-use coronet_ring::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
 use coronet_ring::collection::collected::CollectedDots;
 use coronet_ring::consensus::{
-    Action, Batch, BatchStep, Condition, ConditionalWrite, Content, HandoverRequest, Operation,
-    PlainRules, Promise, RecordValue, Register, RegisterPage, ScriptAccess, ScriptCall, Step,
-    Terms, Verdict, Write,
+    Action, Batch, BatchStep, Condition, ConditionalWrite, RecordValue, ScriptAccess, ScriptCall,
 };
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
-use coronet_ring::coordinate::message::{ClientWrite, Durability, KeySummary, LeafKeysPage};
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::{AckSummary, QuorumMode, QuorumSize};
 use coronet_ring::data_types::Mutation;
 use coronet_ring::gossip::runs::Runs;
+use coronet_ring::leaves::{LeafSet, LeafSums};
+use coronet_ring::quorum::{AckSummary, QuorumMode, QuorumSize};
+use coronet_ring::rpc::inventory::{
+    GarbagePlaces, InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
+};
+use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, LeafKeysPage, PartitionKeys};
+use coronet_ring::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
+use coronet_ring::rpc::register::{Content, Register};
+use coronet_ring::rpc::repair_log::LogPosition;
+use coronet_ring::rpc::step::{HandoverRequest, Promise, RegisterPage, Step};
+use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{
-    Advertisement, AppliedWrite, Call, CallKind, Coordinated, Note, Preface, Reply, RespAddress,
-    WriteResult,
+    Advertisement, AppliedWrite, Call, CallKind, ClientWrite, Coordinated, Durability, Note,
+    Preface, PutOptions, PutRequest, Reply, RespAddress, WriteResult,
 };
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Cycle, Dot, Expiry, Hlc, KeyspaceId, NodeId, PartitionId,
@@ -417,7 +416,7 @@ fn delegation_has_fixed_bytes() {
 
 #[test]
 fn operator_commands_have_fixed_bytes() {
-let command = AdminRequest::Compact { keyspace: "carts", is_for_all_nodes: true, starts: true };
+    let command = AdminRequest::Compact { keyspace: "carts", is_for_all_nodes: true, starts: true };
     let mut bytes = Vec::new();
     command.write(&mut bytes);
     let bytes = pin_bytes("request.command.compact", &bytes);
@@ -438,7 +437,8 @@ fn records_and_settings_have_fixed_bytes() {
             partition: PartitionId(6),
             key: b"key",
             action,
-            head: Some(8), sum: None,
+            head: Some(8),
+            sum: None,
         };
         let mut bytes = Vec::new();
         record.write(&mut bytes);
@@ -446,7 +446,7 @@ fn records_and_settings_have_fixed_bytes() {
         if action == merge {
             bytes.clear();
             let summed = Record { sum: Some(9), ..record };
-summed.write(&mut bytes);
+            summed.write(&mut bytes);
             let pinned = pin_bytes("peer.record.summed_merge", &bytes);
             assert_eq!(Record::parse(&pinned), Some(summed));
         }

@@ -2,18 +2,18 @@
 
 use coronet_net::fuzz;
 use coronet_net::peer::{MessageError, PeerMessage};
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSet};
 use coronet_ring::causality::update::WriteKind;
 use coronet_ring::collection::cycles::Progress;
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, PartitionKeys};
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeyDigest, KeyObject, KeySummary, KnownKeys, LeafKeysPage,
-    ReplicaError,
-};
 use coronet_ring::data_types::MutationError;
-use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
+use coronet_ring::leaves::{LEAVES, LeafSet};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
+use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
+use coronet_ring::rpc::listing::{
+    Chunk, ChunkLimit, KeyDigest, KeyObject, KeySummary, KnownKeys, LeafKeysPage, PartitionKeys,
+};
+use coronet_ring::rpc::{
+    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
+};
 use coronet_ring::{Actor, Cycle, Dot, Expiry, Hlc, Horizon, KeyspaceId, NodeId, PartitionId};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -115,6 +115,57 @@ pub fn read_text(reader: &mut Reader<'_>, max_len: usize) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
 
+/// Says which release wrote data of another format version, and what to do. Follows "has".
+pub fn describe_version(found: u32, supported: u32) -> String {
+    let advice = match found < supported {
+        true => {
+            "an older release wrote it: start coronetd on its data directory to convert it (see \
+             docs/UPGRADING.md)"
+        }
+        false => "a newer release wrote it: upgrade coronetd",
+    };
+    format!("format version {found}, this release reads version {supported}; {advice}")
+}
+
+/// Like [`describe_version`], for a context, cursor or feed position that a client has sent.
+pub fn describe_token_version(found: u8, supported: u8) -> String {
+    let advice = match found < supported {
+        true => "an older build issued it: request a new one",
+        false => "a newer release issued it: send it to an upgraded node, or request a new one",
+    };
+    format!("format version {found}, this release reads version {supported}; {advice}")
+}
+
+pub(crate) fn write_list<T>(items: &[T], into: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {
+    into.extend_from_slice(&(items.len() as u16).to_le_bytes()); // at most MAX_NODES
+    items.iter().for_each(|item| write(item, into));
+}
+
+pub(crate) fn read_list<T>(
+    reader: &mut Reader<'_>,
+    max_len: usize,
+    read: impl Fn(&mut Reader<'_>) -> Option<T>,
+) -> Option<Vec<T>> {
+    let count = usize::from(reader.u16()?);
+    // An item has at least 4 bytes, which bounds the allocation by the size of the message.
+    if count > max_len || count * 4 > reader.len() {
+        return None;
+    }
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        items.push(read(reader)?);
+    }
+    Some(items)
+}
+
+pub(crate) fn read_bool(reader: &mut Reader<'_>) -> Option<bool> {
+    match reader.u8()? {
+        0 => Some(false),
+        1 => Some(true),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -82,3 +82,25 @@ impl From<Incarnation> for Actor {
         Actor(incarnation.0)
     }
 }
+
+/// A cycle of [garbage collection](crate::collection).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Cycle(pub u64);
+
+impl Cycle {
+    /// Whether `present` is at least 2 cycles ahead; participating nodes differ by at most 1.
+    pub fn is_outdated_in(self, present: Cycle) -> bool {
+        self.0.saturating_add(1) < present.0
+    }
+
+    pub(crate) fn checked_sub(self, cycles: u64) -> Option<Cycle> {
+        self.0.checked_sub(cycles).map(Cycle)
+    }
+}
+
+/// A point in the caller's monotonic time, or a duration, in microseconds.
+pub type Micros = u64;
+
+/// Identifies a keyspace in messages and on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct KeyspaceId(pub u32);

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
-};
 use coronet_ring::anti_entropy::session::{
     Pull, Session, SessionEffect, SessionReport, SessionResponse, SessionScope,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{KeyDigest, KeyObject, LeafKeysPage, ReplicaError};
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::leaves::{
+    LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
+};
+use coronet_ring::rpc::listing::{KeyDigest, KeyObject, LeafKeysPage};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{Actor, Dot, Hlc, NodeId, key_hash, merge};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;

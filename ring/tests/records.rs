@@ -2,11 +2,10 @@
 
 use coronet_ring::causality::token_clock::{Reading, TokenClock};
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::consensus::{
-    Action, Condition, ConditionalWrite, Decisions, LoneRound, Operation, RecordValue, Register,
-    Terms, Write,
-};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite, Decisions, RecordValue};
 use coronet_ring::data_types::{MutationError, TypedValue, plan_creation};
+use coronet_ring::rpc::operation::{LoneRound, Operation, Terms, Write};
+use coronet_ring::rpc::register::Register;
 use coronet_ring::{Actor, Conflicts, Dot, Hlc, ObjectRef, merge_all, select_visible};
 
 const NOW_MICROS: u64 = 1 << 50;

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use coronet_ring::gossip::codec::{self, FormatError};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::log::STATE_VERSION;
-use coronet_ring::upgrade::ClusterVersion;
 use coronet_ring::{Horizon, NodeId, Topology};
 
 use crate::data_dir::{
@@ -164,10 +164,10 @@ fn to_file_error(kind: FileKind, unreadable: FormatError) -> FileError {
 #[cfg(test)]
 mod tests {
     use coronet_lsm::env::PAGE_BYTES;
-    use coronet_ring::gossip::keyspace::KeyspaceDefinition;
     use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
     use coronet_ring::gossip::message::{Body, Message};
     use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
+    use coronet_ring::keyspace::KeyspaceDefinition;
     use coronet_ring::{Conflicts, Incarnation, NodeId};
 
     use super::*;

@@ -3,11 +3,10 @@
 //! The runs first move to one level, oldest first, which costs only manifest edits. The rewrite is
 //! then an ordinary job. It is long, but leaves the levels above it free for new data.
 
-use super::policy::LastLevel;
 use super::picker::{
     Action, CompactionPick, PickContext, pick_for_level, pick_in_place, pick_level, select_oldest,
 };
-use super::policy::TreePolicy;
+use super::policy::{LastLevel, TreePolicy};
 use super::shape::Shape;
 
 /// The upper levels of a bounded tree join the last one at 1/4 of its size.

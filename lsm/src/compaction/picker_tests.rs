@@ -4,10 +4,9 @@
 
 mod examples;
 
-use super::policy::LastLevel;
 use super::backlog::Load;
 use super::picker::{Action, CompactionPick, PickContext, pick_job};
-use super::policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
+use super::policy::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, TreePolicy};
 use super::shape::{RunShape, Shape, TableShape};
 use crate::stats::LEVELS;
 use crate::version::{Expiry, RunId};
@@ -258,8 +257,8 @@ fn generate_policies() -> impl Strategy<Value = CompactionPolicy> {
     let levels = proptest::collection::vec(shape, 1..4);
     let custom = (1..6u32, 10..800u64, 10..200u64, levels, 0..6u32).prop_map(
         |(level0_runs, level1_bytes, table_bytes, levels, last_runs)| {
-let last = if last_runs == 0 { LastLevel::Bounded } else { LastLevel::Runs(last_runs) };
- let tree = TreePolicy { level0_runs, level1_bytes, table_bytes, levels, last };
+            let last = if last_runs == 0 { LastLevel::Bounded } else { LastLevel::Runs(last_runs) };
+            let tree = TreePolicy { level0_runs, level1_bytes, table_bytes, levels, last };
             CompactionPolicy::Tree(tree)
         },
     );

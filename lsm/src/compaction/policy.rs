@@ -113,26 +113,36 @@ impl FifoPolicy {
 impl CompactionPolicy {
     /// One run per level, fanout 10: fast reads, little obsolete data.
     pub fn leveled() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(LEVELED_FANOUT, 1,LastLevel::Runs(1)))
+        CompactionPolicy::Tree(TreePolicy::uniform(LEVELED_FANOUT, 1, LastLevel::Runs(1)))
     }
 
     /// Up to three runs per level, fanout 4 (size-tiered): low write amplification.
     pub fn tiered() -> Self {
         CompactionPolicy::Tree(TreePolicy::uniform(
             TIERED_FANOUT,
-            TIERED_FANOUT - 1,LastLevel::Runs(TIERED_FANOUT - 1)))
+            TIERED_FANOUT - 1,
+            LastLevel::Runs(TIERED_FANOUT - 1),
+        ))
     }
 
     /// Tiered, but with one run in the last level: nearly the write amplification of tiered, and
     /// nearly the point reads and space of leveled.
     pub fn lazy_leveled() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1,LastLevel::Runs(1)))
+        CompactionPolicy::Tree(TreePolicy::uniform(
+            TIERED_FANOUT,
+            TIERED_FANOUT - 1,
+            LastLevel::Runs(1),
+        ))
     }
 
     /// Like [`Self::lazy_leveled`], but all upper levels join the last one when they reach a
     /// quarter of its size: half the write amplification of leveled, and little obsolete data.
     pub fn bounded() -> Self {
-        CompactionPolicy::Tree(TreePolicy::uniform(TIERED_FANOUT, TIERED_FANOUT - 1,LastLevel::Bounded))
+        CompactionPolicy::Tree(TreePolicy::uniform(
+            TIERED_FANOUT,
+            TIERED_FANOUT - 1,
+            LastLevel::Bounded,
+        ))
     }
 
     /// Drops tables by age, by total size, or both.
@@ -209,7 +219,7 @@ impl TreePolicy {
             level1_bytes: LEVEL1_RUN_BYTES * u64::from(runs),
             table_bytes: 64 << 20,
             levels: vec![LevelShape { fanout, runs }],
-last,
+            last,
         }
     }
 

@@ -3,8 +3,7 @@
 //! Operators write this text, and the manifest stores it. Printing names every parameter, so that a
 //! stored policy does not change when a preset does.
 
-use super::policy::LastLevel;
-use super::policy::{CompactionPolicy, FifoPolicy, LevelShape, TreePolicy};
+use super::policy::{CompactionPolicy, FifoPolicy, LastLevel, LevelShape, TreePolicy};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,10 +14,10 @@ const POLICY_NAMES: &str = "bounded, leveled, tiered, lazy_leveled, tree or fifo
 pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let fanout = tree.shape(1).fanout;
     match fanout.saturating_sub(1) {
-        _ if is_uniform(tree, 1,LastLevel::Runs(1)) => write!(f, "leveled(fanout={fanout}")?,
-        k if is_uniform(tree, k,LastLevel::Runs(k)) => write!(f, "tiered(fanout={fanout}")?,
-        k if is_uniform(tree, k,LastLevel::Runs(1)) => write!(f, "lazy_leveled(fanout={fanout}")?,
-        k if is_uniform(tree, k,LastLevel::Bounded) => write!(f, "bounded(fanout={fanout}")?,
+        _ if is_uniform(tree, 1, LastLevel::Runs(1)) => write!(f, "leveled(fanout={fanout}")?,
+        k if is_uniform(tree, k, LastLevel::Runs(k)) => write!(f, "tiered(fanout={fanout}")?,
+        k if is_uniform(tree, k, LastLevel::Runs(1)) => write!(f, "lazy_leveled(fanout={fanout}")?,
+        k if is_uniform(tree, k, LastLevel::Bounded) => write!(f, "bounded(fanout={fanout}")?,
         _ => {
             let list = |value: fn(&LevelShape) -> u32| {
                 let values: Vec<_> = tree.levels.iter().map(|s| value(s).to_string()).collect();
@@ -26,8 +25,8 @@ pub(super) fn print_tree(tree: &TreePolicy, f: &mut fmt::Formatter<'_>) -> fmt::
             };
             let fanouts = list(|shape| shape.fanout);
             let runs = list(|shape| shape.runs);
-let last = if tree.last == LastLevel::Bounded { 0 } else { tree.last.runs() };
-write!(f, "tree(fanout={fanouts},runs={runs},last={last}")?;
+            let last = if tree.last == LastLevel::Bounded { 0 } else { tree.last.runs() };
+            write!(f, "tree(fanout={fanouts},runs={runs},last={last}")?;
         }
     }
     let level1 = print_size(tree.level1_bytes);
@@ -123,13 +122,15 @@ fn parse_tree(preset: &str, pairs: &[(&str, &str)]) -> Result<TreePolicy, String
     let fanouts = find("fanout").map(|value| parse_list("fanout", value)).transpose()?;
     let first = |default| fanouts.as_ref().map_or(default, |list: &Vec<u32>| list[0]);
     let mut tree = match preset {
-        "leveled" | "tree" => TreePolicy::uniform(first(10), 1,LastLevel::Runs(1)),
+        "leveled" | "tree" => TreePolicy::uniform(first(10), 1, LastLevel::Runs(1)),
         "tiered" => {
             let k = first(4).saturating_sub(1);
-            TreePolicy::uniform(first(4), k,LastLevel::Runs(k))
+            TreePolicy::uniform(first(4), k, LastLevel::Runs(k))
         }
-        "lazy_leveled" => TreePolicy::uniform(first(4), first(4).saturating_sub(1),LastLevel::Runs(1)),
-        "bounded" => TreePolicy::uniform(first(4), first(4).saturating_sub(1),LastLevel::Bounded),
+        "lazy_leveled" => {
+            TreePolicy::uniform(first(4), first(4).saturating_sub(1), LastLevel::Runs(1))
+        }
+        "bounded" => TreePolicy::uniform(first(4), first(4).saturating_sub(1), LastLevel::Bounded),
         _ => return Err(format!("unknown policy {preset:?}, use {POLICY_NAMES}")),
     };
     for (name, value) in pairs {
@@ -152,9 +153,9 @@ fn parse_tree(preset: &str, pairs: &[(&str, &str)]) -> Result<TreePolicy, String
             .map(|n| LevelShape { fanout: at(&fanouts, n), runs: at(&runs, n) });
         tree.levels = shapes.collect();
         tree.last = match find("last").map_or(Ok(1), |value| parse_u32("last", value))? {
-0 => LastLevel::Bounded,
-runs => LastLevel::Runs(runs),
-};
+            0 => LastLevel::Bounded,
+            runs => LastLevel::Runs(runs),
+        };
     }
     Ok(tree)
 }
@@ -214,7 +215,11 @@ mod tests {
                         level1_bytes,
                         table_bytes,
                         levels,
-last: if last_runs == 0 { LastLevel::Bounded } else { LastLevel::Runs(last_runs) },
+                        last: if last_runs == 0 {
+                            LastLevel::Bounded
+                        } else {
+                            LastLevel::Runs(last_runs)
+                        },
                     })
                 })
             },

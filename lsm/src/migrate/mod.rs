@@ -47,7 +47,6 @@ pub trait Converter {
 
 /// A put of an old engine. It may be expired or superseded.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct OldEntry<'a> {
     /// Has the same id in the new engine.
     pub keyspace: KeyspaceId,

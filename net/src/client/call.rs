@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_ring::causality::superseded::RETRY_HORIZON_MICROS;
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_ring::{CoreId, KeyspaceId, NodeId, PartitionId};
 
 use super::ClientError;

@@ -1,6 +1,6 @@
 //! The version of the cluster, and the releases, clocks and concerns of its nodes.
 
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -70,17 +70,17 @@ impl<'a> AdminRequest<'a> {
             }
             ACTION_REPAIR => {
                 let keyspace = read_text(&mut reader, "keyspace")?;
-AdminRequest::Repair { keyspace, is_full: read_flag(&mut reader, "full")? }
+                AdminRequest::Repair { keyspace, is_full: read_flag(&mut reader, "full")? }
             }
             ACTION_SET => AdminRequest::Set {
                 name: read_text(&mut reader, "setting name")?,
                 value: read_text(&mut reader, "setting value")?,
             },
-ACTION_COMPACT => AdminRequest::Compact {
- is_for_all_nodes: read_flag(&mut reader, "all nodes")?,
- keyspace: read_text(&mut reader, "keyspace")?,
- starts: read_flag(&mut reader, "start")?,
-},
+            ACTION_COMPACT => AdminRequest::Compact {
+                is_for_all_nodes: read_flag(&mut reader, "all nodes")?,
+                keyspace: read_text(&mut reader, "keyspace")?,
+                starts: read_flag(&mut reader, "start")?,
+            },
             _ => return Err(DecodeError::OutOfBounds("action")),
         };
         expect_end(&reader)?;
@@ -114,11 +114,11 @@ ACTION_COMPACT => AdminRequest::Compact {
                 write_u16_bytes(body, |body| body.extend_from_slice(name.as_bytes()));
                 write_u16_bytes(body, |body| body.extend_from_slice(value.as_bytes()));
             }
-AdminRequest::Compact { keyspace, is_for_all_nodes, starts } => {
- body.extend([ACTION_COMPACT, u8::from(*is_for_all_nodes)]);
- write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
- body.push(u8::from(*starts));
-}
+            AdminRequest::Compact { keyspace, is_for_all_nodes, starts } => {
+                body.extend([ACTION_COMPACT, u8::from(*is_for_all_nodes)]);
+                write_u16_bytes(body, |body| body.extend_from_slice(keyspace.as_bytes()));
+                body.push(u8::from(*starts));
+            }
         }
     }
 }

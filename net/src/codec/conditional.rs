@@ -8,7 +8,6 @@ use super::{DecodeError, GetReply, PutReply, read_u16_bytes};
 /// Has the status "success" whether or not the condition held. Body: applied u8; if 1, that of a
 /// PUT or MUTATE reply; then that of a GET reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConditionalReply<'a> {
     /// `None` if the condition failed.
     pub written: Option<PutReply<'a>>,

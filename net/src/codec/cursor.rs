@@ -5,8 +5,7 @@
 //! bytes; empty at the start of the partition), CRC-32C u32 of all bytes before it. A forged cursor
 //! is harmless: it only selects where to start.
 
-use coronet_ring::bytes::Reader;
-use coronet_ring::migrate::describe_token_version;
+use coronet_ring::bytes::{Reader, describe_token_version};
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 use thiserror::Error;
 

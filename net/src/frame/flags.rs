@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use coronet_ring::coordinate::message::Durability;
-use coronet_ring::coordinate::quorum::QuorumMode;
+use coronet_ring::quorum::QuorumMode;
+use coronet_ring::rpc::Durability;
 
 /// Defines a set of flags: each flag is one bit of a `u16`.
 macro_rules! flag_set {

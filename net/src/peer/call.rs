@@ -1,13 +1,12 @@
 //! Encodes the fields of a request that depend on its call.
 
-use coronet_ring::anti_entropy::inventory::InventoryRequest;
-use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::bytes::Reader;
-use coronet_ring::consensus::{HandoverRequest, Step};
-use coronet_ring::coordinate::lookahead::ChunkLimit;
-use coronet_ring::coordinate::message::{ClientWrite, Durability, KnownKeys};
+use coronet_ring::leaves::LeafSet;
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES};
+use coronet_ring::rpc::inventory::InventoryRequest;
+use coronet_ring::rpc::listing::{ChunkLimit, KnownKeys};
+use coronet_ring::rpc::step::{HandoverRequest, Step};
+use coronet_ring::rpc::{Call, ClientWrite, Durability, MAX_MONOTONIC_INLINE_BYTES};
 use coronet_ring::{Actor, Cycle, Dot, NodeId};
 
 use super::disguise::{self, write_as_cursor, write_as_delta};

@@ -7,16 +7,14 @@
 use std::sync::Arc;
 
 use coronet_ring::Cycle;
-use coronet_ring::anti_entropy::inventory::{
-    GarbagePlaces, InventoryRequest, Totals, TotalsRequest,
-};
-use coronet_ring::anti_entropy::message::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::bytes::Reader;
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::consensus::{HandoverRequest, Operation, Promise, RegisterPage, Step};
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::quorum::AckSummary;
-use coronet_ring::rpc::{Call, CallKind, MAX_MONOTONIC_INLINE_BYTES, Reply};
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::inventory::{GarbagePlaces, InventoryRequest, Totals, TotalsRequest};
+use coronet_ring::rpc::operation::Operation;
+use coronet_ring::rpc::step::{HandoverRequest, Promise, RegisterPage, Step};
+use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
+use coronet_ring::rpc::{Call, CallKind, MAX_MONOTONIC_INLINE_BYTES, ReplicaError, Reply};
 
 use super::fields::write_sized;
 use super::kinds;

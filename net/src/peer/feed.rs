@@ -1,7 +1,7 @@
 //! Encodes the read of a feed log and its chunk.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
+use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::fields::{read_bytes, require_field, write_bytes};

@@ -36,7 +36,7 @@ mod refusal;
 mod reply;
 mod settings_digest;
 
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 pub use disguise::identify_reply;
 pub use frame::{
     Batch, Credit, FRAME_HEADER_BYTES, Frame, FrameKind, PeerFrameError, begin_batch, begin_frame,

@@ -7,12 +7,13 @@ use coronet_ring::bytes::{
     Reader, read_optional, read_string, read_text, write_optional, write_string, write_text,
 };
 use coronet_ring::causality::update::WriteKind;
-use coronet_ring::consensus::{Operation, Terms};
-use coronet_ring::coordinate::message::{ClientWrite, Durability};
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::{AckSummary, QuorumMode, QuorumSize};
 use coronet_ring::gossip::member::MAX_ADDRESS_BYTES;
-use coronet_ring::rpc::{Advertisement, Call, Coordinated, Reply, RespAddress};
+use coronet_ring::quorum::{AckSummary, QuorumMode, QuorumSize};
+use coronet_ring::rpc::operation::{Operation, Terms};
+use coronet_ring::rpc::{
+    Advertisement, Call, ClientWrite, Coordinated, Durability, PutOptions, PutRequest, Reply,
+    RespAddress,
+};
 use coronet_ring::{Hlc, NodeId, Token};
 
 use super::fields::write_sized;

@@ -5,8 +5,7 @@
 
 use super::disguise::identify_read;
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::message::Durability;
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::rpc::{Call, Durability, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
 use super::kinds;
@@ -52,7 +51,6 @@ pub enum Answer<'a> {
 }
 
 impl<'a> Record<'a> {
-
     #[inline(always)]
     pub fn write(&self, into: &mut Vec<u8>) {
         let mut header = [0; HEADER_BYTES];
@@ -81,14 +79,17 @@ impl<'a> Record<'a> {
         }
         let Some(head) = self.head else { return into.push(0) };
         let mut end = [0; 27];
-        end[..6].copy_from_slice(if self.sum.is_some() { &SUMMED_HEAD_PREFIX } else { &HEAD_PREFIX });
+        end[..6].copy_from_slice(if self.sum.is_some() {
+            &SUMMED_HEAD_PREFIX
+        } else {
+            &HEAD_PREFIX
+        });
         end[6..14].copy_from_slice(&head.to_le_bytes());
         let Some(sum) = self.sum else { return into.extend_from_slice(&end[..14]) };
         end[14..19].copy_from_slice(&SUM_PREFIX);
         end[19..].copy_from_slice(&sum.to_le_bytes());
         into.extend_from_slice(&end);
     }
-
 
     /// Only for a message that is a record.
     #[inline]
@@ -113,7 +114,8 @@ impl<'a> Record<'a> {
             partition: PartitionId(header.u16()?),
             key: rest.take(header.u32()? as usize)?,
             action: RecordAction::read(kind, &mut rest)?,
-head: None, sum: None,
+            head: None,
+            sum: None,
         };
         let read_last = |end: &[u8]| Some(u64::from_le_bytes(end.try_into().ok()?));
         let (head, sum) = match rest.rest() {
@@ -277,7 +279,8 @@ mod tests {
                     partition: PartitionId(6),
                     key: b"key",
                     action,
-head, sum: None,
+                    head,
+                    sum: None,
                 };
                 let mut bytes = Vec::new();
                 record.write(&mut bytes);
@@ -289,7 +292,10 @@ head, sum: None,
                 compare_with_decoder(&bytes);
                 bytes.clear();
                 Record { sum: Some(9), ..record }.write(&mut bytes);
-                assert_eq!(Record::parse(&bytes), Some(Record { sum: head.and(Some(9)), ..record }));
+                assert_eq!(
+                    Record::parse(&bytes),
+                    Some(Record { sum: head.and(Some(9)), ..record })
+                );
                 assert_eq!(bytes.ends_with(b"\x04\x08\0\0\0\x09\0\0\0\0\0\0\0"), head.is_some());
                 compare_with_decoder(&bytes);
             }

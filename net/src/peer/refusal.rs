@@ -1,8 +1,8 @@
 //! The bytes of a refusal: its number, and the fields of those that have any.
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::data_types::MutationError;
+use coronet_ring::rpc::ReplicaError;
 
 use super::fields::{DecodeResult, require_field};
 use super::message::MessageError;

@@ -1,14 +1,13 @@
 //! Encodes the fields of a response that depend on its reply.
 
 use coronet_ring::Hlc;
-use coronet_ring::anti_entropy::leaves::LEAVES;
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys, Section};
-use coronet_ring::coordinate::message::{
-    KeyDigest, KeyObject, KeySummary, LeafKeysPage, ReplicaError,
-};
+use coronet_ring::leaves::LEAVES;
 use coronet_ring::region::message::KeyPage;
-use coronet_ring::rpc::{AppliedWrite, Reply};
+use coronet_ring::rpc::listing::{
+    Chunk, KeyDigest, KeyObject, KeySummary, LeafKeysPage, PartitionKeys, Section,
+};
+use coronet_ring::rpc::{AppliedWrite, ReplicaError, Reply};
 
 use super::disguise::{self, write_as_copy, write_as_page};
 use super::fields::{

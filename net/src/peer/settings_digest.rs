@@ -8,7 +8,6 @@ const HANDSHAKE_BYTES: usize = 61;
 
 /// Hashes of settings that all nodes of a cluster share, and which data directory the sender has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsDigest {
     /// Depends only on `cluster.name`.
     pub cluster_id: u128,

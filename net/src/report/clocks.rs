@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ClockStatus {
     /// The cluster time of the reporting node goes back to the clocks of a majority.
     pub confirmed: bool,
@@ -16,7 +15,6 @@ pub struct ClockStatus {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ClockOffset {
     pub node: String,
     /// How far the wall clock is ahead of the cluster time; negative if it is behind.

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Concern {
     /// A fixed word for scripts, such as `disk_full`; `docs/operating/MONITORING.md` lists them.
     pub kind: String,

@@ -1,6 +1,7 @@
 //! The version of a cluster and the releases of its nodes: the member `versions` of a status.
 
-use coronet_ring::upgrade::{Announcement, ClusterVersion};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Announcement;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -10,7 +11,6 @@ use super::{
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VersionStatus {
     pub cluster_version: u8,
     /// Omits the members that have not been linked since the reporting node started.
@@ -19,7 +19,6 @@ pub struct VersionStatus {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeRelease {
     pub node: String,
     /// What `coronetd --version` prints.
@@ -61,8 +60,6 @@ impl VersionStatus {
     pub fn new(cluster_version: ClusterVersion, nodes: Vec<NodeRelease>) -> Self {
         VersionStatus { cluster_version: cluster_version.0, nodes }
     }
-
-
 }
 
 impl NodeRelease {

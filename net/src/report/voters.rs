@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct VoterStatus {
     /// Empty on a standalone node, and if no reachable node has the topology log.
     pub nodes: Vec<Voter>,
@@ -22,7 +21,6 @@ pub struct VoterStatus {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Voter {
     pub node: String,
     pub address: String,

@@ -5,9 +5,9 @@
 
 use coronet_probe::{Bug, seeded};
 
-use super::leaves::{LeafSet, LeafSums, subtract_sums};
-use super::message::{SumsRequest, SumsSnapshot};
+use crate::leaves::{LeafSet, LeafSums, subtract_sums};
 use crate::rpc::Reply;
+use crate::rpc::sums::{SumsRequest, SumsSnapshot};
 
 /// How a session knows that a difference is one of residues.
 pub(super) enum Evidence {

@@ -3,8 +3,8 @@
 use coronet_probe::{Bug, seeded};
 
 use crate::collection::forgotten::ForgottenDots;
-use crate::coordinate::message::LeafKeysPage;
 use crate::rpc::Call;
+use crate::rpc::listing::LeafKeysPage;
 use crate::{Dot, ObjectError, ObjectRef};
 
 enum Phase {

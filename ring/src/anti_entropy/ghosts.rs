@@ -4,8 +4,8 @@
 //! has its own replica store them. A replica that is asked collects nothing for six cycles.
 
 use super::forgotten::decode_copy;
+use crate::causality::garbage::forget_siblings;
 use crate::collection::collected::CollectedDots;
-use crate::collection::garbage::forget_siblings;
 use crate::rpc::{Call, Reply};
 use crate::{Hlc, NodeId};
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::coordinate::message::{KeyDigest, KnownKeys};
+use crate::rpc::listing::{KeyDigest, KnownKeys};
 use crate::{NodeId, key_hash};
 
 pub(super) struct Listing {

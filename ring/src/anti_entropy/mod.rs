@@ -17,11 +17,7 @@
 mod alignment;
 mod forgotten;
 mod ghosts;
-pub mod inventory;
-pub mod leaves;
 mod listing;
-pub mod log;
-pub mod message;
 mod repair;
 mod rewind;
 pub mod round;

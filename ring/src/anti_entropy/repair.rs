@@ -12,17 +12,16 @@ use std::collections::BTreeMap;
 use super::alignment::{Alignment, Evidence};
 use super::forgotten::ForgottenListing;
 use super::ghosts::GhostFilter;
-use super::leaves::LeafSet;
 use super::listing::Listing;
 use super::rewind::Rewind;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
 use super::witnesses::Witnesses;
 use crate::consensus::Handover;
-use crate::coordinate::Micros;
-use crate::coordinate::message::{Durability, KeyObject, KnownKeys, LeafKeysPage};
-use crate::rpc::{Call, Reply};
-use crate::{Cycle, NodeId};
+use crate::leaves::LeafSet;
+use crate::rpc::listing::{KeyObject, KnownKeys, LeafKeysPage};
+use crate::rpc::{Call, Durability, Reply};
+use crate::{Cycle, Micros, NodeId};
 
 /// Most bytes charged for one page or key, so that a wrong size from the peer cannot close the
 /// throttle forever. Objects are smaller, and a page ends once it exceeds 1 MiB.

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, seeded};
 
-use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums};
-use super::log::{LogEntry, LogPosition};
-use super::message::{LogPage, MAX_PAGE_CHUNKS, SumsRequest, SumsSnapshot};
+use crate::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums};
 use crate::rpc::Reply;
+use crate::rpc::repair_log::{LogEntry, LogPosition};
+use crate::rpc::sums::{LogPage, MAX_PAGE_CHUNKS, SumsRequest, SumsSnapshot};
 
 /// With 4 MiB of entries in memory, half of the leaves wait for a later pass over the logs.
 const MAX_HELD_BYTES: usize = 4 << 20;

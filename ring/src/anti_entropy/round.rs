@@ -1,8 +1,7 @@
 //! A walk over all partitions, which compares each with its other replicas.
 
-use crate::coordinate::Micros;
-use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::PartitionId;
+use crate::{KeyspaceId, Micros};
 
 /// What a round compares.
 #[derive(Debug, Clone, PartialEq, Eq)]

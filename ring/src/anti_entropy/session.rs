@@ -4,19 +4,19 @@ use coronet_probe::{Mark, mark};
 
 use super::alignment::Evidence;
 use super::ghosts::GhostFilter;
-use super::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
-use super::message::SumsRequest;
 pub use super::repair::Pull;
 use super::repair::Repair;
 use super::rewind::Rewind;
 use super::throttle::Throttle;
 pub use super::witnesses::Witnesses;
+use crate::Micros;
 use crate::causality::hlc::Hlc;
 use crate::consensus::Handover;
-use crate::coordinate::Micros;
-use crate::coordinate::message::{KeyObject, ReplicaError};
 use crate::ids::NodeId;
-use crate::rpc::{Call, Reply};
+use crate::leaves::{LEAVES, LeafSet, LeafSums, subtract_sums, sum_leaves};
+use crate::rpc::listing::KeyObject;
+use crate::rpc::sums::SumsRequest;
+use crate::rpc::{Call, ReplicaError, Reply};
 
 /// Pause before leaves that differ are compared again: writes in flight arrive meanwhile.
 const CONFIRMATION_DELAY: Micros = 2_000_000;
@@ -69,7 +69,6 @@ impl SessionReport {
 
 /// What a rebuild or a return takes from a source that is incomplete, and so may have ghosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SourceTrust {
     /// Nothing: the session aborts, because another source may be complete.
     None,

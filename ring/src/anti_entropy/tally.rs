@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use coronet_probe::{Bug, seeded};
 
-use super::leaves::{Contribution, LEAVES, LeafSet, LeafSums};
+use crate::leaves::{Contribution, LEAVES, LeafSet, LeafSums};
 
 /// A tally fails if more than 4,096 writes wait for their commit or for the end of a page.
 const MAX_RECENT_WRITES: usize = 4096;

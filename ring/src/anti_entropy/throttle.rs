@@ -1,6 +1,6 @@
 //! Bounds the bytes per second that anti-entropy reads and sends.
 
-use crate::coordinate::Micros;
+use crate::Micros;
 
 /// Unused time that later work may spend. Callers check a closed throttle every 50 ms; without this
 /// allowance each check would admit one key, whatever the rate.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::ghosts::GhostFilter;
-use super::leaves::LeafSet;
 use crate::causality::merge::merge_all;
+use crate::leaves::LeafSet;
 use crate::{Hlc, NodeId, ObjectError};
 
 /// A witness that has not lost a key stands in for a complete source of that key.

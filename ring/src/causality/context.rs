@@ -28,9 +28,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::dot::{DOT_BYTES, Dot, read_sorted};
 use super::vector::VersionVector;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, describe_token_version};
 use crate::ids::Actor;
-use crate::migrate::describe_token_version;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 14;

@@ -17,7 +17,6 @@ use crate::data_types::has_receipt;
 
 /// Why a write may have other attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Repetition {
     /// The coordinator has sent it to another replica before.
     Failover = 1,

@@ -32,7 +32,6 @@ pub struct Reading {
 
 /// The time of a write on its issuing replica.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct TokenClock {
     pub wall_micros: u64,
     pub reading: Reading,

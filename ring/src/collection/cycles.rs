@@ -2,49 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::{Cycle, Hlc, Horizon, NodeId};
 use coronet_probe::{Bug, seeded};
 
 use crate::bytes::Reader;
 use crate::gossip::state::Gossip;
-use crate::{Hlc, NodeId};
 
 /// Cycles from recording garbage until the other replicas fetch it.
 const FETCH_DELAY: u64 = 2;
 /// Cycles from recording garbage until its collection; the fewest that outlast every ghost.
 const COLLECTION_DELAY: u64 = 6;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Cycle(pub u64);
-
-impl Cycle {
-    /// Whether `present` is at least 2 cycles ahead; participating nodes differ by at most 1.
-    pub fn is_outdated_in(self, present: Cycle) -> bool {
-        self.0.saturating_add(1) < present.0
-    }
-
-    fn checked_sub(self, cycles: u64) -> Option<Cycle> {
-        self.0.checked_sub(cycles).map(Cycle)
-    }
-}
-
-/// A cycle with the stable point that holds in it. A node stores it before it uses it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Horizon {
-    pub cycle: Cycle,
-    /// All replicas were equal at this time; 0 if they never were.
-    pub stable_point: Hlc,
-}
-
-impl Horizon {
-    pub fn write(&self, into: &mut Vec<u8>) {
-        into.extend_from_slice(&self.cycle.0.to_le_bytes());
-        into.extend_from_slice(&self.stable_point.0.to_le_bytes());
-    }
-
-    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        Some(Horizon { cycle: Cycle(reader.u64()?), stable_point: Hlc(reader.u64()?) })
-    }
-}
 
 /// What a node reports to [others](Cycles::find_recipients).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

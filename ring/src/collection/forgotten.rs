@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::anti_entropy::leaves::leaf_of;
+use crate::leaves::leaf_of;
 use crate::placement::subpartition::MAX_SPLITS;
 use crate::{Actor, Dot, key_hash};
 

@@ -34,5 +34,3 @@
 pub mod collected;
 pub mod cycles;
 pub mod forgotten;
-pub mod garbage;
-pub mod retired;

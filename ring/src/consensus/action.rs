@@ -5,22 +5,22 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Batch;
 use super::draft::{Draft, DraftWrite};
-use super::operation::{Terms, Write};
 use super::record::RecordValue;
 use super::request::{Action, Condition, ConditionalWrite};
 use super::script::{ScriptCall, ScriptInput, ScriptRunner};
 use crate::causality::repetition::Repetition;
+use crate::causality::retired::MAX_UNWORN_ACTORS;
 use crate::causality::token_clock::TokenClock;
 use crate::causality::update::{
     self, AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind, WriteTime,
 };
 use crate::causality::{restore, touch};
-use crate::collection::retired::MAX_UNWORN_ACTORS;
 use crate::data_types::conversion::{Conversion, Origin};
 use crate::data_types::numbers::{add_later_increments, has_default_expiry, sum_number};
 use crate::data_types::{
     self, Issuer, Mutation, MutationError, MutationOp, Surroundings, TypedValue,
 };
+use crate::rpc::operation::{Terms, Write};
 use crate::{Conflicts, Dot, Expiry, Hlc, ObjectError, ObjectRef, SiblingRef};
 
 /// The proposer as the issuer of a dot.

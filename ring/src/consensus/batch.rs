@@ -10,7 +10,6 @@ const RELATIVE_BIT: u32 = 1 << 31;
 /// bytes). The highest bit of the length marks a relative expiry. A [`Draft`](super::Draft) defines
 /// the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Batch<'a> {
     /// Milliseconds since the Unix epoch. A step whose expiry is no later deletes the value.
     pub now: u64,
@@ -18,7 +17,6 @@ pub struct Batch<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BatchStep<'a> {
     /// Neither a batch, an import, a script, nor with the condition `Unchanged`.
     pub write: ConditionalWrite<'a>,

@@ -1,11 +1,11 @@
 //! Decides a write on the current object, so that all its attempts have one result.
 
+use crate::coordinate::outcome::RequestOutcome;
+use crate::quorum::AckSummary;
 use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::action::{Stamp, Subject};
-use super::operation::{Verdict, Write, Written};
-use super::register::Refusal;
 use super::request::{Action, ConditionalWrite};
 use super::script::{ScriptAccess, ScriptCall};
 use crate::causality::repetition::{Repetition, knows_token, remember_token, toggle_binding};
@@ -15,8 +15,10 @@ use crate::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, LATE_WRITE_AGE_MICROS, WriteKind,
     find_earlier_attempt,
 };
-use crate::coordinate::message::ReplicaError;
 use crate::data_types::MutationError;
+use crate::rpc::ReplicaError;
+use crate::rpc::operation::{Verdict, Write, Written};
+use crate::rpc::register::Refusal;
 use crate::{ObjectRef, Token};
 
 /// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
@@ -250,6 +252,18 @@ impl Trial<'_> {
             written,
             found: (is_wanted && !found.is_empty()).then(|| found.to_vec()),
             tested_at: self.stamp.clock.wall_micros / 1000,
+        }
+    }
+}
+
+impl Verdict {
+    /// The outcome has the encoded verdict in place of its object or context.
+    pub(super) fn into_outcome(self, acks: AckSummary) -> RequestOutcome {
+        match &self.written {
+            None => RequestOutcome::Read { object: Some(self.encode()), acks },
+            Some(Written { hlc, .. }) => {
+                RequestOutcome::Written { context: self.encode(), hlc: *hlc, siblings: 1, acks }
+            }
         }
     }
 }

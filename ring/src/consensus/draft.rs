@@ -14,7 +14,6 @@ use crate::data_types::{Mutation, MutationError, MutationOp, TypedValue};
 
 /// The step has changed nothing; the other steps still apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepError {
     ConditionFailed,
     /// Also for mutations of registers and nested values, which a batch does not have.

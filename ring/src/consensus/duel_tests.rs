@@ -1,13 +1,16 @@
 //! Two proposers that both take themselves for the leader of one register, on slow replicas.
 
+use crate::rpc::operation::{Operation, Write};
+use crate::rpc::register::{Ballot, Register};
+use crate::rpc::step::{Promise, Step};
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::{Peer, ReplicaSet};
-use crate::coordinate::{Effect, Micros};
+use crate::quorum::{Peer, ReplicaSet};
 use crate::rpc::{Call, Reply};
-use crate::{Actor, Cycle, NodeId, key_hash};
+use crate::{Actor, Cycle, Micros, NodeId, key_hash};
 
 const DEADLINE: Micros = 3_000_000;
 /// A message takes between one and two of these.

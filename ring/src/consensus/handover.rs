@@ -1,8 +1,8 @@
 //! Copies the promises and registers of a partition, ahead of the keys of a transfer or rebuild.
 
-use super::message::{HandoverRequest, RegisterPage};
-use super::register::Content;
-use crate::anti_entropy::leaves::{LeafSet, leaf_of};
+use crate::leaves::{LeafSet, leaf_of};
+use crate::rpc::register::Content;
+use crate::rpc::step::{HandoverRequest, RegisterPage};
 use crate::rpc::{Call, Reply};
 use crate::{NodeId, key_hash};
 

@@ -8,10 +8,10 @@ use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
 use super::decision::{Decision, decide_write};
-use super::operation::{Operation, Verdict, Write};
-use super::register::Refusal;
 use super::request::{Action, ConditionalWrite};
 use crate::causality::object;
+use crate::rpc::operation::{Operation, Verdict, Write};
+use crate::rpc::register::Refusal;
 use crate::{ObjectError, ObjectRef, SiblingRef};
 
 /// A shorter value is copied faster than it is left out. Most values in simulations are short.
@@ -123,9 +123,10 @@ mod tests {
     use super::*;
     use crate::causality::repetition::Repetition;
     use crate::causality::token_clock::TokenClock;
+    use crate::consensus::Condition;
     use crate::consensus::sequence::decide_in_turn;
-    use crate::consensus::{Condition, PlainRules, Terms};
     use crate::data_types::Mutation;
+    use crate::rpc::operation::{PlainRules, Terms};
     use crate::{Actor, Dot, Expiry, Hlc};
 
     const NOW_MILLIS: u64 = 1_000_000_000;

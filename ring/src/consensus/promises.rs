@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use coronet_probe::{Bug, seeded};
 
 use super::maxima::Maxima;
-use super::register::Ballot;
 use crate::placement::subpartition::MAX_SPLITS;
+use crate::rpc::register::Ballot;
 use crate::{KeyspaceId, PartitionId, Subpartition};
 
 /// The owner stores an upper bound for each partition, and raises the floor to it after a restart.

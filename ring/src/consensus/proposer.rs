@@ -12,18 +12,17 @@ mod riders;
 pub use leaders::find_leader;
 pub use riders::Succession;
 
-use super::operation::{LoneRound, Operation, Results, Terms, Verdict};
+use crate::rpc::operation::{LoneRound, Operation, Results, Terms, Verdict};
 use coronet_probe::{Bug, seeded};
 
 use super::round::{Progress, Round, World};
 use super::task::{Fate, Task};
 use super::votes::Vote;
-use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::{AckSummary, CoordinationError, saturate_to_u8};
-use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT, Micros};
-use crate::rpc::{Call, Reply};
-use crate::{Cycle, NodeId};
+use crate::coordinate::{Effect, LATE_RESPONSE_TIMEOUT};
+use crate::quorum::{AckSummary, saturate_to_u8};
+use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use crate::{Cycle, Micros, NodeId};
 
 /// Longest wait for a leader before the next one gets the operation.
 const FORWARD_TIMEOUT: Micros = 1_000_000;

@@ -1,8 +1,7 @@
 //! Tells the keys that have had an operation lately, and so are likely to have competing ones.
 
 use super::maxima::Maxima;
-use crate::coordinate::Micros;
-use crate::key_hash;
+use crate::{Micros, key_hash};
 
 /// A key is busy for the time of so many rounds. At whatever rate its operations reach three replicas,
 /// at most 1 of 40 is then a shortcut that meets another round.

@@ -9,7 +9,6 @@ const OPTION_NEEDS_STRING: u8 = 4;
 /// A key that was deleted, has expired or was never written is *absent*. Only `Always`, `Absent`
 /// and `FieldAbsent` hold for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Condition<'a> {
     Always,
     Absent,
@@ -31,7 +30,6 @@ pub enum Condition<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action<'a> {
     /// Replaces all values.
     Put(&'a [u8]),
@@ -53,7 +51,6 @@ pub enum Action<'a> {
 /// Encoded as condition u8, action u8, options u8, the operand of the condition (u32 length,
 /// bytes), and that of the action up to the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConditionalWrite<'a> {
     pub condition: Condition<'a>,
     pub action: Action<'a>,

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
-use super::message::Step;
-use super::operation::Results;
 use super::recent_keys::RecentKeys;
-use super::register::{Ballot, Content, Register};
 use super::script::Interpreter;
 use super::survey::Survey;
 use super::task::Task;
 use super::votes::{Vote, Votes};
 use crate::causality::token_clock::{ClockId, TokenClock};
-use crate::coordinate::quorum::ReplicaSet;
-use crate::coordinate::{Effect, Micros};
+use crate::coordinate::Effect;
+use crate::quorum::ReplicaSet;
+use crate::rpc::operation::Results;
+use crate::rpc::register::{Ballot, Content, Register};
+use crate::rpc::step::Step;
 use crate::rpc::{Call, Reply};
-use crate::{Actor, Cycle, Dot, NodeId, ObjectError};
+use crate::{Actor, Cycle, Dot, Micros, NodeId, ObjectError};
 
 /// How long a majority waits for the other promises, if these can save a step.
 const STRAGGLER_DELAY: Micros = 10_000;

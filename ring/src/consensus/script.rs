@@ -6,9 +6,9 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
 use super::draft::Draft;
-use super::operation::Write;
 use super::request::{Action, ConditionalWrite};
 use crate::bytes::{Reader, read_string, write_string};
+use crate::rpc::operation::Write;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptAccess {

@@ -3,11 +3,11 @@
 use super::action::Stamp;
 use super::decision::Decision;
 use super::latest::{Latest, find_omissible};
-use super::operation::{LoneRound, Operation, Results, Verdict};
-use super::register::{Refusal, Register};
 use super::request::{Action, ConditionalWrite};
 use super::script::Interpreter;
 use crate::causality::token_clock::TokenClock;
+use crate::rpc::operation::{LoneRound, Operation, Results, Verdict};
+use crate::rpc::register::{Refusal, Register};
 use crate::{Dot, Hlc, ObjectError};
 
 /// Bounds the time for which a round occupies its core, and the size of its verdicts. Each

@@ -2,9 +2,9 @@
 
 use coronet_probe::{Bug, seeded};
 
-use super::message::Promise;
-use super::register::{Content, Register};
 use super::votes::{Vote, Votes};
+use crate::rpc::register::{Content, Register};
+use crate::rpc::step::Promise;
 use crate::{Cycle, Hlc, ObjectError, merge_all};
 
 pub(super) struct Survey<'a> {

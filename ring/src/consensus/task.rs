@@ -5,11 +5,11 @@ use std::sync::Arc;
 use coronet_probe::{Bug, seeded};
 
 use super::action::Stamp;
-use super::operation::{Operation, Results, Terms, Verdict};
-use super::register::{Ballot, Register};
 use super::sequence::{Decisions, MAX_ROUND_BYTES, decide_in_turn};
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::{AckSummary, CoordinationError};
+use crate::quorum::AckSummary;
+use crate::rpc::operation::{Operation, Results, Terms, Verdict};
+use crate::rpc::register::{Ballot, Register};
+use crate::rpc::{CoordinationError, ReplicaError};
 use crate::{Actor, ObjectError, ObjectRef};
 
 /// What the rounds of another operation have done with a rider.

@@ -5,10 +5,12 @@ mod riders;
 use super::*;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
-use crate::coordinate::message::ReplicaError;
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::{CoordinationError, Peer, ReplicaSet};
-use crate::rpc::{Call, Reply};
+use crate::quorum::{Peer, ReplicaSet};
+use crate::rpc::operation::{Operation, PlainRules, Terms, Verdict, Write};
+use crate::rpc::register::{Content, Register};
+use crate::rpc::step::{Promise, Step};
+use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId};
 
 /// Reads a key in cycle 9.

@@ -1,11 +1,10 @@
 //! Counts the responses to one step, in both replica sets of a partition that moves.
 
-use super::message::Promise;
 use crate::NodeId;
 use crate::coordinate::Effect;
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::{AckSummary, CoordinationError, Peer, ReplicaSet, saturate_to_u8};
-use crate::rpc::Call;
+use crate::quorum::{AckSummary, Peer, ReplicaSet, saturate_to_u8};
+use crate::rpc::step::Promise;
+use crate::rpc::{Call, CoordinationError, ReplicaError};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Vote {

@@ -1,6 +1,6 @@
 //! Limits the extra requests that coordinators send: hedges and read repairs.
 
-use super::Micros;
+use crate::Micros;
 
 /// A token bucket that refills with time, with [deposits](Budget::deposit), or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use super::message::hash_object;
 use crate::bytes::Reader;
+use crate::rpc::listing::hash_object;
 
 /// The base is indexed in blocks of this size; shorter matches are not found.
 const BLOCK_BYTES: usize = 32;

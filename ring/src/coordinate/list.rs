@@ -21,19 +21,20 @@ use std::collections::BTreeMap;
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::lookahead::{Chunk, ChunkLimit, Lookaheads, PartitionKeys};
-use super::message::ReplicaError;
+use super::Effect;
+use super::lookahead::Lookaheads;
 use super::outcome::{ListPosition, LiveKey, Page, RequestOutcome};
-use super::quorum::{CoordinationError, Peer, QuorumSize, ReplicaSet, saturate_to_u8};
-use super::{Effect, Micros};
-use crate::anti_entropy::leaves::{LEAVES, LeafSet};
+use crate::Micros;
 use crate::causality::hlc::Hlc;
 use crate::causality::merge::merge_all;
 use crate::causality::object::ObjectRef;
 use crate::causality::resolve::{Conflicts, read_summarized_len, select_visible};
 use crate::ids::{NodeId, PartitionId};
+use crate::leaves::{LEAVES, LeafSet};
 use crate::placement::subpartition::Subpartition;
-use crate::rpc::{Call, Reply};
+use crate::quorum::{Peer, QuorumSize, ReplicaSet, saturate_to_u8};
+use crate::rpc::listing::{Chunk, ChunkLimit, PartitionKeys};
+use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 
 /// Longest wait for a chunk before failover; a cold disk reads 256 KiB in under 100 ms.
 const CHUNK_TIMEOUT: Micros = 500_000;

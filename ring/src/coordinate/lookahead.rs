@@ -6,73 +6,14 @@
 //! A lookahead needs cluster version 2.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
 
 use coronet_probe::{Bug, seeded};
 
-use super::message::KeySummary;
 use crate::ids::{NodeId, PartitionId};
+use crate::rpc::listing::{ChunkLimit, KeySummary, PartitionKeys, Section};
 
 /// A replica ends its chunk once keys and summaries reach 256 KiB.
 pub(super) const MAX_CHUNK_BYTES: usize = 256 << 10;
-
-/// The `limit` of a [listing](crate::rpc::Call::List).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChunkLimit {
-    /// Most keys of the response.
-    pub keys: u16,
-    /// The replica begins another partition while it has fewer keys than this.
-    pub lookahead: u16,
-}
-
-/// The next keys of one partition on one replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionKeys {
-    pub entries: Vec<KeySummary>,
-    /// Includes the last matching key of the partition.
-    pub is_complete: bool,
-}
-
-impl PartitionKeys {
-    pub const EMPTY: PartitionKeys = PartitionKeys { entries: Vec::new(), is_complete: true };
-}
-
-/// Consecutive partitions, of which only the last can have keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Section {
-    pub partitions: RangeInclusive<u16>,
-    pub keys: PartitionKeys,
-}
-
-/// One response of a replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chunk {
-    pub requested: PartitionKeys,
-    /// Ascending. Nothing follows a partition that is not complete.
-    pub ahead: Vec<Section>,
-}
-
-impl Chunk {
-    pub fn add_partition(&mut self, PartitionId(partition): PartitionId, keys: PartitionKeys) {
-        let can_extend = |last: &mut Section| {
-            last.keys.entries.is_empty() && last.partitions.end() + 1 == partition
-        };
-        let first = self.ahead.pop_if(can_extend).map_or(partition, |it| *it.partitions.start());
-        self.ahead.push(Section { partitions: first..=partition, keys });
-    }
-
-    pub fn list_entries(&self) -> impl Iterator<Item = &KeySummary> {
-        self.requested.entries.iter().chain(self.ahead.iter().flat_map(|it| &it.keys.entries))
-    }
-
-    pub fn count_keys(&self) -> usize {
-        self.list_entries().count()
-    }
-
-    pub fn last_keys(&mut self) -> &mut PartitionKeys {
-        self.ahead.last_mut().map_or(&mut self.requested, |last| &mut last.keys)
-    }
-}
 
 /// What a replica may still add to its chunk.
 #[derive(Debug)]

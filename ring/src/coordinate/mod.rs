@@ -24,20 +24,17 @@
 
 pub mod budget;
 pub mod delta;
+pub mod feed;
 pub mod get;
 pub mod list;
 pub mod lookahead;
-pub mod message;
 pub mod outcome;
 pub mod put;
-pub mod quorum;
 
+use crate::Micros;
 use crate::ids::NodeId;
 use crate::rpc::Call;
 use outcome::RequestOutcome;
-
-/// A point in the caller's monotonic time, or a duration, in microseconds.
-pub type Micros = u64;
 
 /// How long a coordinator waits for late responses after its reply. Until then it holds the
 /// request's objects, so a stuck replica would otherwise pin them until the deadline.

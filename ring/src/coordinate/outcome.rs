@@ -1,9 +1,10 @@
 //! What a coordinator returns to its client, as plain data.
 
-use super::quorum::{AckSummary, CoordinationError};
 use crate::causality::hlc::Hlc;
-use crate::feed::log::LogEntry;
 use crate::feed::position::FeedPosition;
+use crate::quorum::AckSummary;
+use crate::rpc::CoordinationError;
+use crate::rpc::feed_log::LogEntry;
 
 /// The reply to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 //! The page ends at the time up to which all logs were read. So the logs advance together, and the
 //! repeats of a change meet in one page or in neighboring ones, however far the consumer is behind.
 
-use super::log::{ChunkEnd, LogChunk, LogEntry, LogId};
 use super::position::FeedPosition;
 use super::repeats::RepeatFilter;
 use crate::causality::hlc::Hlc;
 use crate::causality::object::ObjectRef;
+use crate::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Interleaved {
+pub(crate) struct Interleaved {
     pub changes: Vec<LogEntry>,
     /// All chunks have reached the heads of their logs, and were used up.
     pub is_caught_up: bool,
@@ -24,7 +24,7 @@ struct TimedEntry {
 }
 
 /// Takes changes up to `max_bytes`, or a single larger one, and advances `position` past them.
-pub(super) fn interleave_chunks(
+pub(crate) fn interleave_chunks(
     chunks: Vec<(LogId, LogChunk)>,
     position: &mut FeedPosition,
     max_bytes: usize,

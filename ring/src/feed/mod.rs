@@ -19,9 +19,7 @@
 //! Invariants: an offset passes an entry only when the entry is in a page, repeats one that is, or
 //! has another prefix. The entries of a log stay in their order. A gap is an error, never silence.
 
-pub mod coordinator;
-mod interleave;
-pub mod log;
+pub(crate) mod interleave;
 pub mod position;
 pub mod repeats;
 #[cfg(test)]

@@ -4,20 +4,18 @@
 //! is its id u128, a flag u8 (1: unstarted), the number of its logs u16, and for each log its
 //! partition u16 and its offset.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coronet_probe::{Bug, seeded};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::coordinator::FeedCluster;
 use super::is_copy_logged;
-use super::log::{LogId, LogOffset, LogStart};
-use crate::bytes::Reader;
-use crate::collection::cycles::Horizon;
-use crate::coordinate::quorum::CoordinationError;
+use crate::Horizon;
+use crate::bytes::{Reader, describe_token_version};
 use crate::ids::{NodeId, PartitionId};
-use crate::migrate::describe_token_version;
+use crate::rpc::CoordinationError;
+use crate::rpc::feed_log::{LogId, LogOffset, LogStart};
 use crate::topology::Topology;
 
 const VERSION: u8 = 1;
@@ -74,7 +72,7 @@ impl TopologySummary {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct NodePosition {
+pub(crate) struct NodePosition {
     /// The node existed when the consumer began, and not all of its logs have responded since.
     pub is_unstarted: bool,
     pub offsets: BTreeMap<PartitionId, LogOffset>,
@@ -82,16 +80,16 @@ pub(super) struct NodePosition {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FeedPosition {
-    pub(super) origin: FeedOrigin,
+    pub(crate) origin: FeedOrigin,
     /// The newest topology among the consumer's coordinators.
-    pub(super) topology: TopologySummary,
+    pub(crate) topology: TopologySummary,
     /// The horizon when the consumer had last read everything.
-    pub(super) caught_up_at: Horizon,
+    pub(crate) caught_up_at: Horizon,
     /// Fewest logs that have received an unread write that is older than the stable point: N, minus
     /// the nodes that are known to have lost their logs since `caught_up_at`.
-    pub(super) copies: u8,
+    pub(crate) copies: u8,
     /// Empty before the first page.
-    pub(super) nodes: BTreeMap<NodeId, NodePosition>,
+    pub(crate) nodes: BTreeMap<NodeId, NodePosition>,
 }
 
 impl FeedPosition {
@@ -100,7 +98,7 @@ impl FeedPosition {
     }
 
     /// A log that has appeared since the consumer began is read from its beginning.
-    pub(super) fn find_start(&self, log: LogId) -> LogStart {
+    pub(crate) fn find_start(&self, log: LogId) -> LogStart {
         let node = self.nodes.get(&log.node);
         let is_unstarted =
             node.is_some_and(|node| node.is_unstarted) || seeded(Bug::FeedSkipsNewLogs);
@@ -112,18 +110,18 @@ impl FeedPosition {
         }
     }
 
-    pub(super) fn set_offset(&mut self, log: LogId, offset: LogOffset) {
+    pub(crate) fn set_offset(&mut self, log: LogId, offset: LogOffset) {
         self.nodes.entry(log.node).or_default().offsets.insert(log.partition, offset);
     }
 
     /// Whether each unread write that is older than the stable point is in a log outside of any
     /// `nodes` nodes.
-    pub(super) fn has_copy_without(&self, nodes: usize) -> bool {
+    pub(crate) fn has_copy_without(&self, nodes: usize) -> bool {
         usize::from(self.copies.saturating_sub(MAX_UNNOTICED_RESTORES)) > nodes
     }
 
     /// Counts nodes that have lost their logs. Fails unless other logs have what was unread.
-    pub(super) fn record_lost_nodes(
+    pub(crate) fn record_lost_nodes(
         &mut self,
         nodes: u64,
         cluster: &FeedCluster,
@@ -205,6 +203,20 @@ fn read_position(reader: &mut Reader<'_>, partitions: u32) -> Option<FeedPositio
         }
     }
     Some(position)
+}
+
+/// The cluster as the coordinator's node knows it when the request arrives.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FeedCluster {
+    pub topology: TopologySummary,
+    /// The nodes of the old and the new placement table.
+    pub nodes: BTreeSet<NodeId>,
+    pub unreachable: BTreeSet<NodeId>,
+    /// Number of replicas of each partition.
+    pub replicas: u8,
+    pub horizon: Horizon,
+    /// Whether the cluster has or had a partner region.
+    pub can_have_imports: bool,
 }
 
 #[cfg(test)]

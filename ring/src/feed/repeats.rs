@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::causality::context::CausalContext;
 use crate::causality::object::ObjectRef;
-use crate::coordinate::message::hash_object;
+use crate::rpc::listing::hash_object;
 
 /// The filter remembers the last 8,192 to 16,384 changes, in about 3 MiB.
 const MAX_GENERATION_CHANGES: usize = 8192;

@@ -1,14 +1,13 @@
 //! Consumers of scripted logs: one log per node, three nodes, N = 3.
 
-use super::coordinator::{FeedCluster, FeedCoordinator, FeedRequest};
-use super::log::{ChunkEnd, LogChunk, LogEntry, LogId, LogOffset, LogStart};
-use super::position::{FeedOrigin, FeedPosition, PositionError};
+use super::position::{FeedCluster, FeedOrigin, FeedPosition, PositionError};
 use super::repeats::RepeatFilter;
 use crate::causality::update::{Change, apply};
 use crate::coordinate::Effect;
+use crate::coordinate::feed::{FeedCoordinator, FeedRequest};
 use crate::coordinate::outcome::{FeedPage, RequestOutcome};
-use crate::coordinate::quorum::CoordinationError;
-use crate::rpc::{Call, Reply};
+use crate::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogId, LogOffset, LogStart};
+use crate::rpc::{Call, CoordinationError, Reply};
 use crate::{Actor, Cycle, Dot, Hlc, NodeId, ObjectRef};
 
 /// An object that covers those with lower times.

@@ -25,20 +25,17 @@
 //!
 //! There is no checksum: the enclosing frame has one.
 
-use super::keyspace::{
-    KeyspaceDefinition, KeyspaceId, MAX_NAME_BYTES, MAX_OPTION_BYTES, MAX_OPTIONS,
-};
 use super::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};
-use super::message::{
-    Body, ClusterFingerprint, Delta, Digest, MAX_KEYSPACES, MAX_REPORTED_SUSPECTS, Message,
+use super::message::{Body, ClusterFingerprint, Delta, Digest, MAX_REPORTED_SUSPECTS, Message};
+use crate::KeyspaceId;
+use crate::bytes::{
+    Reader, describe_version, read_bool, read_list, read_text, write_list, write_text,
 };
-use crate::bytes::{Reader, read_text, write_text};
-use crate::causality::resolve::Conflicts;
 use crate::ids::{Incarnation, NodeId};
-use crate::migrate::describe_version;
+use crate::keyspace::{MAX_KEYSPACES, read_keyspace, write_keyspace};
 use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
+use crate::topology::ClusterVersion;
 use crate::topology::codec::MAX_TOPOLOGY_BYTES;
-use crate::upgrade::ClusterVersion;
 
 /// Format version of messages, and of the snapshot that a joining node gets.
 pub const VERSION: u8 = 2;
@@ -116,28 +113,6 @@ impl Message {
     }
 }
 
-fn write_list<T>(items: &[T], into: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {
-    into.extend_from_slice(&(items.len() as u16).to_le_bytes()); // at most MAX_NODES
-    items.iter().for_each(|item| write(item, into));
-}
-
-pub(crate) fn read_list<T>(
-    reader: &mut Reader<'_>,
-    max_len: usize,
-    read: impl Fn(&mut Reader<'_>) -> Option<T>,
-) -> Option<Vec<T>> {
-    let count = usize::from(reader.u16()?);
-    // An item has at least 4 bytes, which bounds the allocation by the size of the message.
-    if count > max_len || count * 4 > reader.len() {
-        return None;
-    }
-    let mut items = Vec::with_capacity(count);
-    for _ in 0..count {
-        items.push(read(reader)?);
-    }
-    Some(items)
-}
-
 fn write_member_version((id, version): &(NodeId, MemberVersion), into: &mut Vec<u8>) {
     into.extend_from_slice(&id.0.to_le_bytes());
     into.extend_from_slice(&version.generation.to_le_bytes());
@@ -170,14 +145,6 @@ fn read_digest(reader: &mut Reader<'_>) -> Option<Digest> {
         Some((KeyspaceId(reader.u32()?), reader.u64()?, NodeId(reader.u128()?)))
     })?;
     Some(Digest { members, keyspaces, topology_version, topology_hash })
-}
-
-fn read_bool(reader: &mut Reader<'_>) -> Option<bool> {
-    match reader.u8()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
 }
 
 fn write_delta(delta: &Delta, into: &mut Vec<u8>) {
@@ -230,37 +197,5 @@ fn read_member(reader: &mut Reader<'_>) -> Option<Member> {
         cores: reader.u16()?,
         topology: reader.u64()?,
         cleaned: reader.u64()?,
-    })
-}
-
-pub(crate) fn write_keyspace(keyspace: &KeyspaceDefinition, into: &mut Vec<u8>) {
-    write_text(&keyspace.name, into);
-    into.extend_from_slice(&keyspace.version.to_le_bytes());
-    into.extend_from_slice(&keyspace.author.0.to_le_bytes());
-    let lww = u8::from(keyspace.conflicts == Conflicts::LastWriteWins);
-    let dropped = u8::from(keyspace.dropped);
-    into.extend_from_slice(&[dropped, keyspace.n, keyspace.r, keyspace.w, lww]);
-    write_list(&keyspace.options, into, |(name, value), into| {
-        write_text(name, into);
-        write_text(value, into);
-    });
-}
-
-pub(crate) fn read_keyspace(reader: &mut Reader<'_>) -> Option<KeyspaceDefinition> {
-    Some(KeyspaceDefinition {
-        name: read_text(reader, MAX_NAME_BYTES)?,
-        version: reader.u64()?,
-        author: NodeId(reader.u128()?),
-        dropped: read_bool(reader)?,
-        n: reader.u8()?,
-        r: reader.u8()?,
-        w: reader.u8()?,
-        conflicts: match read_bool(reader)? {
-            true => Conflicts::LastWriteWins,
-            false => Conflicts::Siblings,
-        },
-        options: read_list(reader, MAX_OPTIONS, |reader| {
-            Some((read_text(reader, MAX_OPTION_BYTES)?, read_text(reader, MAX_OPTION_BYTES)?))
-        })?,
     })
 }

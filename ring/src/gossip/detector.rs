@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ROUND_MICROS;
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 
 /// Default phi at which a node is suspected: one silence in 10^8 is that long by chance.

@@ -4,10 +4,10 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::write_digest;
-use super::keyspace::KeyspaceId;
 use super::member::{MAX_GENERATION_SECS, Member, MemberStatus, MemberVersion};
 use super::message::{Body, Delta, Digest, Message};
 use super::state::Gossip;
+use crate::KeyspaceId;
 use crate::ids::NodeId;
 use crate::placement::table::MAX_NODES;
 use crate::topology::{Topology, is_foreign_origin};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::detector::FailureDetector;
 use super::message::{Body, MAX_REPORTED_SUSPECTS, Message};
 use super::state::Gossip;
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 
 /// A node exchanges heartbeats with the 2 nearest reachable members on each side of its id.

@@ -1,13 +1,12 @@
 //! The messages of a gossip exchange and of failure detection, as plain data.
 
-use super::keyspace::{KeyspaceDefinition, KeyspaceId};
 use super::member::{Member, MemberVersion};
+use crate::KeyspaceId;
 use crate::ids::NodeId;
+use crate::keyspace::KeyspaceDefinition;
 
 /// Most suspects that one probe names.
 pub const MAX_REPORTED_SUSPECTS: usize = 8;
-
-pub const MAX_KEYSPACES: usize = 1024;
 
 /// Identifies the cluster in every message, so that two clusters never mix, even if one has a node
 /// of the other among its initial nodes.

@@ -32,7 +32,6 @@ pub mod codec;
 pub mod detector;
 pub mod exchange;
 pub mod identity;
-pub mod keyspace;
 pub mod liveness;
 pub mod member;
 pub mod message;

@@ -9,12 +9,12 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{FormatError, check_version};
-use super::keyspace::KeyspaceDefinition;
 use super::member::Member;
 use super::message::{Body, ClusterFingerprint, Delta, Message};
 use super::state::{BootstrapConfig, Gossip};
 use crate::ids::NodeId;
-use crate::upgrade::ClusterVersion;
+use crate::keyspace::KeyspaceDefinition;
+use crate::topology::ClusterVersion;
 
 /// A snapshot cannot be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

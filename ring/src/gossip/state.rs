@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::keyspace::{KeyspaceDefinition, KeyspaceError, KeyspaceId};
 use super::member::{Member, MemberStatus};
-use super::message::{ClusterFingerprint, MAX_KEYSPACES};
+use super::message::ClusterFingerprint;
+use crate::KeyspaceId;
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId};
+use crate::keyspace::{KeyspaceDefinition, KeyspaceError, MAX_KEYSPACES};
 use crate::placement::table::{PlacedNode, PlacementTable};
-use crate::topology::Topology;
-use crate::upgrade::ClusterVersion;
+use crate::topology::{ClusterVersion, Topology};
 
 /// The settings that determine the first placement table. All initial nodes must have the same.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,12 +3,12 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::bytes::{Reader, read_text};
-use crate::gossip::codec::{FormatError, read_keyspace, read_list};
-use crate::gossip::keyspace::KeyspaceDefinition;
+use crate::bytes::{Reader, read_list, read_text};
+use crate::gossip::codec::FormatError;
 use crate::gossip::member::{MAX_ADDRESS_BYTES, Member, MemberStatus, MemberVersion};
-use crate::gossip::message::{Body, ClusterFingerprint, Delta, MAX_KEYSPACES, Message};
+use crate::gossip::message::{Body, ClusterFingerprint, Delta, Message};
 use crate::gossip::snapshot::{self, Snapshot};
+use crate::keyspace::{KeyspaceDefinition, MAX_KEYSPACES, read_keyspace};
 use crate::placement::table::{MAX_NODES, MAX_RACK_BYTES};
 use crate::{Incarnation, NodeId, PlacementTable, Topology};
 

@@ -6,9 +6,9 @@
 
 use std::fmt;
 
-use crate::anti_entropy::leaves::{LeafSet, leaf_of};
 use crate::hash::key_hash;
 use crate::ids::PartitionId;
+use crate::leaves::{LeafSet, leaf_of};
 
 /// After 8 splits a subpartition has a single leaf.
 pub const MAX_SPLITS: u8 = 8;

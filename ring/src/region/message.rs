@@ -31,7 +31,7 @@ pub enum RelayRequest {
 pub struct WrittenKey {
     pub keyspace: KeyspaceId,
     pub key: Vec<u8>,
-    /// See [`compute_digest`](crate::anti_entropy::leaves::compute_digest); 0 for a candidate.
+    /// See [`compute_digest`](crate::leaves::compute_digest); 0 for a candidate.
     pub digest: u64,
     /// Size of the encoded object; 0 for a candidate.
     pub bytes: u32,

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use super::advertisement::Advertisement;
+use super::feed_log::LogRead;
+use super::inventory::InventoryRequest;
+use super::listing::{ChunkLimit, KnownKeys};
+use super::operation::{LoneRound, Operation};
+use super::step::{HandoverRequest, Step};
+use super::sums::SumsRequest;
 use super::write::Preface;
-use crate::anti_entropy::inventory::InventoryRequest;
-use crate::anti_entropy::leaves::LeafSet;
-use crate::anti_entropy::message::SumsRequest;
+use super::{ClientWrite, Durability, PutRequest};
 use crate::collection::collected::CollectedDots;
-use crate::consensus::message::{HandoverRequest, Step};
-use crate::consensus::operation::{LoneRound, Operation};
-use crate::coordinate::lookahead::ChunkLimit;
-use crate::coordinate::message::put::PutRequest;
-use crate::coordinate::message::{ClientWrite, Durability, KnownKeys};
-use crate::feed::log::LogRead;
+use crate::leaves::LeafSet;
 use crate::region::message::RelayRequest;
 use crate::{Cycle, Dot, NodeId};
 

@@ -1,9 +1,9 @@
 //! The kinds of calls: what a node remembers of a call that it has sent.
 
 use super::Call;
-use crate::anti_entropy::inventory::InventoryRequest;
-use crate::anti_entropy::message::SumsRequest;
-use crate::consensus::message::{HandoverRequest, Step};
+use super::inventory::InventoryRequest;
+use super::step::{HandoverRequest, Step};
+use super::sums::SumsRequest;
 use crate::region::message::RelayRequest;
 
 /// A [`Call`] without its content.

@@ -1,17 +1,17 @@
 //! The responses of a replica.
 
+use super::ReplicaError;
+use super::feed_log::LogChunk;
+use super::inventory::{GarbagePlaces, Totals};
+use super::listing::{Chunk, LeafKeysPage};
+use super::operation::Results;
+use super::register::Ballot;
+use super::step::{Promise, RegisterPage};
+use super::sums::{LogPage, SumsSnapshot};
 use super::write::{AppliedWrite, Coordinated};
-use crate::anti_entropy::inventory::{GarbagePlaces, Totals};
-use crate::anti_entropy::leaves::LeafSums;
-use crate::anti_entropy::message::{LogPage, SumsSnapshot};
 use crate::collection::collected::CollectedDots;
-use crate::consensus::message::{Promise, RegisterPage};
-use crate::consensus::operation::Results;
-use crate::consensus::register::Ballot;
-use crate::coordinate::lookahead::Chunk;
-use crate::coordinate::message::{LeafKeysPage, ReplicaError};
-use crate::coordinate::quorum::AckSummary;
-use crate::feed::log::LogChunk;
+use crate::leaves::LeafSums;
+use crate::quorum::AckSummary;
 use crate::region::message::KeyPage;
 
 /// Each [`Call`](super::Call) names its replies.
@@ -47,7 +47,7 @@ pub enum Reply {
     /// The replica has promised a higher ballot; this is its highest.
     Outbid(Ballot),
     Verdict {
-        /// An encoded [`Verdict`](crate::consensus::Verdict).
+        /// An encoded [`Verdict`](crate::rpc::operation::Verdict).
         verdict: Vec<u8>,
         acks: AckSummary,
     },

@@ -6,7 +6,7 @@ use crate::causality::context::ContextError;
 use crate::causality::repetition::Repetition;
 use crate::causality::reservation::{self, RESERVED, RESERVED_IN_DOUBT};
 use crate::causality::update::AppliedChange;
-use crate::coordinate::quorum::AckSummary;
+use crate::quorum::AckSummary;
 
 /// What the coordinator adds to a client's write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

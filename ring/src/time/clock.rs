@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use coronet_probe::{Bug, seeded};
 
 use super::message::ClockResponse;
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 
 /// A clock that is further from the cluster time is reported as wrong.

@@ -1,7 +1,7 @@
 //! The messages by which nodes compare their clocks.
 
+use crate::Micros;
 use crate::bytes::Reader;
-use crate::coordinate::Micros;
 use crate::gossip::codec;
 
 /// A query travels as gossip of kind 7, a response as kind 8.
@@ -11,7 +11,6 @@ const RESPONSE_HEADER: [u8; 2] = [codec::VERSION, 8];
 /// After the header come the fields in their order, times as u64 and flags as u8. Later releases
 /// may append fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClockMessage {
     Query {
         /// By the sender's monotonic clock.

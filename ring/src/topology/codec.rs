@@ -19,20 +19,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::document::{
-    Change, Command, ReplicaCounts, Stage, StaleMark, StaleNode, StaleStep, Topology,
-};
+use super::ClusterVersion;
+use super::document::{Change, Command, Stage, StaleMark, StaleNode, StaleStep, Topology};
 use crate::bytes::Reader;
 use crate::causality::hlc::Hlc;
-use crate::collection::cycles::{Cycle, Horizon};
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
-use crate::gossip::codec::{read_keyspace, write_keyspace};
-use crate::gossip::keyspace::{KeyspaceDefinition, KeyspaceId};
 use crate::ids::{Epoch, NodeId};
+use crate::keyspace::{KeyspaceDefinition, ReplicaCounts, read_keyspace, write_keyspace};
 use crate::placement::subpartition::{MAX_SPLITS, Subpartition};
 use crate::placement::table::{MAX_NODES, MAX_REPLICAS, PlacementTable};
 use crate::region::partners::{RegionCommand, Regions};
-use crate::upgrade::ClusterVersion;
+use crate::{Cycle, Horizon, KeyspaceId};
 
 const MAGIC: &[u8; 4] = b"CRTP";
 const VERSION: u8 = 1;

@@ -30,8 +30,10 @@ mod detach;
 pub mod document;
 pub mod log;
 pub mod spread;
+mod version;
 
 pub use document::{
-    Change, Command, CommandError, ReplicaCounts, Replication, Stage, StaleMark, StaleNode,
-    StaleStep, Topology, is_foreign_origin,
+    Change, Command, CommandError, Stage, StaleMark, StaleNode, StaleStep, Topology,
+    is_foreign_origin,
 };
+pub use version::{ClusterVersion, VersionRaise};

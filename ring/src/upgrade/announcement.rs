@@ -1,15 +1,14 @@
 //! What a node tells the others about its release.
 
-use super::version::ClusterVersion;
 use crate::bytes::{Reader, read_text, write_text};
 use crate::gossip::codec;
+use crate::topology::ClusterVersion;
 
 /// An announcement travels as gossip of kind 6.
 const HEADER: [u8; 2] = [codec::VERSION, 6];
 const MAX_NAME_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Release {
     /// The version number, as `coronetd --version` prints it.
     pub name: String,
@@ -31,7 +30,6 @@ impl Release {
 /// After the header: supported, pledged and current version 1 each, `is_new` 1, the name of the
 /// release (length 2, UTF-8). Later releases may append fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Announcement {
     pub release: Release,
     /// No release that supports less starts on the node's data directory.

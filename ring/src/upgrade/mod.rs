@@ -22,8 +22,6 @@ mod announcement;
 mod state;
 #[cfg(test)]
 mod tests;
-mod version;
 
 pub use announcement::{Announcement, Release};
 pub use state::{RaiseError, Upgrade};
-pub use version::{ClusterVersion, VersionRaise};

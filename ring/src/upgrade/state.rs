@@ -6,13 +6,11 @@ use coronet_probe::{Bug, seeded};
 use thiserror::Error;
 
 use super::announcement::{Announcement, Release};
-use super::version::{ClusterVersion, VersionRaise};
 use crate::ids::NodeId;
-use crate::topology::Topology;
+use crate::topology::{ClusterVersion, Topology, VersionRaise};
 
 /// Why a node keeps a raise from beginning. The text follows the node's name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum RaiseError {
     #[error("is unreachable: start it, or remove it with `coronet cluster commit --remove`")]
     Unreachable,

@@ -1,6 +1,7 @@
 use super::*;
 use crate::gossip::message::Message;
-use crate::topology::{Command, ReplicaCounts, StaleStep};
+use crate::keyspace::ReplicaCounts;
+use crate::topology::{ClusterVersion, Command, StaleStep, VersionRaise};
 use crate::{Cycle, Epoch, NodeId, PlacedNode, PlacementTable, Topology};
 
 const FIRST: ClusterVersion = ClusterVersion::FIRST;

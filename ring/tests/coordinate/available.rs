@@ -1,7 +1,8 @@
 //! The level `available`, and reads that reach no replica.
 
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, QuorumSize};
+use coronet_ring::quorum::{AckSummary, QuorumMode, QuorumSize};
+use coronet_ring::rpc::CoordinationError;
 
 use crate::coordinate::KEY;
 use crate::coordinate::world::{World, build_get_request, build_put_request, decode_values};

@@ -5,10 +5,8 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::{
-    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
-};
-use coronet_ring::rpc::Reply;
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{CoordinationError, Reply};
 use coronet_ring::{Actor, CausalContext, Dot, NodeId, Object};
 
 use crate::coordinate::world::build_get_request;

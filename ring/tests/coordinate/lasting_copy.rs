@@ -1,11 +1,10 @@
 //! Whatever the order of responses, a write that is acknowledged during a move outlasts it.
 
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::coordinate::quorum::{MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet};
-use coronet_ring::rpc::{AppliedWrite, Call, Reply};
+use coronet_ring::quorum::{MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{AppliedWrite, Call, ReplicaError, Reply};
 use coronet_ring::{Hlc, NodeId};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,7 +1,8 @@
 //! Listings return every live key once, while nodes fail.
 
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
-use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize};
+use coronet_ring::quorum::{QuorumMode, QuorumSize};
+use coronet_ring::rpc::CoordinationError;
 use proptest::prelude::*;
 
 use crate::coordinate::world::{World, build_put_request};

@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 use coronet_probe::{Bug, Watch};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkRoom, PartitionKeys};
-use coronet_ring::coordinate::message::{KeySummary, ReplicaError};
+use coronet_ring::coordinate::lookahead::ChunkRoom;
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
-use coronet_ring::coordinate::quorum::{Peer, QuorumSize, ReplicaSet};
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::quorum::{Peer, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::listing::{Chunk, KeySummary, PartitionKeys};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{Conflicts, NodeId, PartitionId, PartitionMap, Subpartition};
 use proptest::prelude::*;
 

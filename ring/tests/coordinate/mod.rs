@@ -11,9 +11,9 @@ mod steps;
 mod timing;
 mod world;
 
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::{CoordinationError, QuorumMode, QuorumSize};
+use coronet_ring::quorum::{QuorumMode, QuorumSize};
+use coronet_ring::rpc::{CoordinationError, ReplicaError};
 use proptest::prelude::*;
 use world::{NetworkConditions, World, build_get_request, build_put_request, decode_values};
 

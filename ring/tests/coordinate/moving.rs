@@ -4,13 +4,10 @@ use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::coordinate::quorum::{
-    CoordinationError, MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet,
-};
-use coronet_ring::rpc::{AppliedWrite, Call, Reply};
+use coronet_ring::quorum::{MovingReplica, Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::{AppliedWrite, Call, CoordinationError, ReplicaError, Reply};
 use coronet_ring::{Actor, Dot, Hlc, NodeId, Object};
 
 use crate::coordinate::world::{build_get_request, build_put_request};

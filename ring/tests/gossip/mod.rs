@@ -7,14 +7,12 @@ mod spread;
 
 use coronet_ring::gossip::codec::FormatError;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget, MAX_DELTA_BYTES};
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, KeyspaceError, KeyspaceId};
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
-use coronet_ring::gossip::message::{
-    Body, ClusterFingerprint, Delta, Digest, MAX_KEYSPACES, Message,
-};
+use coronet_ring::gossip::message::{Body, ClusterFingerprint, Delta, Digest, Message};
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
-use coronet_ring::{Conflicts, Epoch, Incarnation, NodeId, PlacementTable, Topology};
+use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, KeyspaceError, MAX_KEYSPACES};
+use coronet_ring::{Conflicts, Epoch, Incarnation, KeyspaceId, NodeId, PlacementTable, Topology};
 use proptest::prelude::*;
 
 use crate::rng::Rng;

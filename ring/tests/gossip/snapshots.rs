@@ -54,7 +54,7 @@ fn restored_placement_table_is_not_replaced_by_bootstrap() {
 #[test]
 fn pledged_snapshot_differs_only_in_its_version_and_needs_that_support() {
     use coronet_ring::gossip::snapshot::{decode, decode_pledge};
-    use coronet_ring::upgrade::ClusterVersion;
+    use coronet_ring::topology::ClusterVersion;
 
     let node = Gossip::new(build_member(0), build_config(1));
     let [first, second, later] = [1, 2, 9].map(|pledge| {
@@ -72,7 +72,7 @@ fn pledged_snapshot_differs_only_in_its_version_and_needs_that_support() {
 
 #[test]
 fn cluster_version_causes_no_conflict_and_outlasts_a_topology_without_it() {
-    let version = coronet_ring::upgrade::ClusterVersion(2);
+    let version = coronet_ring::topology::ClusterVersion(2);
     let mut node = Gossip::new(build_member(0), build_config(1));
     let mut unraised = node.clone();
     assert!(node.adopt_cluster_version(version));

@@ -1,7 +1,8 @@
 //! Logs that are lost or put back, and a new log after the loss of a majority.
 
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::log::RefoundError;
-use coronet_ring::upgrade::{ClusterVersion, Release, Upgrade};
+use coronet_ring::upgrade::{Release, Upgrade};
 
 use super::*;
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use coronet_net::text::format_count;
-use coronet_ring::coordinate::quorum::QuorumMode;
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::quorum::QuorumMode;
 use coronet_ring::{NodeId, key_hash};
 use toml::Value;
 

@@ -1,7 +1,7 @@
 //! The settings in effect: where each value comes from, and changes while the node runs.
 
 use coronet_net::report::SettingStatus;
-use coronet_ring::coordinate::message::Durability;
+use coronet_ring::rpc::Durability;
 use toml::Value;
 
 use super::names::find_setting;

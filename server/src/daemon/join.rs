@@ -6,7 +6,7 @@ use std::time::Duration;
 use coronet_net::client::{Client, blocking, tls};
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::DaemonError;

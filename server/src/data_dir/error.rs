@@ -5,7 +5,7 @@ use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 
 use coronet_ring::PartitionMapError;
-use coronet_ring::migrate::describe_version;
+use coronet_ring::bytes::describe_version;
 
 use super::file_error::{FileError, FileErrorKind};
 

@@ -1,6 +1,6 @@
 //! Errors in the content of a data directory's small files.
 
-use coronet_ring::migrate::describe_version;
+use coronet_ring::bytes::describe_version;
 use thiserror::Error;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

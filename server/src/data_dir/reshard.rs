@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use coronet_lsm::env::Env;
 use coronet_lsm::reshard::link_with_groups;
 use coronet_lsm::{Engine, Error, ScanRange};
-use coronet_ring::anti_entropy::leaves::TRANSIENT_GROUPS;
+use coronet_ring::leaves::TRANSIENT_GROUPS;
 use coronet_ring::{CoreId, PartitionMap};
 
 use super::{DataDirError, DataDirOptions, Identity, layout};

@@ -107,7 +107,7 @@ impl<E: NodeEnv> NodeCore<E> {
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
-(CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary))) => {
+            (CoreMessage::Secondary(message), Some(ControlRole::Secondary(secondary))) => {
                 secondary.on_message(message);
             }
             (message, _) => {
@@ -180,8 +180,8 @@ impl<E: NodeEnv> NodeCore<E> {
         let Some(coordination) = &self.coordination else { return };
         match message {
             ControlMessage::Coordinate(request) => coordination.coordinate_request(*request),
-ControlMessage::Propose(request) => coordination.start_proposer(*request),
-ControlMessage::Batch(batch) => coordination.on_batch(&batch),
+            ControlMessage::Propose(request) => coordination.start_proposer(*request),
+            ControlMessage::Batch(batch) => coordination.on_batch(&batch),
             ControlMessage::Response { rpc_id, response } => {
                 coordination.on_response(rpc_id, response)
             }

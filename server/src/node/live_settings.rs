@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coronet_ring::coordinate::message::Durability;
-use coronet_ring::coordinate::quorum::QuorumMode;
+use coronet_ring::quorum::QuorumMode;
+use coronet_ring::rpc::Durability;
 
 /// The effect of a write without causal context on existing siblings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -13,35 +13,23 @@
 //! `message` and `counters` are plain data, and import no module that handles messages.
 
 pub mod access;
-mod admin;
 pub mod amplification;
 mod cluster;
 mod control;
-mod control_layout;
 mod core;
 mod counters;
 mod env;
-mod expected_size;
-mod explain;
-mod fast_id;
 mod keyspaces;
 mod live_settings;
-mod load_shedding;
 mod map;
 mod message;
 mod monitor;
-mod object_view;
-mod outbox;
+mod overload;
 mod replica_sets;
-mod reply;
-mod report_collector;
 mod request;
-mod resp_view;
 mod scripts;
 pub mod shard;
 pub(crate) mod state_file;
-mod stats;
-mod transit;
 
 pub use self::core::{ControlRole, NodeCore};
 pub use cluster::{
@@ -49,12 +37,12 @@ pub use cluster::{
     SecondaryControl, StoredCluster, check_identity, read_stored_cluster, store_cluster_view,
 };
 pub use control::Control;
-pub use control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use coronet_ring::CoreId;
 pub use counters::{CoreStats, NodeStats, OpLatencies};
 pub use env::{ConnKind, DIAL_TIMEOUT, NodeEnv, OutputState};
 pub use live_settings::RespSettings;
 pub use live_settings::{BlindWrites, LiveSettings};
+pub use message::control_layout::{ControlId, MAX_CONTROL_CORES};
 pub use message::{
     AdminCommand, AdminResult, AdminTask, ClientReply, CollectionTask, ConnId, ControlMessage,
     CoordinatedRequest, CopiedPage, CoreDone, CoreMessage, DefinitionResult, HintDelivery,
@@ -63,8 +51,8 @@ pub use message::{
 };
 use monitor::CpuSample;
 pub use monitor::{CoreCondition, CoreReport};
-pub use request::{RequestTag, Route};
 pub use replica_sets::{MemberView, PlacementView};
+pub use request::{RequestTag, Route};
 pub use shard::{Limits, OpenError, Shard, ShardConfig};
 
 use coronet_lsm::env::Nanos;

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_ring::coordinate::list::ReplicaLookup;
-use coronet_ring::coordinate::quorum::{MovingReplica, Peer, ReplicaSet};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::quorum::{MovingReplica, Peer, ReplicaSet};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     Epoch, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
 };

@@ -7,7 +7,7 @@ use coronet_net::Quorum;
 use coronet_net::text::{escape_bytes, escape_start};
 use coronet_ring::KeyspaceId;
 
-use super::load_shedding::QueuePosition;
+use super::overload::load_shedding::QueuePosition;
 
 const KEY_START_BYTES: usize = 32;
 

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Request, StatsReply};
-use coronet_ring::coordinate::message::{ClientWrite, Durability};
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
     Replication, Topology,

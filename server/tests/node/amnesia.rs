@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use crate::support::{TestNode, build_config};
 use coronet_ring::causality::object::ObjectRef;
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply, WriteResult};
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::rpc::{
+    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply, WriteResult,
+};
 use coronet_ring::{Actor, Conflicts, Cycle, Dot, KeyspaceId, NodeId, merge};
 use coronet_server::node::{CoreMessage, ShardRequest};
 

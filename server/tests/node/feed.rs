@@ -2,9 +2,9 @@
 //! feed is switched on.
 
 use coronet_net::Status;
-use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogOffset, LogRead, LogStart};
+use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Conflicts, Cycle, Horizon, KeyspaceId, PartitionId};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coronet_ring::anti_entropy::leaves::LeafSet;
-use coronet_ring::consensus::{HandoverRequest, Register, Step};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeyDigest, KnownKeys, LeafKeysPage, ReplicaError,
-};
-use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::leaves::LeafSet;
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RelayRequest;
 use coronet_ring::region::partners::{Partner, RegionCommand};
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
-use coronet_ring::topology::{Command, StaleStep};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::listing::{KeyDigest, KnownKeys, LeafKeysPage};
+use coronet_ring::rpc::register::Register;
+use coronet_ring::rpc::step::{HandoverRequest, Step};
+use coronet_ring::rpc::{
+    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
+};
+use coronet_ring::topology::{ClusterVersion, Command, StaleStep};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
 

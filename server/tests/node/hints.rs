@@ -5,9 +5,10 @@ use std::time::Duration;
 use crate::support::{TestNode, build_config};
 use coronet_net::codec::{PutBody, Request};
 use coronet_net::{Quorum, RequestHeader};
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
 use coronet_ring::region::message::RelayRequest;
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
+use coronet_ring::rpc::{
+    AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
+};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, ShardRequest};
 

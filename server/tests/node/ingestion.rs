@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use coronet_ring::anti_entropy::leaves::{LeafSet, compute_contribution, sum_leaves};
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{Durability, KeyObject, ReplicaError};
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::leaves::{LeafSet, compute_contribution, sum_leaves};
+use coronet_ring::rpc::listing::KeyObject;
+use coronet_ring::rpc::{Call, Durability, ReplicaError, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, KeyspaceId, ObjectRef, PartitionId, key_hash};
 use coronet_server::node::{CopiedPage, CoreMessage, ShardRequest};
 use coronet_sim::Faults;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_net::codec::{ListBody, ListPage, Request, StatsReply};
 use coronet_probe::Bug;
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit};
+use coronet_ring::rpc::listing::{Chunk, ChunkLimit};
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::topology::Command;
 use coronet_ring::{Cycle, Epoch, Horizon, KeyspaceId, PartitionId, Topology};

@@ -5,13 +5,11 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_probe::{Bug, Mark, Watch};
-use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
-use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::topology::Command;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::leaves::Contribution;
+use coronet_ring::rpc::{Call, Durability, ReplicaError, Reply};
+use coronet_ring::topology::{ClusterVersion, Command};
 use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
     Topology, key_hash,
@@ -56,7 +54,8 @@ fn build_record<'a>(topology: &Topology, key: &'a [u8], object: &'a [u8]) -> Rec
         partition: PartitionId(0),
         key,
         action: RecordAction::Merge { object, durability: Durability::Durable },
-        head: Some(hash_head(None)), sum: None,
+        head: Some(hash_head(None)),
+        sum: None,
     }
 }
 

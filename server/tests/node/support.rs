@@ -14,11 +14,10 @@ use coronet_lsm::Options;
 use coronet_lsm::env::Env;
 use coronet_net::codec::{Hello, PutBody, Request};
 use coronet_net::{Op, ParseOutcome, ReplyFrame, ReplyHeader, RequestHeader, Status};
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
 use coronet_ring::placement::table::PlacedNode;
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{Cycle, Epoch, Incarnation, NodeId, PartitionMap, PlacementTable, Topology};
 use coronet_server::node::{
     Cluster, ClusterConfig, CollectionTask, ConnId, ConnKind, Control, ControlId, ControlMessage,

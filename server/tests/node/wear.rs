@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::update::{self, Change, WriteKind};
-use coronet_ring::coordinate::message::{ClientWrite, Durability};
 use coronet_ring::data_types::{self, Issuer, Mutation, TypedValue, read_value};
-use coronet_ring::rpc::{AppliedWrite, Call, Preface, Reply};
+use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
 use coronet_ring::{Actor, Cycle, Dot, Hlc, Horizon, KeyspaceId, ObjectRef};
 use coronet_server::node::{CollectionTask, CoreMessage, ShardConfig, ShardRequest};
 

@@ -2,7 +2,7 @@
 
 use coronet_net::codec::{KeyspaceAction, KeyspaceRequest, Request, Settings};
 use coronet_ring::KeyspaceId;
-use coronet_ring::gossip::keyspace::REUSE_NAME;
+use coronet_ring::keyspace::REUSE_NAME;
 
 use super::catalog::KeyspaceSettings;
 use super::transport::retry_request;

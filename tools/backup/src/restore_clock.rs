@@ -12,7 +12,6 @@ use coronet_ring::Hlc;
 use coronet_ring::causality::context::count_entries;
 use tokio::sync::Mutex;
 
-#[non_exhaustive]
 pub struct RestoreClock {
     client: Client,
     /// The keyspaces with a feed; `None` is all.

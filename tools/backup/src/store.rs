@@ -24,7 +24,6 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 const MAX_DELETIONS: usize = 1000;
 
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct RetryPolicy {
     /// A request is repeated for this long after its first failure.
     pub retry_timeout: Duration,

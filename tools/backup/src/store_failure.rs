@@ -6,7 +6,6 @@ use std::io::{self, ErrorKind};
 use object_store::client::HttpError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StoreFailure {
     /// The store is unreachable, overloaded or slow.
     Temporary,

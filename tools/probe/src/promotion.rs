@@ -4,7 +4,6 @@ use std::cell::Cell;
 
 /// When a healthy request moves from the fast path to the general one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Promotion {
     /// As in production.
     Never,

@@ -5,10 +5,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums, subtract_sums, sum_leaves};
-use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage, ReplicaError};
+use coronet_ring::leaves::{LeafSet, LeafSums, subtract_sums, sum_leaves};
 use coronet_ring::region::message::WrittenKey;
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::rpc::listing::{KeyDigest, LeafKeysPage};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 use futures_util::future::try_join;
 use futures_util::{StreamExt, stream};

@@ -5,7 +5,7 @@ use coronet_net::text::escape_bytes;
 use std::cell::Cell;
 use std::time::Duration;
 
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{NodeId, ObjectError};
 use thiserror::Error;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use coronet_ring::collection::garbage::has_garbage;
+use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{NodeId, ObjectRef, PartitionId, merge_all};

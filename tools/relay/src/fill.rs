@@ -6,10 +6,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::WrittenKey;
 use coronet_ring::region::partners::Partner;
+use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{KeyspaceId, ObjectRef};
 use futures_util::future::{Either, join, select};
@@ -24,7 +24,6 @@ use super::{RelayEnv, RelayError};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FillOutcome {
     Imported,
     /// The partner has written or deleted the key since; the relay brings what it has now.
@@ -34,7 +33,6 @@ pub enum FillOutcome {
     TooLarge,
 }
 
-#[non_exhaustive]
 pub struct Fill<'a, E: RelayEnv> {
     home: GatewayClient<'a, E>,
     partner: GatewayClient<'a, E>,

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use coronet_ring::anti_entropy::leaves::compute_digest;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::leaves::compute_digest;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::WrittenKey;
 use coronet_ring::region::partners::Partner;
+use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{NodeId, ObjectRef, key_hash};
 use futures_util::future::{join_all, join4};
 use tokio::sync::{Mutex, Semaphore};

@@ -6,7 +6,7 @@ use coronet_ring::bytes::Reader;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::RegionState;
 use coronet_ring::region::partners::{Partner, RegionCommand, Regions};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap, Subpartition, Topology};
 
 use super::RelayError;

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use anstream::{eprint, eprintln};
 use clap::Args;
-use coronet_net::client::RequestOptions;
-use coronet_net::ErrorCode;
-use coronet_net::client::{Client, ClientError};
+use coronet_net::client::{Client, RequestOptions};
 use coronet_net::codec::{AdminRequest, StatsReply};
 use coronet_net::text::format_bytes;
 use serde::Serialize;
@@ -70,8 +68,8 @@ async fn compact_keyspace(
     is_for_all_nodes: bool,
 ) -> Result<Rewritten, CliError> {
     let send = async |starts| {
-let request = AdminRequest::Compact { keyspace: &keyspace, is_for_all_nodes, starts };
-client.admin(request, &RequestOptions::new()).await
+        let request = AdminRequest::Compact { keyspace: &keyspace, is_for_all_nodes, starts };
+        client.admin(request, &RequestOptions::new()).await
     };
     let get = |reply: &StatsReply, name| reply.get(name).unwrap_or(0);
     let mut reply = send(true).await?;
@@ -95,4 +93,3 @@ client.admin(request, &RequestOptions::new()).await
     }
     Ok(Rewritten { bytes_after: get(&reply, "disk_bytes"), keyspace, bytes_before })
 }
-

@@ -3,7 +3,7 @@
 use anstream::eprintln;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 
 use super::options::Command;
 use crate::common::args::GlobalArgs;

@@ -7,7 +7,8 @@ use coronet_net::ErrorCode;
 use coronet_net::client::{Client, ClientError, Topology};
 use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::NodeId;
-use coronet_ring::upgrade::{Announcement, ClusterVersion};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Announcement;
 use futures_util::stream::{self, StreamExt};
 
 use super::client::connect_pinned;

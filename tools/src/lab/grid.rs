@@ -1,7 +1,6 @@
 //! The configurations to compare, and their keyspace settings.
 
-use coronet_lsm::LastLevel;
-use coronet_lsm::{CompactionPolicy, LevelShape, Options, TreePolicy};
+use coronet_lsm::{CompactionPolicy, LastLevel, LevelShape, Options, TreePolicy};
 use coronet_net::text::format_size_setting;
 use serde::{Deserialize, Serialize};
 

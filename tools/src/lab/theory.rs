@@ -1,12 +1,12 @@
 //! What theory expects under uniform overwrites (`docs/internals/MEASURING.md`), and whether it
 //! holds.
 
-use coronet_lsm::LastLevel;
 use super::experiment::{Experiment, Origin};
 use super::grid::Strategy;
 use super::metric::{Figures, Metric};
 use super::results::Row;
 use crate::bench::keys::Distribution;
+use coronet_lsm::LastLevel;
 
 /// Each entry has a metric, the strategy that theory ranks lower, and the one it ranks higher.
 /// Leveled and lazy-leveled need about the same space.

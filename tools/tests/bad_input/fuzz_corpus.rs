@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, Incarnation, NodeId};
 use coronet_sim::Rng;
 use coronet_tools::fuzz::targets;

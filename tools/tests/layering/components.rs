@@ -167,7 +167,7 @@ fn check_imports(folder: &str, table: ImportTable, shared: &[&str], wiring: &[&s
 
 #[test]
 fn components_of_the_shard_import_only_lower_rows() {
-    let plain_data = ["config", "engine_key", "error", "request"];
+    let plain_data = ["config", "engine_key", "error", "object_view", "request"];
     check_imports("node::shard", SHARD, &plain_data, &["clients", "messages"]);
 }
 

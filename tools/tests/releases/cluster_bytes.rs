@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use coronet_ring::bytes::Reader;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::{Member, MemberStatus, MemberVersion};
 use coronet_ring::gossip::message::{Body, ClusterFingerprint, Delta, Digest, Message};
 use coronet_ring::gossip::snapshot;
 use coronet_ring::gossip::state::{BootstrapConfig, Gossip};
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::region::RegionId;
 use coronet_ring::region::message::{RegionState, RelayReport};
 use coronet_ring::{Conflicts, Cycle, Incarnation, KeyspaceId, NodeId, Replication};

@@ -1,10 +1,10 @@
 //! Fixed bytes of what clients and operators store, and of what replicas derive from objects.
 
 use coronet_net::codec::{Cursor, CursorError};
-use coronet_ring::anti_entropy::leaves::{compute_contribution, compute_digest, leaf_of};
 use coronet_ring::collection::forgotten::{Coverage, ForgottenDots};
 use coronet_ring::coordinate::delta::{apply_delta, encode_delta};
-use coronet_ring::coordinate::message::hash_object;
+use coronet_ring::leaves::{compute_contribution, compute_digest, leaf_of};
+use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{
     Actor, CausalContext, Dot, Expiry, Hlc, KeyspaceId, Object, PartitionId, Sibling, key_hash,
 };

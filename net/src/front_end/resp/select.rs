@@ -1,7 +1,7 @@
 //! SELECT. Database 0 is the keyspace `default`; database n is `dbn`, which its first use creates.
 
 use coronet_ring::KeyspaceId;
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 
 use super::reply::Encoder;
 use super::requests::Requests;

@@ -6,8 +6,7 @@ use super::{Pull, READ, Repair, build_merge};
 use crate::NodeId;
 use crate::anti_entropy::session::{SessionEffect, SourceTrust};
 use crate::causality::merge::merge_all;
-use crate::coordinate::message::ReplicaError;
-use crate::rpc::{Call, Reply};
+use crate::rpc::{Call, ReplicaError, Reply};
 
 impl Repair {
     /// Returns whether the session can continue.

@@ -45,10 +45,9 @@ use super::expiry::Expiry;
 use super::hlc::Hlc;
 use super::superseded::SupersededWrites;
 use super::vector::VersionVector;
-use crate::bytes::Reader;
+use crate::bytes::{Reader, describe_version};
 use crate::extensions::{self, ExtensionError, ExtensionWriter};
 use crate::ids::Actor;
-use crate::migrate::describe_version;
 use sibling::{SIBLING_HEADER_BYTES, skip_sibling};
 
 const VERSION: u8 = 3;

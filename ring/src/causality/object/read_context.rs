@@ -2,7 +2,7 @@
 
 use super::ObjectRef;
 use crate::causality::context::{MAX_DOTS, TYPED_MARK};
-use crate::collection::garbage::collect_active_actors;
+use crate::causality::garbage::collect_active_actors;
 
 impl ObjectRef<'_> {
     /// Like [`encode_context`](Self::encode_context), and tells a replica without the object that

@@ -6,15 +6,13 @@ use coronet_probe::{Bug, seeded};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORWARD_TIMEOUT, Phase, Proposer, QUEUE_TIMEOUT};
-use crate::anti_entropy::leaves::leaf_of;
 use crate::causality::repetition::Repetition;
-use crate::consensus::operation::{Operation, Verdict};
 use crate::consensus::round::{MAX_CONGESTION_TIME, World};
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::CoordinationError;
-use crate::coordinate::{Effect, Micros};
-use crate::rpc::{Call, Reply};
-use crate::{NodeId, ObjectRef, key_hash};
+use crate::coordinate::Effect;
+use crate::leaves::leaf_of;
+use crate::rpc::operation::{Operation, Verdict};
+use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use crate::{Micros, NodeId, ObjectRef, key_hash};
 
 impl Proposer {
     pub(super) fn choose_leader(

@@ -6,13 +6,14 @@
 use coronet_probe::{Bug, seeded};
 
 use super::{Phase, Proposer};
-use crate::consensus::operation::{Operation, Results, Verdict};
+use crate::Micros;
 use crate::consensus::request::{Condition, ConditionalWrite};
 use crate::consensus::round::World;
 use crate::consensus::task::{Fate, Task};
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::{AckSummary, CoordinationError};
-use crate::coordinate::{Effect, Micros};
+use crate::coordinate::Effect;
+use crate::quorum::AckSummary;
+use crate::rpc::operation::{Operation, Results, Verdict};
+use crate::rpc::{CoordinationError, ReplicaError};
 
 /// Enough for the rounds of a task. With less, one deadline could leave the other write in doubt.
 const AMPLE_TIME: Micros = 1_000_000;

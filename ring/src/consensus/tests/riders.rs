@@ -3,6 +3,9 @@
 use super::*;
 use crate::causality::repetition::Repetition;
 use crate::rpc::Call;
+use crate::rpc::operation::{Operation, Terms, Verdict, Write};
+use crate::rpc::register::Register;
+use crate::rpc::step::{Promise, Step};
 
 fn queue_write(world: &mut World<'_>, request: &ConditionalWrite<'_>, token: u8) -> Proposer {
     queue_attempt(world, request, token, None)

@@ -22,15 +22,13 @@ use std::borrow::Cow;
 use coronet_probe::{Bug, Mark, mark, seeded};
 
 use super::budget::Budgets;
-use super::message::ReplicaError;
 use super::outcome::RequestOutcome;
-use super::quorum::{
-    AckSummary, CoordinationError, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
-};
-use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
+use super::{Effect, LATE_RESPONSE_TIMEOUT, Phase};
+use crate::Micros;
 use crate::causality::object::ObjectRef;
 use crate::ids::NodeId;
-use crate::rpc::{Call, Reply};
+use crate::quorum::{AckSummary, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8};
+use crate::rpc::{Call, CoordinationError, ReplicaError, Reply};
 use second_set::SecondSet;
 use slots::{ReadSlots, SlotState, WriteBackState};
 use write_back::WriteBack;

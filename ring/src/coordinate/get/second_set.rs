@@ -1,8 +1,8 @@
 //! The write-back of a monotonic read to the second set of a partition that moves.
 
 use super::slots::{ReadSlots, WriteBackState};
-use crate::coordinate::quorum::{MovingReplica, ReplicaSet};
 use crate::ids::NodeId;
+use crate::quorum::{MovingReplica, ReplicaSet};
 
 #[derive(Debug, Clone)]
 pub(super) struct SecondSet {

@@ -8,9 +8,9 @@ use coronet_probe::{Bug, seeded};
 
 use crate::causality::merge::merge_all;
 use crate::causality::object::{ObjectError, hash_head};
-use crate::coordinate::message::hash_object;
-use crate::coordinate::quorum::{Peer, QuorumMode, ReplicaSet};
 use crate::ids::NodeId;
+use crate::quorum::{Peer, QuorumMode, ReplicaSet};
+use crate::rpc::listing::hash_object;
 
 const MIN_LONG_BYTES: usize = 64 << 10;
 

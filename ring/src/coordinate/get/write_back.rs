@@ -6,11 +6,11 @@ use coronet_probe::{Mark, mark};
 
 use super::GetCoordinator;
 use super::slots::{SlotState, WriteBackState};
-use crate::coordinate::message::Durability;
-use crate::coordinate::quorum::{AckSummary, CoordinationError, QuorumMode, saturate_to_u8};
-use crate::coordinate::{Effect, Micros};
+use crate::Micros;
+use crate::coordinate::Effect;
 use crate::ids::NodeId;
-use crate::rpc::Call;
+use crate::quorum::{AckSummary, QuorumMode, saturate_to_u8};
+use crate::rpc::{Call, CoordinationError, Durability};
 
 /// Twice the time after which a WAL without room asks for a retry.
 const BUSY_BACKOFF: Micros = 10_000;

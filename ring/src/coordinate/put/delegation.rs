@@ -2,16 +2,15 @@
 //!
 //! The request takes the place of the first apply request, so a lost one fails over as that does.
 
-use crate::rpc::{Call, Coordinated, Preface, Reply};
+use crate::rpc::{Call, Coordinated, CoordinationError, Preface, PutRequest, ReplicaError, Reply};
 use coronet_probe::{Bug, seeded};
 
+use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::SlotState;
-use super::{PutCoordinator, PutRequest};
-use crate::coordinate::message::ReplicaError;
+use crate::Micros;
+use crate::coordinate::Effect;
 use crate::coordinate::outcome::RequestOutcome;
-use crate::coordinate::quorum::CoordinationError;
-use crate::coordinate::{Effect, Micros};
 
 impl PutCoordinator {
     /// Call with the effects of the start, for the first attempt of a mutation that

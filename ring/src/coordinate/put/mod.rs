@@ -25,19 +25,20 @@ mod rounds;
 mod slots;
 mod start;
 
-pub use super::message::put::{PutOptions, PutRequest};
 pub use start::IssuerResponse;
 
+use crate::rpc::{
+    AppliedWrite, Call, ClientWrite, CoordinationError, Preface, PutOptions, ReplicaError, Reply,
+};
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use super::message::{ClientWrite, ReplicaError};
 use super::outcome::RequestOutcome;
-use super::quorum::{CoordinationError, QuorumSize, saturate_to_u8};
-use super::{Effect, LATE_RESPONSE_TIMEOUT, Micros, Phase};
+use super::{Effect, LATE_RESPONSE_TIMEOUT, Phase};
+use crate::Micros;
 use crate::causality::repetition::Repetition;
 use crate::causality::update::WriteKind;
 use crate::ids::NodeId;
-use crate::rpc::{AppliedWrite, Call, Preface, Reply};
+use crate::quorum::{QuorumSize, saturate_to_u8};
 use rounds::Round;
 use slots::{SlotState, WriteSlots};
 

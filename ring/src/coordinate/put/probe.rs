@@ -6,7 +6,8 @@
 use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::ReadState;
-use crate::coordinate::{Effect, Micros};
+use crate::Micros;
+use crate::coordinate::Effect;
 use crate::rpc::Call;
 
 impl PutCoordinator {

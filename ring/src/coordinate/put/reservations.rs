@@ -8,9 +8,7 @@ use super::slots::SlotState;
 use crate::ObjectRef;
 use crate::causality::reservation;
 use crate::coordinate::Effect;
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::CoordinationError;
-use crate::rpc::WriteResult;
+use crate::rpc::{CoordinationError, ReplicaError, WriteResult};
 
 impl PutCoordinator {
     /// For a write that is not blind, and has no reply yet.

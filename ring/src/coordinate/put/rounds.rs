@@ -5,12 +5,12 @@ use coronet_probe::{Bug, seeded};
 
 use super::PutCoordinator;
 use super::slots::{ReadState, Refusal, SlotState};
+use crate::Micros;
 use crate::causality::merge::merge_all;
 use crate::causality::second_step::FirstStep;
-use crate::coordinate::message::ClientWrite;
-use crate::coordinate::{Effect, Micros};
+use crate::coordinate::Effect;
 use crate::ids::NodeId;
-use crate::rpc::{AppliedWrite, Call, OwnedNote, Preface, Reply, WriteResult};
+use crate::rpc::{AppliedWrite, Call, ClientWrite, OwnedNote, Preface, Reply, WriteResult};
 
 /// The objects of a second step must fit into one message between nodes.
 const MAX_STEP_BYTES: usize = 256 << 20;

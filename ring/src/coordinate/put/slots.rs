@@ -4,11 +4,9 @@ use std::ops::{Index, IndexMut};
 
 use coronet_probe::{Bug, Mark, mark, seeded};
 
-use crate::coordinate::message::ReplicaError;
-use crate::coordinate::quorum::{
-    AckSummary, Peer, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8,
-};
 use crate::ids::NodeId;
+use crate::quorum::{AckSummary, Peer, QuorumMode, QuorumSize, ReplicaSet, saturate_to_u8};
+use crate::rpc::ReplicaError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SlotState {

@@ -1,13 +1,13 @@
 //! The start of the coordinator of a write.
 
+use super::PutCoordinator;
 use super::rounds::Round;
 use super::slots::{SlotState, WriteSlots};
-use super::{PutCoordinator, PutOptions, PutRequest};
-use crate::coordinate::message::ClientWrite;
-use crate::coordinate::quorum::ReplicaSet;
-use crate::coordinate::{Effect, Micros, Phase};
+use crate::Micros;
+use crate::coordinate::{Effect, Phase};
 use crate::ids::NodeId;
-use crate::rpc::{Preface, Reply};
+use crate::quorum::ReplicaSet;
+use crate::rpc::{ClientWrite, Preface, PutOptions, PutRequest, Reply};
 
 /// The result of a write that the issuing replica applied before its coordinator started.
 #[derive(Debug)]

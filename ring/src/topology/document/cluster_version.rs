@@ -4,7 +4,7 @@
 //! of the log and the extension of the document, never computes a conflicting document.
 
 use super::Topology;
-use crate::upgrade::{ClusterVersion, VersionRaise};
+use crate::topology::{ClusterVersion, VersionRaise};
 
 impl Topology {
     /// Nodes store and send only what every release with this version reads.

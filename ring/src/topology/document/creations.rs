@@ -1,9 +1,8 @@
 //! The first definition of each keyspace, on which the voters agree. Later ones travel by gossip.
 
 use super::Topology;
-use crate::gossip::keyspace::KeyspaceDefinition;
-use crate::gossip::message::MAX_KEYSPACES;
-use crate::upgrade::ClusterVersion;
+use crate::keyspace::{KeyspaceDefinition, MAX_KEYSPACES};
+use crate::topology::ClusterVersion;
 
 /// Bounds the size of the document: 2 KiB for each of the most keyspaces.
 const MAX_OPTION_BYTES: usize = 2 << 20;

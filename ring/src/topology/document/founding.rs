@@ -5,7 +5,7 @@
 
 use super::Topology;
 use crate::ids::NodeId;
-use crate::upgrade::ClusterVersion;
+use crate::topology::ClusterVersion;
 
 /// Versions of the document and terms of the log have their founding above this many bits.
 pub(crate) const FOUNDING_SHIFT: u32 = 32;

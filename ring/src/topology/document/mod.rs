@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
+use super::ClusterVersion;
+use crate::KeyspaceId;
 use crate::causality::hlc::Hlc;
-use crate::gossip::keyspace::{KeyspaceDefinition, KeyspaceId};
 use crate::hash::key_hash;
 use crate::ids::{Epoch, NodeId, PartitionId};
+use crate::keyspace::{KeyspaceDefinition, ReplicaCounts};
 use crate::placement::subpartition::Subpartition;
 use crate::placement::table::{MAX_NODES, PlacementTable, PlacementTableError};
 use crate::region::partners::{RegionCommand, RegionError, Regions};
-use crate::upgrade::ClusterVersion;
 pub(super) use founding::FOUNDING_SHIFT;
-pub use replicas::{ReplicaCounts, Replication};
 pub use stale::{StaleMark, StaleNode, StaleStep};
 
 /// Most ids of present, lost and removed nodes together; bounds the size of the document.

@@ -1,34 +1,14 @@
 //! The replicas of a keyspace, whose N a change may replace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::keyspace::Replication;
 use coronet_probe::{Bug, seeded};
 
 use super::Topology;
-use crate::gossip::keyspace::KeyspaceId;
 use crate::ids::NodeId;
 use crate::placement::subpartition::Subpartition;
 use crate::placement::table::PlacementTable;
-
-/// N of the keyspaces for which a change has set it.
-pub type ReplicaCounts = BTreeMap<KeyspaceId, u8>;
-
-/// A keyspace with the N of its definition, which holds until a change sets another.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Replication {
-    pub keyspace: KeyspaceId,
-    pub defined_n: u8,
-}
-
-impl Replication {
-    pub fn new(keyspace: KeyspaceId, defined_n: u8) -> Self {
-        Replication { keyspace, defined_n }
-    }
-
-    fn resolve_n(self, counts: &ReplicaCounts) -> u8 {
-        counts.get(&self.keyspace).copied().unwrap_or(self.defined_n)
-    }
-}
 
 /// All preference lists of a placement table have the same length.
 fn measure_preference_lists(table: &PlacementTable) -> usize {

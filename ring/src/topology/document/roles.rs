@@ -1,7 +1,8 @@
 //! What a change of the placement means for a single node.
 
-use super::{Replication, Stage, Topology};
+use super::{Stage, Topology};
 use crate::ids::NodeId;
+use crate::keyspace::Replication;
 use crate::placement::subpartition::Subpartition;
 use crate::placement::table::PlacementTable;
 

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{Command, CommandError, Replication, Topology};
+use super::{Command, CommandError, Topology};
 use crate::causality::hlc::Hlc;
-use crate::collection::cycles::{Cycle, Horizon};
 use crate::ids::NodeId;
+use crate::keyspace::Replication;
 use crate::placement::subpartition::Subpartition;
 use crate::region::partners::Regions;
+use crate::{Cycle, Horizon};
 
 /// A stale node is *absent* until it announces its return, then *returning* until it has dropped
 /// its ghosts.

@@ -1,6 +1,6 @@
 use super::*;
 use crate::placement::table::PlacedNode;
-use crate::{Cycle, KeyspaceId};
+use crate::{Cycle, KeyspaceId, Replication};
 
 fn build_placement_table(epoch: u64, nodes: &[u128]) -> PlacementTable {
     let placed = |id: &u128| PlacedNode { id: NodeId(*id), rack: id.to_string(), weight: 1 };

@@ -33,7 +33,7 @@ use super::super::document::{Command, StaleMark, Topology};
 use super::report::{Memory, PendingCommand, Report};
 use crate::bytes::{Reader, read_text, write_text};
 use crate::ids::{Epoch, NodeId};
-use crate::upgrade::VersionRaise;
+use crate::topology::VersionRaise;
 
 /// Format version of the stored state, its first byte.
 pub const STATE_VERSION: u8 = 1;

@@ -1,7 +1,7 @@
 //! Proposals that create a keyspace.
 
 use super::{Output, TopologyLog};
-use crate::gossip::keyspace::KeyspaceDefinition;
+use crate::keyspace::KeyspaceDefinition;
 use crate::topology::Topology;
 use crate::topology::codec::{decode_creation, encode_creation};
 

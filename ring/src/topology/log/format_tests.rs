@@ -5,12 +5,13 @@ use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Me
 use super::codec::{Payloads, StoredState, WireMessage, decode_state, encode_state};
 use super::report::{Memory, PendingCommand, Report};
 use crate::fixed_bytes::pin_bytes;
-use crate::gossip::keyspace::KeyspaceDefinition;
+use crate::keyspace::KeyspaceDefinition;
 use crate::region::RegionId;
 use crate::region::partners::{Partner, RegionCommand, Regions};
 use crate::topology::codec::{decode_creation, encode_creation};
-use crate::topology::{Change, Command, Stage, StaleMark, StaleNode, StaleStep, Topology};
-use crate::upgrade::{ClusterVersion, VersionRaise};
+use crate::topology::{
+    Change, ClusterVersion, Command, Stage, StaleMark, StaleNode, StaleStep, Topology, VersionRaise,
+};
 use crate::{
     Conflicts, Cycle, Epoch, Hlc, Horizon, KeyspaceId, NodeId, PlacedNode, PlacementTable,
     Subpartition,

@@ -39,12 +39,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use noraft::{ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Node, Term};
 use thiserror::Error;
 
+use super::VersionRaise;
 use super::document::{Command, CommandError, Topology};
 use super::spread::choose_voter_count;
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 use crate::topology::StaleMark;
-use crate::upgrade::VersionRaise;
 pub use codec::STATE_VERSION;
 pub use codec::check_message;
 use codec::{Payloads, WireMessage};

@@ -4,10 +4,9 @@ use noraft::{LogEntries, LogIndex};
 
 use super::codec::{self, Payloads, WireMessage};
 use super::{Output, TopologyLog};
-use crate::topology::StaleMark;
 use crate::topology::codec::decode_creation;
 use crate::topology::document::{Command, Topology};
-use crate::upgrade::VersionRaise;
+use crate::topology::{StaleMark, VersionRaise};
 
 /// Committed commands that stay in the log, so that a voter up to 8 entries behind needs no
 /// snapshot.

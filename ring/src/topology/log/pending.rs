@@ -6,7 +6,7 @@
 use super::output::apply_commands;
 use super::report::PendingCommand;
 use super::{Command, Topology, TopologyLog};
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::{Epoch, NodeId};
 
 /// What a leader has not committed after deciding for 5 s is not in its log.

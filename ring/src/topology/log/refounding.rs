@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use super::report::Memory;
 use super::{Topology, TopologyLog, to_raft_id};
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 use crate::topology::document::FOUNDING_SHIFT;
 
@@ -47,7 +47,6 @@ impl RefoundRequest {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum RefoundError {
     #[error("a majority of the voters is up, or was a moment ago: see `coronet cluster status`")]
     HasMajority,

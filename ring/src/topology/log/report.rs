@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use noraft::{ClusterConfig, LogPosition};
 
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::{Epoch, NodeId};
 
 /// An unchanged report goes to one node every 2 s, in case that node has dropped it.
@@ -22,7 +22,6 @@ pub(super) enum Memory {
 
 /// A command that has not taken effect, but still may.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PendingCommand {
     /// The epoch by which a change of the placement is canceled; `None` for other commands.
     pub epoch: Option<Epoch>,

@@ -8,16 +8,14 @@ use super::codec::WireMessage;
 use super::report::{Memory, PendingCommand, Report};
 use super::voters::can_vote_in;
 use super::{Output, TopologyLog, to_raft_id};
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
-use crate::topology::Topology;
-use crate::upgrade::ClusterVersion;
+use crate::topology::{ClusterVersion, Topology};
 
 /// A leader that has committed none of its entries for 4 s does not count as deciding.
 const COMMIT_TIMEOUT: Micros = 4_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum VoterState {
     Leader,
     Up,
@@ -38,7 +36,6 @@ impl VoterState {
 
 /// The state of the log, as far as the reachable nodes know it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Survey {
     /// Empty if no reachable node has a log.
     pub voters: BTreeMap<NodeId, VoterState>,

@@ -7,7 +7,7 @@ use noraft::{ClusterConfig, Log, LogEntry, LogIndex, Node};
 use super::codec::WireMessage;
 use super::report::Memory;
 use super::{LEADER_TIMEOUT, TopologyLog, to_raft_id};
-use crate::coordinate::Micros;
+use crate::Micros;
 use crate::ids::NodeId;
 use crate::placement::table::PlacedNode;
 use crate::topology::spread::spread_voters;

@@ -6,7 +6,6 @@ mod retries;
 mod token_ages;
 mod twins;
 
-use coronet_ring::anti_entropy::leaves::compute_digest;
 use coronet_ring::causality::merge::merge_all;
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::second_step::{FirstStep, SecondStep};
@@ -15,6 +14,7 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{
     AppliedChange, Attempt, Change, ChangeError, WriteKind, apply,
 };
+use coronet_ring::leaves::compute_digest;
 use coronet_ring::rpc::Note;
 use coronet_ring::{Actor, Conflicts, Dot, Expiry, Hlc, ObjectRef, Token, select_visible};
 

@@ -5,7 +5,7 @@ use coronet_ring::causality::reservation::RESERVED;
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::rpc::{AppliedWrite, Call, Reply};
 
 use super::*;

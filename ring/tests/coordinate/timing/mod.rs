@@ -11,13 +11,11 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::message::{ReplicaError, hash_object};
 use coronet_ring::coordinate::outcome::{ListPosition, RequestOutcome};
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
-use coronet_ring::coordinate::quorum::{
-    CoordinationError, Peer, QuorumMode, QuorumSize, ReplicaSet,
-};
-use coronet_ring::rpc::{AppliedWrite, Call, Reply};
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::listing::hash_object;
+use coronet_ring::rpc::{AppliedWrite, Call, CoordinationError, ReplicaError, Reply};
 use coronet_ring::{
     Actor, CausalContext, Dot, Expiry, Hlc, NodeId, Object, PartitionId, Sibling, Subpartition,
 };

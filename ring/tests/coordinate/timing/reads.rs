@@ -1,7 +1,7 @@
 //! When reads are hedged, fail over and reply.
 
 use super::*;
-use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
+use coronet_ring::rpc::listing::{Chunk, PartitionKeys};
 
 #[test]
 fn own_copy_counts_toward_r() {

@@ -1,8 +1,7 @@
 //! Listings of a partition whose halves have different replicas.
 
-use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
-use coronet_ring::coordinate::message::KeySummary;
 use coronet_ring::coordinate::outcome::Page;
+use coronet_ring::rpc::listing::{Chunk, KeySummary, PartitionKeys};
 
 use super::*;
 

@@ -13,13 +13,13 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
 use coronet_ring::coordinate::get::{GetCoordinator, GetRequest};
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ListRequest, ReplicaLookup};
-use coronet_ring::coordinate::message::{
-    ClientWrite, Durability, KeySummary, ReplicaError, hash_object,
-};
 use coronet_ring::coordinate::outcome::{ListPosition, Page, RequestOutcome};
-use coronet_ring::coordinate::put::{PutCoordinator, PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::listing::{KeySummary, hash_object};
+use coronet_ring::rpc::{
+    Call, ClientWrite, Durability, PutOptions, PutRequest, ReplicaError, Reply,
+};
 use coronet_ring::{
     Actor, CausalContext, Conflicts, Dot, Hlc, MergeOutcome, NodeId, ObjectRef, PartitionId,
     Subpartition, merge,

@@ -1,7 +1,7 @@
 //! A replica in memory.
 
 use super::*;
-use coronet_ring::coordinate::lookahead::{Chunk, PartitionKeys};
+use coronet_ring::rpc::listing::{Chunk, PartitionKeys};
 use coronet_ring::rpc::{AppliedWrite, MAX_MONOTONIC_INLINE_BYTES};
 
 /// A key and its encoded object.

@@ -15,7 +15,6 @@ pub(crate) const CONVERTED: StateFile =
 
 /// What a directory that was converted from release 57a38a05 retains of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Converted {
     /// Authenticates causal contexts while the node is standalone, in place of
     /// `cluster.context_secret`.

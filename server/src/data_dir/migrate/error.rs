@@ -7,7 +7,6 @@ use super::progress::to_mib;
 use crate::data_dir::DataDirError;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MigrationError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),

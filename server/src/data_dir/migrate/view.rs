@@ -5,10 +5,10 @@ use std::path::Path;
 
 use coronet_lsm::env::Env;
 use coronet_ring::gossip::codec::FormatError;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::message::{ClusterFingerprint, Delta};
 use coronet_ring::gossip::snapshot::Snapshot;
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::migrate::{decode_standalone_keyspaces, decode_view, encode_view};
 
 use super::MigrationError;

@@ -6,9 +6,8 @@ use coronet_net::codec::{
     AdminRequest, CheckpointAction, ClusterRequest, KeyspaceAction, Request, TraceAction,
 };
 use coronet_net::text::{escape_bytes, escape_start};
-use coronet_ring::topology::Command;
 use coronet_ring::topology::log::RefoundRequest;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::{ClusterVersion, Command};
 
 /// Refusals logged per second, so that a flood neither fills the disk nor displaces other lines.
 const MAX_REFUSALS_PER_SECOND: u64 = 20;
@@ -56,7 +55,7 @@ pub fn format_audit_line(
 /// Whether a request is logged although it is permitted.
 pub fn is_audited(request: &Request<'_>) -> bool {
     match request {
-Request::Admin(request) => !matches!(request, AdminRequest::Compact { starts: false, .. }),
+        Request::Admin(request) => !matches!(request, AdminRequest::Compact { starts: false, .. }),
         Request::Checkpoint(request) => {
             matches!(request.action, CheckpointAction::List { .. })
         }

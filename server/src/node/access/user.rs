@@ -63,7 +63,7 @@ impl User {
             Request::Admin(AdminRequest::Repair { keyspace, .. }) if !keyspace.is_empty() => {
                 on_keyspace(keyspace)
             }
-Request::Admin(AdminRequest::Compact { keyspace, .. }) => on_keyspace(keyspace),
+            Request::Admin(AdminRequest::Compact { keyspace, .. }) => on_keyspace(keyspace),
             Request::Stats
             | Request::Report(_)
             | Request::Cluster(ClusterRequest::View | ClusterRequest::RegionState { .. }) => {
@@ -90,7 +90,6 @@ Request::Admin(AdminRequest::Compact { keyspace, .. }) => on_keyspace(keyspace),
         self.require_right(Right::Read, scope, key).map_err(Right::name)?;
         Ok(self.require_right(Right::Write, scope, key).is_ok())
     }
-
 
     fn require_right(&self, right: Right, scope: Scope<'_>, key: &[u8]) -> Result<(), Right> {
         let is_granted = self.grants.iter().any(|grant| grant.has_right(right, scope, key));

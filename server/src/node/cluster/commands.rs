@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 use crate::node::message::ReplicaCommand;
 use coronet_net::codec::StatsReply;
 use coronet_net::{ErrorCode, Status};
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::{Call, CallKind, Reply};
-use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{CoreId, Epoch, KeyspaceId, NodeId, PartitionId, PartitionMap};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::{CoreId, Epoch, NodeId, PartitionId, PartitionMap};
 
 use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};
 use super::membership::Members;
 use crate::node::{NodeEnv, ReplyAddress};
-
 
 struct Job {
     reply_to: ReplyAddress,

@@ -7,10 +7,11 @@ use coronet_net::peer::{PeerHandshake, peer_version_of};
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot::{self, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
-use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Release;
 use coronet_ring::{Epoch, Horizon, NodeId, PartitionMap, key_hash};
 
-use crate::node::control_layout::ControlLayout;
+use crate::node::message::control_layout::ControlLayout;
 
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {

@@ -11,7 +11,7 @@ use coronet_net::front_end::view::Endpoint;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::rpc::{Advertisement, Call, Reply, RespAddress};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};

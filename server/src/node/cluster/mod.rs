@@ -39,17 +39,16 @@ mod secondary;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 
-use crate::node::message::ReplicaCommand;
+use crate::node::message::{
+    ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, PageCall,
+    RepairCommand, ReplicaCommand, SecondaryStatus,
+};
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::front_end::view::Endpoint;
 use coronet_ring::rpc::{Advertisement, CallKind, Reply, RespAddress};
 use coronet_ring::{CoreId, PartitionMap};
 
-use crate::node::control_layout::ControlLayout;
-use crate::node::message::{
-    ClusterCommand, CollectionReport, DefinitionResult, KeyspaceCommand, Loss, PageCall,
-    RepairCommand, SecondaryStatus,
-};
+use super::message::control_layout::ControlLayout;
 use crate::node::{ControlId, HintDelivery, IngestionResult, NodeEnv, PartitionHint, ReplyAddress};
 use commands::Commands;
 pub use config::{ClusterConfig, StoredCluster};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coronet_net::codec::{TopologyNode, TopologyReply};
 use coronet_net::report::{Concern, MemberStatus, RingStatus};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_ring::{KeyspaceId, NodeId, Replication, Topology};
 
 use super::Cluster;

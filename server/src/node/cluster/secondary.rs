@@ -4,8 +4,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{Epoch, PartitionMap};
 
 use super::config::ClusterConfig;
@@ -14,7 +13,7 @@ use super::coordination::{
     SessionRpc,
 };
 use super::handle::CoordinationHandle;
-use crate::node::control_layout::ControlLayout;
+use crate::node::message::control_layout::ControlLayout;
 use crate::node::message::{PageCall, SecondaryMessage, SecondaryStatus};
 use crate::node::{ControlId, ControlMessage, CoreCondition, CoreMessage, CpuSample, NodeEnv};
 
@@ -161,9 +160,7 @@ impl<E: NodeEnv> State<E> {
 
     fn return_page(&mut self, session: u64, response: Reply) {
         let Some(call) = self.pending_pages.remove(&session) else { return };
-        let message = ControlMessage::PageFetched(Box::new((call, response)));
-        let primary = self.layout.address_of(ControlId::PRIMARY);
-        self.coordination.env().send(primary, CoreMessage::Secondary(message));
+        self.send_to_primary(ControlMessage::PageFetched(Box::new((call, response))));
     }
 
     /// Sends the status if it has changed.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::codec::{KeyspaceInfo, KeyspaceReply};
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::{CoreId, KeyspaceId, Topology};
 
 use super::settings::{resolve_definition, to_keyspace_info};

@@ -4,8 +4,8 @@ use coronet_lsm::CompactionPolicy;
 use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
 use coronet_ring::causality::resolve::Conflicts;
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::engine::{EngineSettings, LINEARIZABLE, to_stored_value};

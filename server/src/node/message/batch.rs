@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
-use coronet_ring::coordinate::Micros;
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::put::PutOptions;
-use coronet_ring::coordinate::quorum::AckSummary;
-use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Subpartition};
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::PutOptions;
+use coronet_ring::{Conflicts, Cycle, Hlc, KeyspaceId, Micros, Subpartition};
 
-use super::{CoreMessage, PendingReply, };
+use super::{CoreMessage, PendingReply};
 
 /// Larger objects take the general path: their cost is in their bytes.
 pub const MAX_RECORD_BYTES: usize = 16 << 10;

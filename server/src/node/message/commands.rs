@@ -75,7 +75,10 @@ pub enum AdminCommand {
     Repair(RepairCommand),
     Replicas(ReplicaCommand),
     /// Changes a live setting, first on the control core.
-    Set { name: String, value: String },
+    Set {
+        name: String,
+        value: String,
+    },
 }
 
 /// A call for each data core of this node or of all. The reply sums their counters.

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use coronet_net::front_end::view::Figures;
 use coronet_net::report::ReportKind;
-use coronet_ring::consensus;
-use coronet_ring::coordinate::Micros;
+use coronet_ring::coordinate::feed::FeedRequest;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::list::ListRequest;
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::feed::coordinator::FeedRequest;
-use coronet_ring::rpc::{Advertisement, AppliedWrite, Reply};
-use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::rpc::{Advertisement, AppliedWrite, PutOptions, PutRequest, Reply};
+use coronet_ring::{CoreId, Cycle, KeyspaceId, Micros, NodeId, PartitionId, Subpartition, rpc};
 
-use super::{AdminCommand, ClusterCommand, CoreDone, DataBatch, IngestionResult, KeyspaceCommand, PageCall, ReplyAddress, ReplyTo};
-use crate::node::control_layout::ControlId;
+use super::control_layout::ControlId;
+use super::{
+    AdminCommand, ClusterCommand, CoreDone, DataBatch, IngestionResult, KeyspaceCommand, PageCall,
+    ReplyAddress, ReplyTo,
+};
 use crate::node::counters::{ClientStats, CoordinationCounters, CoreStats};
 use crate::node::monitor::{CoreCondition, CoreReport};
 
@@ -72,7 +72,10 @@ pub enum ControlMessage {
     AdminDone(CoreDone),
     RespNews(Box<RespNews>),
     /// Precedes the `CoreStats` of a data core.
-    ClientStats { collection: u64, clients: Box<ClientStats> },
+    ClientStats {
+        collection: u64,
+        clients: Box<ClientStats>,
+    },
     CoreStats {
         collection: u64,
         stats: Box<CoreStats>,
@@ -85,7 +88,11 @@ pub enum ControlMessage {
     },
     CoreReport(Box<CoreReport>),
     /// Precedes the `Pong` of a core whose shell measures CPU time.
-    CpuTime { core: CoreId, thread: CoreId, micros: u64 },
+    CpuTime {
+        core: CoreId,
+        thread: CoreId,
+        micros: u64,
+    },
     Pong {
         core: CoreId,
         condition: CoreCondition,
@@ -145,7 +152,7 @@ pub struct ConsensusRequest {
     pub leaf: Subpartition,
     pub key: Vec<u8>,
     pub deadline: Micros,
-    pub operation: consensus::Operation,
+    pub operation: rpc::operation::Operation,
 }
 
 /// What a data core contributes to the [`NodeView`].

@@ -7,12 +7,15 @@ use coronet_net::front_end::view::NodeView;
 use coronet_net::report::Step;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::rpc::Call;
 use coronet_ring::time::TimeBase;
 use coronet_ring::{CoreId, Cycle, Horizon, KeyspaceId, NodeId, PartitionId, Subpartition};
 
-use super::{ConnId, ControlBatch, ControlMessage, CopiedPage, HintDelivery, Loss, PartitionHint, ReplyAddress, ReplyTo, SecondaryMessage};
+use super::{
+    ConnId, ControlBatch, ControlMessage, CopiedPage, HintDelivery, Loss, PartitionHint,
+    ReplyAddress, ReplyTo, SecondaryMessage,
+};
 use crate::node::live_settings::{LiveSettings, RespSettings};
 use crate::node::replica_sets::PlacementView;
 

@@ -1,6 +1,7 @@
 //! Messages by which a transfer or rebuild hands the objects of a partition to its data core.
 
-use coronet_ring::coordinate::message::{KeyObject, ReplicaError};
+use coronet_ring::rpc::ReplicaError;
+use coronet_ring::rpc::listing::KeyObject;
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
 /// Objects from another replica, ascending by key.

@@ -4,8 +4,12 @@ mod address;
 mod batch;
 mod commands;
 mod control_core;
+pub(super) mod control_layout;
 mod data_core;
+pub(super) mod fast_id;
 mod ingestion;
+pub(super) mod outbox;
+mod reply;
 mod secondary;
 
 pub use address::{ClientReply, ConnId, PendingReply, ReplyAddress, ReplyTo};
@@ -13,8 +17,16 @@ pub use batch::{
     Arena, BatchedAnswer, ControlBatch, DataBatch, FastGet, FastOperation, FastPut, FastRequest,
     InboundRecord, MAX_RECORD_BYTES, Ticket,
 };
-pub use commands::{AdminCommand, AdminResult, ClusterCommand, CoreDone, KeyspaceCommand, RepairCommand, ReplicaCommand};
-pub use control_core::{CollectionReport, ConsensusRequest, ControlMessage, CoordinatedRequest, DefinitionResult, HintDelivery, Loss, Operation, PartitionHint, RespNews, SecondaryStatus};
-pub use data_core::{AdminTask, ClusterTime, CollectionTask, CoreMessage, KeyReads, PasswordVerdict, ShardRequest};
+pub use commands::{
+    AdminCommand, AdminResult, ClusterCommand, CoreDone, KeyspaceCommand, RepairCommand,
+    ReplicaCommand,
+};
+pub use control_core::{
+    CollectionReport, ConsensusRequest, ControlMessage, CoordinatedRequest, DefinitionResult,
+    HintDelivery, Loss, Operation, PartitionHint, RespNews, SecondaryStatus,
+};
+pub use data_core::{
+    AdminTask, ClusterTime, CollectionTask, CoreMessage, KeyReads, PasswordVerdict, ShardRequest,
+};
 pub use ingestion::{CopiedPage, IngestionResult};
 pub use secondary::{LinkPlan, LinkedPeer, PageCall, SecondaryMessage};

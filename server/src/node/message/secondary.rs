@@ -24,7 +24,6 @@ pub enum SecondaryMessage {
     Ping,
 }
 
-
 #[derive(Debug, Clone, Copy)]
 pub struct PageCall {
     pub session: u64,
@@ -33,7 +32,6 @@ pub struct PageCall {
     pub partition: PartitionId,
     pub cycle: Cycle,
 }
-
 
 /// The nodes to which the primary lane is linked, and how this node introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,4 +45,3 @@ pub struct LinkedPeer {
     pub address: String,
     pub control_cores: u8,
 }
-

@@ -30,9 +30,8 @@ impl CpuSample {
     }
 
     pub(crate) fn to_message(self, core: CoreId) -> ControlMessage {
-ControlMessage::CpuTime { core, thread: self.thread, micros: self.cpu_micros }
+        ControlMessage::CpuTime { core, thread: self.thread, micros: self.cpu_micros }
     }
-
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -124,7 +123,6 @@ mod tests {
             assert_eq!(loads.summarize().is_limited_by_control(), is_limited, "{cores:?}");
         }
     }
-
 
     #[test]
     fn load_covers_the_last_five_seconds() {

@@ -17,16 +17,18 @@
 
 pub(super) mod concerns;
 mod core_load;
+pub(super) mod explain;
 mod exposition;
 mod health;
 mod history;
 mod hot_keys;
 pub(super) mod metrics;
+mod replies;
 mod report;
 mod requests;
 mod slow_log;
+mod stats;
 pub(super) mod status;
-mod replies;
 mod usage;
 
 pub(super) use core_load::CpuSample;
@@ -34,9 +36,9 @@ pub use health::CoreCondition;
 pub(super) use health::Health;
 pub(super) use history::{History, find_window};
 pub(super) use hot_keys::{CountedKey, HotKeys, LargestValues, Sampler};
+pub(super) use replies::{ReplyGroup, RequestResult};
 pub use report::CoreReport;
 pub(super) use report::{ClusterHealth, ClusterReport, HintBacklog, StoreReport, UsersReport};
 pub(super) use requests::RequestStats;
 pub(super) use slow_log::SlowLog;
-pub(super) use replies::{ReplyGroup, RequestResult};
 pub(super) use usage::NodeUsage;

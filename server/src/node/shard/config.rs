@@ -6,7 +6,7 @@ use coronet_lsm::Options;
 use coronet_ring::{Incarnation, NodeId};
 
 use crate::node::LiveSettings;
-use crate::node::control_layout::ControlLayout;
+use crate::node::message::control_layout::ControlLayout;
 
 /// Settings that all data cores of a node share.
 #[derive(Debug, Clone)]

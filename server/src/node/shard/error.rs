@@ -7,9 +7,8 @@ use coronet_net::codec::ErrorReply;
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, ReplyHeader};
 use coronet_ring::ObjectError;
 use coronet_ring::causality::update::ChangeError;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::quorum::CoordinationError;
 use coronet_ring::data_types::MutationError;
+use coronet_ring::rpc::{CoordinationError, ReplicaError};
 
 use crate::node::PendingReply;
 

@@ -8,7 +8,7 @@ use super::{Shard, ShardInner};
 use crate::node::message::SecondaryMessage;
 use crate::node::monitor::StoreReport;
 use crate::node::replica_sets::PlacementView;
-use crate::node::{ControlId, ControlMessage, CoreMessage, CpuSample, NodeEnv};
+use crate::node::{ControlMessage, CoreMessage, CpuSample, NodeEnv};
 
 impl<E: NodeEnv> Shard<E> {
     /// Requests of other cores wait until the first placement view has arrived.
@@ -39,7 +39,7 @@ impl<E: NodeEnv> Shard<E> {
             CoreMessage::CollectStats { collection } => {
                 let stats = Box::new(self.stats());
                 let clients = Box::new(inner.live_bytes.collect_client_stats(&stats));
-context.send_to_control(ControlMessage::ClientStats { collection, clients });
+                context.send_to_control(ControlMessage::ClientStats { collection, clients });
                 let cpu_micros = context.env().cpu_micros().map(|micros| (context.me(), micros));
                 context.send_to_control(ControlMessage::CoreStats {
                     collection,

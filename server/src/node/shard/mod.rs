@@ -49,6 +49,7 @@ mod error;
 mod intake;
 mod maintenance;
 mod messages;
+mod object_view;
 mod replica;
 mod request;
 mod requests;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::{Env, TaskClass};
-use coronet_ring::anti_entropy::leaves::{compute_contribution, leaf_of};
+use coronet_ring::leaves::{compute_contribution, leaf_of};
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, Topology, key_hash};
 use coronet_server::data_dir::{DataDir, DataDirOptions, Identity};
 use coronet_sim::Faults;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use coronet_lsm::env::Env;
-use coronet_ring::anti_entropy::leaves::LeafSums;
+use coronet_ring::leaves::LeafSums;
 use coronet_ring::rpc::{Call, Reply};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 use coronet_server::node::{ConnId, ConnKind, CoreId, CoreMessage, ShardRequest};

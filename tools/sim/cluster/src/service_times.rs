@@ -183,8 +183,8 @@ fn to_kib(bytes: usize) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::anti_entropy::message::SumsRequest;
     use coronet_ring::rpc::Call;
+    use coronet_ring::rpc::sums::SumsRequest;
     use coronet_ring::{Cycle, PartitionId};
 
     use super::*;

@@ -2,7 +2,8 @@
 //! `CORONET_SIM_SEED=7` or `0..1000` selects the seeds of the random runs.
 
 use coronet_net::codec::{ClusterRequest, Request};
-use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Release;
 use coronet_sim_cluster::cluster::conditions::run_scripts;
 
 use crate::parallel::map_seeds;

@@ -11,7 +11,8 @@ use coronet_net::codec::{
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Release;
 use coronet_server::node::RespSettings;
 use coronet_sim_cluster::Reply;
 use futures_util::future::{join, join_all};

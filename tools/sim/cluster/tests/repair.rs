@@ -10,8 +10,9 @@ use coronet_net::codec::{
 };
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
-use coronet_ring::anti_entropy::leaves::{LeafSet, leaf_of};
-use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::leaves::{LeafSet, leaf_of};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Release;
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, PartitionMap, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 

@@ -6,9 +6,8 @@ use std::ops::Range;
 use anstream::eprintln;
 use clap::Args;
 use coronet_net::Quorum;
-use coronet_net::text::parse_time;
-use coronet_net::text::{escape_bytes, format_count};
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_net::text::{escape_bytes, format_count, parse_time};
+use coronet_ring::keyspace::DEFAULT_NAME;
 
 use super::location::draw_random;
 use super::manage::SourceArgs;

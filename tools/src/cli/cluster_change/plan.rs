@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coronet_ring::keyspace::ReplicaCounts;
 use coronet_ring::placement::table::MAX_REPLICAS;
-use coronet_ring::topology::{Command, CommandError, ReplicaCounts};
+use coronet_ring::topology::{Command, CommandError};
 use coronet_ring::{Epoch, NodeId, PlacedNode, PlacementTable};
 
 use super::ChangeArgs;

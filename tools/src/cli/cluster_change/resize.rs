@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use serde::Serialize;
 
 use super::plan::ChangePlan;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use coronet_net::client::Client;
 use coronet_net::codec::StatsReply;
 use coronet_net::report::VoterStatus;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::snapshot;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::{KeyspaceId, NodeId, Topology};
 use futures_util::stream::{self, StreamExt};
 

@@ -16,8 +16,7 @@ use clap::Subcommand;
 use coronet_net::client::Client;
 use coronet_net::codec::ClusterRequest;
 use coronet_ring::region::partners::{RegionCommand, RegionError};
-use coronet_ring::topology::Command;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::{ClusterVersion, Command};
 use futures_util::future::join;
 
 use super::client::connect_pinned;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use coronet_net::peer::PeerMessage;
 use coronet_net::peer::record::Record;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{CallKind, ReplicaError};
 use coronet_ring::{Cycle, KeyspaceId, PartitionId, PartitionMap};
 
 use crate::node::ShardRequest;

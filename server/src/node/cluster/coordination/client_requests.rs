@@ -4,18 +4,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use coronet_probe::{Mark, mark};
-use coronet_ring::Replication;
-use coronet_ring::consensus::{self, Proposer};
+use coronet_ring::consensus::Proposer;
+use coronet_ring::coordinate::Effect;
+use coronet_ring::coordinate::feed::FeedCoordinator;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::ListCoordinator;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
-use coronet_ring::coordinate::quorum::{CoordinationError, ReplicaSet};
-use coronet_ring::coordinate::{Effect, Micros};
-use coronet_ring::feed::coordinator::FeedCoordinator;
-use coronet_ring::rpc::{CallKind, Reply};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::quorum::ReplicaSet;
+use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::{Micros, Replication, rpc};
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -60,8 +59,7 @@ impl CoordinatedRequest {
 
     fn into_round(self) -> ConsensusRequest {
         let CoordinatedRequest { reply_to, keyspace, n, leaf, key, .. } = self;
-        let mut operation = consensus::Operation::default();
-        operation.n = n;
+        let operation = rpc::operation::Operation { n, ..Default::default() };
         let deadline = self.operation.deadline();
         ConsensusRequest { client: Some(reply_to), keyspace, leaf, key, deadline, operation }
     }

@@ -9,8 +9,7 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{ReplicaError, Reply};
 
 use crate::node::cluster::peers::{LaneId, Lanes};
 

@@ -2,16 +2,15 @@
 
 use std::collections::VecDeque;
 
+use crate::node::overload::transit;
 use coronet_net::peer::PeerMessage;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::Replication;
 use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::CoordinationError;
-use coronet_ring::rpc::{CallKind, Reply};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
+use coronet_ring::topology::ClusterVersion;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -23,7 +22,7 @@ use super::turns::Leaf;
 use crate::node::cluster::peers::limit_response;
 use crate::node::message::ReplyTo;
 use crate::node::replica_sets::KeyspacePlacement;
-use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos, transit};
+use crate::node::{CoreMessage, NodeEnv, to_micros, to_nanos};
 
 impl<E: NodeEnv> Coordination<E> {
     pub(super) fn handle_input(&mut self, id: u64, input: Input) {

@@ -8,7 +8,7 @@ use coronet_ring::coordinate::Effect;
 use coronet_ring::rpc::Call;
 
 use super::requests::{Input, RequestInfo};
-use crate::node::explain::{
+use crate::node::monitor::explain::{
     describe_object, describe_request, describe_response, new_step, prefix_key_index,
 };
 use crate::node::{CoreMessage, NodeEnv, Operation, ReplyAddress, ReplyTo};

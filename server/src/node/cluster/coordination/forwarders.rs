@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use coronet_ring::NodeId;
 use coronet_ring::consensus::QUEUE_TIMEOUT;
-use coronet_ring::coordinate::Micros;
+use coronet_ring::{Micros, NodeId};
 
 use crate::node::cluster::peers::LaneId;
 

@@ -67,7 +67,7 @@ impl RefusedHints {
 
 #[cfg(test)]
 mod tests {
-    use coronet_ring::coordinate::message::Durability;
+    use coronet_ring::rpc::Durability;
     use coronet_ring::{KeyspaceId, PartitionId};
 
     use super::*;

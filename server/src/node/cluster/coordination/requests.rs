@@ -4,18 +4,16 @@ use std::collections::BTreeSet;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::consensus::{Fate, Proposer, World};
+use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::budget::{Budget, Budgets};
+use coronet_ring::coordinate::feed::FeedCoordinator;
 use coronet_ring::coordinate::get::GetCoordinator;
 use coronet_ring::coordinate::list::{ChunkResponse, ListCoordinator, ReplicaLookup};
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::coordinate::quorum::CoordinationError;
-use coronet_ring::coordinate::{Effect, Micros};
-use coronet_ring::feed::coordinator::FeedCoordinator;
-use coronet_ring::feed::log::LogId;
-use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, Subpartition};
+use coronet_ring::rpc::feed_log::LogId;
+use coronet_ring::rpc::{Call, CoordinationError, ReplicaError, Reply};
+use coronet_ring::{Cycle, KeyspaceId, Micros, NodeId, PartitionId, Subpartition};
 use smallvec::SmallVec;
 
 use super::pending_rpc::{PendingRpc, RpcPurpose};

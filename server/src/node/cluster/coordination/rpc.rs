@@ -6,8 +6,7 @@ use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::{Answer, Record};
 use coronet_net::peer::{PeerMessage, identify_reply};
 use coronet_probe::Promotion;
-use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::rpc::{Call, CallKind, Reply};
+use coronet_ring::rpc::{Call, CallKind, Durability, ReplicaError, Reply};
 use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 
 use super::admission::to_shard_request;

@@ -2,8 +2,8 @@
 
 use coronet_ring::NodeId;
 
-use crate::node::control_layout::ControlLayout;
 use crate::node::counters::CoordinationCounters;
+use crate::node::message::control_layout::ControlLayout;
 use crate::node::message::{SecondaryMessage, SecondaryStatus};
 use crate::node::{ControlId, CoreMessage, NodeEnv};
 

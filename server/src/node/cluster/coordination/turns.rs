@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coronet_ring::consensus::{Ballots, Succession};
-use coronet_ring::coordinate::Micros;
-use coronet_ring::{Actor, KeyspaceId, Subpartition};
+use coronet_ring::{Actor, KeyspaceId, Micros, Subpartition};
 
 use crate::node::NodeEnv;
 use crate::node::scripts::new_interpreter;

@@ -9,7 +9,7 @@ use coronet_ring::time::{ClockMessage, ClusterClock, MAX_OFFSET_MICROS, TimeBase
 use coronet_ring::{CoreId, NodeId};
 
 use crate::node::cluster::peers::PeerLinks;
-use crate::node::message::{ClusterTime, };
+use crate::node::message::ClusterTime;
 use crate::node::{CoreMessage, NodeEnv, to_micros};
 
 /// One node is asked per interval. That is enough for drift; a node announces its steps itself.

@@ -10,7 +10,6 @@ use crate::node::cluster::config::ClusterConfig;
 
 /// The settings of a start contradict the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum IdentityError {
     #[error(
         "the data directory belongs to a member of a cluster, but neither --join nor \

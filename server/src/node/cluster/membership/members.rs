@@ -8,15 +8,15 @@ use std::time::Duration;
 use coronet_lsm::CompactionPolicy;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Mark, mark};
-use coronet_ring::coordinate::quorum::ReplicaSet;
 use coronet_ring::gossip::ROUND_MICROS;
 use coronet_ring::gossip::exchange::{GossipEvent, GossipTarget};
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::liveness::Liveness;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::gossip::message::Message;
 use coronet_ring::gossip::snapshot::SnapshotError;
 use coronet_ring::gossip::state::Gossip;
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::{
     Epoch, KeyspaceId, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
 };

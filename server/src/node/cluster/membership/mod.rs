@@ -26,8 +26,8 @@ mod voters;
 use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::runs::Runs;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::upgrade::Upgrade;
 use coronet_ring::{Epoch, KeyspaceId};
 

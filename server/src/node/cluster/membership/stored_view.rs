@@ -6,13 +6,13 @@ use std::path::Path;
 use coronet_lsm::env::Env;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::gossip::identity::UNKNOWN_ADDRESS;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::runs::Runs;
 use coronet_ring::gossip::snapshot::{self, Snapshot, SnapshotError};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::key_hash;
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::log::LogError;
-use coronet_ring::upgrade::ClusterVersion;
 use thiserror::Error;
 
 use super::identity::{Relocation, check_identity, find_relocation, is_whole_cluster};

@@ -3,10 +3,9 @@
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::report::{Concern, VoterStatus};
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::Output;
-use coronet_ring::topology::{Command, CommandError, StaleMark, StaleStep};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::{ClusterVersion, Command, CommandError, StaleMark, StaleStep};
 use coronet_ring::{Cycle, Horizon, KeyspaceId, NodeId, Topology};
 
 use super::pending_changes::ChangeRequest;

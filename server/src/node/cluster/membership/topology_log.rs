@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_ring::NodeId;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::{LogError, Output, Survey, TopologyLog};
-use coronet_ring::topology::{Command, CommandError, StaleMark};
-use coronet_ring::upgrade::{ClusterVersion, VersionRaise};
+use coronet_ring::topology::{ClusterVersion, Command, CommandError, StaleMark, VersionRaise};
 
 use super::members::Members;
 use crate::node::cluster::config::ClusterConfig;

@@ -6,7 +6,8 @@ use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
 use coronet_net::peer::{ANNOUNCEMENTS_SINCE, PeerMessage};
 use coronet_net::report::{NodeRelease, VersionStatus};
-use coronet_ring::upgrade::{Announcement, ClusterVersion, Upgrade, VersionRaise};
+use coronet_ring::topology::{ClusterVersion, VersionRaise};
+use coronet_ring::upgrade::{Announcement, Upgrade};
 use coronet_ring::{NodeId, Topology};
 
 use super::members::Members;

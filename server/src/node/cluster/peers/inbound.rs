@@ -9,11 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::PeerMessage;
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{ReplicaError, Reply};
 
-use crate::node::expected_size::ExpectedSize;
-use crate::node::transit::MIN_COUNTED_BYTES;
+use crate::node::overload::expected_size::ExpectedSize;
+use crate::node::overload::transit::MIN_COUNTED_BYTES;
 
 /// Bounds the responses to one node, both undelivered and expected of running requests.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;

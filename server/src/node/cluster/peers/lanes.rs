@@ -19,7 +19,7 @@ use coronet_ring::{NodeId, PartitionId};
 use super::inbound::{InboundRequest, InboundRequests};
 use super::links::PeerLinks;
 use crate::node::ConnId;
-use crate::node::control_layout::{ControlId, ControlLayout, MAX_CONTROL_CORES};
+use crate::node::message::control_layout::{ControlId, ControlLayout, MAX_CONTROL_CORES};
 use crate::node::message::{LinkPlan, LinkedPeer};
 
 /// The top 8 bits of a dial id are its lane.

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use coronet_net::ErrorCode;
 use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, NodeId};
 
 use crate::node::cluster::coordination::{

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::session::{Pull, SourceTrust};
+use coronet_ring::leaves::LeafSet;
 use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionId, PartitionMap, Subpartition};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 16;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::session::Pull;
+use coronet_ring::leaves::LeafSet;
 use coronet_ring::{NodeId, PartitionMap};
 
 use super::copies::{CopyBatch, PartitionCopy};

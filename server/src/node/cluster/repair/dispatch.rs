@@ -1,11 +1,10 @@
 //! Passes plans and inputs to the runner, and the result of each session to its planner.
 
 use coronet_probe::{Bug, seeded};
-use coronet_ring::NodeId;
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
-use coronet_ring::coordinate::Micros;
 use coronet_ring::rpc::Reply;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::{Micros, NodeId};
 
 use super::copies::{Copies, CopyBatch};
 use super::rebuild::find_witnesses;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Witnesses};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
 
 use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};

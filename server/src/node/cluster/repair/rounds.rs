@@ -10,12 +10,11 @@ use std::ops::BitOr;
 use std::time::Duration;
 
 use coronet_net::ErrorCode;
-use coronet_ring::anti_entropy::leaves::LeafSet;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::anti_entropy::session::{Session, SessionScope};
-use coronet_ring::coordinate::Micros;
-use coronet_ring::upgrade::ClusterVersion;
-use coronet_ring::{Hlc, KeyspaceId, NodeId, PartitionMap, Replication};
+use coronet_ring::leaves::LeafSet;
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::{Hlc, KeyspaceId, Micros, NodeId, PartitionMap, Replication};
 
 use super::session::{PlannedSession, SessionPurpose};
 use crate::node::cluster::membership::{Members, is_comparable};

@@ -6,17 +6,16 @@ use coronet_ring::anti_entropy::session::{
     Pull, Session, SessionEffect, SessionReport, SessionResponse,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
-use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::KeyObject;
+use coronet_ring::rpc::listing::KeyObject;
 use coronet_ring::rpc::{Call, Reply};
-use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
+use coronet_ring::{Cycle, KeyspaceId, Micros, NodeId, PartitionId, PartitionMap};
 
 use super::session::{PlannedSession, SessionPurpose, SessionResult};
 use crate::node::cluster::config::ClusterConfig;
 use crate::node::cluster::coordination::{
     BACKGROUND_RPC_TIMEOUT, Coordination, OutgoingRequest, RpcPurpose, SessionRpc,
 };
-use crate::node::control_layout::{ControlId, ControlLayout};
+use crate::node::message::control_layout::{ControlId, ControlLayout};
 use crate::node::message::{PageCall, SecondaryMessage};
 use crate::node::{CopiedPage, CoreMessage, IngestionResult, NodeEnv, to_micros};
 

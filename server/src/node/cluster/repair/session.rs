@@ -1,14 +1,14 @@
 //! What passes between the planners and the runner.
 
 use coronet_ring::anti_entropy::session::{Session, SessionEffect};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::copies::CopyBatch;
 use crate::node::PartitionHint;
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
-use coronet_ring::anti_entropy::inventory::InventoryRequest;
+use coronet_ring::rpc::inventory::InventoryRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionPurpose {

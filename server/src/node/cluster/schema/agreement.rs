@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::gossip::member::Member;
-use coronet_ring::rpc::{Call, Reply};
+use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionId, PartitionMap};
 
 use crate::node::NodeEnv;

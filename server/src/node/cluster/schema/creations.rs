@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;
 use crate::node::cluster::membership::Membership;

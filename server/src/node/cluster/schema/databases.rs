@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use coronet_net::codec::KeyspaceAction;
 use coronet_net::front_end::is_database;
 use coronet_ring::KeyspaceId;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::topology::ClusterVersion;
 
 use super::{Schema, alter_keyspace};
 use crate::node::NodeEnv;

@@ -19,9 +19,9 @@ use std::rc::Rc;
 use coronet_net::ErrorCode;
 use coronet_net::codec::KeyspaceAction;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
+use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
 use coronet_ring::rpc::Reply;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
 use crate::node::NodeEnv;

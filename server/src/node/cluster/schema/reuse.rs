@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::member::Member;
-use coronet_ring::rpc::Reply;
+use coronet_ring::keyspace::KeyspaceDefinition;
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{CoreId, KeyspaceId, NodeId, Topology};
 
 use crate::node::cluster::membership::Members;

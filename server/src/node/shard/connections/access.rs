@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
+use coronet_net::ErrorCode;
 use coronet_net::codec::{Credentials, Request};
 use coronet_net::report::ReportKind;
-use coronet_net::{ErrorCode, Op};
 use coronet_ring::{KeyspaceId, NodeId};
 
 use super::connection::Connection;
@@ -259,7 +259,6 @@ impl<E: NodeEnv> AccessControl<E> {
         }
         Ok(())
     }
-
 
     /// Returns whether the script may write.
     pub(super) fn authorize_script(

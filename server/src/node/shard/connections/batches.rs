@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_ring::coordinate::quorum::AckSummary;
+use coronet_ring::quorum::AckSummary;
 
 use crate::node::{ConnId, NodeEnv};
 

@@ -10,11 +10,11 @@ use coronet_net::{
     FrameWriter, Op, QuorumMode, ReplyFlags, ReplyFrame, ReplyHeader, RequestFlags, RequestHeader,
     Status,
 };
-use coronet_ring::coordinate::quorum::QuorumSize;
+use coronet_ring::quorum::QuorumSize;
 use coronet_ring::{CausalContext, NodeId, PartitionId, Replication, key_hash};
 
 use super::connection::Connection;
-use crate::node::explain::{describe_clock, new_step};
+use crate::node::monitor::explain::{describe_clock, new_step};
 use crate::node::shard::context::Context;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{Keyspaces, OpenKeyspace};

@@ -37,7 +37,7 @@ use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 
 use crate::node::access::{ClientOrigin, PasswordVerdict, UserDirectory};
 use crate::node::counters::count;
-use crate::node::load_shedding::{LoadShedder, QueuePosition};
+use crate::node::overload::load_shedding::{LoadShedder, QueuePosition};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::{RequestError, write_error};
 use crate::node::shard::store::Keyspaces;
@@ -161,7 +161,6 @@ impl<E: NodeEnv> Connections<E> {
         let Some(access) = self.access.get() else { return Ok(true) };
         access.authorize_script(session, &self.keyspaces, keyspace, key)
     }
-
 
     /// Refuses a request if this core is overloaded. A forwarded one was admitted by its own core.
     #[inline]

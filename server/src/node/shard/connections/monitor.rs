@@ -119,15 +119,24 @@ impl<E: NodeEnv> Connections<E> {
             self.explainer.start_explanation(conn, request);
         }
         let quorum = if header.op.is_write() { header.w } else { header.r };
-let protocol = match conn.front_end {
- None => Protocol::Binary,
- Some(_) if conn.is_redis() => Protocol::Redis,
- Some(_) => Protocol::Http,
-};
-let is_ordered = header.flags.contains(RequestFlags::LINEARIZABLE);
-let order = if is_ordered { Order::Requested } else { Order::Unordered };
-let route = Route { protocol, order, is_explained, ..Route::default() };
-(route, RequestTag { keyspace, quorum, sample, key: KeyStart::of(key), ..RequestTag::default() })
+        let protocol = match conn.front_end {
+            None => Protocol::Binary,
+            Some(_) if conn.is_redis() => Protocol::Redis,
+            Some(_) => Protocol::Http,
+        };
+        let is_ordered = header.flags.contains(RequestFlags::LINEARIZABLE);
+        let order = if is_ordered { Order::Requested } else { Order::Unordered };
+        let route = Route { protocol, order, is_explained, ..Route::default() };
+        (
+            route,
+            RequestTag {
+                keyspace,
+                quorum,
+                sample,
+                key: KeyStart::of(key),
+                ..RequestTag::default()
+            },
+        )
     }
 
     /// Records the reply whose last frame begins at `start` of the output. `state` is the result of

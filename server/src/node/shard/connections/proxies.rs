@@ -10,8 +10,8 @@ use coronet_net::{FrameWriter, Op, ReplyFrame, ReplyHeader, Status};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Connections;
-use crate::node::load_shedding::QueuePosition;
 use crate::node::map::{Map, new_map};
+use crate::node::overload::load_shedding::QueuePosition;
 use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress};
 
 /// No shell counts so far. The request id tells the proxies apart.

@@ -5,12 +5,12 @@ use std::cell::RefMut;
 use coronet_net::peer::record::Answer;
 use coronet_probe::Promotion;
 use coronet_ring::PartitionId;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 
 use super::Context;
-use crate::node::fast_id::FastId;
+use crate::node::message::fast_id::FastId;
 use crate::node::message::{BatchedAnswer, DataBatch, FastRequest};
-use crate::node::transit::MIN_COUNTED_BYTES;
+use crate::node::overload::transit::MIN_COUNTED_BYTES;
 use crate::node::{ControlId, NodeEnv, PendingReply};
 
 impl<E: NodeEnv> Context<E> {

@@ -24,18 +24,17 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Interpreter;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::quorum::ReplicaSet;
-use coronet_ring::rpc::Reply;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::quorum::ReplicaSet;
+use coronet_ring::rpc::{ReplicaError, Reply};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     CoreId, PartitionId, PartitionMap, PartitionMapError, Replication, Subpartition, Topology,
 };
 
-use crate::node::control_layout::ControlId;
 use crate::node::counters::Counters;
-use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews, };
-use crate::node::outbox::Outbox;
+use crate::node::message::control_layout::ControlId;
+use crate::node::message::outbox::Outbox;
+use crate::node::message::{ConsensusRequest, DataBatch, ReplyAddress, RespNews};
 use crate::node::replica_sets::{PlacementView, ReplicaSets};
 use crate::node::scripts::new_interpreter;
 use crate::node::shard::config::{Limits, ShardConfig};
@@ -251,9 +250,8 @@ impl<E: NodeEnv> Context<E> {
         self.replica_sets.borrow().is_write_target(self.config.node_id, leaf, replication)
     }
 
-
     pub fn send_resp_news(&self, news: RespNews) {
-self.send_to_control(ControlMessage::RespNews(Box::new(news)));
+        self.send_to_control(ControlMessage::RespNews(Box::new(news)));
     }
 
     pub fn send_reply(&self, rpc_id: u64, response: Reply) {

@@ -7,8 +7,9 @@ use coronet_lsm::env::Nanos;
 use coronet_net::{ErrorCode, Quorum, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
-use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::rpc::PutOptions;
 use coronet_ring::{Replication, Subpartition};
 
 use super::Context;

@@ -285,7 +285,6 @@ impl<E: NodeEnv> Intake<E> {
         }
     }
 
-
     fn reply_to_hello(&self, conn: &mut Connection, reply: &PendingReply, hello: &Hello<'_>) {
         let Some(version) = negotiate_version(hello.min_version, hello.max_version) else {
             count(&self.context.counters().protocol_errors);

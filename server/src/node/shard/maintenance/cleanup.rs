@@ -16,7 +16,7 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{ScanOptions, ScanRange};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::leaves::LeafSet;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Replication, Subpartition, Topology};
 
 use super::handoff::Handoff;

@@ -10,7 +10,7 @@ use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{ScanOptions, ScanRange};
 use coronet_net::front_end::find_database;
 use coronet_net::front_end::view::KeySample;
-use coronet_ring::anti_entropy::leaves::LeafSet;
+use coronet_ring::leaves::LeafSet;
 use coronet_ring::{Expiry, ObjectRef, PartitionId, select_visible};
 
 use crate::node::NodeEnv;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_ring::Subpartition;
-use coronet_ring::consensus::Operation;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::ReplicaError;
+use coronet_ring::rpc::operation::Operation;
 
 use crate::node::message::ConsensusRequest;
 use crate::node::shard::context::{Context, DEFAULT_REQUEST_TIMEOUT};

@@ -2,16 +2,16 @@
 
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::token_clock::TokenClock;
-use coronet_ring::consensus::{
-    Ballot, Content, HandoverRequest, LoneRound, Promise, Register, Step,
-};
-use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::rpc::Reply;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::operation::LoneRound;
+use coronet_ring::rpc::register::{Ballot, Content, Register};
+use coronet_ring::rpc::step::{HandoverRequest, Promise, Step};
+use coronet_ring::rpc::{Durability, ReplicaError, Reply};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Cycle, Subpartition};
 
 use super::header::CallHeader;
@@ -19,7 +19,7 @@ use super::write::{CopyWriter, RegisterWrite, WriteOptions, update_replica};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{OpenKeyspace, RegisterId, Store};
-use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv, transit};
+use crate::node::{ControlId, ControlMessage, CoreId, NodeEnv};
 
 /// This replica in one request.
 pub(super) struct Acceptor<E: NodeEnv> {

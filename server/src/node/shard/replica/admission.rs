@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use coronet_lsm::CachedRead;
 use coronet_ring::NodeId;
-use coronet_ring::consensus::Step;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::{Call, CallKind};
+use coronet_ring::rpc::step::Step;
+use coronet_ring::rpc::{Call, CallKind, ReplicaError};
 
 use super::Replica;
 use super::acceptor::Acceptor;

@@ -6,8 +6,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_ring::KeyspaceId;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{ReplicaError, Reply};
 
 use crate::node::NodeEnv;
 use crate::node::shard::error::to_replica_error;

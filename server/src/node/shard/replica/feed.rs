@@ -4,9 +4,8 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Result, Scan, ScanRange};
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::feed::log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::feed_log::{ChunkEnd, LogChunk, LogEntry, LogOffset, LogRead, LogStart};
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{CoreId, Hlc, ObjectRef, PartitionId};
 
 use crate::node::NodeEnv;

@@ -3,8 +3,7 @@
 //! The data core decides, because requests reach it from several control cores: only here is it
 //! certain whether a write comes before or after the listing of a transfer.
 
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::CallKind;
+use coronet_ring::rpc::{CallKind, ReplicaError};
 use coronet_ring::{NodeId, Replication};
 
 use super::header::CallHeader;

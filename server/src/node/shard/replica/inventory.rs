@@ -7,17 +7,14 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::leaves::{LeafSet, TRANSIENT_GROUPS};
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::leaves::{LeafSet, TRANSIENT_GROUPS};
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, NodeId, PartitionId, Subpartition, Topology};
 
 use crate::node::NodeEnv;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::{KeyspaceStamp, OpenKeyspace, Store};
-use coronet_ring::anti_entropy::inventory::{
-    InventoryRequest, KeyspaceTotal, Totals, TotalsRequest,
-};
+use coronet_ring::rpc::inventory::{InventoryRequest, KeyspaceTotal, Totals, TotalsRequest};
 
 type SharedLeaves = Vec<(PartitionId, LeafSet)>;
 

@@ -8,9 +8,9 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::PartitionId;
 use coronet_ring::causality::object::ObjectRef;
 use coronet_ring::causality::resolve::summarize;
-use coronet_ring::coordinate::lookahead::{Chunk, ChunkLimit, ChunkRoom, PartitionKeys};
-use coronet_ring::coordinate::message::{KeySummary, ReplicaError};
-use coronet_ring::rpc::{CallKind, Reply};
+use coronet_ring::coordinate::lookahead::ChunkRoom;
+use coronet_ring::rpc::listing::{Chunk, ChunkLimit, KeySummary, PartitionKeys};
+use coronet_ring::rpc::{CallKind, ReplicaError, Reply};
 
 use super::fence::fence_request;
 use super::header::CallHeader;

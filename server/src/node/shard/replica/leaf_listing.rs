@@ -4,12 +4,10 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Scan, ScanOptions, ScanRange};
-use coronet_ring::anti_entropy::leaves::{Contribution, LeafSet, leaf_of};
 use coronet_ring::anti_entropy::tally::SumPairs;
-use coronet_ring::coordinate::message::{
-    KeyDigest, KeyObject, KnownKeys, LeafKeysPage, ReplicaError,
-};
-use coronet_ring::rpc::Reply;
+use coronet_ring::leaves::{Contribution, LeafSet, leaf_of};
+use coronet_ring::rpc::listing::{KeyDigest, KeyObject, KnownKeys, LeafKeysPage};
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{ObjectRef, PartitionId, key_hash};
 
 use crate::node::NodeEnv;

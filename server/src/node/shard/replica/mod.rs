@@ -32,8 +32,7 @@ use std::rc::Rc;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
-use coronet_ring::coordinate::message::{Durability, ReplicaError};
-use coronet_ring::rpc::{Call, MAX_MONOTONIC_INLINE_BYTES, Reply};
+use coronet_ring::rpc::{Call, Durability, MAX_MONOTONIC_INLINE_BYTES, ReplicaError, Reply};
 
 use crate::node::keyspaces::LINEARIZABLE;
 use crate::node::message::RespNews;

@@ -2,21 +2,22 @@
 
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::TaskClass;
 use coronet_net::peer::record::Answer;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::coordinate::message::hash_object;
 use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Cycle, PartitionId};
 
 use super::Replica;
 use super::header::CallHeader;
 use crate::node::shard::error::to_replica_error;
 use crate::node::shard::store::OpenKeyspace;
-use crate::node::{ControlId, NodeEnv, transit};
+use crate::node::{ControlId, NodeEnv};
 
 /// A coordinator's request for the copy of a key.
 #[derive(Clone, Copy)]

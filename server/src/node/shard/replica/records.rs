@@ -5,9 +5,9 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, Mark, Promotion, mark, seeded};
-use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::merge::{is_replaced_by, merge_decoded};
-use coronet_ring::coordinate::message::Durability;
+use coronet_ring::leaves::Contribution;
+use coronet_ring::rpc::Durability;
 use coronet_ring::{KeyspaceId, MergeOutcome, ObjectRef};
 
 use super::Replica;
@@ -87,7 +87,8 @@ impl<E: NodeEnv> Replica<E> {
         let head = record.head;
         match record.action {
             RecordAction::Merge { object, durability } => {
-                let admitted = AdmittedRecord { rpc_id, keyspace, engine_key, head, sum: record.sum };
+                let admitted =
+                    AdmittedRecord { rpc_id, keyspace, engine_key, head, sum: record.sum };
                 if self.replace_copy(&admitted, object, durability).is_none() {
                     let options = WriteOptions {
                         rpc_id,

@@ -10,12 +10,9 @@ use std::time::Duration;
 
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{ScanOptions, ScanRange};
-use coronet_ring::anti_entropy::leaves::{
-    LEAVES, LeafSums, compute_contribution, leaf_of, subtract_sums,
-};
 use coronet_ring::anti_entropy::throttle::Throttle;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of, subtract_sums};
+use coronet_ring::rpc::{ReplicaError, Reply};
 use coronet_ring::{KeyspaceId, PartitionId, key_hash};
 
 use crate::node::shard::context::Context;

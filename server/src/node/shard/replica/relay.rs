@@ -5,9 +5,8 @@ use std::rc::Rc;
 
 use coronet_lsm::SyncMode;
 use coronet_lsm::env::TaskClass;
-use coronet_ring::coordinate::message::{Durability, ReplicaError};
 use coronet_ring::region::message::{KeyPage, RelayRequest, WrittenKey};
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{Durability, ReplicaError, Reply};
 use coronet_ring::{MergeOutcome, PartitionId, merge};
 
 use super::header::CallHeader;

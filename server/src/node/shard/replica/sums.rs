@@ -4,11 +4,10 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_ring::PartitionId;
-use coronet_ring::anti_entropy::leaves::{LeafSet, sum_leaves};
-use coronet_ring::anti_entropy::message::{LogPage, SumsRequest};
 use coronet_ring::anti_entropy::tally::SumPairs;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
+use coronet_ring::leaves::{LeafSet, sum_leaves};
+use coronet_ring::rpc::sums::{LogPage, SumsRequest};
+use coronet_ring::rpc::{ReplicaError, Reply};
 
 use crate::node::NodeEnv;
 use crate::node::shard::error::to_replica_error;

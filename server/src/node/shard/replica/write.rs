@@ -6,15 +6,15 @@ pub(super) use take_over::start_take_over;
 
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::garbage::drop_ghosts;
 use coronet_ring::causality::merge::merge_decoded;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::second_step::is_overtaken;
-use coronet_ring::collection::garbage::drop_ghosts;
-use coronet_ring::consensus::Register;
 use coronet_ring::coordinate::delta::apply_delta;
-use coronet_ring::coordinate::message::{ClientWrite, Durability, ReplicaError};
-use coronet_ring::rpc::{Preface, Reply};
+use coronet_ring::rpc::register::Register;
+use coronet_ring::rpc::{ClientWrite, Durability, Preface, ReplicaError, Reply};
 use coronet_ring::{Cycle, Dot, MergeOutcome, NodeId, ObjectRef, key_hash};
 
 use crate::node::counters::{Counters, count};
@@ -25,7 +25,7 @@ use crate::node::shard::store::{
     BatchOptions, KeyIssuer, Logging, NotApplied, ObjectWrite, OpenKeyspace, RegisterId, Store,
     WornKey, is_worn,
 };
-use crate::node::{ControlId, NodeEnv, transit};
+use crate::node::{ControlId, NodeEnv};
 
 /// How the object of a replica request is stored.
 pub(super) struct WriteOptions<E: NodeEnv> {

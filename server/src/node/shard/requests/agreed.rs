@@ -7,7 +7,7 @@ use coronet_net::codec::Request;
 use coronet_net::{Mutation, MutationOp, QuorumMode, RequestFlags};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 
 use super::router::RoutedRequest;
 use crate::node::NodeEnv;

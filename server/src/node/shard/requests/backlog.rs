@@ -28,11 +28,11 @@ use super::Requests;
 use super::parsed_write::find_repetition;
 use super::router::{HashedKey, RoutedRequest};
 use crate::node::counters::count;
-use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::config::Limits;
 use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::context::DEFAULT_REQUEST_TIMEOUT;
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::OpenKeyspace;
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
@@ -93,7 +93,8 @@ pub(super) fn has_waited_too_long(reply: &PendingReply, now: Nanos) -> bool {
 /// Whether a write that is "too old" has only waited, and so is "busy". That of a conditional write
 /// can also mean that its result is lost.
 pub(super) fn has_aged_here(reply: &PendingReply, now: Nanos) -> bool {
-    reply.to.route.is_first_attempt && reply.to.route.order != Order::Requested
+    reply.to.route.is_first_attempt
+        && reply.to.route.order != Order::Requested
         && now.since(reply.to.arrived) >= MIN_AGING_TIME
 }
 

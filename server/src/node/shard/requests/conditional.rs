@@ -10,9 +10,9 @@ use coronet_net::codec::Request;
 use coronet_net::front_end::KeyOrder;
 use coronet_net::{ErrorCode, Quorum};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{Operation, Write};
-use coronet_ring::coordinate::quorum::QuorumMode;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::quorum::QuorumMode;
+use coronet_ring::rpc::operation::{Operation, Write};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, Topology};
 
 use super::agreed::Agreement;

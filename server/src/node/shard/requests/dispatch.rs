@@ -36,7 +36,11 @@ impl<E: NodeEnv> Requests<E> {
         out: &mut Vec<u8>,
     ) -> ReplyState {
         let state = self.dispatch_request(request, reply, out).unwrap_or_else(|error| {
-            let error = if reply.to.route.order == Order::Agreed { RequestError::not_spread() } else { error };
+            let error = if reply.to.route.order == Order::Agreed {
+                RequestError::not_spread()
+            } else {
+                error
+            };
             reply.write_error(&error, out);
             ReplyState::Written
         });

@@ -10,12 +10,11 @@ use std::rc::Rc;
 
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_lsm::{Scan, ScanRange};
-use coronet_net::RequestHeader;
 use coronet_net::codec::{Cursor, ListBody, ListEntry, ListPageWriter};
-use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
+use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, RequestHeader, Status};
 use coronet_ring::coordinate::list::ListRequest;
 use coronet_ring::coordinate::outcome::ListPosition;
-use coronet_ring::coordinate::quorum::QuorumSize;
+use coronet_ring::quorum::QuorumSize;
 use coronet_ring::{
     Conflicts, CoreId, Hlc, KeyspaceId, ObjectRef, PartitionId, Subpartition, select_visible,
 };
@@ -23,10 +22,10 @@ use coronet_ring::{
 use super::router::{HashedKey, Router};
 use crate::node::counters::count;
 use crate::node::message::Operation;
-use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::prefix_scan::{build_prefix_range, find_next_partition};
 use crate::node::shard::store::{

@@ -6,11 +6,10 @@ use std::rc::Rc;
 use coronet_lsm::CachedRead;
 use coronet_net::ErrorCode;
 use coronet_ring::ObjectRef;
-use coronet_ring::anti_entropy::leaves::Contribution;
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::update::{AppliedChange, ChangeError};
-use coronet_ring::coordinate::put::PutOptions;
-use coronet_ring::rpc::{AppliedWrite, Note};
+use coronet_ring::leaves::Contribution;
+use coronet_ring::rpc::{AppliedWrite, Note, PutOptions};
 
 use super::parsed_write::ParsedWrite;
 use crate::node::counters::count;

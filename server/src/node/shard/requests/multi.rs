@@ -9,22 +9,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::{KeyList, MultiGetWriter};
 use coronet_net::{ErrorCode, FrameWriter, ReplyFlags, Status};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{self, Verdict};
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
-use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash};
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::operation::Verdict;
+use coronet_ring::rpc::{CoordinationError, ReplicaError};
+use coronet_ring::{Conflicts, CoreId, Subpartition, key_hash, rpc};
 
 use super::read::Reads;
 use super::router::{HashedKey, Router};
 use crate::node::counters::count;
 use crate::node::message::{ConsensusRequest, KeyReads, Operation, ReplyTo};
-use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::connections::{
     Connections, KeyBatch, KeyResult, MAX_BATCH_BYTES, MAX_EXPLAINED_KEYS, combine_acks,
 };
@@ -33,9 +33,10 @@ use crate::node::shard::context::{
 };
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::{RequestError, to_replica_error};
+use crate::node::shard::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
-use crate::node::{CoreMessage, NodeEnv, PendingReply, to_micros, to_nanos, transit};
+use crate::node::{CoreMessage, NodeEnv, PendingReply, to_micros, to_nanos};
 
 /// A frame ends once its body reaches 256 KiB.
 const MAX_FRAME_BODY_BYTES: usize = 256 << 10;
@@ -191,8 +192,7 @@ impl<E: NodeEnv> MultiGets<E> {
     fn start_proposers(&self, keyspace: &OpenKeyspace<E>, reads: KeyReads) {
         for (index, key) in &reads.keys {
             let partition = self.context.partition_map().partition_of(key);
-            let mut operation = consensus::Operation::default();
-            operation.n = keyspace.n;
+            let operation = rpc::operation::Operation { n: keyspace.n, ..Default::default() };
             self.router.start_proposer(ConsensusRequest {
                 client: Some(address_key(&reads, *index)),
                 keyspace: keyspace.id,

@@ -4,10 +4,9 @@ use crate::node::request::Order;
 use coronet_lsm::Seq;
 use coronet_net::codec::{Cursor, ListEntry, ListPageWriter, PutReply};
 use coronet_net::{ErrorCode, FrameWriter, Op, ReplyHeader, Status};
-use coronet_ring::coordinate::message::ReplicaError;
 use coronet_ring::coordinate::outcome::{Page, RequestOutcome};
-use coronet_ring::coordinate::quorum::{AckSummary, CoordinationError};
-use coronet_ring::rpc::strip_note;
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::{CoordinationError, ReplicaError, strip_note};
 use coronet_ring::{Hlc, PartitionId};
 
 use super::Requests;

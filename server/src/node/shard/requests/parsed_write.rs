@@ -6,9 +6,8 @@ use coronet_net::{Op, RequestFlags, RequestHeader};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::update::{Attempt, Change, WriteKind};
-use coronet_ring::coordinate::message::ClientWrite;
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::{ClientWrite, PutOptions, PutRequest};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, Expiry, Token};
 
 use crate::node::shard::context::Context;

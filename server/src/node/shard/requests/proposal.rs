@@ -4,19 +4,19 @@ use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::{ErrorCode, Quorum, RequestFlags};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{
-    Action, Batch, Condition, ConditionalWrite, PlainRules, Terms, Write,
-};
-use coronet_ring::coordinate::put::{PutCoordinator, PutOptions};
-use coronet_ring::coordinate::quorum::QuorumMode;
+use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
+use coronet_ring::coordinate::put::PutCoordinator;
+use coronet_ring::quorum::QuorumMode;
+use coronet_ring::rpc::PutOptions;
+use coronet_ring::rpc::operation::{PlainRules, Terms, Write};
 use coronet_ring::{CausalContext, Conflicts};
 
 use super::parsed_write::{find_repetition, is_touch, must_bind_token};
 use super::router::RoutedRequest;
 use crate::node::counters::count;
-use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::store::Store;
 use crate::node::{BlindWrites, NodeEnv, PendingReply};
 

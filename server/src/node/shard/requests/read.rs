@@ -10,14 +10,15 @@ pub(super) use shared::SHARED_CONN;
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_lsm::CachedRead;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::codec::GetReplyWriter;
 use coronet_net::{FrameWriter, ReplyHeader, Status};
 use coronet_ring::causality::object::hash_head;
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::data_types::{ExcerptCutter, Selection};
+use coronet_ring::quorum::{QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::{Conflicts, ObjectRef};
 use futures_util::future::{Either, select};
 
@@ -25,14 +26,14 @@ use self::shared::SharedReads;
 use super::router::{HashedKey, KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{ClientReply, FastGet, FastOperation, MAX_RECORD_BYTES, Operation};
-use crate::node::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::{Context, READ_FAILOVER_DELAY, ReadPath, postpone_failover};
 use crate::node::shard::engine_key::{to_leaf, to_user_key, write_engine_key};
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::{ObjectView, resolve_conflict_policy};
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{OpenKeyspace, Store};
-use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos, transit};
+use crate::node::{CoreId, NodeEnv, PendingReply, to_nanos};
 
 /// Per data core: the indexes of about 15 million members.
 const MAX_ENTRY_INDEX_BYTES: usize = 4 << 20;

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use crate::node::overload::transit;
 use coronet_net::codec::{ChangeFormat, Request};
 use coronet_net::{ErrorCode, FrameSource, ParseOutcome, RequestFrame};
 use coronet_ring::{Conflicts, PartitionId, Subpartition, key_hash};
@@ -12,13 +13,13 @@ use crate::node::message::{
     ClientReply, ConsensusRequest, CoordinatedRequest, DataBatch, FastOperation, FastRequest,
     Operation, ReplyTo,
 };
-use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::{Connections, MIN_LARGE_BYTES};
 use crate::node::shard::context::Context;
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
-use crate::node::{ControlMessage, CoreId, CoreMessage, NodeEnv, PendingReply, transit};
+use crate::node::{ControlMessage, CoreId, CoreMessage, NodeEnv, PendingReply};
 
 /// A user key with its hash and leaf.
 #[derive(Debug, Clone, Copy)]

@@ -3,14 +3,14 @@
 use crate::node::request::Order;
 use coronet_net::codec::{ConditionalReply, GetReplyWriter, PutReply};
 use coronet_net::{FrameWriter, Op, ReplyHeader};
-use coronet_ring::consensus::Verdict;
-use coronet_ring::coordinate::quorum::CoordinationError;
+use coronet_ring::rpc::CoordinationError;
+use coronet_ring::rpc::operation::Verdict;
 
 use super::outcome::write_put_reply;
 use super::read::write_reply;
 use crate::node::PendingReply;
-use crate::node::object_view::ObjectView;
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::ObjectView;
 
 /// Writes nothing and returns `None` if object or context cannot be encoded.
 pub(super) fn write_verdict(

@@ -5,19 +5,18 @@ use std::rc::Rc;
 
 use coronet_net::ErrorCode;
 use coronet_net::codec::{ChangeFormat, ChangedKey, GetReplyWriter, WatchBody, WatchPage};
-use coronet_ring::coordinate::Micros;
+use coronet_ring::coordinate::feed::FeedRequest;
 use coronet_ring::coordinate::outcome::FeedPage;
-use coronet_ring::feed::coordinator::{FeedCluster, FeedRequest};
-use coronet_ring::feed::log::LogEntry;
-use coronet_ring::feed::position::{FeedPosition, TopologySummary};
-use coronet_ring::{ObjectError, ObjectRef, Subpartition, Topology, key_hash};
+use coronet_ring::feed::position::{FeedCluster, FeedPosition, TopologySummary};
+use coronet_ring::rpc::feed_log::LogEntry;
+use coronet_ring::{Micros, ObjectError, ObjectRef, Subpartition, Topology, key_hash};
 
 use super::read::Reads;
 use super::router::{HashedKey, Router};
 use crate::node::message::{ClientReply, Operation};
-use crate::node::object_view::ObjectView;
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::ObjectView;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::{NodeEnv, PendingReply, to_micros};

@@ -15,13 +15,13 @@ use coronet_net::codec::Request;
 use coronet_net::{ErrorCode, RequestFlags};
 use coronet_ring::causality::object::count_actors;
 use coronet_ring::causality::repetition::toggle_binding;
+use coronet_ring::causality::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
-use coronet_ring::collection::retired::MAX_UNWORN_ACTORS;
 use coronet_ring::data_types::{MutationError, can_apply_together};
 use coronet_ring::rpc::Note;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
 use self::groups::Groups;
@@ -33,11 +33,11 @@ use super::parsed_write::{
 use super::router::{KeyTarget, RoutedRequest, Router};
 use crate::node::counters::count;
 use crate::node::message::{FastOperation, FastPut, MAX_RECORD_BYTES, Operation};
-use crate::node::object_view::resolve_conflict_policy;
 use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, WritePath};
 use crate::node::shard::engine_key::write_engine_key;
 use crate::node::shard::error::RequestError;
+use crate::node::shard::object_view::resolve_conflict_policy;
 use crate::node::shard::request::ReplyState;
 use crate::node::shard::store::{ClientAck, OpenKeyspace, Store, UncommittedWrite, build_delta};
 use crate::node::{BlindWrites, NodeEnv, PendingReply};

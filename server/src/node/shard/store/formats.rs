@@ -2,7 +2,7 @@
 
 use coronet_lsm::{CompactionPolicy, Keyspace, Options};
 use coronet_ring::causality::replacement::cut_head;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;
 use crate::node::shard::context::Context;

@@ -7,10 +7,10 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use coronet_lsm::Engine;
-use coronet_ring::anti_entropy::leaves::compute_digest;
 use coronet_ring::bytes::Reader;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::leaves::compute_digest;
 use coronet_ring::region::message::{KeyPage, WrittenKey};
+use coronet_ring::rpc::ReplicaError;
 use coronet_ring::{KeyspaceId, key_hash};
 
 use crate::node::NodeEnv;

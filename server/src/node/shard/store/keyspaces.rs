@@ -13,7 +13,7 @@ use coronet_net::ErrorCode;
 use coronet_net::front_end::is_database;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::resolve::Conflicts;
-use coronet_ring::gossip::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
+use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
 use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
 use super::client_data::ClientData;

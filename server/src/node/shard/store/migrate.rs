@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use coronet_lsm::migrate::OldEntry;
 use coronet_lsm::{Engine, Error, Keyspace, Options, ScanOptions, ScanRange, SyncMode, WriteBatch};
-use coronet_ring::anti_entropy::leaves::{LEAVES, leaf_of, sum_lasting_dots};
-use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::coordinate::message::hash_object;
+use coronet_ring::causality::garbage::has_garbage;
+use coronet_ring::leaves::{LEAVES, leaf_of, sum_lasting_dots};
 use coronet_ring::migrate::convert_object;
+use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, key_hash};
 
 use super::expiring::ExpiringKeyspaces;

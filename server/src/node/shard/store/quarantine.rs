@@ -11,9 +11,9 @@ use std::rc::Rc;
 use coronet_lsm::{Engine, Error, Result, ScanOptions, ScanRange, SyncMode, WriteBatch};
 use coronet_net::text::format_count;
 use coronet_probe::{Mark, mark};
-use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::coordinate::message::hash_object;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::causality::garbage::has_garbage;
+use coronet_ring::rpc::listing::hash_object;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{ObjectRef, PartitionId};
 
 use super::dots::{ACTORS, Dots};

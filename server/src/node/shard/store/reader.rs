@@ -9,9 +9,9 @@ use coronet_lsm::{
     PrefetchedGroup, Result, Scan, ScanOptions, ScanRange, Seq,
 };
 use coronet_probe::{Mark, mark};
-use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums, sum_leaves};
 use coronet_ring::causality::replacement::Replacement;
 use coronet_ring::causality::update::Change;
+use coronet_ring::leaves::{LeafSet, LeafSums, sum_leaves};
 
 use crate::node::NodeEnv;
 

@@ -16,9 +16,11 @@ use coronet_lsm::{
     CachedRead, Commit, Engine, Keyspace, KeyspaceOptions, ScanRange, Seq, SyncMode, WriteBatch,
 };
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::leaves::{LEAVES, leaf_of};
-use coronet_ring::consensus::{Ballot, Promises, Register, RegisterPage};
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::consensus::Promises;
+use coronet_ring::leaves::{LEAVES, leaf_of};
+use coronet_ring::rpc::ReplicaError;
+use coronet_ring::rpc::register::{Ballot, Register};
+use coronet_ring::rpc::step::RegisterPage;
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionId, Subpartition, key_hash};
 use futures_util::lock::Mutex;
 

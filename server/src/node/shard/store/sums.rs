@@ -19,10 +19,8 @@ pub(super) use upkeep::Upkeep;
 
 use coronet_lsm::{Commit, CompactionPolicy, Keyspace, Millis, SummedPut, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::anti_entropy::leaves::{
-    Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of,
-};
 use coronet_ring::anti_entropy::tally::SumChange;
+use coronet_ring::leaves::{Contribution, LEAVES, LeafSums, TRANSIENT_GROUPS, leaf_of};
 use coronet_ring::{Expiry, ObjectRef, PartitionId, key_hash};
 
 use super::keyspaces::OpenKeyspace;

@@ -7,11 +7,11 @@ use coronet_lsm::{Commit, Millis, Result, Seq, SyncMode, WriteBatch};
 use coronet_net::Durability;
 use coronet_probe::{Bug, Mark, mark, seeded};
 use coronet_ring::anti_entropy::tally::SumChange;
-use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::consensus::Register;
-use coronet_ring::coordinate::message;
+use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::feed::is_copy_logged;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::listing::hash_object;
+use coronet_ring::rpc::register::Register;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
@@ -153,8 +153,7 @@ impl<E: NodeEnv> Store<E> {
             self.expiring.record_write(batch, keyspace.id, key);
         }
         if !bytes.is_empty() && has_garbage(object) {
-            let stamp =
-                ObjectStamp { digest: message::hash_object(bytes), written: object.latest_hlc() };
+            let stamp = ObjectStamp { digest: hash_object(bytes), written: object.latest_hlc() };
             self.garbage.record_candidate(batch, keyspace.id, key, stamp);
         }
         self.record_object(keyspace, write);

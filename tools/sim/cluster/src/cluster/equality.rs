@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_ring::anti_entropy::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
+use coronet_ring::leaves::{LEAVES, LeafSums, compute_contribution, leaf_of};
 use coronet_ring::{Dot, Expiry, KeyspaceId, ObjectRef, Subpartition, key_hash};
 
 use super::check::{HealedCluster, SERVE_TIMEOUT};

@@ -12,7 +12,8 @@ use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::{ClusterRequest, Request};
 use coronet_net::{Op, RequestHeader, Status};
 use coronet_ring::gossip::snapshot;
-use coronet_ring::topology::{Command, ReplicaCounts};
+use coronet_ring::keyspace::ReplicaCounts;
+use coronet_ring::topology::Command;
 use coronet_ring::{Epoch, KeyspaceId, PlacedNode, PlacementTable, Topology};
 use coronet_sim::{Rng, SimEnv};
 

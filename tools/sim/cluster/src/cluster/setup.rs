@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_probe::Watch;
-use coronet_ring::coordinate::quorum::QuorumMode;
+use coronet_ring::quorum::QuorumMode;
 use coronet_ring::upgrade::Release;
 use coronet_server::config::ClusterSettings;
 use coronet_server::data_dir::DataDirOptions;

@@ -14,7 +14,8 @@ use std::time::Duration;
 use coronet_lsm::env::{Env, TaskClass};
 use coronet_net::codec::ClusterRequest;
 use coronet_probe::Bug;
-use coronet_ring::upgrade::{ClusterVersion, Release};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::upgrade::Release;
 use coronet_sim::{Rng, SimEnv};
 
 use super::fault::{ALL, DISK_LOSSES};

@@ -5,15 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_ring::gossip::keyspace::KeyspaceDefinition;
 use coronet_ring::gossip::state::BootstrapConfig;
+use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::{Conflicts, NodeId, PlacementTable, Topology};
 use coronet_sim::{Rng, Sim};
 
-use super::check;
 use super::network::{Conditions, GossipNetwork};
 use super::node::{Disk, GossipNode, Host, format_address, to_node_id};
-use super::{FaultFreePeriod, MAX_NODES, Options, Report};
+use super::{FaultFreePeriod, MAX_NODES, Options, Report, check};
 
 /// Longest time to agreement, after the start and after the last fault.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(120);

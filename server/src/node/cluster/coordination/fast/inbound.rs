@@ -7,9 +7,9 @@ use coronet_ring::{NodeId, PartitionMap};
 use super::slab::Slab;
 use crate::node::cluster::coordination::pending_rpc::{PendingRpc, RpcPurpose};
 use crate::node::cluster::peers::{LaneId, Lanes};
-use crate::node::fast_id::FastId;
+use crate::node::message::fast_id::FastId;
+use crate::node::message::outbox::Outbox;
 use crate::node::message::{Arena, BatchedAnswer, ControlBatch, InboundRecord};
-use crate::node::outbox::Outbox;
 use crate::node::{ControlId, NodeEnv};
 
 /// About 16,000 slots; a stuck data core holds those of all later records.

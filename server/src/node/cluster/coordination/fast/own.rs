@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use crate::node::overload::transit;
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::record::Answer;
 use coronet_probe::{Mark, Promotion, mark};
-use coronet_ring::NodeId;
-use coronet_ring::coordinate::Micros;
+use coronet_ring::{Micros, NodeId};
 
 use super::slab::Slab;
 use super::slot::Slot;
+use crate::node::NodeEnv;
 use crate::node::cluster::peers::Lanes;
-use crate::node::fast_id::FastId;
+use crate::node::message::fast_id::FastId;
+use crate::node::message::outbox::Outbox;
 use crate::node::message::{ControlBatch, DataBatch, Ticket};
-use crate::node::outbox::Outbox;
 use crate::node::replica_sets::ReplicaSets;
-use crate::node::{NodeEnv, transit};
 
 /// Per data core. Beyond it the oldest requests are promoted, and count toward the limits of the
 /// general path.

@@ -4,9 +4,8 @@
 //! replicas, only the one that is later at the third then takes a second step.
 
 use coronet_net::peer::PeerMessage;
-use coronet_ring::coordinate::Micros;
 use coronet_ring::rpc::Reply;
-use coronet_ring::{Hlc, ObjectRef};
+use coronet_ring::{Hlc, Micros, ObjectRef};
 
 /// An older sibling is no collision. It may have had a small or sloppy quorum, which the other
 /// replicas do not overlap, so its report is worth a second step.

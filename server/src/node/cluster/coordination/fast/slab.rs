@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use coronet_probe::{Bug, seeded};
 
-use crate::node::fast_id::SEQUENCE_MASK;
+use crate::node::message::fast_id::SEQUENCE_MASK;
 
 pub(super) struct Slab<T> {
     /// Each with the memory that it holds until all earlier ones have ended. The first is occupied.

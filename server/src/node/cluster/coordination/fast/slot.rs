@@ -6,11 +6,10 @@ use coronet_lsm::env::Nanos;
 use coronet_net::codec::ChangeFormat;
 use coronet_net::peer::record::{Answer, Record, RecordAction};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::coordinate::put::PutOptions;
-use coronet_ring::coordinate::quorum::{AckSummary, Peer, ReplicaSet};
-use coronet_ring::coordinate::{LATE_RESPONSE_TIMEOUT, Micros};
-use coronet_ring::rpc::{AppliedWrite, Reply};
-use coronet_ring::{NodeId, Replication};
+use coronet_ring::coordinate::LATE_RESPONSE_TIMEOUT;
+use coronet_ring::quorum::{AckSummary, Peer, ReplicaSet};
+use coronet_ring::rpc::{AppliedWrite, PutOptions, Reply};
+use coronet_ring::{Micros, NodeId, Replication};
 
 use super::report::HeldReport;
 use crate::node::cluster::peers::{LaneId, Lanes, compute_timeout_micros};
@@ -335,20 +334,21 @@ fn build_record(ticket: &Ticket, topology: u64, timeout_us: u32) -> Record<'_> {
         partition: request.leaf.partition,
         key: ticket.bytes(request.key),
         action,
-        head, sum: None,
+        head,
+        sum: None,
     }
 }
 
 #[cfg(all(test, debug_assertions))]
 mod tests {
     use coronet_probe::Watch;
-    use coronet_ring::coordinate::message::Durability;
-    use coronet_ring::coordinate::quorum::{QuorumMode, QuorumSize};
+    use coronet_ring::quorum::{QuorumMode, QuorumSize};
+    use coronet_ring::rpc::Durability;
     use coronet_ring::{Conflicts, Cycle, Epoch, Hlc, KeyspaceId, Subpartition};
 
     use super::*;
-    use crate::node::message::{DataBatch, FastPut, FastRequest, ReplyAddress};
     use crate::node::RequestTag;
+    use crate::node::message::{DataBatch, FastPut, FastRequest, ReplyAddress};
     use crate::node::{ConnId, CoreId, PendingReply};
 
     /// A write that nodes 0 to 2 have got.
@@ -362,7 +362,8 @@ mod tests {
             op: 0,
             arrived: Nanos(0),
             cost: 0,
-             route: Default::default(), tag,
+            route: Default::default(),
+            tag,
         };
         let options = PutOptions {
             quorum: QuorumSize::All,

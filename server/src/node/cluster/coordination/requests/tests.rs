@@ -1,5 +1,5 @@
 use coronet_ring::coordinate::get::GetRequest;
-use coronet_ring::coordinate::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
+use coronet_ring::quorum::{Peer, QuorumMode, QuorumSize, ReplicaSet};
 use coronet_ring::rpc::CallKind;
 use coronet_ring::{CoreId, Subpartition};
 

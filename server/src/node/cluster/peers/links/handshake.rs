@@ -279,7 +279,8 @@ mod tests {
     use std::time::Duration;
 
     use coronet_lsm::env::Nanos;
-    use coronet_ring::upgrade::{ClusterVersion, Release, Upgrade};
+    use coronet_ring::topology::ClusterVersion;
+    use coronet_ring::upgrade::{Release, Upgrade};
     use coronet_ring::{Epoch, Incarnation, PlacedNode, PlacementTable};
 
     use super::*;

@@ -26,7 +26,7 @@ use coronet_net::peer::record::Answer;
 use coronet_net::peer::{LinkEnds, PeerHandshake, PeerMessage};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::NodeId;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::rpc::ReplicaError;
 
 use super::dialing::{Dial, Dialer};
 use super::guard::IdentityGuard;
@@ -372,8 +372,8 @@ impl PeerLinks {
 mod tests {
     use coronet_net::limits::MAX_VALUE_LIMIT_BYTES;
     use coronet_net::peer::Credit;
-    use coronet_ring::coordinate::message::Durability;
     use coronet_ring::rpc::Call;
+    use coronet_ring::rpc::Durability;
     use coronet_ring::{Epoch, Incarnation, PartitionId};
 
     use super::*;

@@ -15,7 +15,7 @@ use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::repair::copies::PartitionCopy;
 use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
-use coronet_ring::anti_entropy::inventory::{GarbagePlaces, InventoryRequest};
+use coronet_ring::rpc::inventory::{GarbagePlaces, InventoryRequest};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

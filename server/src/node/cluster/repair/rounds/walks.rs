@@ -10,15 +10,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
-use coronet_ring::coordinate::Micros;
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::rpc::Reply;
-use coronet_ring::{KeyspaceId, NodeId, PartitionId, PartitionMap, Replication, Topology};
+use coronet_ring::rpc::{ReplicaError, Reply};
+use coronet_ring::{KeyspaceId, Micros, NodeId, PartitionId, PartitionMap, Replication, Topology};
 
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
-use coronet_ring::anti_entropy::inventory::{InventoryRequest, Totals, TotalsRequest};
+use coronet_ring::rpc::inventory::{InventoryRequest, Totals, TotalsRequest};
 
 /// An inventory waits for 1/8 of the round, in which the writes from before its start arrive, and
 /// as long again after a failure.

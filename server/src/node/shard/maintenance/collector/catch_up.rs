@@ -4,7 +4,7 @@
 //! case it may hold values whose tombstones are gone.
 
 use coronet_lsm::{Result, ScanRange, SyncMode};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Cycle, Hlc, Horizon, ObjectRef, PartitionId};
 
 use super::Collector;

@@ -4,17 +4,16 @@ use std::rc::Rc;
 
 use coronet_lsm::env::TaskClass;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::collection::garbage::forget_siblings;
-use coronet_ring::coordinate::message::ReplicaError;
+use coronet_ring::causality::garbage::forget_siblings;
 use coronet_ring::merge_all;
-use coronet_ring::rpc::Reply;
+use coronet_ring::rpc::{ReplicaError, Reply};
 
 use super::{CopyWriter, WriteOptions, update_replica};
 use crate::node::NodeEnv;
 use crate::node::counters::count;
-use crate::node::object_view::decode_object;
 use crate::node::shard::engine_key::{StoredEntry, to_leaf, to_partition};
 use crate::node::shard::error::to_replica_error;
+use crate::node::shard::object_view::decode_object;
 use crate::node::shard::store::{KeySuspects, Logging, ObjectWrite, Store};
 
 pub(in crate::node::shard::replica) fn start_take_over<E: NodeEnv>(

@@ -16,21 +16,22 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use crate::node::overload::transit;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_net::Status;
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::Verdict;
 use coronet_ring::coordinate::get::GetRequest;
 use coronet_ring::coordinate::outcome::RequestOutcome;
-use coronet_ring::coordinate::quorum::AckSummary;
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::operation::Verdict;
 use coronet_ring::{KeyspaceId, Subpartition};
 use futures_util::future::select;
 
 use super::{Reads, write_reply};
 use crate::node::counters::count;
-use crate::node::expected_size::ExpectedSize;
 use crate::node::map::{Map, new_map};
 use crate::node::message::{ClientReply, Operation};
+use crate::node::overload::expected_size::ExpectedSize;
 use crate::node::shard::connections::MIN_LARGE_BYTES;
 use crate::node::shard::context::{HEDGE_DELAY, READ_FAILOVER_DELAY, ReadPath};
 use crate::node::shard::error::{RequestError, write_error};
@@ -40,7 +41,7 @@ use crate::node::shard::requests::pace::Pace;
 use crate::node::shard::requests::router::{HashedKey, KeyTarget, RoutedRequest};
 use crate::node::shard::requests::verdict::describe_failure;
 use crate::node::shard::store::OpenKeyspace;
-use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress, to_micros, transit};
+use crate::node::{ConnId, NodeEnv, PendingReply, ReplyAddress, to_micros};
 
 /// No shell counts so far. The request id tells the shared reads apart.
 pub(in crate::node::shard::requests) const SHARED_CONN: ConnId = ConnId(u64::MAX - 1);

@@ -7,10 +7,8 @@ use std::rc::Rc;
 use coronet_lsm::env::TaskClass;
 use coronet_net::codec::MutateReply;
 use coronet_net::{ErrorCode, Op, ReplyFlags, Status};
-use coronet_ring::coordinate::message::ReplicaError;
-use coronet_ring::coordinate::put::{PutOptions, PutRequest};
-use coronet_ring::coordinate::quorum::AckSummary;
-use coronet_ring::rpc::{Call, Coordinated, Reply};
+use coronet_ring::quorum::AckSummary;
+use coronet_ring::rpc::{Call, Coordinated, PutOptions, PutRequest, ReplicaError, Reply};
 use coronet_ring::{CausalContext, key_hash};
 
 use super::Writes;

@@ -14,9 +14,8 @@ use coronet_lsm::env::TaskClass;
 use coronet_net::codec::ChangeFormat;
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::Change;
-use coronet_ring::coordinate::put::PutOptions;
 use coronet_ring::data_types::{AppliedGroup, Mutation, can_apply_together};
-use coronet_ring::rpc::Note;
+use coronet_ring::rpc::{Note, PutOptions};
 use coronet_ring::{Conflicts, Hlc, KeyspaceId};
 use futures_util::future::{maybe_done, select};
 

@@ -11,10 +11,11 @@ use coronet_ring::causality::second_step::{FirstStep, SecondStep};
 use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{AppliedChange, Change, ChangeError, WriteKind};
 use coronet_ring::coordinate::delta::encode_delta;
-use coronet_ring::coordinate::message::{ClientWrite, ReplicaError};
 use coronet_ring::data_types::{MutationError, can_lack_read_increments};
-use coronet_ring::rpc::{AppliedWrite, Note, OwnedNote, Preface, Reply, WriteResult};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::rpc::{
+    AppliedWrite, ClientWrite, Note, OwnedNote, Preface, ReplicaError, Reply, WriteResult,
+};
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
 use super::Dots;

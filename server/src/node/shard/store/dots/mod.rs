@@ -28,7 +28,7 @@ use coronet_ring::causality::update::{
 };
 use coronet_ring::causality::{restore, touch};
 use coronet_ring::data_types::{self, AppliedGroup, Issuer};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Dot, Hlc, PartitionId, migrate};
 
 use super::expiring::ExpiringKeyspaces;

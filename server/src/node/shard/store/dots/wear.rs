@@ -1,12 +1,12 @@
-//! Keeps the version vector of a worn key within its limits; `coronet_ring::collection::retired`
+//! Keeps the version vector of a worn key within its limits; `coronet_ring::causality::retired`
 //! has the rules.
 
 use coronet_ring::causality::context::MAX_VECTOR_ENTRIES;
 use coronet_ring::causality::object::count_actors;
-use coronet_ring::causality::update::AppliedChange;
-use coronet_ring::collection::retired::{
+use coronet_ring::causality::retired::{
     MAX_ACTORS_OF_ONLY_NODE, MAX_UNWORN_ACTORS, MAX_WRITE_ACTORS, Observation,
 };
+use coronet_ring::causality::update::AppliedChange;
 use coronet_ring::data_types::Surroundings;
 use coronet_ring::{CausalContext, KeyspaceId, ObjectError, ObjectRef, Topology};
 

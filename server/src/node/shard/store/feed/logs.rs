@@ -10,7 +10,7 @@ use coronet_lsm::{
     CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Result, SyncMode, WriteBatch,
 };
 use coronet_ring::bytes::Reader;
-use coronet_ring::feed::log::LogOffset;
+use coronet_ring::rpc::feed_log::LogOffset;
 use coronet_ring::{KeyspaceId, PartitionId};
 
 use super::running_reads::RunningReads;

@@ -2,9 +2,9 @@
 
 use coronet_lsm::WriteBatch;
 use coronet_probe::{Bug, seeded};
+use coronet_ring::causality::garbage::strip_garbage;
 use coronet_ring::causality::token_clock::TokenClock;
-use coronet_ring::collection::garbage::strip_garbage;
-use coronet_ring::coordinate::message::hash_object;
+use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::{Dot, ObjectRef};
 
 use super::index::{Candidate, GarbageIndex, ObjectStamp};

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use coronet_lsm::{Keyspace, Result, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Dot, PartitionId};
 
 use super::index::{CANDIDATES, GarbageIndex};

@@ -14,12 +14,12 @@ use coronet_lsm::{
     Engine, Keyspace, KeyspaceOptions, Result, ScanOptions, ScanRange, SyncMode, WriteBatch,
 };
 use coronet_ring::bytes::Reader;
-use coronet_ring::collection::retired::WornKeys;
-use coronet_ring::coordinate::message::{KeyDigest, LeafKeysPage};
+use coronet_ring::causality::retired::WornKeys;
+use coronet_ring::rpc::listing::{KeyDigest, LeafKeysPage};
 use coronet_ring::{Cycle, Hlc, Horizon, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;
-use coronet_ring::anti_entropy::inventory::GarbagePlaces;
+use coronet_ring::rpc::inventory::GarbagePlaces;
 
 pub(in crate::node::shard::store) const CANDIDATES: coronet_lsm::KeyspaceId =
     coronet_lsm::KeyspaceId(3);

@@ -21,7 +21,7 @@ use std::ops::Range;
 
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Actor, Dot, Hlc, PartitionId, SiblingRef};
 
 use crate::node::message::Loss;

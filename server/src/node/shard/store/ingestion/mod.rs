@@ -17,8 +17,9 @@ use std::time::Duration;
 use coronet_lsm::env::TaskClass;
 use coronet_lsm::{Ingestion, WriteBatch};
 use coronet_probe::{Bug, Mark, mark, seeded};
-use coronet_ring::collection::garbage::has_garbage;
-use coronet_ring::coordinate::message::{KeyObject, ReplicaError};
+use coronet_ring::causality::garbage::has_garbage;
+use coronet_ring::rpc::ReplicaError;
+use coronet_ring::rpc::listing::KeyObject;
 use coronet_ring::{KeyspaceId, ObjectRef, PartitionId};
 
 use super::Store;

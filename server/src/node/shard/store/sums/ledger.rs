@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use coronet_lsm::{Engine, Result, SyncMode, WriteBatch};
 use coronet_ring::PartitionId;
-use coronet_ring::anti_entropy::leaves::{Contribution, LeafSet, LeafSums};
-use coronet_ring::anti_entropy::log::LogEntry;
-use coronet_ring::anti_entropy::message::SumsSnapshot;
 use coronet_ring::anti_entropy::tally::{SumChange, SumPairs, Tally};
+use coronet_ring::leaves::{Contribution, LeafSet, LeafSums};
+use coronet_ring::rpc::repair_log::LogEntry;
+use coronet_ring::rpc::sums::SumsSnapshot;
 
 use super::log::{REPAIR_LOG, RepairLog};
 use super::tallies::{Tallies, TallyRef};

@@ -10,9 +10,9 @@ use std::ops::Range;
 use coronet_lsm::{
     CompactionPolicy, Engine, Keyspace, KeyspaceOptions, Result, SyncMode, WriteBatch,
 };
-use coronet_ring::anti_entropy::leaves::LeafSet;
-use coronet_ring::anti_entropy::log::{LogEntry, LogPosition};
-use coronet_ring::anti_entropy::message::LogPage;
+use coronet_ring::leaves::LeafSet;
+use coronet_ring::rpc::repair_log::{LogEntry, LogPosition};
+use coronet_ring::rpc::sums::LogPage;
 use coronet_ring::{Cycle, KeyspaceId, PartitionId};
 
 use crate::node::NodeEnv;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use coronet_lsm::{Result, ScanRange};
-use coronet_ring::anti_entropy::leaves::TRANSIENT_GROUPS;
 use coronet_ring::anti_entropy::tally::SumPairs;
 use coronet_ring::anti_entropy::throttle::Throttle;
+use coronet_ring::leaves::TRANSIENT_GROUPS;
 use coronet_ring::{Cycle, Expiry, ObjectRef, PartitionId};
 
 use super::log::RepairLog;

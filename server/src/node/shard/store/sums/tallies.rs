@@ -6,8 +6,8 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_ring::anti_entropy::leaves::{LeafSet, LeafSums};
 use coronet_ring::anti_entropy::tally::Tally;
+use coronet_ring::leaves::{LeafSet, LeafSums};
 use coronet_ring::{KeyspaceId, PartitionId};
 
 /// A new listing displaces the tally that has been idle for longest. Each takes 4 KiB.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coronet_lsm::Result;
 use coronet_lsm::env::{Nanos, TaskClass};
 use coronet_ring::PartitionId;
-use coronet_ring::upgrade::ClusterVersion;
+use coronet_ring::topology::ClusterVersion;
 
 use super::migrate::{begin_partition, search_partitions};
 use crate::node::NodeEnv;

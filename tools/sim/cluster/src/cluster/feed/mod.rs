@@ -20,7 +20,7 @@ use coronet_net::codec::{
     DeleteBody, GetReply, KeyspaceAction, KeyspaceRequest, PutBody, PutReply, Request, Settings,
 };
 use coronet_net::{Quorum, RequestHeader, Status};
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_sim::{Rng, SimEnv};
 
 use super::check::SERVE_TIMEOUT;

@@ -8,7 +8,7 @@ use coronet_net::client::host::run_on;
 use coronet_net::client::{self, Client, ClientError, RequestOptions, Sibling};
 use coronet_net::front_end::FrontEndProtocol;
 use coronet_net::{Mutation, QuorumMode, TypedValue};
-use coronet_ring::gossip::keyspace::DEFAULT_NAME;
+use coronet_ring::keyspace::DEFAULT_NAME;
 use coronet_server::node::ConnKind;
 use serde_json::Value;
 

@@ -1,0 +1,257 @@
+//! What a proposer is asked to do, and its answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ReplicaError;
+use super::register::Ballot;
+use crate::bytes::{
+    Reader, read_object, read_optional, read_string, write_object, write_optional, write_string,
+    write_u64,
+};
+use crate::causality::repetition::Repetition;
+use crate::data_types::Surroundings;
+use crate::{Actor, CausalContext, Conflicts, Expiry, Hlc, Token};
+
+/// Without a write, a linearizable read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Operation {
+    /// N of the keyspace.
+    pub n: u8,
+    /// The sender has an open proposal, which the round must finish or bury.
+    pub is_sweep: bool,
+    pub write: Option<Write>,
+}
+
+/// A client's write, with the settings of its keyspace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Write {
+    /// An encoded [`ConditionalWrite`](crate::consensus::ConditionalWrite).
+    pub body: Vec<u8>,
+    pub context: CausalContext,
+    pub token: Token,
+    pub repetition: Option<Repetition>,
+    /// Microseconds since the Unix epoch.
+    pub first_attempt: u64,
+    pub expiry: Option<Expiry>,
+    pub ttl: Option<Duration>,
+    pub conflicts: Conflicts,
+    pub max_value_bytes: usize,
+    pub can_have_imports: bool,
+    /// The time in it is ignored.
+    pub surroundings: Surroundings,
+    pub plain_rules: Option<PlainRules>,
+    /// `None` below cluster version 3.
+    pub terms: Option<Terms>,
+}
+
+/// What a write asks of its rounds from cluster version 3 on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// Milliseconds from the round that decides. Takes the place of the expiry.
+    pub lifetime: Option<u64>,
+    /// All writes of the key are rounds.
+    pub is_linearizable: bool,
+    /// The round waits a moment for all promises. A plain write that it misses is then later by the
+    /// clock of its issuing replica, and wins for a client that sees only the newest sibling.
+    pub awaits_all: bool,
+    /// The write supersedes only what its context covers.
+    pub spares_unseen: bool,
+    /// Like a plain write, it is refused if it is late and the key has been written meanwhile.
+    pub is_dated: bool,
+    /// The value is a [part of a backup](crate::causality::restore).
+    pub is_restore: bool,
+    /// The write may share a round, whose replicas store only the object of its last write.
+    pub can_share: bool,
+    /// The reply waits for so many commits. 0 if a majority is enough.
+    pub min_acks: u8,
+    /// The same for their racks.
+    pub min_racks: u8,
+}
+
+/// Operations for the only replica of their key, which takes all steps of the round at once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoneRound {
+    pub actor: Actor,
+    pub ballot: Ballot,
+    pub operations: Vec<Arc<Operation>>,
+}
+
+/// One for each of the first operations of a round. The others have to wait for the next one.
+pub type Results = Vec<Result<Verdict, ReplicaError>>;
+
+/// The client has sent a plain write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PlainRules {
+    pub if_unchanged: bool,
+}
+
+/// Between nodes, a context is bound to no key and no secret.
+fn write_context(context: &CausalContext, into: &mut Vec<u8>) {
+    let mut bytes = Vec::new();
+    // Cannot fail: contexts of clients and of applied writes are within the limits.
+    let _ = context.encode(0, 0, &mut bytes);
+    write_string(&bytes, into);
+}
+
+fn read_context(reader: &mut Reader<'_>) -> Option<CausalContext> {
+    CausalContext::decode(read_string(reader)?, 0, 0).ok()
+}
+
+impl Operation {
+    pub fn estimate_bytes(&self) -> usize {
+        self.write.as_ref().map_or(0, |write| write.body.len() + 192)
+    }
+
+    pub fn encode(&self, into: &mut Vec<u8>) {
+        into.extend([self.n, self.is_sweep.into()]);
+        self.write.iter().for_each(|write| write.encode(into));
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [n, is_sweep] = reader.array()?;
+        let write = if reader.is_empty() { None } else { Some(Write::read(reader)?) };
+        Some(Operation { n, is_sweep: is_sweep != 0, write })
+    }
+
+    pub fn find_terms(&self) -> Option<Terms> {
+        self.write.as_ref()?.terms
+    }
+
+    pub(crate) fn terms(&self) -> Terms {
+        self.find_terms().unwrap_or_default()
+    }
+
+    pub(crate) fn can_share(&self) -> bool {
+        !self.is_sweep && (self.write.is_none() || self.terms().can_share)
+    }
+}
+
+impl Terms {
+    /// Whether the reply needs more than the commits of a majority.
+    pub fn needs_spread(self) -> bool {
+        self.min_acks > 0 || self.min_racks > 0
+    }
+
+    pub fn write(self, into: &mut Vec<u8>) {
+        let Terms { is_linearizable, awaits_all, spares_unseen, is_dated, is_restore, .. } = self;
+        into.extend(
+            [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore].map(u8::from),
+        );
+        into.extend([self.can_share.into(), self.min_acks, self.min_racks]);
+        write_optional(self.lifetime, into);
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [is_linearizable, awaits_all, spares_unseen, is_dated, is_restore] =
+            reader.array()?.map(|flag| flag != 0);
+        Some(Terms {
+            is_linearizable,
+            awaits_all,
+            spares_unseen,
+            is_dated,
+            is_restore,
+            can_share: reader.u8()? != 0,
+            min_acks: reader.u8()?,
+            min_racks: reader.u8()?,
+            lifetime: read_optional(reader)?,
+        })
+    }
+}
+
+impl Write {
+    /// Leaves out the terms.
+    fn encode(&self, into: &mut Vec<u8>) {
+        let Surroundings { has_peers, has_partners, has_stale_nodes, .. } = self.surroundings;
+        let is_lww = self.conflicts == Conflicts::LastWriteWins;
+        let flags = [is_lww, self.can_have_imports, has_peers, has_partners, has_stale_nodes];
+        into.extend(flags.map(u8::from));
+        write_string(&self.body, into);
+        write_context(&self.context, into);
+        into.extend(self.token);
+        into.push(self.repetition.map_or(0, |repetition| repetition as u8));
+        write_u64(self.first_attempt, into);
+        write_optional(self.expiry.map(|expiry| expiry.0), into);
+        write_optional(self.ttl.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)), into);
+        write_u64(self.max_value_bytes as u64, into);
+        into.extend(self.plain_rules.map(|rules| u8::from(rules.if_unchanged)));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let [is_lww, can_have_imports, has_peers, has_partners, has_stale_nodes] =
+            reader.array()?.map(|flag| flag != 0);
+        let surroundings =
+            Surroundings { has_peers, has_partners, has_stale_nodes, ..Surroundings::default() };
+        Some(Write {
+            body: read_string(reader)?.to_vec(),
+            context: read_context(reader)?,
+            token: reader.array()?,
+            repetition: match reader.u8()? {
+                0 => None,
+                2 => Some(Repetition::Retry),
+                3 => Some(Repetition::GivenToken),
+                _ => return None,
+            },
+            first_attempt: reader.u64()?,
+            expiry: read_optional(reader)?.map(Expiry),
+            ttl: read_optional(reader)?.map(Duration::from_millis),
+            max_value_bytes: reader.u64()?.try_into().ok()?,
+            plain_rules: reader.u8().map(|flag| PlainRules { if_unchanged: flag != 0 }),
+            conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
+            can_have_imports,
+            surroundings,
+            terms: None,
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Written {
+    pub hlc: Hlc,
+    pub context: CausalContext,
+    /// The number that a mutation returns.
+    pub result: Option<i64>,
+    /// What a script returns, encoded for its client. Empty for other writes.
+    pub script_reply: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Verdict {
+    /// `None` for a read, and if the condition has failed.
+    pub written: Option<Written>,
+    /// The object before the operation, unless a write has replaced it and not asked for it.
+    pub found: Option<Vec<u8>>,
+    /// Milliseconds since the Unix epoch. The client sees the values that were live then.
+    pub tested_at: u64,
+}
+
+impl Verdict {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.found.as_ref().map_or(0, Vec::len) + 128);
+        write_object(self.found.as_deref(), &mut bytes);
+        write_u64(self.tested_at, &mut bytes);
+        if let Some(written) = &self.written {
+            write_u64(written.hlc.0, &mut bytes);
+            write_context(&written.context, &mut bytes);
+            write_optional(written.result.map(i64::cast_unsigned), &mut bytes);
+            bytes.extend_from_slice(&written.script_reply);
+        }
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let reader = &mut Reader::new(bytes);
+        let found = read_object(reader)?;
+        let tested_at = reader.u64()?;
+        if reader.is_empty() {
+            return Some(Verdict { written: None, found, tested_at });
+        }
+        let written = Written {
+            hlc: Hlc(reader.u64()?),
+            context: read_context(reader)?,
+            result: read_optional(reader)?.map(u64::cast_signed),
+            script_reply: reader.rest().to_vec(),
+        };
+        Some(Verdict { written: Some(written), found, tested_at })
+    }
+}

@@ -1,0 +1,124 @@
+//! What a replica stores for the rounds of one leaf.
+
+use crate::Cycle;
+use crate::bytes::{Reader, read_string, write_string, write_u64};
+
+const VERSION: u8 = 1;
+
+/// A replica promises a ballot once, so only one proposer gets a majority for it.
+pub type Ballot = u64;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Content {
+    /// This replica or a majority has merged the object of the round.
+    #[default]
+    Committed,
+    /// Committed on the source of a transfer or rebuild. The object may not have arrived yet.
+    Inherited,
+    Proposed {
+        object: Vec<u8>,
+        /// When the oldest part of the object was read. Two cycles later it may be a ghost.
+        cycle: Cycle,
+    },
+}
+
+/// A repeated write whose condition has failed. Its other attempts must not be applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub token_hash: u64,
+    /// Microseconds since the Unix epoch.
+    pub at: u64,
+}
+
+/// Stored and sent as: version u8 (1), ballot u64, key string, count u16 and that many refusals
+/// (token hash u64, time u64), content u8 (0 committed, 1 inherited, 2 proposed: cycle u64 and
+/// object string follow).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Register {
+    /// 0 before the first round.
+    pub ballot: Ballot,
+    pub key: Vec<u8>,
+    pub content: Content,
+    pub(crate) refusals: Vec<Refusal>,
+}
+
+impl Register {
+    pub fn find_proposal(&self) -> Option<(&[u8], Cycle)> {
+        match &self.content {
+            Content::Proposed { object, cycle } => Some((object, *cycle)),
+            Content::Committed | Content::Inherited => None,
+        }
+    }
+
+    /// At least the length of the encoding.
+    pub fn estimate_bytes(&self) -> usize {
+        let object = self.find_proposal().map_or(0, |(object, _)| object.len());
+        32 + self.key.len() + 16 * self.refusals.len() + object
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.estimate_bytes());
+        self.write(&mut bytes);
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        Self::read(&mut reader).filter(|_| reader.is_empty())
+    }
+
+    pub(crate) fn write(&self, into: &mut Vec<u8>) {
+        into.push(VERSION);
+        write_u64(self.ballot, into);
+        write_string(&self.key, into);
+        into.extend_from_slice(&(self.refusals.len() as u16).to_le_bytes()); // at most 1024
+        for refusal in &self.refusals {
+            write_u64(refusal.token_hash, into);
+            write_u64(refusal.at, into);
+        }
+        match &self.content {
+            Content::Committed => into.push(0),
+            Content::Inherited => into.push(1),
+            Content::Proposed { object, cycle } => {
+                into.push(2);
+                write_u64(cycle.0, into);
+                write_string(object, into);
+            }
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        reader.u8().filter(|version| *version == VERSION)?;
+        let ballot = reader.u64()?;
+        let key = read_string(reader)?.to_vec();
+        let refusals = (0..reader.u16()?)
+            .map(|_| Some(Refusal { token_hash: reader.u64()?, at: reader.u64()? }))
+            .collect::<Option<_>>()?;
+        let content = match reader.u8()? {
+            0 => Content::Committed,
+            1 => Content::Inherited,
+            2 => Content::Proposed {
+                cycle: Cycle(reader.u64()?),
+                object: read_string(reader)?.to_vec(),
+            },
+            _ => return None,
+        };
+        Some(Register { ballot, key, content, refusals })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::pin_bytes;
+
+    #[test]
+    fn register_has_fixed_bytes() {
+        let content = Content::Proposed { object: b"o".to_vec(), cycle: Cycle(5) };
+        let refusals = vec![Refusal { token_hash: 3, at: 4 }];
+        let register = Register { ballot: 2, key: b"k".to_vec(), content, refusals };
+        let bytes = pin_bytes("register.value", &register.encode());
+        assert_eq!(Register::decode(&bytes), Some(register));
+        assert!((0..bytes.len()).all(|len| Register::decode(&bytes[..len]).is_none()));
+    }
+}
