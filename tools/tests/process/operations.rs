@@ -81,3 +81,13 @@ fn clients_learn_the_advertised_address() {
     let server = Server::start_at(&clients, &scratch.path().join("data"), &settings);
     assert!(run_line(&server.addr, "top --json").contains(&advertised));
 }
+
+#[test]
+fn status_fails_while_initial_nodes_are_missing() {
+    let scratch = tempfile::tempdir().unwrap();
+    let peers = find_free_addresses::<2>();
+    let all = peers.join(",");
+    let settings = [("CORONET_LISTEN_PEERS", &*peers[0]), ("CORONET_CLUSTER_INITIAL_NODES", &all)];
+    let node = Server::start_with(&scratch.path().join("data"), &settings);
+    expect_failure(&node.addr, "status", 5, "");
+}
