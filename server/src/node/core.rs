@@ -20,6 +20,7 @@ pub struct NodeCore<E: NodeEnv> {
     coordination: Option<CoordinationHandle<E>>,
 }
 
+// Without `#[inline(never)]`, each crate that calls one of these methods would compile the node again.
 impl<E: NodeEnv> NodeCore<E> {
     /// Clients connect only to cores with a shard.
     pub fn new(shard: Option<Shard<E>>, role: Option<ControlRole<E>>) -> Self {
@@ -43,6 +44,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// Client connections belong to the shard, those of other nodes to the control core.
+    #[inline(never)]
     pub fn connect(&self, conn: ConnId, kind: ConnKind) {
         match (kind, self.coordination.as_ref()) {
             (ConnKind::Client, _) => drop(self.with_shard(|shard| shard.connect(conn))),
@@ -72,6 +74,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::receive`] and [`CoordinationHandle::receive`].
+    #[inline(never)]
     pub fn receive(&self, conn: ConnId, bytes: &[u8]) {
         match self.find_link_owner(conn) {
             Some(coordination) => coordination.receive(conn, bytes),
@@ -80,6 +83,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::on_end_of_input`].
+    #[inline(never)]
     pub fn on_end_of_input(&self, conn: ConnId) {
         match self.find_link_owner(conn) {
             Some(coordination) => coordination.on_end_of_input(conn),
@@ -88,6 +92,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::disconnect`] and [`CoordinationHandle::disconnect`].
+    #[inline(never)]
     pub fn disconnect(&self, conn: ConnId) {
         match self.find_link_owner(conn) {
             Some(coordination) => coordination.disconnect(conn),
@@ -96,6 +101,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::release`].
+    #[inline(never)]
     pub fn release(&self, conn: ConnId) -> Vec<u8> {
         match self.find_link_owner(conn) {
             Some(coordination) => coordination.release(conn),
@@ -104,6 +110,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// A message for the shard, or for the control core that shares this executor.
+    #[inline(never)]
     pub fn on_core_message(&self, message: CoreMessage) {
         match (message, &self.role) {
             (CoreMessage::Control(message), _) => self.on_control_message(message),
@@ -124,12 +131,14 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::next_dirty`].
+    #[inline(never)]
     pub fn next_dirty(&self) -> Option<ConnId> {
         let conn = self.coordination.as_ref().and_then(CoordinationHandle::next_dirty);
         conn.or_else(|| self.with_shard(Shard::next_dirty).flatten())
     }
 
     /// See [`Shard::take_output`]. A core without a shard closes its client connections.
+    #[inline(never)]
     pub fn take_output(&self, conn: ConnId, into: &mut Vec<u8>) -> OutputState {
         if let Some(coordination) = self.find_link_owner(conn) {
             return coordination.take_output(conn, into);
@@ -139,6 +148,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::on_output_sent`].
+    #[inline(never)]
     pub fn on_output_sent(&self, conn: ConnId) {
         self.with_shard(|shard| shard.on_output_sent(conn));
     }
@@ -149,6 +159,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::tick`] and [`Control::tick`].
+    #[inline(never)]
     pub fn tick(&self) {
         self.with_shard(Shard::tick);
         match &self.role {
@@ -165,6 +176,7 @@ impl<E: NodeEnv> NodeCore<E> {
     }
 
     /// See [`Shard::drain`]. Also asks the other nodes to send no further requests.
+    #[inline(never)]
     pub fn drain(&self) {
         self.with_shard(Shard::drain);
         self.coordination.iter().for_each(CoordinationHandle::announce_departure);

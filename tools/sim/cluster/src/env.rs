@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use super::stepped::MessageQueue;
+use coronet_lsm::env::Env;
 use coronet_ring::upgrade::Release;
 use coronet_server::node::{CoreId, CoreMessage, NodeEnv};
 use coronet_sim::SimEnv;
@@ -15,7 +17,13 @@ use super::peers::Dial;
 pub struct SimNodeEnv {
     env: SimEnv,
     core: CoreId,
-    network: Rc<NodeTransport>,
+    shell: Shell,
+}
+
+#[derive(Clone)]
+enum Shell {
+    Network(Rc<NodeTransport>),
+    Stepped(Rc<MessageQueue>),
 }
 
 impl SimNodeEnv {
@@ -24,7 +32,12 @@ impl SimNodeEnv {
             Some(meter) => env.with_meter(meter),
             None => env,
         };
-        SimNodeEnv { env, core, network }
+        SimNodeEnv { env, core, shell: Shell::Network(network) }
+    }
+
+    /// A core of a [stepped](crate::stepped) node.
+    pub fn stepped(env: SimEnv, core: CoreId, messages: Rc<MessageQueue>) -> Self {
+        SimNodeEnv { env, core, shell: Shell::Stepped(messages) }
     }
 }
 
@@ -38,26 +51,48 @@ impl NodeEnv for SimNodeEnv {
     // `perf/counts` excludes this function by its name.
     #[inline(never)]
     fn send(&self, to: CoreId, message: CoreMessage) {
-        self.network.send_to_core(self.core, to, message);
+        match &self.shell {
+            Shell::Network(network) => network.send_to_core(self.core, to, message),
+            Shell::Stepped(messages) => messages.borrow_mut().push_back((to, message)),
+        }
+    }
+
+    fn transit_bytes(&self, core: CoreId) -> usize {
+        let Shell::Stepped(messages) = &self.shell else { return 0 };
+        let messages = messages.borrow();
+        messages.iter().filter(|(to, _)| *to == core).map(|(_, it)| it.count_transit_bytes()).sum()
     }
 
     fn output_ready(&self) {
-        self.network.schedule_pump(self.network.find_executor(self.core));
+        if let Shell::Network(network) = &self.shell {
+            network.schedule_pump(network.find_executor(self.core));
+        }
     }
 
     fn dial(&self, dial_id: u64, address: &str) {
-        let Ok(address) = address.parse() else {
-            unreachable!("cannot resolve {address} in a simulation: use an IP address and a port")
+        let (Shell::Network(network), Ok(address)) = (&self.shell, address.parse()) else {
+            unreachable!("cannot dial {address}: use a network, an IP address and a port")
         };
-        let core = self.network.find_executor(self.core);
-        self.network.dial(Dial { core, id: dial_id }, address);
+        network.dial(Dial { core: network.find_executor(self.core), id: dial_id }, address);
+    }
+
+    /// In a stepped node the thread of core 0 is always busy, and the others a quarter of the time.
+    fn cpu_micros(&self) -> Option<u64> {
+        let Shell::Stepped(_) = self.shell else { return None };
+        Some(self.now().0 / if self.core == CoreId(0) { 1000 } else { 4000 })
     }
 
     fn release(&self) -> Release {
-        self.network.release()
+        match &self.shell {
+            Shell::Network(network) => network.release(),
+            Shell::Stepped(_) => Release::this(),
+        }
     }
 
     fn log(&self, line: &str) {
-        self.network.log(self.core, line);
+        match &self.shell {
+            Shell::Network(network) => network.log(self.core, line),
+            Shell::Stepped(_) => eprintln!("{line}"),
+        }
     }
 }

@@ -44,6 +44,7 @@ mod peers;
 pub mod record;
 pub mod service_times;
 mod socket;
+pub mod stepped;
 pub mod timeline;
 pub mod workload;
 

@@ -93,7 +93,7 @@ impl Recorder {
     }
 
     /// Records bytes that are sent now and arrive completely at `arrives`.
-    pub(super) fn record_message(&self, from: usize, to: usize, arrives: Nanos, bytes: &[u8]) {
+    pub fn record_message(&self, from: usize, to: usize, arrives: Nanos, bytes: &[u8]) {
         self.add_event(|| {
             let (words, concerns_clients) = describe_frames(bytes);
             Event {
@@ -150,28 +150,4 @@ pub fn format_events(events: &[Event]) -> String {
         let _ = writeln!(text, "{at:.6} {kind:?} {lane}{to} {what} ({took:.3} ms)");
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use coronet_sim::Sim;
-
-    use super::*;
-
-    #[test]
-    fn events_are_recorded_only_on_request() {
-        let sim = Sim::new(1);
-        for enabled in [true, false] {
-            let recorder = Recorder::new(sim.node_env("clock"), enabled);
-            recorder.record_message(0, 2, Nanos(5_000_000), b"part");
-            recorder.record_instant(EventKind::Fault, Lane::Host(1), || "killed".to_owned());
-            let text = format_events(&recorder.events());
-            assert_eq!(
-                text.contains("Message node-1 -> node-3 part of a frame: 4 bytes"),
-                enabled,
-                "{text}"
-            );
-            assert_eq!(text.contains("Fault node-2 killed"), enabled, "{text}");
-        }
-    }
 }

@@ -146,7 +146,7 @@ impl ServiceTimes {
 }
 
 impl PeerTraffic {
-    fn add_message(&mut self, encoded: &[u8]) {
+    pub fn add_message(&mut self, encoded: &[u8]) {
         let bytes = encoded.len() as u64;
         match PeerMessage::decode(encoded) {
             Ok(PeerMessage::Request { timeout_us: 0, .. }) => self.hints += bytes,
@@ -179,32 +179,4 @@ fn is_comparison(kind: CallKind) -> bool {
 
 fn to_kib(bytes: usize) -> f64 {
     bytes as f64 / 1024.0
-}
-
-#[cfg(test)]
-mod tests {
-    use coronet_ring::rpc::Call;
-    use coronet_ring::rpc::sums::SumsRequest;
-    use coronet_ring::{Cycle, PartitionId};
-
-    use super::*;
-
-    #[test]
-    fn request_about_full_sums_counts_as_a_comparison() {
-        let mut bytes = Vec::new();
-        let message = PeerMessage::Request {
-            rpc_id: 1,
-            topology: 1,
-            timeout_us: 1,
-            cycle: Cycle(1),
-            keyspace: 0,
-            partition: PartitionId(0),
-            key: Vec::new(),
-            request: Call::Sums(SumsRequest::Compare { known_total: None }),
-        };
-        message.write(&mut bytes);
-        let mut traffic = PeerTraffic::default();
-        traffic.add_message(&bytes);
-        assert_eq!(traffic.comparisons, bytes.len() as u64);
-    }
 }

@@ -37,7 +37,5 @@ mod repetitions;
 mod restores;
 mod script;
 mod seeded;
-
-/// That of the programs: simulated disks and networks allocate for every operation.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+mod stepped;
+mod units;

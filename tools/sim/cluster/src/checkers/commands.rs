@@ -11,7 +11,7 @@ const MAX_STATES: usize = 2_000_000;
 const NEVER: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub enum Condition {
     Always,
     Absent,
     Present,
@@ -20,7 +20,7 @@ pub(crate) enum Condition {
 
 /// Lifetimes have the unit of the times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Command {
+pub enum Command {
     /// Returns the value.
     Get,
     /// Returns the new value. The lifetime applies if the key has none.
@@ -35,7 +35,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Call {
+pub struct Call {
     pub command: Command,
     pub start: u64,
     /// `None`: the command may take effect at any time from `start` on, or never.
@@ -105,7 +105,7 @@ impl State {
 }
 
 /// Describes the first call that no order can place. `error`: by how much an expiry may be off.
-pub(crate) fn find_violation(calls: &[Call], error: u64) -> Option<String> {
+pub fn find_violation(calls: &[Call], error: u64) -> Option<String> {
     assert!(calls.len() <= MAX_CALLS);
     let start = State { placed: 0, value: None, expiry: (NEVER, NEVER), now: 0 };
     let mut seen = BTreeSet::from([start]);
@@ -133,48 +133,4 @@ pub(crate) fn find_violation(calls: &[Call], error: u64) -> Option<String> {
     }
     let call = calls.iter().find(|call| call.end == Some(furthest))?;
     Some(format!("not linearizable: no order has {call:?}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Command::*;
-    use super::Condition::*;
-    use super::*;
-
-    /// Start, end or 0, command, and result with -1 for no value.
-    fn has_order(history: &[(u64, u64, Command, i64)]) -> bool {
-        let to_call = |&(start, end, command, result): &(u64, u64, Command, i64)| Call {
-            command,
-            start,
-            end: (end > 0).then_some(end),
-            result: (end > 0).then_some((result >= 0).then_some(result)),
-        };
-        find_violation(&history.iter().map(to_call).collect::<Vec<_>>(), 0).is_none()
-    }
-
-    #[test]
-    fn commands_have_the_results_of_one_order() {
-        let increment = Increment(None);
-        assert!(has_order(&[(1, 9, increment, 2), (2, 3, increment, 1), (10, 11, Get, 2)]));
-        assert!(has_order(&[(1, 0, increment, 0), (2, 3, Get, -1), (4, 5, Get, 1)]));
-        assert!(!has_order(&[(1, 9, increment, 1), (2, 3, increment, 1)]), "a number twice");
-        assert!(!has_order(&[(1, 0, increment, 0), (2, 3, Get, 2)]), "applied twice");
-        let logout = [(1, 2, Set(7, Always, None), 1), (3, 6, Set(8, Present, None), 1)];
-        assert!(has_order(&[&logout[..], &[(3, 6, Delete(Present), 1), (7, 8, Get, -1)]].concat()));
-        assert!(!has_order(&[&logout[..], &[(3, 6, Delete(Present), 1), (7, 8, Get, 8)]].concat()));
-        assert!(has_order(&[(1, 2, AddMember(1), 1), (3, 4, RemoveMember(1), 1), (5, 6, Get, -1)]));
-        assert!(!has_order(&[(1, 9, AddMember(1), 1), (2, 3, AddMember(1), 1)]));
-    }
-
-    #[test]
-    fn lifetime_counts_from_when_its_command_takes_effect() {
-        let take = |value, end| (1, end, Set(value, Absent, Some(10)), 1);
-        assert!(has_order(&[take(7, 13), take(8, 13)]));
-        assert!(!has_order(&[take(7, 13), take(8, 13), take(9, 13)]), "three in two lifetimes");
-        assert!(has_order(&[take(7, 2), (11, 11, Get, 7), (12, 12, Get, -1)]));
-        assert!(!has_order(&[take(7, 2), (5, 6, Get, -1)]), "expired early");
-        assert!(!has_order(&[take(7, 2), (13, 14, Get, 7)]), "expired late");
-        assert!(!has_order(&[take(7, 2), (11, 11, Get, -1), (12, 12, Get, 7)]), "came back");
-        assert!(has_order(&[take(7, 2), (3, 4, Expire(None), 1), (50, 51, Get, 7)]));
-    }
 }

@@ -12,14 +12,14 @@
 //! * [`staleness`]: share of stale reads where R + W <= N promises nothing, compared with the
 //!   expectation of [`pbs`]; [`plot`] draws both.
 
-pub(crate) mod commands;
+pub mod commands;
 pub mod linear;
 pub mod pbs;
 pub mod plot;
 pub mod regular;
 pub mod session;
 pub mod staleness;
-pub(crate) mod swaps;
+pub mod swaps;
 
 use std::collections::BTreeSet;
 
@@ -66,24 +66,7 @@ impl Op {
         }
     }
 
-    fn is_before(&self, later: &Op) -> bool {
+    pub fn is_before(&self, later: &Op) -> bool {
         self.end() < later.call
-    }
-}
-
-#[cfg(test)]
-mod testing {
-    use super::{Kind, Op};
-
-    pub fn write(call: u64, ret: u64, value: u64) -> Op {
-        Op { call, ret: Some(ret), kind: Kind::Write(value) }
-    }
-
-    pub fn read(call: u64, ret: u64, value: u64) -> Op {
-        Op { call, ret: Some(ret), kind: Kind::Read(value) }
-    }
-
-    pub fn write_in_doubt(call: u64, value: u64) -> Op {
-        Op { call, ret: None, kind: Kind::Write(value) }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// A read, and a condition that fails, swap the value that they return for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Swap {
+pub struct Swap {
     pub call: u64,
     /// `None`: the operation may take effect at any time from `call` on.
     pub ret: Option<u64>,
@@ -20,7 +20,7 @@ pub(crate) struct Swap {
 type State = (usize, BTreeSet<usize>, u64);
 
 /// Returns the first operation that no order can place.
-pub(crate) fn find_violation(history: &[Swap]) -> Option<Swap> {
+pub fn find_violation(history: &[Swap]) -> Option<Swap> {
     let find_sighting =
         |value| history.iter().filter(|it| it.from == Some(value)).filter_map(|it| it.ret).min();
     let mut ops = history.to_vec();
@@ -54,31 +54,4 @@ pub(crate) fn find_violation(history: &[Swap]) -> Option<Swap> {
         }
     }
     seen.last().map(|(first, ..)| ops[*first])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Call, response or 0, from, to.
-    fn has_order(history: &[[u64; 4]]) -> bool {
-        let to_swap = |&[call, ret, from, to]: &[u64; 4]| Swap {
-            call,
-            ret: (ret > 0).then_some(ret),
-            from: Some(from),
-            to,
-        };
-        find_violation(&history.iter().map(to_swap).collect::<Vec<_>>()).is_none()
-    }
-
-    #[test]
-    fn swaps_form_one_chain_in_real_time() {
-        assert!(has_order(&[[1, 9, 7, 8], [2, 3, 0, 7], [4, 5, 7, 7], [6, 7, 8, 8]]));
-        assert!(has_order(&[[1, 0, 0, 7], [2, 3, 0, 0], [4, 5, 7, 7], [6, 0, 7, 0], [7, 8, 0, 9]]));
-        assert!(!has_order(&[[1, 9, 0, 7], [1, 9, 0, 8]]), "two winners");
-        assert!(!has_order(&[[1, 2, 0, 7], [3, 4, 0, 0]]), "a lost write");
-        assert!(!has_order(&[[1, 2, 7, 7], [3, 0, 0, 7]]), "a value from the future");
-        assert!(!has_order(&[[1, 2, 0, 7], [3, 4, 0, 0], [5, 0, 7, 0]]), "an early deletion");
-        assert!(!has_order(&[[1, 0, 0, 7], [2, 3, 7, 0], [4, 5, 7, 7]]), "applied twice");
-    }
 }

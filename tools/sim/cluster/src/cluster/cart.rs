@@ -25,22 +25,3 @@ pub fn find_missing_items(acknowledged: &[WriteId], siblings: &[Vec<u8>]) -> Vec
         siblings.iter().flat_map(|value| decode_items(value)).collect();
     acknowledged.iter().copied().filter(|id| !present.contains(id)).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cart_contains_its_own_and_earlier_items() {
-        let cart = encode(7, &BTreeSet::from([2, 5]));
-        assert_eq!(decode_items(&cart), BTreeSet::from([2, 5, 7]));
-        assert_eq!(super::super::history::parse_write_id(&cart), 7);
-    }
-
-    #[test]
-    fn item_in_no_sibling_is_missing() {
-        let siblings = [encode(3, &BTreeSet::from([1])), encode(4, &BTreeSet::from([2]))];
-        assert!(find_missing_items(&[1, 2, 3, 4], &siblings).is_empty());
-        assert_eq!(find_missing_items(&[1, 2, 3, 4], &siblings[..1]), [2, 4]);
-    }
-}

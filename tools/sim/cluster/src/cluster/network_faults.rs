@@ -43,7 +43,7 @@ pub(super) fn heal_links(world: &World, links: &[(usize, usize)]) {
 }
 
 /// Separates one host or a random set of hosts from the others, in both directions or in one.
-fn draw_partition(hosts: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
+pub fn draw_partition(hosts: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
     let side: Vec<bool> = match rng.below(2) {
         0 => {
             let alone = rng.index(hosts);
@@ -67,7 +67,7 @@ fn draw_partition(hosts: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
 }
 
 /// Two sides that are connected only through one host.
-fn draw_bridge(hosts: usize, bridge: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
+pub fn draw_bridge(hosts: usize, bridge: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
     let side: Vec<bool> = (0..hosts).map(|_| rng.below(2) == 0).collect();
     let pairs = (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b)));
     pairs.filter(|&(a, b)| a != bridge && b != bridge && side[a] != side[b]).collect()
@@ -90,30 +90,5 @@ pub(super) fn draw_degraded_conditions(
             ..normal_conditions
         },
         _ => NetworkConditions { corrupt: share(50_000), ..normal_conditions },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn is_symmetric(cut: &[(usize, usize)]) -> bool {
-        cut.iter().all(|(a, b)| cut.contains(&(*b, *a)))
-    }
-
-    #[test]
-    fn bridge_connects_two_separated_sides() {
-        for seed in 0..50 {
-            let cut = draw_bridge(5, 2, &mut Rng::new(seed));
-            assert!(cut.iter().all(|(a, b)| *a != 2 && *b != 2));
-            assert!(is_symmetric(&cut));
-        }
-    }
-
-    #[test]
-    fn some_partitions_cut_one_direction_only() {
-        let count =
-            (0..100).filter(|seed| is_symmetric(&draw_partition(4, &mut Rng::new(*seed)))).count();
-        assert!((20..90).contains(&count), "{count} of 100 cut both ways");
     }
 }

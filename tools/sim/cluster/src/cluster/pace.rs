@@ -6,10 +6,10 @@ use std::time::Duration;
 use coronet_lsm::env::Nanos;
 
 /// Longest pause of a client in a quiet span.
-pub(super) const MAX_QUIET_PAUSE: Duration = Duration::from_secs(40);
+pub const MAX_QUIET_PAUSE: Duration = Duration::from_secs(40);
 
 #[derive(Default)]
-pub(super) struct Pace {
+pub struct Pace {
     quiet_until: Cell<Nanos>,
     /// Sum of all quiet spans, including the remainder of the current one.
     quiet_time: Cell<Duration>,
@@ -17,7 +17,7 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Starts a quiet span that ends after `time`, or moves the end of the current one.
-    pub(super) fn set_quiet_span(&self, now: Nanos, time: Duration) {
+    pub fn set_quiet_span(&self, now: Nanos, time: Duration) {
         self.quiet_time.set(self.quiet_time.get() - self.quiet_time_left(now) + time);
         self.quiet_until.set(now.after(time));
     }
@@ -27,33 +27,13 @@ impl Pace {
     }
 
     /// A clock that stands still in quiet spans.
-    pub(super) fn busy_time(&self, now: Nanos) -> Duration {
+    pub fn busy_time(&self, now: Nanos) -> Duration {
         Duration::from_nanos(now.0) + self.quiet_time_left(now) - self.quiet_time.get()
     }
 
     /// Scales a pause of at most `max` to the current pace. No pause misses the next burst.
-    pub(super) fn stretch_pause(&self, now: Nanos, pause: Duration, max: Duration) -> Duration {
+    pub fn stretch_pause(&self, now: Nanos, pause: Duration, max: Duration) -> Duration {
         let factor = (MAX_QUIET_PAUSE.as_micros() / max.as_micros()).max(1) as u32; // below 2^26
         (pause * factor).min(pause + self.quiet_time_left(now))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[test]
-    fn quiet_span_stretches_pauses_until_its_end_and_stops_busy_time() {
-        let at = |seconds: u32| Nanos(0).after(SECOND * seconds);
-        let pace = Pace::default();
-        pace.set_quiet_span(at(10), SECOND * 100);
-        assert_eq!(pace.stretch_pause(at(10), SECOND, SECOND), MAX_QUIET_PAUSE);
-        assert_eq!(pace.stretch_pause(at(108), SECOND, SECOND), SECOND * 3);
-        assert_eq!(pace.stretch_pause(at(110), SECOND, SECOND), SECOND);
-        assert_eq!(pace.busy_time(at(50)), SECOND * 10);
-        pace.set_quiet_span(at(60), Duration::ZERO);
-        assert_eq!(pace.busy_time(at(65)), SECOND * 15);
     }
 }

@@ -194,17 +194,17 @@ impl NodeTransport {
 
     /// Connects a started core, delivers the messages that waited for it, and begins its ticks.
     pub(super) fn attach(self: &Rc<Self>, core: CoreId, node: NodeCore<SimNodeEnv>) {
-        let undelivered = {
-            let mut cores = self.cores.borrow_mut();
-            let slot = &mut cores[core.index()];
-            slot.node = Some(node.clone());
-            std::mem::take(&mut slot.undelivered)
-        };
-        for message in undelivered {
+        self.cores.borrow_mut()[core.index()].node = Some(node.clone());
+        for message in self.take_undelivered(core) {
             node.on_core_message(message);
         }
         self.schedule_pump(core);
         self.schedule_tick(core);
+    }
+
+    /// The messages that have arrived before the core was attached.
+    pub fn take_undelivered(&self, core: CoreId) -> Vec<CoreMessage> {
+        std::mem::take(&mut self.cores.borrow_mut()[core.index()].undelivered)
     }
 
     /// Ticks the core every 50 ms. A core with output calls `output_ready`, which schedules the
@@ -237,7 +237,7 @@ impl NodeTransport {
         self.data_cores
     }
 
-    pub(super) fn send_to_core(self: &Rc<Self>, from: CoreId, to: CoreId, message: CoreMessage) {
+    pub fn send_to_core(self: &Rc<Self>, from: CoreId, to: CoreId, message: CoreMessage) {
         let message = match message {
             CoreMessage::Control(ControlMessage::Response { rpc_id, response })
                 if rpc_id >= FIRST_PROBE_ID =>
@@ -338,35 +338,5 @@ impl NodeTransport {
             let this = Rc::clone(self);
             self.env.after(self.draw_delay(20), move || this.move_connection(conn, core, target));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use coronet_ring::{Cycle, Horizon};
-    use coronet_sim::Sim;
-
-    use super::*;
-
-    #[test]
-    fn messages_between_cores_stay_in_order_through_overlapping_stalls() {
-        let sim = Sim::new(1);
-        let env = sim.node_env("node");
-        let layout = CoreLayout { data_cores: 2, control_cores: 1, cpu_model: None };
-        let transport = NodeTransport::new(env.clone(), Rng::new(1), layout, None);
-        let [from, to] = [CoreId(0), CoreId(1)];
-        for (cycle, (core, seconds)) in (0..).zip([(to, 10), (to, 2), (from, 20)]) {
-            transport.stall_core(core, Duration::from_secs(seconds));
-            let horizon = Horizon { cycle: Cycle(cycle), ..Horizon::default() };
-            transport.send_to_core(from, to, CoreMessage::Horizon(horizon));
-            sim.block_on(env.sleep(Duration::from_secs(1)));
-        }
-        sim.block_on(env.sleep(Duration::from_secs(30)));
-        let cores = transport.cores.borrow();
-        let cycles = cores[to.index()].undelivered.iter().map(|message| match message {
-            CoreMessage::Horizon(horizon) => horizon.cycle.0,
-            _ => u64::MAX,
-        });
-        assert_eq!(cycles.collect::<Vec<_>>(), [0, 1, 2]);
     }
 }

@@ -36,7 +36,7 @@ const READ_BANNER: &str = "SET banner 0 NX GET";
 const NEVER: Nanos = Nanos(u64::MAX);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Key {
+pub enum Key {
     Tickets,
     Page,
     Hash,
@@ -44,7 +44,7 @@ enum Key {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Call {
+pub struct Call {
     key: Key,
     is_write: bool,
     start: Nanos,
@@ -67,7 +67,7 @@ pub(super) struct Crowds {
 }
 
 impl Crowds {
-    pub(super) fn start(world: &mut World) -> Rc<Self> {
+    pub fn start(world: &mut World) -> Rc<Self> {
         let crowds = Rc::new(Crowds {
             env: world.sim.node_env("clients"),
             rng: RefCell::new(world.rng.fork()),
@@ -220,7 +220,7 @@ impl Crowds {
 }
 
 /// A read counts all writes that were acknowledged before it, and nothing counts more than have begun.
-fn check_count(calls: &[Call]) -> Option<String> {
+pub fn check_count(calls: &[Call]) -> Option<String> {
     let count = |is_counted: &dyn Fn(&Call) -> bool| {
         calls.iter().filter(|it| it.is_write && is_counted(it)).count() as u64
     };
@@ -233,7 +233,7 @@ fn check_count(calls: &[Call]) -> Option<String> {
 }
 
 /// No ticket is drawn twice, and the numbers follow the order of calls that do not overlap.
-fn check_order(calls: &[Call]) -> Option<String> {
+pub fn check_order(calls: &[Call]) -> Option<String> {
     let mut drawn = BTreeSet::new();
     let answered = calls.iter().filter(|call| call.end != NEVER);
     answered.clone().find_map(|call| {
@@ -246,7 +246,7 @@ fn check_order(calls: &[Call]) -> Option<String> {
 }
 
 /// A read returns a page that was written, and not one that a later write had replaced before.
-fn check_pages(calls: &[Call]) -> Option<String> {
+pub fn check_pages(calls: &[Call]) -> Option<String> {
     let writes = calls.iter().filter(|call| call.is_write);
     calls.iter().filter(|call| !call.is_write).find_map(|read| {
         let written = writes.clone().find(|it| it.number == read.number && it.start <= read.end);
@@ -256,41 +256,4 @@ fn check_pages(calls: &[Call]) -> Option<String> {
         let later = writes.clone().find(|it| end < it.start && it.end < read.start)?;
         Some(format!("irregular: {read:?} misses {later:?}"))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn build_calls(calls: &[(bool, u64, u64, u64)]) -> Vec<Call> {
-        let build = |&(is_write, start, end, number)| Call {
-            key: Key::Page,
-            is_write,
-            start: Nanos(start),
-            end: Nanos(end),
-            number,
-        };
-        calls.iter().map(build).collect()
-    }
-
-    #[test]
-    fn read_must_see_the_last_acknowledged_write_and_may_see_one_in_doubt() {
-        for (number, is_wrong) in [(0, true), (1, true), (2, false), (3, false), (4, true)] {
-            let writes = [(true, 1, 2, 1), (true, 3, 4, 2), (true, 3, u64::MAX, 3)];
-            let calls = build_calls(&[&writes[..], &[(false, 5, 6, number)]].concat());
-            assert_eq!(
-                [check_count(&calls), check_pages(&calls)].map(|it| it.is_some()),
-                [is_wrong; 2]
-            );
-        }
-    }
-
-    #[test]
-    fn tickets_are_unique_and_ascend() {
-        let is_wrong = |second| check_order(&build_calls(&[(true, 1, 4, 2), second])).is_some();
-        assert_eq!(
-            [(true, 2, 3, 1), (true, 2, 3, 2), (true, 5, 6, 1)].map(is_wrong),
-            [false, true, true]
-        );
-    }
 }

@@ -5,7 +5,7 @@
 //! faults every key must be served. A run loses fewer disks than a majority, so nothing is excused.
 
 mod clients;
-mod crowds;
+pub mod crowds;
 
 use std::time::Duration;
 

@@ -8,8 +8,6 @@
 mod checks;
 mod copies;
 mod supersede;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -150,7 +148,7 @@ type DotContent = (u64, u64, bool);
 
 #[derive(Default)]
 pub struct History {
-    writes: BTreeMap<WriteId, Write>,
+    pub writes: BTreeMap<WriteId, Write>,
     writes_by_key: BTreeMap<Vec<u8>, Vec<WriteId>>,
     /// Maps each write to the writes that cover it.
     covering_writes: BTreeMap<WriteId, Vec<WriteId>>,

@@ -1,0 +1,132 @@
+//! Giving up a partition retires the actor of that partition, and no other.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coronet_lsm::env::Env;
+use coronet_net::codec::{Request, StatsReply};
+use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
+use coronet_ring::topology::ClusterVersion;
+use coronet_ring::{
+    Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
+    Replication, Topology,
+};
+use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
+use coronet_sim::Faults;
+use futures_util::future::{Either, select};
+
+use crate::stepped::support::{TestNode, build_config};
+
+const FIRST_ACTOR: Actor = Actor(77);
+
+/// Returns the actor of the write's dot.
+fn write_key(node: &TestNode, key: &[u8]) -> Actor {
+    let write = ClientWrite { value: Some(vec![1]), replace: true, ..ClientWrite::default() };
+    let request = ShardRequest {
+        rpc_id: 1,
+        keyspace: KeyspaceId::DEFAULT,
+        partition: node.map.partition_of(key),
+        key: key.to_vec(),
+        deadline: None,
+        topology: u64::MAX,
+        cycle: Cycle(0),
+        request: Call::Apply {
+            write,
+            preface: Preface::default(),
+            durability: Durability::Durable,
+            hint_for: None,
+        },
+    };
+    let responses = node.send_shard_request(0, request);
+    let Reply::Applied { write: AppliedWrite { object, .. }, .. } = &responses[0] else {
+        panic!("{responses:?}")
+    };
+    ObjectRef::decode(object).unwrap().siblings().next().unwrap().dot.actor
+}
+
+fn find_served_key(node: &TestNode, topology: &Topology, id: NodeId) -> Vec<u8> {
+    (0..)
+        .map(|salt| node.find_key(0, salt))
+        .find(|key| {
+            let replication = Replication::new(KeyspaceId::DEFAULT, 1);
+            topology.is_copy_needed(id, node.map.locate_key(key), replication)
+        })
+        .unwrap()
+}
+
+/// Writes two keys and gives the partition of the second to another node. Returns both keys.
+fn give_up_partition(node: &TestNode) -> [Vec<u8>; 2] {
+    let config = build_config(1);
+    let ids = [config.node_id, NodeId(101)];
+    let placed = ids.map(|id| PlacedNode { id, rack: id.to_string(), weight: 1 });
+    let table = PlacementTable::create(Epoch(1), config.partitions, 1, placed.into()).unwrap();
+    let topology = Topology::first(table);
+    let keys = ids.map(|id| find_served_key(node, &topology, id));
+    assert_eq!(keys.each_ref().map(|key| write_key(node, key)), [FIRST_ACTOR; 2]);
+    let stage = topology.placed_since();
+    node.cores[0].on_core_message(CoreMessage::Placement(PlacementView {
+        topology: Some(Arc::new(topology)),
+        members: ids.map(|node| MemberView { node, is_reachable: true, latency_class: 0 }).into(),
+        ..PlacementView::default()
+    }));
+    node.cores[0].on_core_message(CoreMessage::CleanUp { stage });
+    node.settle();
+    assert_eq!(node.cores[0].shard().unwrap().stats().node.leftovers_deleted, 1);
+    keys
+}
+
+#[test]
+fn deleted_partition_gets_a_new_actor_and_others_retain_theirs() {
+    let node = TestNode::new(1);
+    let [retained, deleted] = give_up_partition(&node);
+    assert_eq!(write_key(&node, &retained), FIRST_ACTOR);
+    assert_ne!(write_key(&node, &deleted), FIRST_ACTOR);
+}
+
+#[test]
+fn actors_survive_clean_restarts() {
+    let mut node = TestNode::new(1);
+    let [retained, deleted] = give_up_partition(&node);
+    let successor = write_key(&node, &deleted);
+    for _ in 0..2 {
+        let closed = node.cores[0].shard().unwrap().clone();
+        assert!(!closed.can_retain_incarnation(), "the successor is not stored yet");
+        node = node.restart();
+        assert!(closed.can_retain_incarnation());
+        assert_eq!(write_key(&node, &retained), FIRST_ACTOR);
+        assert_eq!(write_key(&node, &deleted), successor);
+    }
+}
+
+#[test]
+fn new_incarnation_ignores_stored_actors() {
+    let mut node = TestNode::new(1);
+    let [_, deleted] = give_up_partition(&node);
+    node.config.incarnation = Incarnation(78);
+    assert_eq!(write_key(&node.restart(), &deleted), Actor(78));
+}
+
+#[test]
+fn shutdown_on_a_full_disk_ends_and_gives_up_the_incarnation() {
+    let node = TestNode::new(1);
+    give_up_partition(&node);
+    node.env().disk().set_faults(Faults { capacity: Some(0), ..Faults::none() });
+    let shard = node.cores[0].shard().unwrap();
+    let timeout = pin!(node.env().sleep(Duration::from_secs(60)));
+    assert!(matches!(node.sim.block_on(select(pin!(shard.close()), timeout)), Either::Left(_)));
+    assert!(!shard.can_retain_incarnation());
+}
+
+/// A copy of the stopped node may be started after the original has issued further dots.
+#[test]
+fn shutdown_at_cluster_version_2_gives_up_the_incarnation() {
+    let node = TestNode::new(1);
+    node.settle_and_tick();
+    let stats = node.connect_client(0).call(&Request::Stats).body;
+    let version = StatsReply::decode(&stats).unwrap().get("cluster.version");
+    assert_eq!(version, Some(ClusterVersion::NEWEST.0.into()));
+    let shard = node.cores[0].shard().unwrap();
+    node.sim.block_on(shard.close()).unwrap();
+    assert!(!shard.can_retain_incarnation());
+}

@@ -1,0 +1,120 @@
+//! Scripts of Redis clients on a single node.
+
+use std::time::Duration;
+
+use coronet_net::codec::{PutBody, Request};
+use coronet_net::front_end::FrontEndProtocol;
+use coronet_net::{ErrorCode, RequestFlags, RequestHeader, Status};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite, ScriptAccess, ScriptCall};
+use coronet_server::node::ConnKind;
+
+use crate::stepped::support::{Conn, TestNode};
+
+const REFUSAL: &str = "-UNSUPPORTED ERR the script has changed nothing: ";
+
+/// Waits for the first raise of the cluster version.
+fn connect(node: &TestNode) -> Conn<'_> {
+    (0..40).for_each(|_| node.tick_after(Duration::from_millis(100)));
+    node.connect_as(0, ConnKind::FrontEnd(FrontEndProtocol::Resp))
+}
+
+fn eval(conn: &Conn<'_>, source: &str) -> String {
+    conn.exchange_text(format!(
+        "*4\r\n$4\r\nEVAL\r\n${}\r\n{source}\r\n$1\r\n1\r\n$1\r\nk\r\n",
+        source.len()
+    ))
+}
+
+#[test]
+fn refused_script_changes_nothing_and_a_failed_one_retains_its_writes() {
+    let node = TestNode::new(2);
+    let conn = connect(&node);
+    for (rest, reason) in [
+        ("redis.pcall('get', 'other')", "one key"),
+        ("redis.pcall('del', 'k', 'other')", "one key"),
+        ("redis.pcall('flushdb')", "no command FLUSHDB"),
+        ("redis.pcall('eval', 'return 1', 0)", "no command EVAL"),
+        ("redis.pcall('zadd', 'k', 1, 'a')", "no command ZADD"),
+        ("redis.call('set', 'k', ('a'):rep(5e6))", "a value exceeds"),
+        (
+            "local t = {} for i = 1, 5000 do t[i] = 'k' end \
+             redis.call('set', 'k', ('a'):rep(999)) redis.call('mget', unpack(t))",
+            "a command returns more",
+        ),
+        ("while true do end", "instructions"),
+        ("return cjson.encode(1)", "no library cjson"),
+    ] {
+        let reply = eval(&conn, &format!("redis.call('incr', 'k') {rest}"));
+        assert!(reply.starts_with(REFUSAL) && reply.contains(reason), "{rest}: {reply}");
+        node.tick_after(Duration::from_secs(1));
+    }
+    assert_eq!(conn.exchange_text("EXISTS k\r\n"), ":0\r\n");
+    assert!(eval(&conn, "redis.call('incr', 'k') error('x')").starts_with("-ERR user_script:1: x"));
+    assert_eq!(conn.exchange_text("GET k\r\n"), "$1\r\n1\r\n");
+}
+
+#[test]
+fn long_scripts_get_a_share_of_the_core_and_short_ones_go_on() {
+    let node = TestNode::new(1);
+    let conn = connect(&node);
+    // As many as a connection runs at once. They start in waves, with little time between them.
+    let pipeline = (0..32).map(|it| format!("EVAL repeat--[[]]until(nil) 1 {it}\r\n"));
+    conn.send_bytes(String::from_iter(pipeline).as_bytes());
+    for _ in 0..30 {
+        while node.deliver_messages() {}
+        node.advance_time(Duration::from_millis(1));
+    }
+    let replies = conn.exchange_text("");
+    let [ended, busy] = [REFUSAL, "-ERR busy"].map(|it| replies.matches(it).count());
+    assert!((1..10).contains(&ended) && ended + busy == 32, "{replies}");
+    assert_eq!(eval(&conn, "return redis.call('incr', 'k')"), ":1\r\n");
+    node.tick_after(Duration::from_secs(1));
+    assert_eq!(eval(&conn, "for _ = 1, 500000 do end return 2"), ":2\r\n");
+}
+
+#[test]
+fn string_that_is_refused_unbuilt_takes_nothing_from_the_share_of_long_scripts() {
+    let node = TestNode::new(1);
+    let pipeline =
+        String::from_iter((0..32).map(|it| format!("EVAL return(ARGV[1]:rep(1e9)) 1 {it} x\r\n")));
+    let replies = connect(&node).exchange_text(pipeline);
+    assert_eq!(replies.matches(REFUSAL).count(), 32, "{replies}");
+}
+
+#[test]
+fn script_of_django_redis_is_cached_like_any_other() {
+    let node = TestNode::new(1);
+    let conn = connect(&node);
+    let source = "\nreturn redis.call('INCRBY', KEYS[1], ARGV[1])\n";
+    let words = ["EVAL", source, "1", "k", "2"].map(|it| format!("${}\r\n{it}\r\n", it.len()));
+    assert_eq!(conn.exchange_text(format!("*5\r\n{}", words.concat())), ":2\r\n");
+    let again = "EVALSHA 1567a35c89b2e6403233513ce868d9c80938dbd2 1 k 3\r\n";
+    assert_eq!(conn.exchange_text(again), ":5\r\n");
+}
+
+#[test]
+fn short_texts_cannot_fill_the_memory_with_replies() {
+    let node = TestNode::new(1);
+    let pipeline =
+        String::from_iter((0..40).map(|it| format!("EVAL return(ARGV[1]:rep(1e6)) 1 {it} x\r\n")));
+    let replies = connect(&node).exchange_text(pipeline);
+    assert!((30..40).contains(&replies.matches("-ERR busy").count()));
+}
+
+#[test]
+fn binary_client_cannot_send_a_script() {
+    let node = TestNode::new(1);
+    let (redis, conn) = (connect(&node), node.connect_client(0));
+    let call = ScriptCall {
+        access: ScriptAccess::Write,
+        is_resp3: false,
+        key: Some(b"k"),
+        source: b"redis.call('incr', 'k')",
+        arguments: Vec::new(),
+    };
+    let value = &ConditionalWrite::new(Condition::Always, Action::Script(&call.encode())).encode();
+    let header = RequestHeader { flags: RequestFlags::LINEARIZABLE, ..conn.header() };
+    conn.send(&header, &Request::Put(PutBody { key: b"k", context: &[], value }));
+    assert_eq!(redis.exchange_text("EXISTS k\r\n"), ":0\r\n");
+    assert_eq!(conn.take_replies()[0].status(), Status::Error(ErrorCode::InvalidArgument));
+}
