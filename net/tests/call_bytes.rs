@@ -6,6 +6,7 @@ use std::time::Duration;
 use coronet_net::codec::AdminRequest;
 use coronet_net::peer::record::{Record, RecordAction};
 use coronet_net::peer::{PeerMessage, SettingsDigest, identify_reply};
+use coronet_ring::bytes::Reader;
 use coronet_ring::causality::repetition::{Repetition, toggle_binding};
 use coronet_ring::causality::second_step::FirstStep;
 use coronet_ring::causality::update::{AppliedChange, Change, WriteKind};
@@ -263,7 +264,19 @@ fn messages_of_rounds_have_fixed_bytes() {
     let commit = Step::Store { register, object: Some("object".into()) };
     pin_call("store.commit", Store, Call::Step(commit));
     for (name, operation) in list_operations() {
-        pin_call(&format!("forward.{name}"), Forward, Call::Forward(operation.into()));
+        let name = format!("forward.{name}");
+        let mut delta = [&[0; 12][..], &[3]].concat();
+        operation.encode(&mut delta);
+        match operation.write {
+            None => pin_call(&name, Forward, Call::Forward(operation.into())),
+            // A write has these bytes after its terms.
+            Some(_) => {
+                assert_eq!(Operation::read(&mut Reader::new(&delta[13..])), Some(operation));
+                let carrier =
+                    Call::MergeDelta { delta, durability: Durability::Durable, hint_for: None };
+                pin_bytes(&format!("call.{name}"), &encode(&wrap_request(carrier)));
+            }
+        }
     }
 
     pin_reply("promise", Prepare, Reply::Promise(build_promise(false)));
@@ -346,7 +359,7 @@ fn numbered_messages_have_fixed_bytes() {
     pin_reply("waiting", CallKind::Forward, Reply::Waiting);
     let second =
         Terms { awaits_all: true, spares_unseen: true, is_dated: true, ..Terms::default() };
-    write.terms = Some(Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second });
+    write.terms = Terms { lifetime: Some(9), min_acks: 3, min_racks: 2, ..second };
     operation.write = Some(write);
     pin_call("forward.terms", CallKind::Forward, Call::Forward(operation.into()));
     let delete = ConditionalWrite::new(Condition::Always, Action::Delete);

@@ -83,7 +83,6 @@ fn generate_request() -> impl Strategy<Value = Call> {
         ),
         any::<Option<u64>>().prop_map(|known_total| Call::SumLeaves { known_total }),
         generate_relay_request().prop_map(Call::Relay),
-        Just(Call::RecountLeaves),
         Just(Call::Fetch),
         generate_log_read().prop_map(Call::ReadFeed),
         proptest::option::of(generate_bytes()).prop_map(|copy| Call::TakeOver { copy }),
@@ -203,7 +202,6 @@ fn generate_response() -> impl Strategy<Value = Reply> {
         ReplicaError::Mutation(MutationError::WrongType),
         ReplicaError::Mutation(MutationError::Overflow),
         ReplicaError::Mutation(MutationError::TooLarge),
-        ReplicaError::Mutation(MutationError::TooManyActors),
         ReplicaError::Mutation(MutationError::Malformed),
         ReplicaError::TooLarge { bytes: 18 << 20, limit: 16 << 20 },
     ];

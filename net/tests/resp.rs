@@ -19,8 +19,8 @@ const PARTITIONS: u32 = 16;
 /// The fixed wall clock, in milliseconds since the Unix epoch.
 const NOW: u64 = 1_000_000;
 
-/// An in-memory node with one RESP connection; replies to every request at once. It has cluster
-/// version 1, and so no conditional writes.
+/// An in-memory node with one RESP connection; replies to every request at once. It has no
+/// conditional writes.
 struct Node {
     front_end: FrontEnd,
     input: Vec<u8>,

@@ -1,7 +1,7 @@
 //! The sums of a partition replica, which show whether two replicas hold the same values.
 //!
 //! A leaf has two. The *lasting* sum covers the values that never expire, and follows from the data
-//! alone; regions and nodes of cluster version 1 compare it. The *full* sum also covers expiring
+//! alone; regions compare it. The *full* sum also covers expiring
 //! values and tombstones, and retains them when they vanish. So replicas that forget those at
 //! different times still have equal sums.
 

@@ -6,11 +6,14 @@ use coronet_ring::anti_entropy::session::{
     Pull, Session, SessionEffect, SessionReport, SessionResponse, SessionScope,
 };
 use coronet_ring::anti_entropy::throttle::Throttle;
+use coronet_ring::bytes::Reader;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::leaves::{
     LEAVES, LeafSet, LeafSums, compute_contribution, compute_digest, leaf_of, sum_leaves,
 };
 use coronet_ring::rpc::listing::{KeyDigest, KeyObject, LeafKeysPage};
+use coronet_ring::rpc::repair_log::LogPosition;
+use coronet_ring::rpc::sums::{LogPage, SumsRequest, SumsSnapshot};
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
 use coronet_ring::{Actor, Dot, Hlc, NodeId, key_hash, merge};
 use proptest::collection::{btree_set, vec};
@@ -32,8 +35,8 @@ struct Replica {
     /// Reads of these keys fail.
     damaged: Vec<Vec<u8>>,
     listings: usize,
-    /// Error added to the sum of leaf 0.
-    sum_error: u64,
+    /// What the sum of leaf 0 has beyond its keys.
+    residue: u64,
     /// A key that the replica writes during its next listing.
     written_on_listing: Option<Vec<u8>>,
     /// The `read_bytes` that each page reports.
@@ -76,7 +79,7 @@ impl Replica {
 
     fn compute_sums(&self) -> LeafSums {
         let mut sums = [0_u64; LEAVES];
-        sums[0] = self.sum_error;
+        sums[0] = self.residue;
         for (key, object) in &self.objects {
             let hash = key_hash(key);
             let sum = &mut sums[usize::from(leaf_of(hash))];
@@ -87,13 +90,23 @@ impl Replica {
 
     fn handle_request(&mut self, key: &[u8], request: Call) -> Reply {
         match request {
-            Call::SumLeaves { known_total } => {
+            Call::Sums(SumsRequest::Compare { known_total }) => {
                 let sums = self.compute_sums();
                 let is_known = known_total == Some(sum_leaves(&sums));
                 Reply::LeafSums((!is_known).then(|| Box::new(sums)))
             }
-            Call::RecountLeaves => {
-                self.sum_error = 0;
+            Call::Sums(SumsRequest::Snapshot { leaves, .. }) => {
+                build_snapshot(self.compute_sums(), leaves)
+            }
+            Call::Sums(SumsRequest::Residue { leaves }) => build_snapshot(
+                Replica { residue: self.residue, ..Replica::default() }.compute_sums(),
+                leaves,
+            ),
+            // Without a log, the keys of a leaf are listed.
+            Call::Sums(SumsRequest::ReadLog { .. }) => Reply::LogPage(LogPage::default()),
+            Call::Sums(SumsRequest::Align { deltas, .. }) => {
+                assert_eq!(deltas[1..], [0; LEAVES - 1]);
+                self.residue = self.residue.wrapping_add(deltas[0]);
                 Reply::Stored
             }
             Call::ListLeaves { leaves, after, known, .. } => {
@@ -146,6 +159,12 @@ impl Replica {
             request => panic!("unexpected {request:?}"),
         }
     }
+}
+
+fn build_snapshot(mut sums: LeafSums, leaves: LeafSet) -> Reply {
+    leaves.retain(&mut sums);
+    let head = LogPosition::read(&mut Reader::new(&[0; 32])).unwrap();
+    Reply::Snapshot(SumsSnapshot { sums: Box::new(sums), head, stamp: 0 })
 }
 
 fn find_key_in_leaf(leaf: u8) -> Vec<u8> {
@@ -302,20 +321,20 @@ fn write_in_flight_is_not_repaired() {
 fn wrong_sums_are_corrected() {
     let mut replicas = <[Replica; 2]>::default();
     replicas.iter_mut().for_each(|replica| replica.write_key(ME, b"k", Some(b"v")));
-    replicas[1].sum_error = 5;
+    replicas[1].residue = 5;
     let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.leaves, report.keys_repaired, report.is_equal()), (1, 0, true));
-    assert_eq!(replicas[1].sum_error, 0);
+    assert_eq!(replicas[1].residue, replicas[0].residue);
 }
 
 #[test]
 fn wrong_sums_are_corrected_while_the_leaf_is_written() {
     let mut replicas = <[Replica; 2]>::default();
-    replicas[1].sum_error = 5;
+    replicas[1].residue = 5;
     replicas[0].written_on_listing = Some(find_key_in_leaf(0));
     let report = sync_replicas(&mut replicas, false, |_| {});
     assert_eq!((report.leaves, report.keys_repaired, report.is_equal()), (1, 1, true));
-    assert_eq!(replicas[1].sum_error, 0);
+    assert_eq!(replicas[1].residue, replicas[0].residue);
 }
 
 #[test]

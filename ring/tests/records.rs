@@ -17,7 +17,7 @@ fn import(stored: Option<&[u8]>) -> Decisions {
     let mut write = Write::default();
     write.body = ConditionalWrite::new(Condition::Absent, Action::Import(&record)).encode();
     (write.first_attempt, write.max_value_bytes, write.token) = (NOW_MICROS, 1000, [7; 16]);
-    write.terms = Some(Terms::default());
+    write.terms = Terms::default();
     let mut operation = Operation::default();
     operation.write = Some(write);
     let round = LoneRound { actor: Actor(1), ballot: 1, operations: vec![operation.into()] };

@@ -5,15 +5,14 @@
 
 use std::path::Path;
 
+use crate::data_dir::migrate::clean_shutdown;
 use coronet_ring::gossip::codec::{self, FormatError};
 use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::log::STATE_VERSION;
 use coronet_ring::{Horizon, NodeId, Topology};
 
-use crate::data_dir::{
-    CleanShutdown, FileError, FileErrorKind, Identity, clean_shutdown, identity,
-};
+use crate::data_dir::{CleanShutdown, FileError, FileErrorKind, Identity, identity};
 use crate::node::state_file::{
     CLUSTER_VIEW, HEADER_BYTES, HORIZON, HORIZON_VERSION, TOPOLOGY_LOG, decode_horizon,
     decode_log_owner, decode_stored_topology,
@@ -195,10 +194,9 @@ mod tests {
             cores: 2,
             generation: 1,
         };
-        let record = CleanShutdown { incarnation: Incarnation(9), at_micros: 1_000 };
         [
             (FileKind::Identity, identity.encode().to_vec()),
-            (FileKind::CleanShutdown, record.encode().to_vec()),
+            (FileKind::CleanShutdown, crate::fixed_bytes::read_pinned_bytes("file.clean_shutdown")),
             (FileKind::ClusterView, CLUSTER_VIEW.encode(&encode_view()).to_vec()),
         ]
     }

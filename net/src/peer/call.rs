@@ -75,7 +75,6 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
             });
             kinds::REQUEST_SUM_LEAVES
         }
-        Call::RecountLeaves => kinds::REQUEST_RECOUNT_LEAVES,
         Call::ListLeaves { leaves, after, is_transfer, known } => {
             leaves.write(into);
             into.push(u8::from(*is_transfer));
@@ -129,13 +128,13 @@ pub(super) fn write_call(call: &Call, into: &mut Vec<u8>) -> u8 {
         }
         Call::Forward(operation) => {
             let bytes = operation.estimate_bytes();
-            let Some(terms) = operation.find_terms() else {
+            let Some(write) = &operation.write else {
                 return write_as_delta(disguise::TAG_FORWARD, bytes, into, |into| {
                     operation.encode(into)
                 });
             };
             numbered::write_call(numbered::CALL_FORWARD, bytes, into, |into| {
-                terms.write(into);
+                write.terms.write(into);
                 operation.encode(into);
             })
         }
@@ -218,7 +217,7 @@ pub(super) fn read_call(kind: u8, reader: &mut Reader<'_>) -> DecodeResult<Call>
             let known_total = read_option(reader, "total", |reader| require_field(reader.u64()))?;
             Call::SumLeaves { known_total }
         }
-        kinds::REQUEST_RECOUNT_LEAVES => Call::RecountLeaves,
+        kinds::REQUEST_UNUSED => Call::Unknown,
         kinds::REQUEST_TAKE_OVER => {
             Call::TakeOver { copy: read_option(reader, "copy", read_bytes)? }
         }

@@ -104,7 +104,9 @@ pub(super) fn find_in_delta(delta: &[u8]) -> Option<Call> {
     let call = match tag {
         TAG_PREPARE => Step::read_prepare(reader).map(Call::Step),
         TAG_STORE => Step::read_store(reader).map(Call::Step),
-        TAG_FORWARD => Operation::read(reader).map(|it| Call::Forward(Arc::new(it))),
+        TAG_FORWARD => Operation::read(reader)
+            .filter(|it| it.write.is_none())
+            .map(|it| Call::Forward(Arc::new(it))),
         _ => return None,
     };
     Some(call.unwrap_or(Call::Unknown))

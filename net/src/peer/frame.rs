@@ -10,7 +10,7 @@
 
 use thiserror::Error;
 
-use super::{MIN_PEER_VERSION, PEER_VERSION};
+use super::{HANDSHAKE_VERSION, PEER_VERSION};
 use crate::frame::ParseOutcome;
 
 pub const FRAME_HEADER_BYTES: usize = 12;
@@ -72,7 +72,7 @@ pub enum PeerFrameError {
     #[error("peer frame checksum mismatch: check the network between the nodes")]
     Checksum,
     #[error(
-        "peer frame has version {0}, this node supports {MIN_PEER_VERSION} to {PEER_VERSION}: \
+        "peer frame has version {0}, this node supports {HANDSHAKE_VERSION} to {PEER_VERSION}: \
          upgrade the older node"
     )]
     Version(u8),
@@ -95,7 +95,7 @@ impl<'a> Frame<'a> {
         };
         let version = header[8];
         let kind = header[9];
-        if !(MIN_PEER_VERSION..=PEER_VERSION).contains(&version) {
+        if !(HANDSHAKE_VERSION..=PEER_VERSION).contains(&version) {
             return Err(PeerFrameError::Version(version));
         }
         if header[10..] != compute_header_check(header) {
@@ -118,9 +118,9 @@ impl<'a> Frame<'a> {
         Ok(ParseOutcome::Frame { frame, consumed })
     }
 
-    /// Appends a frame of the oldest version. `write` appends its body.
+    /// Appends a frame in the version of handshakes. `write` appends its body.
     pub fn write(kind: FrameKind, into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        let start = begin_frame(MIN_PEER_VERSION, kind, into);
+        let start = begin_frame(HANDSHAKE_VERSION, kind, into);
         write(into);
         finish_frame(into, start);
     }
@@ -140,9 +140,9 @@ pub fn begin_frame(version: u8, kind: FrameKind, into: &mut Vec<u8>) -> usize {
     start
 }
 
-/// [`begin_frame`] for a batch of the oldest version.
+/// [`begin_frame`] for a batch in the version of handshakes.
 pub fn begin_batch(into: &mut Vec<u8>) -> usize {
-    begin_frame(MIN_PEER_VERSION, FrameKind::Batch, into)
+    begin_frame(HANDSHAKE_VERSION, FrameKind::Batch, into)
 }
 
 /// Writes length and checksums of the frame that starts at `start` and ends at the end of `into`.

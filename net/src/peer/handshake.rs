@@ -1,11 +1,12 @@
 //! Handshake: the first frame in each direction identifies the node and its protocol versions.
 
 use coronet_ring::bytes::Reader;
+use coronet_ring::topology::ClusterVersion;
 use coronet_ring::topology::is_foreign_origin;
 use coronet_ring::{Epoch, Incarnation, NodeId};
 use thiserror::Error;
 
-use super::{MIN_PEER_VERSION, PEER_VERSION};
+use super::{PEER_VERSION, peer_version_of};
 
 /// Identity of a node at one end of a link. Body: oldest and newest protocol version u8 each,
 /// cluster u64, node u128, incarnation u64, epoch u64, origin u64, address hash u64, number of
@@ -103,7 +104,7 @@ impl HandshakeError {
 impl PeerHandshake {
     pub fn new(cluster: u64, node: NodeId, incarnation: Incarnation, epoch: Epoch) -> Self {
         PeerHandshake {
-            min_version: MIN_PEER_VERSION,
+            min_version: peer_version_of(ClusterVersion::OLDEST),
             max_version: PEER_VERSION,
             cluster,
             node,

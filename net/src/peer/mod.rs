@@ -18,7 +18,7 @@
 //! dialing node reconnects. This module only encodes and decodes: connections, credit and timeouts
 //! are the server's.
 //!
-//! Handshakes and refusals are framed in the oldest version, so that every release reads them. All
+//! Handshakes and refusals are framed in version 6, so that every release reads them. All
 //! other frames have the newest version that both nodes speak.
 
 mod call;
@@ -48,20 +48,12 @@ pub use settings_digest::SettingsDigest;
 
 /// Newest peer protocol version this crate speaks.
 pub const PEER_VERSION: u8 = peer_version_of(ClusterVersion::NEWEST);
-/// Oldest peer protocol version this crate speaks.
-pub const MIN_PEER_VERSION: u8 = 6;
-/// The first version whose gossip has [announcements](coronet_ring::upgrade::Announcement).
-pub const ANNOUNCEMENTS_SINCE: u8 = 7;
-/// The first version in which nodes compare their clocks.
-pub const CLOCK_MESSAGES_SINCE: u8 = 7;
-/// The first version with [prefaces](coronet_ring::coordinate::preface), notes and reports.
-pub const PREFACES_SINCE: u8 = 7;
-/// The first version with numbered calls and replies.
-pub const ENVELOPES_SINCE: u8 = 8;
+/// The version in the frames of handshakes and refusals, which is that of the first cluster version.
+pub const HANDSHAKE_VERSION: u8 = 6;
 /// Default port for other nodes.
 pub const DEFAULT_PEER_PORT: u16 = 4721;
 
 /// Each cluster version has a peer protocol version, which all nodes of such a cluster speak.
 pub const fn peer_version_of(cluster: ClusterVersion) -> u8 {
-    cluster.0.saturating_add(MIN_PEER_VERSION - ClusterVersion::FIRST.0)
+    cluster.0.saturating_add(HANDSHAKE_VERSION - ClusterVersion::FIRST.0)
 }

@@ -57,7 +57,7 @@ pub(super) fn read_call(number: u16, reader: &mut Reader<'_>) -> Option<Call> {
         CALL_FORWARD => {
             let terms = Terms::read(reader)?;
             let mut operation = Operation::read(reader)?;
-            operation.write.as_mut()?.terms = Some(terms);
+            operation.write.as_mut()?.terms = terms;
             Call::Forward(Arc::new(operation))
         }
         CALL_DESCRIBE_KEYSPACE => Call::DescribeKeyspace,

@@ -29,7 +29,8 @@ const REPLICA_ERRORS: [ReplicaError; 22] = [
     ReplicaError::Mutation(MutationError::WrongType),
     ReplicaError::Mutation(MutationError::Overflow),
     ReplicaError::Mutation(MutationError::TooLarge),
-    ReplicaError::Mutation(MutationError::TooManyActors),
+    // No node sends this number: the search finds the earlier one.
+    ReplicaError::Mutation(MutationError::TooLarge),
     ReplicaError::Mutation(MutationError::Malformed),
 ];
 

@@ -1,5 +1,6 @@
 //! The dots that a replica has forgotten, as a returning node fetches and uses them.
 
+use crate::{Expiry, Hlc, SiblingRef};
 use coronet_probe::{Bug, seeded};
 
 use crate::collection::forgotten::ForgottenDots;
@@ -53,19 +54,29 @@ impl ForgottenListing {
     }
 
     /// The siblings of `ours` that the replica may have collected: its copy has no trace of them.
+    /// `stable_point` is the last one of the returning node.
     pub(super) fn find_ghosts(
         &self,
         key: &[u8],
         ours: Option<&[u8]>,
         theirs: Option<&[u8]>,
+        stable_point: Hlc,
     ) -> Vec<Dot> {
         let Ok(ours) = decode_copy(ours) else { return Vec::new() };
         let Ok(seen) = decode_copy(theirs).map(|theirs| theirs.context()) else {
             return Vec::new();
         };
-        let unseen = ours.siblings().map(|sibling| sibling.dot).filter(|dot| !seen.contains(*dot));
-        unseen
-            .filter(|dot| self.dots.contains(key, *dot) || seeded(Bug::StaleWritesDropped))
+        let is_ghost = |it: &SiblingRef<'_>| {
+            // All replicas have had a lasting value from before the stable point. Of a later one
+            // below a floor, this may be the only copy.
+            let was_shared = it.hlc <= stable_point && it.expiry == Expiry::NEVER;
+            self.dots.contains(key, it.dot)
+                || (was_shared && self.dots.is_below_floor(key, it.dot))
+                || seeded(Bug::StaleWritesDropped)
+        };
+        ours.siblings()
+            .filter(|it| !seen.contains(it.dot) && is_ghost(it))
+            .map(|it| it.dot)
             .collect()
     }
 }

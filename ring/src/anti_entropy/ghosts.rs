@@ -17,7 +17,7 @@ pub(super) struct GhostFilter {
 }
 
 impl GhostFilter {
-    /// For replicas that record no collected dots.
+    /// For a session that fetches no bounds.
     pub(super) fn by_timestamps() -> Self {
         let bound = CollectedDots::up_to(Hlc(u64::MAX));
         GhostFilter { bound, remaining: Vec::new(), is_pending: false }

@@ -17,6 +17,7 @@ use super::rewind::Rewind;
 use super::session::{SessionEffect, SessionReport, SessionResponse, SessionScope, SourceTrust};
 use super::throttle::Throttle;
 use super::witnesses::Witnesses;
+use crate::Hlc;
 use crate::consensus::Handover;
 use crate::leaves::LeafSet;
 use crate::rpc::listing::{KeyObject, KnownKeys, LeafKeysPage};
@@ -61,6 +62,8 @@ pub enum Pull {
     Return {
         /// The cycle of the other replica.
         cycle: Cycle,
+        /// The last one that this node has reached.
+        stable_point: Hlc,
         /// If false, only the keys of this node's fallback copies are compared.
         is_replica: bool,
     },

@@ -85,7 +85,8 @@ enum Phase {
     /// Waits for the local sums, then for the peer's.
     Compare {
         own: Option<Box<LeafSums>>,
-        comparison: Comparison,
+        /// The differences of the first comparison, if this is the second.
+        before: Option<Box<LeafSums>>,
     },
     /// Waits 2 s for writes in flight before the second comparison.
     Pause {
@@ -93,21 +94,8 @@ enum Phase {
         /// Differences found by the first comparison.
         differences: Box<LeafSums>,
     },
-    Repair {
-        repair: Box<Repair>,
-        /// Differences of the listed leaves before the repair; only for lasting sums.
-        differences: Option<Box<LeafSums>>,
-    },
+    Repair(Box<Repair>),
     Done,
-}
-
-/// A session compares sums up to three times; later comparisons carry the previous differences.
-enum Comparison {
-    First,
-    /// Selects the leaves to list.
-    Second(Box<LeafSums>),
-    /// Finds wrong sums after the repair.
-    Last(Box<LeafSums>, SessionReport),
 }
 
 /// A replica's response to a [`SessionEffect::Send`].
@@ -134,18 +122,11 @@ pub struct Session {
     phase: Phase,
     lists_written_leaves: bool,
     has_incomplete_source: bool,
-    has_full_sums: bool,
 }
 
 impl Session {
     fn new(scope: SessionScope, phase: Phase, lists_written_leaves: bool) -> Self {
-        Session {
-            scope,
-            phase,
-            lists_written_leaves,
-            has_incomplete_source: false,
-            has_full_sums: false,
-        }
+        Session { scope, phase, lists_written_leaves, has_incomplete_source: false }
     }
 
     /// Compares the sums of `me` and `peer` and repairs the leaves that differ.
@@ -158,7 +139,7 @@ impl Session {
         lists_written_leaves: bool,
         effects: &mut Vec<SessionEffect>,
     ) -> Self {
-        let phase = Phase::Compare { own: None, comparison: Comparison::First };
+        let phase = Phase::Compare { own: None, before: None };
         let session = Session::new(scope, phase, lists_written_leaves);
         session.request_sums(scope.me, None, effects);
         session
@@ -167,7 +148,7 @@ impl Session {
     /// Repairs all leaves of the scope, whatever their sums. The first requests follow with the next tick.
     pub fn start_full(scope: SessionScope) -> Self {
         let repair = Box::new(Repair::new(scope));
-        let phase = Phase::Repair { repair, differences: None };
+        let phase = Phase::Repair(repair);
         Session::new(scope, phase, true)
     }
 
@@ -189,48 +170,37 @@ impl Session {
         repair.is_fallback = matches!(pull, Pull::Return { is_replica: false, .. });
         let phase = match trust {
             SourceTrust::None => Phase::Probe(repair),
-            SourceTrust::After(_) | SourceTrust::Full => {
-                Phase::Repair { repair, differences: None }
-            }
+            SourceTrust::After(_) | SourceTrust::Full => Phase::Repair(repair),
         };
-        let session = Session::new(scope, phase, true);
         if trust == SourceTrust::None {
-            session.request_sums(scope.peer, Some(0), effects);
+            let request = Call::SumLeaves { known_total: Some(0) };
+            effects.push(SessionEffect::Send { to: scope.peer, key: Vec::new(), request });
         }
-        session
+        Session::new(scope, phase, true)
     }
 
-    /// Compares and aligns the full sums instead of the lasting ones, which needs cluster version 2.
-    /// Call last before the first tick, with the effects of the start.
-    pub fn use_full_sums(&mut self, effects: &mut Vec<SessionEffect>) {
-        self.has_full_sums = true;
-        match &mut self.phase {
-            Phase::Compare { .. } => {
-                effects.clear();
-                self.request_sums(self.scope.me, None, effects);
-            }
-            Phase::Probe(repair) | Phase::Repair { repair, .. } => {
-                let is_partial =
-                    repair.is_fallback || matches!(repair.pull, Some(Pull::Garbage(_)));
-                if !is_partial && repair.rewind.is_none() {
-                    repair.alignment.push(Evidence::Listing(self.scope.leaves));
-                }
-            }
-            Phase::Pause { .. } | Phase::Done => {}
+    /// Lets a pull or a full session end by aligning the sums. Call last before the first tick.
+    pub fn plan_alignment(&mut self) {
+        if let Phase::Probe(repair) | Phase::Repair(repair) = &mut self.phase
+            && !repair.is_fallback
+            && !matches!(repair.pull, Some(Pull::Garbage(_)))
+            && repair.rewind.is_none()
+        {
+            repair.alignment.push(Evidence::Listing(self.scope.leaves));
         }
     }
 
-    /// Lets a pull that probably lacks little begin with a rewind, which needs cluster version 2.
+    /// Lets a pull that probably lacks little begin with a rewind.
     /// Has no effect on a pull that looks for ghosts. Call before the first tick.
     pub fn skip_equal_leaves(&mut self) {
-        if let Phase::Repair { repair, .. } = &mut self.phase
+        if let Phase::Repair(repair) = &mut self.phase
             && matches!(repair.pull, Some(Pull::Transfer | Pull::Rebuild))
         {
             repair.rewind = Some(Rewind::new(self.scope.leaves, true));
         }
     }
 
-    /// Lets a rebuild from a complete source begin with a rewind, which needs cluster version 2. That
+    /// Lets a rebuild from a complete source begin with a rewind. That
     /// finds the ghosts of an old copy, too: their deletion has changed the source's sums. Has no
     /// effect on other pulls. Call before the first tick.
     pub fn rewind_old_copy(&mut self) {
@@ -243,26 +213,25 @@ impl Session {
 
     /// Call before the first tick of a rebuild. Has no effect if a source may be complete.
     pub fn set_witnesses(&mut self, witnesses: Witnesses) {
-        if let Phase::Repair { repair, .. } = &mut self.phase
+        if let Phase::Repair(repair) = &mut self.phase
             && repair.trust == SourceTrust::Full
         {
             repair.witnesses = witnesses;
         }
     }
 
-    /// Begins a pull by fetching the bounds of collected dots, which needs cluster version 2. Call
+    /// Begins a pull by fetching the bounds of collected dots. Call
     /// before the first tick, and after [`set_witnesses`](Self::set_witnesses).
     pub fn fetch_collected_dots(&mut self) {
-        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+        if let Phase::Probe(repair) | Phase::Repair(repair) = &mut self.phase {
             let others = repair.witnesses.all_nodes().into_iter().chain([self.scope.peer]);
             repair.filter = GhostFilter::by_dots(self.scope.me, others);
         }
     }
 
-    /// Begins a pull by taking over the registers of conditional operations, which needs cluster
-    /// version 2. Call before the first tick.
+    /// Begins a pull by taking over the registers of conditional operations. Call before the first tick.
     pub fn fetch_registers(&mut self) {
-        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+        if let Phase::Probe(repair) | Phase::Repair(repair) = &mut self.phase {
             let SessionScope { me, peer, leaves } = self.scope;
             repair.handover = Some(Handover::new(me, peer, leaves));
         }
@@ -271,13 +240,13 @@ impl Session {
     /// Limits a pull to the keys that this node has. With this node as the peer, it ends
     /// undecided if there are any. Call before the first tick.
     pub fn limit_to_fallback_copies(&mut self) {
-        if let Phase::Probe(repair) | Phase::Repair { repair, .. } = &mut self.phase {
+        if let Phase::Probe(repair) | Phase::Repair(repair) = &mut self.phase {
             repair.limit_to_fallback_copies();
         }
     }
 
     pub fn has_witness(&self, node: NodeId) -> bool {
-        matches!(&self.phase, Phase::Repair { repair, .. } if repair.witnesses.contains(node))
+        matches!(&self.phase, Phase::Repair(repair) if repair.witnesses.contains(node))
     }
 
     /// Whether the peer has refused a request because it is incomplete.
@@ -298,11 +267,7 @@ impl Session {
     }
 
     fn request_sums(&self, to: NodeId, known_total: Option<u64>, effects: &mut Vec<SessionEffect>) {
-        let call = if self.has_full_sums {
-            Call::Sums(SumsRequest::Compare { known_total })
-        } else {
-            Call::SumLeaves { known_total }
-        };
+        let call = Call::Sums(SumsRequest::Compare { known_total });
         effects.push(SessionEffect::Send { to, key: Vec::new(), request: call });
     }
 
@@ -318,7 +283,7 @@ impl Session {
         match &mut self.phase {
             Phase::Probe(_) if matches!(response.body, Reply::LeafSums(_)) => {
                 if let Phase::Probe(repair) = std::mem::replace(&mut self.phase, Phase::Done) {
-                    self.phase = Phase::Repair { repair, differences: None };
+                    self.phase = Phase::Repair(repair);
                 }
             }
             Phase::Compare { own, .. } => {
@@ -338,7 +303,7 @@ impl Session {
                     _ => return self.abort(effects),
                 }
             }
-            Phase::Repair { repair, .. } => {
+            Phase::Repair(repair) => {
                 if !repair.on_response(response, now, throttle, effects) {
                     return self.abort(effects);
                 }
@@ -356,40 +321,19 @@ impl Session {
         effects: &mut Vec<SessionEffect>,
     ) {
         let phase = std::mem::replace(&mut self.phase, Phase::Done);
-        let Phase::Compare { comparison, .. } = phase else { return };
+        let Phase::Compare { before, .. } = phase else { return };
         self.scope.leaves.retain(&mut differences);
-        match comparison {
-            Comparison::First if differences.iter().all(|difference| *difference == 0) => {
-                self.finish_session(SessionReport::default(), effects);
-            }
-            Comparison::First => {
+        let differing =
+            LeafSet::find_differing_twice(before.as_ref().unwrap_or(&differences), &differences);
+        match before {
+            _ if differing.is_empty() => self.finish_session(SessionReport::default(), effects),
+            None => {
                 let until = now.saturating_add(CONFIRMATION_DELAY);
                 self.phase = Phase::Pause { until, differences };
             }
-            Comparison::Second(before) => {
-                let differing = LeafSet::find_differing_twice(&before, &differences);
-                let unchanged = LeafSet::find_unchanged(&before, &differences);
-                let listed = if self.lists_written_leaves { differing } else { unchanged };
-                if self.has_full_sums && !differing.is_empty() {
-                    return self.start_rewind(differing, listed);
-                }
-                if listed.is_empty() {
-                    let is_undecided = !differing.is_empty();
-                    let report = SessionReport { is_undecided, ..SessionReport::default() };
-                    return self.finish_session(report, effects);
-                }
-                mark(Mark::LeavesDiffer);
-                listed.retain(&mut differences);
-                let mut repair =
-                    Box::new(Repair::new(SessionScope { leaves: listed, ..self.scope }));
-                repair.report.is_undecided = listed != differing;
-                self.phase = Phase::Repair { repair, differences: Some(differences) };
-            }
-            Comparison::Last(before, report) => {
-                if !LeafSet::find_unchanged(&before, &differences).is_empty() {
-                    self.request_recounts(effects);
-                }
-                self.finish_session(report, effects);
+            Some(_) if self.lists_written_leaves => self.start_rewind(differing, differing),
+            Some(before) => {
+                self.start_rewind(differing, LeafSet::find_unchanged(&before, &differences))
             }
         }
     }
@@ -399,17 +343,7 @@ impl Session {
         let mut repair = Box::new(Repair::new(SessionScope { leaves, ..self.scope }));
         repair.rewind = Some(Rewind::new(leaves, false));
         repair.unlisted = leaves.without(listable);
-        self.phase = Phase::Repair { repair, differences: None };
-    }
-
-    /// Both replicas correct their sums, which differ although the replicas hold the same values.
-    /// The session does not wait for that.
-    fn request_recounts(&self, effects: &mut Vec<SessionEffect>) {
-        mark(Mark::SumsRecounted);
-        for to in [self.scope.me, self.scope.peer] {
-            let request = Call::RecountLeaves;
-            effects.push(SessionEffect::Send { to, key: Vec::new(), request });
-        }
+        self.phase = Phase::Repair(repair);
     }
 
     fn finish_session(&mut self, report: SessionReport, effects: &mut Vec<SessionEffect>) {
@@ -426,7 +360,7 @@ impl Session {
         effects: &mut Vec<SessionEffect>,
     ) {
         match &mut self.phase {
-            Phase::Repair { repair, .. } if !key.is_empty() => repair.fail_key(key),
+            Phase::Repair(repair) if !key.is_empty() => repair.fail_key(key),
             _ => return self.abort(effects),
         }
         self.tick(now, throttle, effects);
@@ -441,7 +375,7 @@ impl Session {
         throttle: &mut Throttle,
         effects: &mut Vec<SessionEffect>,
     ) {
-        if let Phase::Repair { repair, .. } = &mut self.phase {
+        if let Phase::Repair(repair) = &mut self.phase {
             repair.on_ingested(rest, effects);
         }
         self.tick(now, throttle, effects);
@@ -451,11 +385,10 @@ impl Session {
     pub fn abort(&mut self, effects: &mut Vec<SessionEffect>) {
         let report = match std::mem::replace(&mut self.phase, Phase::Done) {
             Phase::Done => return,
-            Phase::Repair { mut repair, .. } => {
+            Phase::Repair(mut repair) => {
                 repair.ingest_objects(Vec::new(), true, effects);
                 repair.report
             }
-            Phase::Compare { comparison: Comparison::Last(_, report), .. } => report,
             Phase::Probe(_) | Phase::Compare { .. } | Phase::Pause { .. } => {
                 SessionReport::default()
             }
@@ -465,27 +398,20 @@ impl Session {
 
     /// Continues after a pause, or when the throttle is open again. Call this every 50 ms.
     pub fn tick(&mut self, now: Micros, throttle: &mut Throttle, effects: &mut Vec<SessionEffect>) {
-        let comparison = match &mut self.phase {
+        let before = match &mut self.phase {
             Phase::Pause { until, differences } if now >= *until => {
-                Comparison::Second(std::mem::replace(differences, Box::new([0; LEAVES])))
+                std::mem::replace(differences, Box::new([0; LEAVES]))
             }
-            Phase::Repair { repair, differences } => {
-                let is_done = repair.advance_repair(now, throttle, effects);
-                if !is_done {
-                    return;
+            Phase::Repair(repair) => {
+                if repair.advance_repair(now, throttle, effects) {
+                    let report = repair.report;
+                    self.finish_session(report, effects);
                 }
-                let report = repair.report;
-                match differences.take() {
-                    // Keys that differ still explain the difference of the sums.
-                    Some(differences) if report.keys_failed == 0 => {
-                        Comparison::Last(differences, report)
-                    }
-                    _ => return self.finish_session(report, effects),
-                }
+                return;
             }
             _ => return,
         };
-        self.phase = Phase::Compare { own: None, comparison };
+        self.phase = Phase::Compare { own: None, before: Some(before) };
         self.request_sums(self.scope.me, None, effects);
     }
 }

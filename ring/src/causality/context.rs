@@ -38,7 +38,7 @@ const CHECK_BYTES: usize = 8;
 /// A single dot in the context of a read that has returned a typed value. Merges drop it.
 pub(crate) const TYPED_MARK: Dot = Dot { actor: Actor(u64::MAX), counter: 1 };
 
-/// Most actors of an encoded context, 4 KiB, and of a stored object under cluster version 1.
+/// Most actors of an encoded context, 4 KiB.
 pub const MAX_VECTOR_ENTRIES: usize = 256;
 
 /// Most single dots of an encoded context.

@@ -4,7 +4,7 @@
 //! both sides of a network partition passes later dots of the stale node on in its contexts, while
 //! its earlier writes have no other copy.
 //!
-//! Release 4d45d51d also writes *floors*, which cover the lower dots of all keys in a subpartition.
+//! Release 4d45d51d has also stored *floors*, in place of the lower dots of all keys in a subpartition.
 //!
 //! | record | key (big endian) | value |
 //! |---|---|---|
@@ -43,8 +43,7 @@ struct ActorDots {
 impl ActorDots {
     fn contains(&self, key: &[u8], counter: u64) -> bool {
         let hash = Coverage::UpToDot.hash_key(key);
-        counter <= self.floor
-            || self.by_key.contains(&(Coverage::SingleDot.hash_key(key), counter))
+        self.by_key.contains(&(Coverage::SingleDot.hash_key(key), counter))
             || self.by_key.range((hash, counter)..=(hash, u64::MAX)).next().is_some()
     }
 }
@@ -109,10 +108,19 @@ impl ForgottenDots {
         self.by_actor.values_mut().for_each(|dots| dots.floor = 0);
     }
 
-    /// True for every write that a collected object covered, and for others below the floor.
+    /// True for every write that a collected object covered, unless a floor has replaced its record.
     pub fn contains(&self, key: &[u8], dot: Dot) -> bool {
-        let ids = (0..=MAX_SPLITS).map(|splits| (number_subpartition(key, splits), dot.actor));
-        ids.filter_map(|id| self.by_actor.get(&id)).any(|dots| dots.contains(key, dot.counter))
+        self.list_records(key, dot.actor).any(|dots| dots.contains(key, dot.counter))
+    }
+
+    /// Such a write was collected, or has never arrived.
+    pub fn is_below_floor(&self, key: &[u8], dot: Dot) -> bool {
+        self.list_records(key, dot.actor).any(|dots| dot.counter <= dots.floor)
+    }
+
+    fn list_records(&self, key: &[u8], actor: Actor) -> impl Iterator<Item = &ActorDots> {
+        let ids = (0..=MAX_SPLITS).map(move |splits| (number_subpartition(key, splits), actor));
+        ids.filter_map(|id| self.by_actor.get(&id))
     }
 }
 
@@ -136,8 +144,9 @@ mod tests {
         let (first, second): (Vec<_>, Vec<_>) = keys.partition(|key| leaf_of(key_hash(key)) < 128);
         let mut loaded = ForgottenDots::default();
         loaded.load_record(&[0, 2, 0, 0, 0, 0, 0, 0, 0, 7], 35);
-        assert!(loaded.contains(&first[200], Dot::new(Actor(7), 1)));
-        assert!(!loaded.contains(&second[0], Dot::new(Actor(7), 1)));
+        assert!(loaded.is_below_floor(&first[200], Dot::new(Actor(7), 1)));
+        assert!(!loaded.contains(&first[200], Dot::new(Actor(7), 1)));
+        assert!(!loaded.is_below_floor(&second[0], Dot::new(Actor(7), 1)));
     }
 
     #[test]

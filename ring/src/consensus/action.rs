@@ -92,7 +92,7 @@ impl<'a> Subject<'a> {
     }
 
     fn terms(&self) -> Terms {
-        self.write.terms.unwrap_or_default()
+        self.write.terms
     }
 
     fn find_requested_expiry(&self) -> Option<Expiry> {

@@ -21,7 +21,7 @@ pub struct BatchStep<'a> {
     /// Neither a batch, an import, a script, nor with the condition `Unchanged`.
     pub write: ConditionalWrite<'a>,
     pub expiry: Option<Expiry>,
-    /// The expiry moves with the time of the batch. Needs cluster version 3.
+    /// The expiry moves with the time of the batch.
     pub is_relative: bool,
 }
 

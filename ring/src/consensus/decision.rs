@@ -21,7 +21,7 @@ use crate::rpc::operation::{Verdict, Write, Written};
 use crate::rpc::register::Refusal;
 use crate::{ObjectRef, Token};
 
-/// 16 KiB in a register. A further one replaces the oldest, or is in doubt below cluster version 3.
+/// 16 KiB in a register. A further one replaces the oldest.
 const MAX_REFUSALS: usize = 1024;
 /// So many stay at any age, because the clock may be ahead.
 const MIN_REFUSALS: usize = 4;
@@ -46,8 +46,7 @@ impl Write {
     /// application has chosen the token, or its other attempts need not be rounds.
     pub(super) fn is_refusal_final(&self) -> bool {
         self.plain_rules.is_none()
-            || (self.terms.is_some_and(|terms| terms.is_linearizable)
-                && self.repetition != Some(Repetition::GivenToken))
+            || (self.terms.is_linearizable && self.repetition != Some(Repetition::GivenToken))
     }
 
     /// The token after [`toggle_binding`] with this write.
@@ -88,11 +87,7 @@ pub(super) fn decide_write(
     let write = as_earlier.as_ref().unwrap_or(write);
     let refusal = Refusal { token_hash: xxh3_64(&write.token), at: stamp.clock.wall_micros };
     let is_refused = refusals.iter().any(|known| known.token_hash == refusal.token_hash);
-    // Below cluster version 3, every leader refuses these actions as one of an earlier release does.
-    let request = ConditionalWrite::decode(&write.body).filter(|it| {
-        write.terms.is_some() || !matches!(it.action, Action::Import(_) | Action::Script(_))
-    });
-    let Some(request) = request else {
+    let Some(request) = ConditionalWrite::decode(&write.body) else {
         return Decision::without_change(Err(ReplicaError::Invalid));
     };
     while refusals.len() > MIN_REFUSALS && refusals[0].at.abs_diff(refusal.at) > TOKEN_AGE_MICROS {
@@ -115,9 +110,6 @@ pub(super) fn decide_write(
         Err(error) => *error != ReplicaError::TooOld && write.is_refusal_final(),
     };
     if is_negative && write.repetition.is_some() && !is_refused && !seeded(Bug::RefusalForgotten) {
-        if is_full && write.terms.is_none() {
-            return Decision::without_change(Err(ReplicaError::TooOld));
-        }
         refusals.drain(..usize::from(is_full));
         refusals.push(refusal);
     }
@@ -173,8 +165,7 @@ impl Trial<'_> {
             Attempts::Unknown => return Err(ChangeError::TooOld),
             Attempts::NoneRefused => {}
         }
-        let is_dated = write.terms.is_some_and(|terms| terms.is_dated)
-            || matches!(request.action, Action::Import(_));
+        let is_dated = write.terms.is_dated || matches!(request.action, Action::Import(_));
         if is_dated && attempt.is_late_after(current.latest_hlc()) {
             return Err(ChangeError::TooOld);
         }

@@ -107,7 +107,7 @@ impl<'a> Latest<'a> {
 /// The request, if the write can be decided without its value. A repetition is decided only once,
 /// because the register remembers its refusal. A restore reads its value.
 pub(super) fn find_omissible(write: &Write) -> Option<ConditionalWrite<'_>> {
-    let is_restore = write.terms.is_some_and(|terms| terms.is_restore);
+    let is_restore = write.terms.is_restore;
     if write.body.len() < MIN_OMITTED_BYTES || write.repetition.is_some() || is_restore {
         return None;
     }
@@ -171,7 +171,7 @@ mod tests {
                 ttl,
                 max_value_bytes: 10_000,
                 plain_rules: is_plain.then_some(PlainRules { if_unchanged: false }),
-                terms: Some(Terms { spares_unseen, is_linearizable: true, ..Terms::default() }),
+                terms: Terms { spares_unseen, is_linearizable: true, ..Terms::default() },
                 ..Write::default()
             }
         }

@@ -41,10 +41,9 @@ pub enum Action<'a> {
     /// An encoded [`Batch`](super::Batch). With it, `Absent` also fails on a deletion that the
     /// context of the request does not cover.
     Batch(&'a [u8]),
-    /// Replaces all values by those of an encoded [record](super::RecordValue). Needs cluster
-    /// version 3.
+    /// Replaces all values by those of an encoded [record](super::RecordValue).
     Import(&'a [u8]),
-    /// An encoded [call](super::ScriptCall), only from a Redis client. Needs cluster version 3.
+    /// An encoded [call](super::ScriptCall), only from a Redis client.
     Script(&'a [u8]),
 }
 

@@ -148,7 +148,8 @@ impl Task {
             return Ok(Decisions { results, object: None, is_reservation: false });
         }
         let operations = self.list_operations().enumerate().map(|(place, operation)| {
-            let needs_reservation = operation.find_terms().is_some_and(|it| !it.is_linearizable);
+            let needs_reservation =
+                operation.write.as_ref().is_some_and(|it| !it.terms.is_linearizable);
             let has_reserved = place == 0 && self.has_reserved;
             (&**operation, stamp.must_reserve && needs_reservation && !has_reserved)
         });

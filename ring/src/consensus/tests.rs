@@ -130,7 +130,7 @@ fn start_set(world: &mut World<'_>) -> Proposer {
         body: ConditionalWrite::new(Condition::Always, Action::Put(b"new")).encode(),
         max_value_bytes: 1000,
         plain_rules: Some(PlainRules { if_unchanged: false }),
-        terms: Some(Terms { is_linearizable: true, ..Terms::default() }),
+        terms: Terms { is_linearizable: true, ..Terms::default() },
         ..Write::default()
     });
     let mut proposer =

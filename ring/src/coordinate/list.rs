@@ -55,7 +55,7 @@ pub trait ReplicaLookup {
         0
     }
 
-    /// The number of nodes with partitions, if all of them can look ahead.
+    /// The number of nodes with partitions. Without it, no replica looks ahead.
     fn count_lookahead_nodes(&self) -> Option<usize> {
         None
     }

@@ -3,7 +3,6 @@
 //! A replica that has listed the requested partition goes on with its next ones, and adds each as
 //! it would answer a request for it. It names those that it adds, so it can leave out any, and the
 //! coordinator infers nothing from silence.
-//! A lookahead needs cluster version 2.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -45,8 +45,6 @@ pub enum Call {
     ReadFeed(LogRead),
     /// Return the lasting sums, unless their total is known. Reply: `LeafSums`.
     SumLeaves { known_total: Option<u64> },
-    /// Correct the sums. Reply: `Stored`, before they are counted.
-    RecountLeaves,
     /// Reply: `Page`, with the objects of the keys that are not `known`.
     ListLeaves {
         leaves: LeafSet,
@@ -110,7 +108,6 @@ impl Call {
             | Call::HintPartition { .. }
             | Call::Fetch
             | Call::ReadFeed(_)
-            | Call::RecountLeaves
             | Call::ListLeaves { .. }
             | Call::ListGarbage { .. }
             | Call::ListForgotten { .. }

@@ -1,5 +1,4 @@
-//! Inventories: one request tells which keyspaces of a data core need a session. They need cluster
-//! version 2.
+//! Inventories: one request tells which keyspaces of a data core need a session.
 
 use crate::bytes::Reader;
 use crate::{Cycle, KeyspaceId, NodeId, PartitionId};

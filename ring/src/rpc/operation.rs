@@ -41,11 +41,10 @@ pub struct Write {
     /// The time in it is ignored.
     pub surroundings: Surroundings,
     pub plain_rules: Option<PlainRules>,
-    /// `None` below cluster version 3.
-    pub terms: Option<Terms>,
+    pub terms: Terms,
 }
 
-/// What a write asks of its rounds from cluster version 3 on.
+/// What a write asks of its rounds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Terms {
     /// Milliseconds from the round that decides. Takes the place of the expiry.
@@ -114,12 +113,8 @@ impl Operation {
         Some(Operation { n, is_sweep: is_sweep != 0, write })
     }
 
-    pub fn find_terms(&self) -> Option<Terms> {
-        self.write.as_ref()?.terms
-    }
-
     pub(crate) fn terms(&self) -> Terms {
-        self.find_terms().unwrap_or_default()
+        self.write.as_ref().map(|write| write.terms).unwrap_or_default()
     }
 
     pub(crate) fn can_share(&self) -> bool {
@@ -200,7 +195,7 @@ impl Write {
             conflicts: if is_lww { Conflicts::LastWriteWins } else { Conflicts::Siblings },
             can_have_imports,
             surroundings,
-            terms: None,
+            terms: Terms::default(),
         })
     }
 }

@@ -22,7 +22,7 @@ impl LogPosition {
         into.extend_from_slice(&self.offset.to_le_bytes());
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(LogPosition { chunk: reader.u64()?, offset: reader.u32()? })
     }
 }

@@ -1,4 +1,4 @@
-//! Requests about the full sums of a partition, and their responses. They need cluster version 2.
+//! Requests about the full sums of a partition, and their responses.
 
 use super::repair_log::LogPosition;
 use crate::bytes::Reader;

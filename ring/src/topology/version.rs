@@ -13,12 +13,12 @@ const KIND_RAISE: u8 = 33;
 pub struct ClusterVersion(pub u8);
 
 impl ClusterVersion {
-    /// The formats and messages of release 4d45d51d.
+    /// Of a topology whose log has not raised it yet.
     pub const FIRST: ClusterVersion = ClusterVersion(1);
-    /// Permits the policy `bounded`, and heads in the handles of blobs.
-    pub const THIRD: ClusterVersion = ClusterVersion(3);
+    /// The formats and messages that this release always uses, whatever the topology says.
+    pub const OLDEST: ClusterVersion = ClusterVersion(3);
     /// The newest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::THIRD;
+    pub const NEWEST: ClusterVersion = ClusterVersion(3);
 
     /// The change by which an operator asks a node to raise the cluster to this version.
     pub fn encode_request(self) -> [u8; 2] {

@@ -14,16 +14,17 @@ pub struct Release {
     pub name: String,
     /// The newest cluster version that the release supports.
     pub supported: ClusterVersion,
+    /// The release links to no node that supports less. It is not announced.
+    pub oldest: ClusterVersion,
 }
 
 impl Release {
     pub fn this() -> Release {
-        Release { name: env!("CARGO_PKG_VERSION").to_owned(), supported: ClusterVersion::NEWEST }
-    }
-
-    /// Release 4d45d51d, which announces nothing.
-    pub fn first() -> Release {
-        Release { name: "0.1.0".to_owned(), supported: ClusterVersion::FIRST }
+        Release {
+            name: env!("CARGO_PKG_VERSION").to_owned(),
+            supported: ClusterVersion::NEWEST,
+            oldest: ClusterVersion::OLDEST,
+        }
     }
 }
 
@@ -41,12 +42,6 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// What a node of [`Release::first`] would announce.
-    pub fn of_first_release() -> Announcement {
-        let first = ClusterVersion::FIRST;
-        Announcement { release: Release::first(), pledged: first, current: first, is_new: false }
-    }
-
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = HEADER.to_vec();
         bytes.extend([self.release.supported.0, self.pledged.0, self.current.0]);
@@ -60,7 +55,11 @@ impl Announcement {
         let mut reader = Reader::new(bytes.strip_prefix(&HEADER)?);
         let [supported, pledged, current] = reader.array()?.map(ClusterVersion);
         let is_new = reader.u8()? != 0;
-        let release = Release { name: read_text(&mut reader, MAX_NAME_BYTES)?, supported };
+        let release = Release {
+            name: read_text(&mut reader, MAX_NAME_BYTES)?,
+            supported,
+            oldest: ClusterVersion::FIRST,
+        };
         Some(Announcement { release, pledged, current, is_new })
     }
 }

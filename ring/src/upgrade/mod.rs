@@ -12,11 +12,15 @@
 //! A node that goes back between the check and its own pledge stays a full member; the raise waits
 //! for it. A cluster whose nodes all start on new data directories raises its version by itself.
 //!
+//! A release always uses its [oldest](Release::oldest) version. A node pledges that before it serves,
+//! and links to no release that lacks it. So the leader commits a raise up to it without waiting for
+//! any node, and no request waits for that raise.
+//!
 //! Each node sends its [`Announcement`] on every new link and after every change. [`Upgrade`] holds
 //! what the others have announced.
 //!
 //! Invariants: the version never falls. A pledge is announced only when it is durable. The version
-//! is at most the pledge of every node that had data when it was raised.
+//! is at most the pledge of every node that had data when it was raised above the oldest.
 
 mod announcement;
 mod state;

@@ -19,15 +19,6 @@ pub enum RaiseError {
         .0.name, .0.supported
     )]
     Unsupported(Release),
-    #[error("is stale: wait until `coronet status` shows that it is back")]
-    Stale,
-}
-
-/// A node whose return may use the [floors](crate::collection::forgotten) of release 4d45d51d,
-/// which can cover writes that only it has. Such a return must end in the first version.
-fn find_stale_node(topology: &Topology) -> Option<NodeId> {
-    let is_first = topology.cluster_version() == ClusterVersion::FIRST;
-    topology.nodes().into_iter().find(|node| is_first && topology.is_stale(*node))
 }
 
 #[derive(Debug, Clone)]
@@ -45,12 +36,18 @@ impl Upgrade {
     pub fn new(me: NodeId, release: Release, stored: Option<ClusterVersion>) -> Upgrade {
         let pledged = stored.unwrap_or(ClusterVersion::FIRST);
         let current = ClusterVersion::FIRST;
+        let target = pledged.max(release.oldest);
         let own = Announcement { release, pledged, current, is_new: stored.is_none() };
-        Upgrade { me, own, target: pledged, heard: current, others: BTreeMap::new() }
+        Upgrade { me, own, target, heard: current, others: BTreeMap::new() }
     }
 
     pub fn own(&self) -> &Announcement {
         &self.own
+    }
+
+    /// The version whose formats and messages the node uses.
+    pub fn version(&self) -> ClusterVersion {
+        self.own.current.max(self.own.release.oldest)
     }
 
     /// The pledge with which the node stores its view.
@@ -95,15 +92,6 @@ impl Upgrade {
         }
     }
 
-    /// Whether the cluster may be a new one that has yet to raise its version by itself.
-    pub fn expects_first_raise(&self, topology: &Topology) -> bool {
-        let can_rise = |node: &Announcement| {
-            node.is_new && node.release.supported > topology.cluster_version()
-        };
-        can_rise(&self.own)
-            && topology.nodes().into_iter().all(|node| self.announcement(node).is_none_or(can_rise))
-    }
-
     /// Begins a raise for an operator. Nodes that only wait for data count while they are reachable.
     ///
     /// # Errors
@@ -124,9 +112,6 @@ impl Upgrade {
                 return Err((node, RaiseError::Unsupported(release.clone())));
             }
         }
-        if let Some(node) = find_stale_node(topology) {
-            return Err((node, RaiseError::Stale));
-        }
         self.raise_target(to);
         Ok(())
     }
@@ -134,14 +119,19 @@ impl Upgrade {
     /// The raise that all nodes with data have pledged, if one is due.
     pub fn find_raise(&self, topology: &Topology) -> Option<VersionRaise> {
         let current = topology.cluster_version();
-        if self.own.pledged <= current || find_stale_node(topology).is_some() {
+        let placed_since = topology.placed_since();
+        // No node that supports less has a link, so no pledge is awaited.
+        if current < self.own.release.oldest {
+            return Some(VersionRaise { to: self.own.release.oldest, placed_since });
+        }
+        if self.own.pledged <= current {
             return None;
         }
         let to = match seeded(Bug::PledgesNotAwaited) {
             true => self.own.pledged,
             false => self.find_lowest(topology, |node| Some(node.pledged))?,
         };
-        (to > current).then_some(VersionRaise { to, placed_since: topology.placed_since() })
+        (to > current).then_some(VersionRaise { to, placed_since })
     }
 
     /// `None` unless each node with data has such a version.

@@ -3,7 +3,7 @@
 //! A start reads the settings, checks the machine ([`crate::rt::preflight`]), opens the data
 //! directory on a short-lived executor, then starts one executor per core and opens an engine on
 //! each data core. The node serves once all engines are open. The first SIGTERM or SIGINT finishes
-//! requests in flight, closes the engines and records the clean shutdown; the second ends the
+//! requests in flight and closes the engines; the second ends the
 //! process at once; SIGHUP reopens the log file. Each kind of failure is one line and has its own
 //! exit code ([`DaemonError`]).
 

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -73,9 +73,6 @@ struct NodeSetup {
     security: Security,
     scripts: Option<Arc<ScriptCache>>,
     opened_cores: AtomicUsize,
-    closed_shards: AtomicUsize,
-    /// A core renewed its incarnation, so the one in the data directory is outdated.
-    incarnation_renewed: AtomicBool,
     ready_tx: mpsc::Sender<()>,
     drain: Arc<Drain>,
     /// `None` without a port for Redis clients.
@@ -138,8 +135,6 @@ pub(super) fn run_node(
         security,
         scripts: config.resp.has_scripts.then(Arc::default),
         opened_cores: AtomicUsize::new(0),
-        closed_shards: AtomicUsize::new(0),
-        incarnation_renewed: AtomicBool::new(false),
         ready_tx,
     });
     check_identity(&setup.cluster)?;
@@ -428,7 +423,9 @@ async fn run_core(setup: Arc<NodeSetup>, context: CoreContext) -> Result<(), Dae
     };
     env.serve(Rc::new(handler), options).await;
     match shard {
-        Some(shard) => close_shard(&setup, &env, shard).await,
+        Some(shard) => {
+            shard.close().await.map_err(|cause| DaemonError::Close { core: env.core(), cause })
+        }
         None => Ok(()),
     }
 }
@@ -457,25 +454,6 @@ async fn open_core(setup: &NodeSetup, env: &RtEnv) -> Result<NodeCore<RtEnv>, Da
     let control = control.map(|index| ControlId(index as u8)); // below 16
     let role = control.map(|control| build_control(setup, env, control)).transpose()?;
     Ok(NodeCore::new(shard, role))
-}
-
-/// Closes the engine. The last core to do so records the clean shutdown, unless a core has given
-/// up the stored incarnation.
-async fn close_shard(
-    setup: &NodeSetup,
-    env: &RtEnv,
-    shard: Shard<RtEnv>,
-) -> Result<(), DaemonError> {
-    shard.close().await.map_err(|cause| DaemonError::Close { core: env.core(), cause })?;
-    if !shard.can_retain_incarnation() {
-        setup.incarnation_renewed.store(true, Ordering::SeqCst);
-    }
-    let closed = setup.closed_shards.fetch_add(1, Ordering::SeqCst) + 1;
-    if closed == usize::from(setup.data_cores) && !setup.incarnation_renewed.load(Ordering::SeqCst)
-    {
-        setup.data.record_clean_shutdown(env).await?;
-    }
-    Ok(())
 }
 
 fn build_control(

@@ -4,7 +4,6 @@
 //! ```text
 //! DIR/LOCK                    flock, held while the node runs (`rt::preflight`)
 //! DIR/node                    identity; names the valid generation of engines
-//! DIR/clean_shutdown          exists after a clean shutdown at cluster version 1
 //! DIR/converted               exists if release 57a38a05 created the directory or its cluster (`migrate`)
 //! DIR/gen-000001/core-000/    one engine per data core
 //! DIR/checkpoints/NAME/       a checkpoint, itself a data directory
@@ -18,7 +17,6 @@
 //! Generic over the engine's environment, so that the simulator can crash it at every step.
 
 pub mod checkpoint;
-pub(crate) mod clean_shutdown;
 mod error;
 mod file_error;
 pub(crate) mod identity;
@@ -26,11 +24,11 @@ mod layout;
 pub mod migrate;
 mod reshard;
 
-pub use clean_shutdown::CleanShutdown;
 pub use error::DataDirError;
 pub use file_error::{FileError, FileErrorKind};
 pub use identity::Identity;
 pub use layout::{core_dir, generation_dir};
+pub use migrate::clean_shutdown::CleanShutdown;
 
 use std::path::{Path, PathBuf};
 
@@ -89,8 +87,8 @@ impl DataDir {
             None => (create_identity(env, dir, options, draw_id()).await?, true),
         };
         PartitionMap::new(identity.partitions, options.cores)?;
-        let was_clean = clean_shutdown::consume_record(env, dir, &identity).await?;
-        if !is_new && !was_clean && !seeded(Bug::OldIncarnation) {
+        // Others may know dots that this node has forgotten, or that a copy of it has issued.
+        if !is_new && !seeded(Bug::OldIncarnation) {
             mark(Mark::NewIncarnation);
             identity.incarnation = Incarnation(env.random().max(1));
             replace_identity(env, dir, &identity).await?;
@@ -118,15 +116,6 @@ impl DataDir {
             Some(identity) => identity.node_id,
             None => create_identity(env, dir, options, node_id).await?.node_id,
         })
-    }
-
-    /// Call after all engines were closed, and only if no core renewed its incarnation.
-    pub async fn record_clean_shutdown<E: Env>(&self, env: &E) -> Result<(), DataDirError> {
-        match clean_shutdown::write_record(env, &self.dir, self.identity.incarnation).await {
-            // Without the record, the next start only renews the incarnation.
-            Err(error) if error.is_disk_full() => Ok(()),
-            written => written,
-        }
     }
 
     pub fn identity(&self) -> &Identity {

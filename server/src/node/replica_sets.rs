@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use coronet_ring::coordinate::list::ReplicaLookup;
 use coronet_ring::quorum::{MovingReplica, Peer, ReplicaSet};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     Epoch, NodeId, PartitionId, PlacementTable, Replication, Subpartition, Topology,
 };
@@ -114,11 +113,6 @@ impl ReplicaSets {
     #[inline]
     pub fn topology(&self) -> Option<&Topology> {
         self.view.topology.as_deref()
-    }
-
-    #[inline]
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.topology().map_or(ClusterVersion::FIRST, Topology::cluster_version)
     }
 
     /// For tasks, which cannot borrow the topology across an await.
@@ -345,8 +339,7 @@ impl ReplicaLookup for KeyspacePlacement<'_> {
     }
 
     fn count_lookahead_nodes(&self) -> Option<usize> {
-        let nodes = self.sets.placement_table()?.nodes().len();
-        (self.sets.cluster_version() > ClusterVersion::FIRST).then_some(nodes)
+        Some(self.sets.placement_table()?.nodes().len())
     }
 }
 

@@ -18,3 +18,14 @@ pub fn pin_bytes(name: &str, written: &[u8]) -> Vec<u8> {
     assert_eq!(Some(line.trim_end()), fixed, "a format has changed: see docs/internals/FORMATS.md");
     written.to_vec()
 }
+
+/// The fixed bytes of a format that only earlier releases write.
+#[allow(dead_code, reason = "not every crate has such a format")]
+pub fn read_pinned_bytes(name: &str) -> Vec<u8> {
+    let line = FORMATS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let (length, digits) = line.unwrap().split_once(' ').unwrap();
+    let parse = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+    let mut bytes: Vec<_> = (0..digits.len()).step_by(2).map(parse).collect();
+    bytes.resize(length.parse().unwrap(), 0);
+    bytes
+}

@@ -55,8 +55,6 @@ crate::named_enum! {
         LeavesDiffer = "leaves-differ",
         /// Anti-entropy repairs a key.
         AntiEntropyRepair = "anti-entropy-repair",
-        /// Replicas list the same values, but their sums differ, so both count them again.
-        SumsRecounted = "sums-recounted",
         /// A replica drops damaged keys, to get them from the others.
         DamageDropped = "damage-dropped",
         /// A partition that had lost data serves reads again.

@@ -95,7 +95,7 @@ pub async fn print_status(client: &Client, args: &StatusArgs) -> Result<Exit, Cl
         _ => ReplicaStatus::fetch(&topology).await,
     };
     let regions = RegionStatus::fetch(client).await;
-    let releases = Releases::fetch(client, &topology).await;
+    let releases = Releases::fetch(client).await;
     let clocks = client.clocks().await.ok().flatten();
     let voters = client.voters().await.ok().flatten();
     let reports = fetch_reports(client, &topology).await;

@@ -72,7 +72,6 @@ impl RepairingNode {
     async fn refresh_stats(&mut self) -> Result<(), String> {
         let now = self.client.stats().await.map_err(|error| error.to_string())?;
         let counters = ["cluster.repair_round", "cluster.repair_sessions"];
-        // Nodes of release 4d45d51d lack this counter.
         let is_lost = now.get("cluster.repair_requested_round").is_some_and(|it| it < self.round);
         if is_lost || counters.iter().any(|name| now.get(name) < self.now.get(name)) {
             return Err("it has restarted".to_owned());

@@ -8,16 +8,10 @@ use coronet_net::client::{Client, ClientError, Topology};
 use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::NodeId;
 use coronet_ring::topology::ClusterVersion;
-use coronet_ring::upgrade::Announcement;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::StreamExt;
 
-use super::client::connect_pinned;
 use super::print;
 use crate::common::exit::{CliError, Exit};
-
-/// Longest wait for the status of one node, which itself waits 2 s for a stuck core.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_CONCURRENT_NODES: usize = 32;
 
 #[derive(Debug, Args)]
 pub struct UpgradeArgs {
@@ -76,11 +70,8 @@ fn find_highest(versions: &VersionStatus, select: fn(&NodeRelease) -> u8) -> u8 
 pub(super) struct Releases(Option<VersionStatus>);
 
 impl Releases {
-    pub(super) async fn fetch(client: &Client, topology: &Topology) -> Releases {
-        Releases(match client.versions().await {
-            Ok(None) => Some(ask_other_nodes(client.layout().node_id(), topology).await),
-            reported => reported.ok().flatten(),
-        })
+    pub(super) async fn fetch(client: &Client) -> Releases {
+        Releases(client.versions().await.ok().flatten())
     }
 
     pub(super) fn cluster_version(&self) -> Option<u8> {
@@ -105,7 +96,7 @@ impl Releases {
         let (pledged, unpledged) = find_laggards(|node| node.pledged_version);
         let (newest, outdated) = find_laggards(|node| node.supported_version);
         let next = if pledged > current && unpledged.is_empty() {
-            format!("; the raise to {pledged} waits for stale nodes or those that vote on changes")
+            format!("; the raise to {pledged} waits for the nodes that vote on changes")
         } else if pledged > current {
             format!("; the raise to {pledged} waits for {unpledged}")
         } else if newest <= current {
@@ -119,35 +110,18 @@ impl Releases {
     }
 }
 
-/// A node of 0.1.0 knows no releases, but any later node knows them all.
-async fn ask_other_nodes(asked: NodeId, topology: &Topology) -> VersionStatus {
-    let others = topology.nodes.iter().filter(|node| node.alive && node.id != asked);
-    let replies = stream::iter(others).map(async |node| {
-        let reply = async { connect_pinned(&node.address).await.ok()?.versions().await.ok() };
-        Some((node.id, tokio::time::timeout(STATUS_TIMEOUT, reply).await.ok()??))
-    });
-    let mut replies = replies.buffer_unordered(MAX_CONCURRENT_NODES);
-    let first = Announcement::of_first_release();
-    let mut nodes = vec![NodeRelease::new(asked, &first)];
-    while let Some(reply) = replies.next().await {
-        match reply {
-            Some((_, Some(versions))) => return versions,
-            Some((node, None)) => nodes.push(NodeRelease::new(node, &first)),
-            None => {}
-        }
-    }
-    VersionStatus::new(first.current, nodes)
-}
-
 #[cfg(test)]
 mod tests {
+    use coronet_ring::upgrade::{Release, Upgrade};
+
     use super::*;
     use crate::cli::cluster::tests::build_topology;
 
     /// `nodes`: the supported and the pledged version of each.
     fn format_line(current: u8, nodes: &[(u8, u8)]) -> String {
         let nodes = (1..).zip(nodes).map(|(id, versions)| {
-            let mut node = NodeRelease::new(NodeId(id), &Announcement::of_first_release());
+            let mut node =
+                NodeRelease::new(NodeId(id), Upgrade::new(NodeId(id), Release::this(), None).own());
             (node.supported_version, node.pledged_version) = *versions;
             node
         });
@@ -171,7 +145,7 @@ mod tests {
         assert!(format_line(1, &[(2, 1), (1, 1)]).ends_with("on 10.0.0.2:4720, 10.0.0.3:4720\n"));
         assert!(format_line(1, &[(2, 1); 3]).contains("`coronet cluster upgrade`"));
         assert!(format_line(1, &[(2, 2), (1, 1), (2, 2)]).ends_with("waits for 10.0.0.2:4720\n"));
-        assert!(format_line(1, &[(2, 2); 3]).contains("those that vote"));
+        assert!(format_line(1, &[(2, 2); 3]).contains("nodes that vote"));
         assert_eq!(format_line(2, &[(2, 2); 3]), "cluster version: 2\n");
     }
 }

@@ -22,7 +22,6 @@ mod import;
 mod json;
 mod jsonl;
 mod keyspace;
-mod legacy;
 mod lines;
 mod outcome;
 mod output;

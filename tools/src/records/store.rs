@@ -13,7 +13,6 @@ use super::args::ImportArgs;
 use super::clock::ClusterClock;
 use super::compare::Comparison;
 use super::keyspace::KeyspaceRules;
-use super::legacy::Steps;
 use super::outcome::{Outcome, StoreError};
 use super::record::{Content, Record, Value};
 use crate::common::exit::CliError;
@@ -142,9 +141,6 @@ impl<'a> Store<'a> {
         match self.repeat_until_deadline(send).await {
             Ok(Ok(_)) => self.has_written.set(true),
             Ok(Err(_)) => return Ok(Outcome::Kept),
-            Err(error) if is_unknown_request(&error) => {
-                return Box::pin(self.write_in_steps(record)).await;
-            }
             Err(error) => return Err(error.into()),
         }
         self.wait_for_spread(&record.key).await?;
@@ -173,19 +169,6 @@ impl<'a> Store<'a> {
             }
         };
         self.repeat_until_deadline(read).await
-    }
-
-    async fn write_in_steps(&self, record: &Record) -> Result<Outcome, StoreError> {
-        let build_steps = |w| Steps {
-            client: self.client,
-            clock: &self.clock,
-            options: self.build_options(w),
-            has_written: &self.has_written,
-        };
-        match self.args.keep_existing {
-            true => build_steps(Quorum::MAJORITY).create_key(record).await,
-            false => build_steps(Quorum::ALL).replace_key(record).await,
-        }
     }
 
     /// Goes on where the client gives up, as after "too old": storing a record twice does no harm.
@@ -244,9 +227,4 @@ impl<'a> Store<'a> {
             Ok(())
         }
     }
-}
-
-/// How nodes refuse a whole record below cluster version 3.
-fn is_unknown_request(error: &ClientError) -> bool {
-    matches!(error.code(), Some(ErrorCode::InvalidArgument | ErrorCode::Unsupported))
 }

@@ -50,7 +50,6 @@ fn replicas_receive_a_large_set_as_deltas() {
 #[test]
 fn flushed_sets_are_patched_and_survive_a_kill() {
     let mut cluster = Cluster::start_with::<3>(3, &[("CORONET_MEMORY_MEMTABLE", "1 MiB")]);
-    run_line(&cluster.addresses()[0], "put raised x --if-absent"); // waits for cluster version 2
     let client = cluster.connect_client(0);
     let add_to_each_set = |members: std::ops::Range<u32>| {
         let mutation = Mutation::add_members(members.map(|number| format!("{number:01000}")));

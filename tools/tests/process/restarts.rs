@@ -58,7 +58,7 @@ async fn run_counters(address: &str, progress: &Arc<Progress>) {
 fn rolling_restart_fails_no_increment() {
     let mut cluster = Cluster::start::<4>(3);
     let address = cluster.addresses().remove(0);
-    run_line(&address, "put raised x --if-absent"); // waits for cluster version 2
+    run_line(&address, "put raised x --if-absent"); // waits until the cluster has formed
     let progress = Arc::new(Progress::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let shared = Arc::clone(&progress);

@@ -1,4 +1,4 @@
-//! The raise of the cluster version, on data directories of release 4d45d51d.
+//! The cluster version of data directories of release 4d45d51d.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,8 +7,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::wait_until;
+use crate::run_line;
 use crate::support::{Server, find_free_addresses, run_coronet};
-use crate::{expect_failure, run_line};
 
 const SAMPLES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/4d45d51d/stored/.");
@@ -32,35 +32,28 @@ fn read_status(node: &Server) -> Value {
 }
 
 #[test]
-fn standalone_node_can_go_back_until_an_operator_confirms_the_raise() {
+fn standalone_node_starts_at_version_3() {
     let scratch = copy_samples();
     let dir = &scratch.path().join("node");
-    let node = Server::start(dir);
-    run_line(&node.addr, "keyspace create saved");
-    assert!(run_line(&node.addr, "status").contains("cluster version: 1; all nodes support"));
-    expect_failure(&node.addr, "keyspace set saved --w available", 2, "needs cluster version 2");
-    expect_failure(&node.addr, "keyspace set saved --compaction bounded", 2, "cluster version 3");
-    run_line(&node.addr, "put key value --keyspace saved");
-    expect_failure(&node.addr, "cluster upgrade", 2, "--yes");
     assert!(can_go_back(dir));
-    assert!(run_line(&node.addr, "cluster upgrade --yes").contains("from 1 to 3"));
+    let node = Server::start(dir);
     assert!(!can_go_back(dir));
-    run_line(&node.addr, "keyspace set saved --w available");
-    let has_bounded = |node: &Server, name: &str| {
-        let listed = run_line(&node.addr, "keyspace ls");
-        listed.lines().any(|line| line.starts_with(name) && line.contains("compaction=bounded("))
-    };
-    run_line(&node.addr, "keyspace create later");
+    assert_eq!(read_status(&node)["cluster_version"], 3);
+    run_line(&node.addr, "keyspace create later --w available");
     run_line(&node.addr, "put key value --keyspace later");
     node.kill9();
     let node = Server::start(dir);
-    wait_until("the new keyspace has the new default", || has_bounded(&node, "later"));
-    assert!(!has_bounded(&node, "default"), "a keyspace with data keeps its policy");
+    let has_bounded = |name: &str| {
+        let listed = run_line(&node.addr, "keyspace ls");
+        listed.lines().any(|line| line.starts_with(name) && line.contains("compaction=bounded("))
+    };
+    wait_until("the new keyspace has the new default", || has_bounded("later"));
+    assert!(!has_bounded("default"), "a keyspace with data keeps its policy");
     assert!(run_line(&node.addr, "cluster upgrade").contains("version 3 is the newest"));
 }
 
 #[test]
-fn cluster_is_raised_only_while_all_nodes_run() {
+fn cluster_reaches_version_3_while_a_node_is_down() {
     let scratch = copy_samples();
     let peers = find_free_addresses::<3>();
     let dirs = [1, 2, 3].map(|n| scratch.path().join(format!("member-{n}")));
@@ -69,17 +62,15 @@ fn cluster_is_raised_only_while_all_nodes_run() {
         let settings = [initial, ("CORONET_LISTEN_PEERS", &peers[n])];
         Server::start_at(&find_free_addresses::<1>()[0], &dirs[n], &settings)
     };
-    let first = start(0);
-    expect_failure(&first.addr, "cluster upgrade --yes", 5, "is unreachable");
-    let nodes = [first, start(1), start(2)];
-    wait_until("status has all releases", || {
-        let members = &read_status(&nodes[0])["nodes"];
-        (0..3).all(|n| members[n]["release"] == env!("CARGO_PKG_VERSION"))
+    let succeeds = |node: &Server, line: &[&str]| run_coronet(&node.addr, line).status.success();
+    let nodes = [start(0), start(1)];
+    assert!(nodes.iter().all(|node| read_status(node)["cluster_version"] == 3));
+    let put = ["put", "new", "value", "--if-absent"];
+    wait_until("a conditional write succeeds", || succeeds(&nodes[0], &put));
+    assert!(can_go_back(&dirs[2]));
+    let last = start(2);
+    wait_until("the last node serves", || {
+        succeeds(&last, &["get", "new", "--r", "all", "--strict"])
     });
-    assert!(dirs.iter().all(|dir| can_go_back(dir)));
-    // An election may outlast the command.
-    let raise = || run_coronet(&nodes[1].addr, &["cluster", "upgrade", "--yes"]).status.success();
-    wait_until("the raise succeeds", raise);
     assert!(!dirs.iter().any(|dir| can_go_back(dir)));
-    wait_until("all know", || nodes.iter().all(|node| read_status(node)["cluster_version"] == 3));
 }

@@ -98,7 +98,6 @@ fn other_requests_have_fixed_bytes() {
             },
         ),
         ("sum_leaves", Call::SumLeaves { known_total: Some(7) }),
-        ("recount_leaves", Call::RecountLeaves),
         ("list_leaves", Call::ListLeaves { leaves, after: after(), is_transfer: false, known }),
         ("list_garbage", Call::ListGarbage { cycle: Cycle(7), after: after() }),
         ("take_over", Call::TakeOver { copy: Some("copy".into()) }),
@@ -210,7 +209,6 @@ fn refusals_have_fixed_bytes() {
         ("mutation.wrong_type", ReplicaError::Mutation(MutationError::WrongType)),
         ("mutation.overflow", ReplicaError::Mutation(MutationError::Overflow)),
         ("mutation.too_large", ReplicaError::Mutation(MutationError::TooLarge)),
-        ("mutation.too_many_actors", ReplicaError::Mutation(MutationError::TooManyActors)),
         ("mutation.malformed", ReplicaError::Mutation(MutationError::Malformed)),
         ("too_large", ReplicaError::TooLarge { bytes: 3, limit: 2 }),
     ] {

@@ -370,12 +370,6 @@ impl Task {
             {
                 encoder.write_error(&format!("{prefix} {}", format_error(code, last.body)));
             }
-            // Under cluster version 1 no type changes.
-            (Task::Batch(batch), Status::Error(ErrorCode::Unsupported))
-                if !batch.is_transaction =>
-            {
-                encoder.write_error(WRONG_TYPE_ERROR);
-            }
             (Task::Script(script), _) => script.write_reply(last, encoder),
             (_, Status::Error(code)) => encoder.write_error(&format_error(code, last.body)),
             (Task::Read(reply), _) => match GetReply::decode(last.body) {
@@ -425,11 +419,6 @@ fn continue_conditional(
 ) -> Option<Task> {
     let id = reply.header.request_id;
     match reply.header.status {
-        Status::Error(ErrorCode::Unsupported) => {
-            let update = UpdateTask::from_exchange(key, write)?;
-            requests.send_get(id, key, Quorum::DEFAULT);
-            Some(Task::Update(Box::new(update)))
-        }
         Status::Ok if write.needs_batch(&ConditionalReply::decode(reply.body).ok()?) => {
             Some(send_as_batch(id, key, write.clone(), requests))
         }

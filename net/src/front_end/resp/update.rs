@@ -1,14 +1,12 @@
 //! Commands that read a key before they change it: EXPIRE, PERSIST, GETEX, and SET with KEEPTTL, in
 //! a keyspace without a [`KeyOrder`](crate::front_end::KeyOrder).
-//! Under cluster version 1, which has no conditional writes, also SET with GET.
 
 use std::borrow::Cow;
 
 use coronet_ring::Expiry;
 use coronet_ring::causality::reservation::{RESERVED, RESERVED_IN_DOUBT};
-use coronet_ring::consensus::{Action, Condition};
 
-use super::atomic::{AtomicWrite, WriteReply};
+use super::atomic::WriteReply;
 use super::command::{NewExpiry, Timeout, Update};
 use super::data_types::{WRONG_TYPE_ERROR, read_string};
 use super::reply::Encoder;
@@ -70,8 +68,6 @@ pub(super) struct UpdateTask {
     has_silent_touch: bool,
     /// W replicas retain the key until its new expiry.
     is_reserved: bool,
-    /// False once a replica of release 4d45d51d has refused a touch.
-    can_touch: bool,
     result: Option<Result<bool, String>>,
 }
 
@@ -91,22 +87,8 @@ impl UpdateTask {
             sent_touch: None,
             has_silent_touch: false,
             is_reserved: false,
-            can_touch: true,
             result: None,
         }
-    }
-
-    /// `None` unless the write is a SET with GET and without a condition.
-    pub(super) fn from_exchange(key: &[u8], write: &AtomicWrite) -> Option<Self> {
-        let step = write.to_step()?;
-        let (Condition::Always, Action::Put(value)) = (step.write.condition, step.write.action)
-        else {
-            return None;
-        };
-        let unset = if step.write.keeps_expiry { NewExpiry::Keep } else { NewExpiry::Default };
-        let expiry = step.expiry.map(Timeout::from).map_or(unset, NewExpiry::At);
-        let update = Update { value: Some(value.to_vec()), expiry, reply: WriteReply::OldValue };
-        Some(Self::new(key, update))
     }
 
     /// Returns true once the result is known.
@@ -148,10 +130,6 @@ impl UpdateTask {
                 let cause = "no replica with the value can store the change: check the nodes";
                 let code = ErrorCode::NotEnoughReplicas;
                 self.result = Some(Err(format!("NOREPLICAS {code}: {cause}")));
-            }
-            (Step::Touch, Status::Error(ErrorCode::InvalidArgument)) => {
-                self.can_touch = false;
-                self.read_key(id, requests);
             }
             // A SET has replaced the value since the read.
             (Step::TypedTouch, Status::Error(ErrorCode::WrongType)) if can_retry => {
@@ -242,8 +220,7 @@ impl UpdateTask {
                 _ if self.update.value.is_some() => Step::Write,
                 _ if expiry.is_some_and(|it| it.has_passed(requests.now / 1000)) => Step::Delete,
                 Some(sibling) if sibling.typed => Step::TypedTouch,
-                _ if self.can_touch => Step::Touch,
-                _ => Step::Write,
+                _ => Step::Touch,
             };
             self.send_change(id, found.context(), expiry, requests);
         }

@@ -114,8 +114,9 @@ impl Repair {
         let Ok(merged) = merge_all([ours, trusted].into_iter().flatten().map(Vec::as_slice)) else {
             return self.fail_key(key);
         };
-        if is_return
-            && let dots = self.forgotten.find_ghosts(key, ours.as_deref(), theirs.as_deref())
+        if let Some(Pull::Return { stable_point, .. }) = self.pull
+            && let dots =
+                self.forgotten.find_ghosts(key, ours.as_deref(), theirs.as_deref(), stable_point)
             && !dots.is_empty()
         {
             repair.pending_merges += 1;

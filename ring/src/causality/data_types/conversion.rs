@@ -322,9 +322,10 @@ mod tests {
         assert_eq!(touch(&counter, 3, 900), Err(ChangeError::Changed));
         let longer = touch(&number, 3, 900).unwrap();
         let shorter = touch(&longer, 4, 100).unwrap();
-        let mut of_first_version = shorter.clone();
-        crate::migrate::strip_touches(None, &mut of_first_version).unwrap();
-        pin_bytes("number.touched", &of_first_version);
+        // Release 4d45d51d has stored the object without the records of its touches.
+        let stored = crate::fixed_bytes::read_pinned_bytes("number.touched");
+        let expiries = ObjectRef::decode(&stored).unwrap().values().map(|it| it.expiry);
+        assert_eq!(Vec::from_iter(expiries), [Expiry(100)]);
         let copies = [pin_bytes("number.converted", &counter), longer, shorter];
         let merged = [[0, 1, 2], [0, 2, 1], [1, 2, 0], [2, 0, 1]]
             .map(|order| merge_all(order.map(|at| &copies[at][..])).unwrap().unwrap());

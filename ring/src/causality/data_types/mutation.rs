@@ -12,9 +12,6 @@ pub const MAX_PATH_FIELDS: usize = 8;
 /// No mutation grows a value beyond this size, because each one rewrites all of it on a data core.
 pub const MAX_TYPED_BYTES: usize = 1 << 20;
 
-/// The limit of cluster version 1. Leaves 32 of the 256 entries of a version vector to merges and removals.
-pub(super) const MAX_ACTORS: usize = 224;
-
 /// The mutation was not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum MutationError {
@@ -27,11 +24,6 @@ pub enum MutationError {
          spread them over several keys"
     )]
     TooLarge,
-    #[error(
-        "{MAX_ACTORS} incarnations of nodes have written the key, the limit of cluster version \
-         1: raise the version, see docs/UPGRADING.md"
-    )]
-    TooManyActors,
     #[error(
         "the mutation is malformed, or its path has more than {MAX_PATH_FIELDS} fields: see \
          docs/using/DATA_TYPES.md"

@@ -1,4 +1,4 @@
-//! Notes: the parts of a state that only cluster version 2 writes.
+//! Notes: the parts of a state that release 4d45d51d does not know.
 //!
 //! Clients and tools of every release decode states, so a note is encoded as a removal that matches
 //! no entry. Its dot has counter 0, its timestamp is 0, and its only prefix is the byte 0, a kind u8

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::codec::encode_state;
 use super::conversion::Conversion;
 use super::lifetime::Lifetime;
-use super::mutation::{MAX_ACTORS, MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
+use super::mutation::{MAX_TYPED_BYTES, Mutation, MutationError, MutationOp};
 use super::path::Targets;
 use super::receipts::{Receipt, hash_write};
 use super::removal::{find_read_writes, list_write_targets};
@@ -44,7 +44,7 @@ pub struct Issuer {
 pub struct Surroundings {
     /// The wall clock, which judges expiry.
     pub wall_micros: u64,
-    /// Whether all nodes of the cluster understand the notes of a state.
+    /// Without notes, a state is one that release 4d45d51d has stored.
     pub can_write_notes: bool,
     /// Whether another node, of any region, may have a copy or apply an attempt.
     pub has_peers: bool,
@@ -308,7 +308,7 @@ impl<'a> TypedWrite<'a> {
         let conflicts =
             if self.change.replace { Conflicts::LastWriteWins } else { Conflicts::Siblings };
         let mut values = select_visible(&self.stored, conflicts, self.wall.micros() / 1000);
-        // Nodes of cluster version 1 would read the increments without the register.
+        // Without notes, the increments would hide the register.
         let can_add = self.surroundings.can_write_notes
             && self.mutation.is_some_and(|it| matches!(it.op, MutationOp::Increment(_)));
         let is_wrong = |path: &'a Vec<u8>| {
@@ -335,13 +335,6 @@ impl<'a> TypedWrite<'a> {
             || (is_increment && self.state.shares.measure_deductions() > MAX_DEDUCTION_BYTES)
         {
             return Err(MutationError::TooLarge);
-        }
-        let actors = self.context.vector().len();
-        if !is_removal
-            && !self.surroundings.can_write_notes
-            && actors > MAX_ACTORS.max(self.stored.vector_entries().count())
-        {
-            return Err(MutationError::TooManyActors);
         }
         Ok(())
     }

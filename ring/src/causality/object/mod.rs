@@ -59,7 +59,7 @@ const EXTENSIONS_AT: usize = 1;
 /// between replicas do not fail.
 pub const MAX_SIBLINGS: usize = 1024;
 
-/// Most actors of a stored object. More than [`MAX_VECTOR_ENTRIES`] need cluster version 2.
+/// Most actors of a stored object.
 pub const MAX_STORED_ACTORS: usize = u16::MAX as usize;
 
 /// Most single dots of a stored object. They come with contexts of writes that left concurrent
@@ -86,7 +86,7 @@ pub enum ObjectError {
     Extension(#[from] ExtensionError),
     #[error(
         "object exceeds a limit of its format: {siblings} of {MAX_SIBLINGS} siblings, {vector} of \
-         {MAX_STORED_ACTORS} vector entries ({MAX_VECTOR_ENTRIES} under cluster version 1), {dots} \
+         {MAX_STORED_ACTORS} vector entries, {dots} \
          of {MAX_SINGLE_DOTS} dots beyond the vector, largest value {value} bytes of 4 GiB; resolve \
          the siblings of the key, and check that garbage is collected"
     )]
@@ -298,7 +298,7 @@ impl<'a> ObjectRef<'a> {
         superseded
     }
 
-    /// False if no write of a sibling had a context with entries. Needs cluster version 2.
+    /// False if no write of a sibling had a context with entries.
     pub fn can_have_client_context(&self) -> bool {
         !self.dots.is_empty() || !self.superseded().ancestry.is_empty()
     }

@@ -23,7 +23,7 @@ fn queue_attempt(
         repetition,
         first_attempt: 1,
         max_value_bytes: 1 << 20,
-        terms: Some(Terms { can_share: true, ..Terms::default() }),
+        terms: Terms { can_share: true, ..Terms::default() },
         ..Write::default()
     });
     let operation = Operation { write, ..Operation::default() };

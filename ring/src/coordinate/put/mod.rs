@@ -71,7 +71,6 @@ pub struct PutCoordinator {
     copies: Vec<Vec<u8>>,
     /// For hints, in case that the second step fails.
     first_object: Option<Vec<u8>>,
-    announces_failovers: bool,
     /// The node that the probe finds becomes the delegate.
     awaits_delegate: bool,
     /// The only write so far has gone to a [delegate](delegation).
@@ -338,7 +337,7 @@ impl PutCoordinator {
             write.kind = WriteKind::RetriedMutation;
         }
         let mut preface = self.preface.clone();
-        if self.maybe_applied && self.announces_failovers {
+        if self.maybe_applied {
             // Another issuing replica may have applied the write.
             preface.repetition.get_or_insert(Repetition::Failover);
         }

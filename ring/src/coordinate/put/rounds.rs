@@ -58,11 +58,6 @@ impl Round {
 }
 
 impl PutCoordinator {
-    /// Announces a failover to the next issuing replica, which must understand a preface.
-    pub fn announce_failovers(&mut self) {
-        self.announces_failovers = true;
-    }
-
     /// There is no room for the copy of a replica: a write that needs it ends in doubt.
     pub fn abandon_write(&mut self, effects: &mut Vec<Effect>) {
         if self.is_blind() || matches!(self.round, Round::Lookup { .. }) {
@@ -278,7 +273,6 @@ impl PutCoordinator {
         self.round = Round::SecondStep { has_token, is_retry, removed };
         self.first_object = self.applied.take().map(|applied| applied.object);
         self.slots.reopen();
-        self.announces_failovers = true;
         // The first request of this step is no failover.
         self.maybe_applied = false;
         self.send_apply(now, effects);

@@ -119,7 +119,6 @@ impl PutCoordinator {
             round: Round::FirstStep,
             copies: Vec::new(),
             first_object: None,
-            announces_failovers: false,
             awaits_delegate: false,
             is_delegated: false,
             busy_retry_at: 0,

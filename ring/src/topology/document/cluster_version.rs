@@ -1,13 +1,13 @@
 //! The [cluster version](crate::upgrade) in the document.
 //!
-//! A raise leaves the version of the document as it is. So release 4d45d51d, which skips the entry
-//! of the log and the extension of the document, never computes a conflicting document.
+//! A raise leaves the version of the document as it is. Of two documents, the higher cluster
+//! version holds.
 
 use super::Topology;
 use crate::topology::{ClusterVersion, VersionRaise};
 
 impl Topology {
-    /// Nodes store and send only what every release with this version reads.
+    /// What the log has committed. A format or message above [`ClusterVersion::OLDEST`] waits for it.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
     }

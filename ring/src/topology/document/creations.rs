@@ -8,7 +8,7 @@ use crate::topology::ClusterVersion;
 const MAX_OPTION_BYTES: usize = 2 << 20;
 
 impl Topology {
-    /// The keyspaces that were created at cluster version 2 or later, as they were then.
+    /// The keyspaces whose creation the voters have decided, as they were then.
     pub fn creations(&self) -> impl Iterator<Item = &KeyspaceDefinition> {
         self.creations.values()
     }

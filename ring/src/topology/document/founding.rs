@@ -5,7 +5,6 @@
 
 use super::Topology;
 use crate::ids::NodeId;
-use crate::topology::ClusterVersion;
 
 /// Versions of the document and terms of the log have their founding above this many bits.
 pub(crate) const FOUNDING_SHIFT: u32 = 32;
@@ -24,9 +23,7 @@ impl Topology {
         let rank = self.nodes().iter().position(|node| *node == founder)? as u64;
         let founding = Some(self.founding() + 1 + rank).filter(|it| *it <= MAX_FOUNDING)?;
         let mut next = Topology { version: founding << FOUNDING_SHIFT, ..self.clone() };
-        if self.cluster_version > ClusterVersion::FIRST {
-            next.log_ends.push(self.version);
-        }
+        next.log_ends.push(self.version);
         Some(next)
     }
 

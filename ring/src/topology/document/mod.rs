@@ -53,12 +53,12 @@ pub struct Topology {
     /// Ids of removed nodes, which can never rejoin.
     pub(super) removed: BTreeSet<NodeId>,
     pub(super) stale: BTreeMap<NodeId, StaleNode>,
-    /// The stable points at which stale nodes were marked; from cluster version 2.
+    /// The stable points at which stale nodes were marked.
     pub(super) marked_at: BTreeMap<NodeId, Hlc>,
     pub(super) stale_version: u64,
     pub(super) regions: Regions,
     pub(super) cluster_version: ClusterVersion,
-    /// The last versions of earlier logs, ascending; from cluster version 2.
+    /// The last versions of earlier logs, ascending.
     pub(super) log_ends: Vec<u64>,
     pub(super) creations: BTreeMap<KeyspaceId, KeyspaceDefinition>,
 }

@@ -29,7 +29,7 @@ pub enum StaleStep {
     EndReturn(u64),
 }
 
-/// [`StaleStep::MarkAbsent`] with the stable point: an entry of the log from cluster version 2.
+/// [`StaleStep::MarkAbsent`] with the stable point, as an entry of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StaleMark {
     pub node: NodeId,

@@ -15,7 +15,6 @@
 //! | 9 acknowledged | position |
 //! | 10 readmit | term 8 |
 //!
-//! Release 4d45d51d ignores kinds 8 to 10.
 //! The sender is that of the enclosing message. Stored state, format 1: version 1, node 16,
 //! forgotten 1, term 8, vote (0, or 1 and an id 8), voters and entries of the topology log,
 //! topology before the first entry (0, or 1 and the document).

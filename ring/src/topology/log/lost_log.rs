@@ -2,7 +2,6 @@
 //!
 //! `noraft` requires that such a node is removed from the configuration and added as a new one. So
 //! the node only reports its loss, until the leader has committed its removal and readmits it.
-//! A leader of release 4d45d51d cannot do that, and sends the log again instead.
 
 use noraft::{ClusterConfig, Log, LogEntries, LogPosition, Message, Node, Term};
 
@@ -38,7 +37,7 @@ impl TopologyLog {
     }
 
     pub(super) fn must_leave_config(&self, node: NodeId) -> bool {
-        self.can_readmit && self.reports.memory(node) == Memory::Lost
+        self.reports.memory(node) == Memory::Lost
     }
 
     pub(super) fn readmit_lost_nodes(&mut self) {
@@ -91,17 +90,8 @@ impl TopologyLog {
         if term != self.raft.current_term() || last_position.index >= acknowledged {
             return;
         }
-        if self.can_readmit {
-            let position = LogPosition::new(term, acknowledged);
-            return self.outbox.push((node, WireMessage::Acknowledged(position)));
-        }
-        let Some(entries) = self.raft.log().entries().since(last_position) else {
-            self.raft.actions_mut().install_snapshots.insert(from);
-            return;
-        };
-        let commit_index = self.raft.commit_index();
-        let call = Message::AppendEntriesCall { from: self.raft.id(), term, commit_index, entries };
-        self.raft.actions_mut().send_messages.insert(from, call);
+        let position = LogPosition::new(term, acknowledged);
+        self.outbox.push((node, WireMessage::Acknowledged(position)));
     }
 
     /// With a snapshot alone, this node could help elect a leader that lacks committed entries. An

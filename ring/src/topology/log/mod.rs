@@ -129,8 +129,6 @@ pub struct TopologyLog {
     doubt: Doubt,
     /// The newest version that this node has, from the log or by gossip.
     known_version: u64,
-    /// No node runs release 4d45d51d.
-    can_readmit: bool,
     /// An empty entry, and a version that was committed before it was appended.
     barrier: Option<(LogPosition, u64)>,
     /// The commit index, and when it last rose or was that of the last entry.
@@ -183,7 +181,6 @@ impl TopologyLog {
             Self::with_raft(me, Node::restart(to_raft_id(me), Term::ZERO, None, log));
         bootstrapped.set_documents(first, 1);
         bootstrapped.needs_save = true;
-        // Until the first leader has raised the version, the limits of version 1 apply.
         bootstrapped.election_at = (nodes.first() == Some(&me)).then_some(0);
         bootstrapped
     }
@@ -227,7 +224,6 @@ impl TopologyLog {
             survey: Survey::default(),
             doubt: Doubt::default(),
             known_version: 0,
-            can_readmit: false,
             barrier: None,
             last_progress: (LogIndex::ZERO, 0),
         }
@@ -374,7 +370,7 @@ impl TopologyLog {
         match message {
             WireMessage::Report(report) => self.reports.insert(from, report),
             WireMessage::Readmit(term) => self.on_readmission(term),
-            _ if self.memory == Memory::Lost && self.can_readmit => {}
+            _ if self.memory == Memory::Lost => {}
             WireMessage::Acknowledged(position) => self.on_acknowledged(position),
             WireMessage::Propose(command) => self.on_proposal(command),
             WireMessage::TakeOver => {

@@ -57,7 +57,7 @@ impl Reports {
         self.others.get(&node)
     }
 
-    /// A node of release 4d45d51d reports nothing.
+    /// A node that has not reported yet counts as intact.
     pub fn memory(&self, node: NodeId) -> Memory {
         self.get(node).map_or(Memory::Intact, |report| report.memory)
     }

@@ -10,7 +10,7 @@ use super::voters::can_vote_in;
 use super::{Output, TopologyLog, to_raft_id};
 use crate::Micros;
 use crate::ids::NodeId;
-use crate::topology::{ClusterVersion, Topology};
+use crate::topology::Topology;
 
 /// A leader that has committed none of its entries for 4 s does not count as deciding.
 const COMMIT_TIMEOUT: Micros = 4_000_000;
@@ -68,7 +68,6 @@ impl TopologyLog {
         is_reachable: &dyn Fn(NodeId) -> bool,
     ) -> Output {
         self.known_version = known.version();
-        self.can_readmit = known.cluster_version() > ClusterVersion::FIRST;
         self.follow_founding(known);
         self.check_completeness();
         self.expire_doubt(known, now);
@@ -163,11 +162,7 @@ impl TopologyLog {
         };
         let has_majority = has_majority_of(&config.voters)
             && (config.new_voters.is_empty() || has_majority_of(&config.new_voters));
-        // The leader may run release 4d45d51d.
-        let has_silent_leader = !self.can_readmit
-            && (has_majority || voters.is_empty())
-            && nodes.iter().any(|node| is_reachable(*node) && !reports.contains_key(node));
-        let can_decide = has_silent_leader || reports.values().any(|report| report.is_deciding);
+        let can_decide = reports.values().any(|report| report.is_deciding);
         let is_same =
             (has_majority, can_decide) == (self.survey.has_majority, self.survey.can_decide);
         let is_readmitting = voters.values().any(|state| *state == VoterState::WithoutLog)

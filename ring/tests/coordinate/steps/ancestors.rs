@@ -83,14 +83,3 @@ fn ancestors_have_fixed_bytes() {
     truncated[a.bytes().len() - 18] = 2;
     assert!(ObjectRef::decode(&truncated).is_err());
 }
-
-#[test]
-fn object_for_the_first_cluster_version_lacks_only_the_ancestors() {
-    let [mut a, ..] = start_replicas();
-    a.put(1);
-    a.replace(&a.clone(), 2);
-    let mut expected = a.bytes()[..a.bytes().len() - 9].to_vec();
-    expected[1] -= 1; // the number of extensions
-    coronet_ring::migrate::strip_ancestors(a.stored.as_mut().unwrap()).unwrap();
-    assert_eq!(a.bytes(), expected);
-}

@@ -109,17 +109,11 @@ fn touches_are_forgotten_with_their_tokens() {
 }
 
 #[test]
-fn record_has_fixed_bytes_and_waits_for_the_cluster_version() {
+fn record_has_fixed_bytes() {
     let [untouched, ..] = apply_twice();
     let mut replica = untouched.clone();
     replica.touch_own(SOON);
     let fields = [xxhash_rust::xxh3::xxh3_64(&[1; 16]), 1, SOON.0].map(u64::to_le_bytes);
     let record = [&[8, 24, 0, 0, 0], fields.as_flattened()].concat();
-    let mut without = replica.bytes().strip_suffix(&record[..]).unwrap().to_vec();
-    without[1] -= 1; // the number of extensions
-    for (stored, expected) in [(&untouched, &without[..]), (&replica, replica.bytes())] {
-        let mut object = replica.bytes().to_vec();
-        coronet_ring::migrate::strip_touches(Some(stored.bytes()), &mut object).unwrap();
-        assert_eq!(object, expected);
-    }
+    assert!(replica.bytes().ends_with(&record));
 }

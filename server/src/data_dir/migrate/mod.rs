@@ -11,6 +11,7 @@
 //! Invariants: steps 1 and 2 change no old file, so the old release can still use the directory.
 //! Until step 4 the next start repeats everything; step 1 also reads the view that step 3 writes.
 
+pub(crate) mod clean_shutdown;
 mod converted;
 mod error;
 mod identity;
@@ -65,6 +66,9 @@ pub async fn migrate<E: NodeEnv>(
     if let Some(old) = OldIdentity::read(env, dir).await? {
         convert_directory(env, dir, &old, options).await?;
     }
+    view::pledge_oldest_version(env, dir).await?;
+    let record = dir.join(clean_shutdown::NAME);
+    layout::ignore_absent(env.remove(&record).await, "remove", &record)?;
     Converted::read(env, dir).await
 }
 

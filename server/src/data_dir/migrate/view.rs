@@ -1,4 +1,5 @@
-//! Builds today's cluster view from the files `cluster` and `keyspaces` of release 57a38a05.
+//! Builds today's cluster view from the files `cluster` and `keyspaces` of release 57a38a05, and
+//! raises the pledge in the view of any release.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -6,13 +7,14 @@ use std::path::Path;
 use coronet_lsm::env::Env;
 use coronet_ring::gossip::codec::FormatError;
 use coronet_ring::gossip::message::{ClusterFingerprint, Delta};
-use coronet_ring::gossip::snapshot::Snapshot;
+use coronet_ring::gossip::snapshot::{self, Snapshot};
 use coronet_ring::gossip::state::BootstrapConfig;
 use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::migrate::{decode_standalone_keyspaces, decode_view, encode_view};
+use coronet_ring::topology::ClusterVersion;
 
 use super::MigrationError;
-use crate::data_dir::Identity;
+use crate::data_dir::{DataDirError, Identity};
 use crate::node::state_file::{CLUSTER_VIEW, StateFile};
 
 /// The definitions that a node made while it was standalone.
@@ -58,6 +60,19 @@ pub(super) async fn convert_view<E: Env>(
             .map_err(|error| describe(dir, format!("{}: {error}", keyspace.name)))?;
     }
     Ok(encode_view(view))
+}
+
+/// Locks out the releases that cannot read what this one stores. The start reports a view that is
+/// damaged or too new.
+pub(super) async fn pledge_oldest_version<E: Env>(env: &E, dir: &Path) -> Result<(), DataDirError> {
+    let Ok(Some(stored)) = CLUSTER_VIEW.read(env, dir).await else { return Ok(()) };
+    let pledge = snapshot::decode_pledge(&stored, ClusterVersion::OLDEST);
+    let is_below = pledge.is_ok_and(|pledge| pledge < ClusterVersion::OLDEST);
+    let (true, Ok(view)) = (is_below, snapshot::decode(&stored)) else { return Ok(()) };
+    let mut pledged = Vec::new();
+    view.encode_pledged(ClusterVersion::OLDEST, &mut pledged);
+    let written = CLUSTER_VIEW.write(env, dir, &pledged).await;
+    written.map_err(|error| DataDirError::io("write", &dir.join(CLUSTER_VIEW.name), &error))
 }
 
 async fn read_file<E: Env, T>(

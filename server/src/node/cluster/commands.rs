@@ -6,7 +6,6 @@ use crate::node::message::ReplicaCommand;
 use coronet_net::codec::StatsReply;
 use coronet_net::{ErrorCode, Status};
 use coronet_ring::rpc::{Call, ReplicaError, Reply};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Epoch, NodeId, PartitionId, PartitionMap};
 
 use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};
@@ -71,11 +70,6 @@ impl<E: NodeEnv> Commands<E> {
     ) -> Result<Vec<(NodeId, PartitionId)>, (ErrorCode, String)> {
         let mut nodes = vec![members.me()];
         if let Some(topology) = members.topology().filter(|_| command.is_for_all_nodes) {
-            if topology.cluster_version() < ClusterVersion::THIRD {
-                let text = "a command for all nodes needs cluster version 3: run `coronet cluster \
-                            upgrade`, or send it to each node";
-                return Err((ErrorCode::Unsupported, text.to_owned()));
-            }
             nodes.extend(topology.nodes().into_iter().filter(|node| *node != members.me()));
         }
         let mut cores = Vec::new();

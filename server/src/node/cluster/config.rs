@@ -73,6 +73,7 @@ impl ClusterConfig {
         cluster.extend_from_slice(&fingerprint.bootstrap_hash.to_le_bytes());
         let me = &self.me;
         PeerHandshake {
+            min_version: peer_version_of(release.oldest),
             max_version: peer_version_of(release.supported),
             address_hash: key_hash(me.peer_address.as_bytes()),
             ..PeerHandshake::new(key_hash(&cluster), me.id, me.incarnation, epoch)

@@ -11,7 +11,6 @@ use coronet_net::front_end::view::Endpoint;
 use coronet_ring::gossip::member::Member;
 use coronet_ring::placement::table::MAX_NODES;
 use coronet_ring::rpc::{Advertisement, Call, Reply, RespAddress};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::coordination::{Coordination, OutgoingRequest, RpcPurpose};
@@ -86,7 +85,7 @@ impl Discovery {
             self.revision += 1;
             self.deliveries.clear();
         }
-        if members.topology().is_some_and(|it| it.cluster_version() >= ClusterVersion::THIRD) {
+        if members.topology().is_some() {
             self.deliveries
                 .retain(|node, it| find_generation(members, *node) == Some(it.generation));
             for member in members.iter().filter(|it| it.id != me.id && members.is_reachable(it.id))

@@ -11,7 +11,6 @@ mod settings;
 pub(super) use engine::{EngineSettings, LINEARIZABLE, YES};
 pub(super) use rollout::{Rollout, SaveTracker, reply_keyspaces};
 pub(super) use settings::{
-    alter_definition, check_cluster_version, create_definition, default_keyspace,
-    has_same_settings, is_linearizable, is_switch_requested, read_quorums, resolve_definition,
-    to_keyspace_info, with_replicas,
+    alter_definition, create_definition, default_keyspace, has_same_settings, is_linearizable,
+    is_switch_requested, read_quorums, resolve_definition, to_keyspace_info, with_replicas,
 };

@@ -5,7 +5,6 @@ use coronet_net::Quorum;
 use coronet_net::codec::KeyspaceInfo;
 use coronet_ring::causality::resolve::Conflicts;
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{NodeId, Topology};
 
 use super::engine::{EngineSettings, LINEARIZABLE, to_stored_value};
@@ -176,35 +175,6 @@ pub fn read_quorums(keyspace: &KeyspaceDefinition) -> (u8, u8) {
     (read("r", keyspace.r), read("w", keyspace.w))
 }
 
-/// Refuses settings that an earlier release of this cluster version could not serve.
-pub fn check_cluster_version(
-    keyspace: &KeyspaceDefinition,
-    version: ClusterVersion,
-) -> Result<(), String> {
-    if version == ClusterVersion::FIRST
-        && ["r", "w"].iter().any(|name| is_available(keyspace, name))
-    {
-        return Err(format!(
-            "`{AVAILABLE}` as a setting needs cluster version 2, the cluster has {version}: see \
-             `coronet status`"
-        ));
-    }
-    if version < ClusterVersion::THIRD && is_linearizable(keyspace) {
-        return Err(format!(
-            "a linearizable keyspace needs cluster version 3, the cluster has {version}: see \
-             `coronet status`"
-        ));
-    }
-    let policy = EngineSettings::parse(&keyspace.options).ok().and_then(|settings| settings.policy);
-    if version < ClusterVersion::THIRD && policy.is_some_and(|policy| policy.is_bounded()) {
-        return Err(format!(
-            "the policy `bounded` needs cluster version 3, the cluster has {version}: see \
-             `coronet status`"
-        ));
-    }
-    Ok(())
-}
-
 /// The definition with another number of replicas, and a majority of them as R and W.
 pub fn with_replicas(keyspace: KeyspaceDefinition, n: u8) -> KeyspaceDefinition {
     KeyspaceDefinition { n, r: n / 2 + 1, w: n / 2 + 1, ..keyspace }
@@ -276,34 +246,20 @@ mod tests {
     }
 
     #[test]
-    fn available_is_listed_once_and_waits_for_the_cluster_version() {
+    fn available_is_listed_once() {
         let carts = create_keyspace("carts", &[("w", "available")]).unwrap();
         assert_eq!(read_quorums(&carts), (2, Quorum::AVAILABLE.0));
         let mut listed = to_keyspace_info(&carts).settings;
         listed.retain(|(name, _)| name == "w");
         assert_eq!(listed, [("w".to_owned(), "available".to_owned())]);
-        assert!(check_cluster_version(&carts, ClusterVersion::FIRST).is_err());
-        assert!(check_cluster_version(&carts, ClusterVersion(2)).is_ok());
         let all = alter_keyspace(&carts, &[("w", "all")]).unwrap();
         assert_eq!(read_quorums(&all), (2, 3));
-        assert!(check_cluster_version(&all, ClusterVersion::FIRST).is_ok());
-    }
-
-    #[test]
-    fn bounded_policy_waits_for_the_cluster_version() {
-        for policy in ["bounded", "tree(runs=3,last=0)"] {
-            let carts = create_keyspace("carts", &[("compaction", policy)]).unwrap();
-            assert!(check_cluster_version(&carts, ClusterVersion(2)).is_err());
-            assert!(check_cluster_version(&carts, ClusterVersion(3)).is_ok());
-        }
     }
 
     #[test]
     fn linearizable_keyspace_refuses_what_it_cannot_keep() {
         let locks = create_keyspace("locks", &[("linearizable", "true")]).unwrap();
         assert_eq!(locks.options, [("linearizable".to_owned(), "yes".to_owned())]);
-        assert!(check_cluster_version(&locks, ClusterVersion(2)).is_err());
-        assert!(check_cluster_version(&locks, ClusterVersion(3)).is_ok());
         for setting in
             [("w", "available"), ("compaction", "fifo(ttl=1h)"), ("linearizable", "perhaps")]
         {

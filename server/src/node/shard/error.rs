@@ -179,9 +179,9 @@ fn to_error_code(error: ReplicaError) -> ErrorCode {
         ReplicaError::Changed => ErrorCode::Changed,
         ReplicaError::Mutation(MutationError::WrongType) => ErrorCode::WrongType,
         ReplicaError::Mutation(MutationError::TooLarge) => ErrorCode::ValueTooLarge,
-        ReplicaError::Mutation(
-            MutationError::Overflow | MutationError::TooManyActors | MutationError::Malformed,
-        ) => ErrorCode::InvalidArgument,
+        ReplicaError::Mutation(MutationError::Overflow | MutationError::Malformed) => {
+            ErrorCode::InvalidArgument
+        }
         ReplicaError::TooManySiblings | ReplicaError::TooLarge { .. } | ReplicaError::Invalid => {
             ErrorCode::InvalidArgument
         }

@@ -205,12 +205,6 @@ impl<E: NodeEnv> Shard<E> {
         CoreStats { node, engine: self.inner.store.engine().stats(), keyspaces, latencies }
     }
 
-    /// Whether the next start may use the same incarnation; call it after [`Shard::close`]. If not,
-    /// the data directory must not be marked as cleanly shut down.
-    pub fn can_retain_incarnation(&self) -> bool {
-        self.inner.store.dots().can_retain_incarnation()
-    }
-
     /// Syncs the WAL and closes the engine. Later requests are refused.
     pub async fn close(&self) -> coronet_lsm::Result<()> {
         self.inner.context.start_draining();

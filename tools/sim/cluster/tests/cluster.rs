@@ -16,7 +16,7 @@ use coronet_sim_cluster::cluster::{Options, Report, recovery_time, run, upgrade}
 use crate::parallel::map_seeds;
 
 /// Coverage marks that the seeds of this file do not reach.
-const RARE_MARKS: [Mark; 11] = [
+const RARE_MARKS: [Mark; 10] = [
     // Need more data than the cache holds; `repair.rs` has such runs.
     Mark::ColdBaseMatches,
     Mark::ColdCopyMatches,
@@ -30,10 +30,8 @@ const RARE_MARKS: [Mark; 11] = [
     // Needs a node that lost data and retained its incarnation. Nodes of this simulation never stop
     // cleanly, so each start has a new incarnation.
     Mark::IncarnationRenewed,
-    // `DamageDropped` and `SumsRecounted` need a damaged block that is read before its disk is
-    // replaced.
+    // Needs a damaged block that is read before its disk is replaced.
     Mark::DamageDropped,
-    Mark::SumsRecounted,
     // Needs a power failure in the middle of a WAL write.
     Mark::TornTail,
     // Needs a burst of writes while the disk is slow to prepare a segment.

@@ -1,13 +1,9 @@
 //! The Lua scripts of Redis clients.
 //! `CORONET_SIM_SEED=7` or `0..1000` selects the seeds of the random runs.
 
-use coronet_net::codec::{ClusterRequest, Request};
-use coronet_ring::topology::ClusterVersion;
-use coronet_ring::upgrade::Release;
 use coronet_sim_cluster::cluster::conditions::run_scripts;
 
 use crate::parallel::map_seeds;
-use crate::script::{START_TIME, Script};
 
 #[test]
 fn scripts_get_one_order() {
@@ -43,24 +39,4 @@ fn scripts_find_seeded_bugs() {
         println!("{bug}: seed {seed}");
         assert_eq!(run_scripts(seed, None).0.violations, Vec::<String>::new(), "seed {seed}");
     }
-}
-
-#[test]
-fn script_below_cluster_version_3_is_refused_and_changes_nothing() {
-    let mut script =
-        Script::start_configured("N=3", 3600, None, |host| host.set_release(Release::first()));
-    script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
-    script.while_stopped(&[0, 1, 2], |_| {});
-    let increment = "EVAL return(redis.call('INCR',KEYS[1])) 1 n";
-    for next in [ClusterVersion(2), ClusterVersion::THIRD] {
-        for host in 0..3 {
-            let reply = script.world.sim.block_on(script.exchange_redis(host, increment));
-            assert!(reply.contains("scripts need cluster version 3"), "below {next}: {reply}");
-        }
-        script.operate(0, &Request::Cluster(ClusterRequest::Change(&next.encode_request())));
-        script.world.run_for(START_TIME);
-        assert_eq!(script.fetch_topology(0).cluster_version(), next);
-        assert!(!script.has_value(b"n"));
-    }
-    assert_eq!(script.redis(1, increment), "1");
 }

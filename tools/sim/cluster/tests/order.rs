@@ -5,14 +5,11 @@ use std::time::Duration;
 
 use coronet_lsm::env::Env;
 use coronet_net::codec::{
-    ClusterRequest, ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply,
-    Request,
+    ConditionalReply, GetReply, KeyspaceAction, MutateReply, PutBody, PutReply, Request,
 };
 use coronet_net::{ErrorCode, Mutation, Op, Quorum, RequestFlags, RequestHeader, Status};
 use coronet_probe::Bug;
 use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
-use coronet_ring::topology::ClusterVersion;
-use coronet_ring::upgrade::Release;
 use coronet_server::node::RespSettings;
 use coronet_sim_cluster::Reply;
 use futures_util::future::{join, join_all};
@@ -399,14 +396,12 @@ fn used_token_with_another_request_names_another_write() {
     });
 }
 
+/// The earlier release is this one with a bug that leaves tokens unbound.
+#[cfg(debug_assertions)]
 #[test]
-fn repetition_that_spans_the_raise_changes_nothing() {
+fn repetition_that_spans_an_upgrade_changes_nothing() {
     let is_applied_once = |bug| {
-        let mut script =
-            Script::start_configured("N=3", 3600, bug, |host| host.set_release(Release::first()));
-        script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
-        script.while_stopped(&[0, 1, 2], |_| {});
-        script.settle();
+        let mut script = Script::start_configured("N=3", 3600, Some(Bug::TokenNotBound), |_| {});
         let send_both = |script: &Script| {
             let send = |request: Request<'_>| {
                 script.call_with_token(0, &request, &with_given_token(request.op()), Some(&[7; 16]))
@@ -417,14 +412,12 @@ fn repetition_that_spans_the_raise_changes_nothing() {
         };
         send_both(&script);
         script.redis(1, "SET k second");
-        let raise = ClusterVersion::NEWEST.encode_request();
-        script.operate(0, &Request::Cluster(ClusterRequest::Change(&raise)));
+        script.while_stopped(&[0, 1, 2], |_| {});
+        let _watch = coronet_probe::Watch::start(bug);
         script.settle();
         send_both(&script);
         [script.redis(1, "GET k") == "second", script.redis(1, "GET n") == "1"]
     };
     assert_eq!(is_applied_once(None), [true; 2]);
-    if cfg!(debug_assertions) {
-        assert_eq!(is_applied_once(Some(Bug::OtherFormIgnored)), [false; 2]);
-    }
+    assert_eq!(is_applied_once(Some(Bug::OtherFormIgnored)), [false; 2]);
 }

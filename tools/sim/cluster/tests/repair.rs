@@ -5,14 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{
-    ClusterRequest, GetReply, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings,
-};
+use coronet_net::codec::{GetReply, KeyspaceAction, KeyspaceRequest, PutBody, Request, Settings};
 use coronet_net::{Quorum, RequestHeader, Status};
 use coronet_probe::{Bug, Mark, Watch};
 use coronet_ring::leaves::{LeafSet, leaf_of};
-use coronet_ring::topology::ClusterVersion;
-use coronet_ring::upgrade::Release;
 use coronet_ring::{Expiry, KeyspaceId, ObjectRef, PartitionMap, key_hash};
 use coronet_sim_cluster::cluster::world::PARTITIONS;
 
@@ -255,24 +251,19 @@ fn expiring_value_that_an_earlier_release_has_missed_is_repaired_after_the_upgra
     for (had_ttl, is_large) in [(false, false), (true, false), (true, true)] {
         check_with_bugs(&[Bug::SumsNotScrambled], |bug| {
             let old = Some(Bug::SumsIgnoreExpiring);
-            let mut script = Script::start_configured("N=3", 3600, old, |host| {
-                host.set_release(Release::first())
-            });
+            let mut script = Script::start_configured("N=3", 3600, old, |_| {});
             if is_large {
                 put_large_value_before(&script, b"key");
             }
             set_default_ttl(&mut script, if had_ttl { "1d" } else { "" });
             script.cut_off(0);
             script.put(0, b"key", expire_in(&script, DAY).filter(|_| !had_ttl));
-            script.world.hosts.iter_mut().for_each(|host| host.set_release(Release::this()));
             // The power fails before the coordinator stores hints.
             script.while_stopped(&[0, 1, 2], |_| {});
             let _watch = Watch::start(bug);
             script.heal();
             set_default_ttl(&mut script, "");
             assert_eq!(fetch_copy(&script, 1, b"key"), None);
-            let raise = ClusterVersion::NEWEST.encode_request();
-            script.operate(0, &Request::Cluster(ClusterRequest::Change(&raise)));
             script.settle();
             let listed = sum_counters(&script, LISTED);
             script.settle();

@@ -116,6 +116,10 @@ async fn fetch_view(client: &Client) -> Result<RegionView, CliError> {
     Ok(RegionView::decode(&reply, None)?)
 }
 
+const RISKS: &str = "deleted keys return in all regions if one was filled from an old backup \
+    without --from-region, starts on old copies of its data directories, or restores a node of a \
+    keyspace with N = 1; start such nodes empty instead";
+
 async fn add_region(
     addr: &str,
     name: &str,
@@ -145,13 +149,18 @@ async fn add_region(
     if home.regions().removed.contains(&partner.id()) {
         return Err(CliError::usage(RegionError::Removed.to_string()));
     }
+    if partner.cluster_version() < ClusterVersion::OLDEST {
+        let version = partner.cluster_version();
+        return Err(CliError::usage(format!(
+            "{addresses} has cluster version {version}: upgrade it first"
+        )));
+    }
     home.check_partitions(&partner)?;
     if !home.regions().partners.contains_key(&partner.id()) {
         if !can_merge && !overlap::has_common_partner(&home, &partner) {
             overlap::refuse_common_keys(&client, &partner_client, &home).await?;
         }
-        let risks = describe_risks(home.cluster_version(), partner.cluster_version());
-        confirm_loss(&risks, "add the region?", has_yes)?;
+        confirm_loss(RISKS, "add the region?", has_yes)?;
     }
     let command = partner.build_addition(name, addresses);
     if !home.regions().has_applied(&command) {
@@ -162,21 +171,6 @@ async fn add_region(
         false => "now add this region there",
     };
     print(format!("added region {name}; {next}\n").as_bytes())
-}
-
-fn describe_risks(home: ClusterVersion, partner: ClusterVersion) -> String {
-    let mut text = String::from(
-        "deleted keys return in all regions if one was filled from an old backup without \
-         --from-region, starts on old copies of its data directories, or restores a node of a \
-         keyspace with N = 1; start such nodes empty instead",
-    );
-    if home != partner && home.min(partner) == ClusterVersion::FIRST {
-        text.push_str(
-            "\nwarning: one of the two regions has cluster version 1 and can lose entries of the \
-             other's counters, sets and maps; first run `coronet cluster upgrade` there",
-        );
-    }
-    text
 }
 
 async fn remove_region(addr: &str, name: &str) -> Result<(), CliError> {
@@ -195,17 +189,4 @@ fn print_status(status: &RegionStatus, json: bool) -> Result<Exit, CliError> {
         text => print(text.as_bytes())?,
     }
     Ok(if status.is_relay_missing() { Exit::Unavailable } else { Exit::Ok })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pairing_version_1_with_a_later_one_is_a_risk() {
-        for (home, partner) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
-            let risks = describe_risks(ClusterVersion(home), ClusterVersion(partner));
-            assert_eq!(risks.contains("cluster version 1"), home != partner);
-        }
-    }
 }

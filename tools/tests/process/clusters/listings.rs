@@ -20,7 +20,7 @@ fn few_keys_cost_one_request_per_core_in_each_protocol() {
     let mut cluster = Cluster::start::<3>(3);
     let addr = &cluster.addresses()[0];
     let cores = u64::from(cluster.connect_client(0).layout().cores());
-    wait_until("cluster version 2 brings one request for each core of 2 replicas", || {
+    wait_until("there is one request for each core of 2 replicas", || {
         let steps = run_coronet(addr, &["ls", "--explain"]).stderr;
         String::from_utf8_lossy(&steps).matches("list a partition").count() as u64 == 2 * cores
     });

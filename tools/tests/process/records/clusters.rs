@@ -77,7 +77,7 @@ fn repeated_import_of_counters_changes_only_their_expiry() {
 }
 
 #[test]
-fn records_arrive_below_cluster_version_3() {
+fn records_arrive_in_a_directory_of_an_earlier_release() {
     let sample =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/62c3319b/stored/node");
     let scratch = tempfile::tempdir().unwrap();
@@ -87,9 +87,6 @@ fn records_arrive_below_cluster_version_3() {
     let node = Server::start(&scratch.path().join("node"));
     let addr = &node.addr;
     run_line(addr, "keyspace create k");
-    let text = import(addr, "--keyspace k --keep-existing", SAMPLES, 8);
-    assert_contains(&text, "line 5: --keep-existing needs cluster version 3");
-    assert_contains(&text, "imported 9 keys");
     import(addr, "--keyspace k", SAMPLES, 0);
     assert_eq!(export_sorted(addr, "--keyspace k"), SAMPLES);
     assert_contains(&import(addr, "--keyspace k --keep-existing", SAMPLES, 0), "12 existing kept");

@@ -196,14 +196,8 @@ fn counter_refuses_an_overflow_and_saturates_at_a_merge() {
 }
 
 #[test]
-fn depth_is_limited_and_so_are_actors_without_notes() {
-    let [mut a, mut b] = create_replicas();
-    a.surroundings.can_write_notes = false;
-    for _ in 0..mutation::MAX_ACTORS {
-        increment_often(&mut a, 1);
-        a.actor.0 += 1;
-    }
-    assert_eq!(a.mutate(Mutation::increment(1)), Err(MutationError::TooManyActors.into()));
+fn depth_is_limited() {
+    let [mut b] = create_replicas();
     let nest = |depth| Mutation::assign_fields([("f", "v")]).at(vec!["map"; depth]);
     assert_eq!(b.mutate(nest(MAX_PATH_FIELDS + 1)), Err(MutationError::Malformed.into()));
     b.mutate(nest(MAX_PATH_FIELDS)).unwrap();

@@ -13,7 +13,6 @@ use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::coordinate::put::{IssuerResponse, PutCoordinator};
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Micros, Replication, rpc};
 
 use super::Coordination;
@@ -178,7 +177,6 @@ impl<E: NodeEnv> Coordination<E> {
         let is_running = |id| self.requests.get(id).is_some_and(|info| info.reply_to.is_some());
         client.reply.to.route.can_delegate
             && !self.replica_sets.contains_me(replicas)
-            && self.replica_sets.cluster_version() >= ClusterVersion::THIRD
             && self.crowds.record(client.hash, id, is_running)
     }
 
@@ -253,7 +251,6 @@ impl<E: NodeEnv> Coordination<E> {
                     now,
                     &mut effects,
                 );
-                put.announce_failovers();
                 if is_delegated {
                     put.delegate(now, &mut effects);
                 }

@@ -1,8 +1,7 @@
 //! Lets a node stop without leaving the requests of other nodes in doubt.
 //!
 //! The node sends a notice on each link. The receiver sends it no further request there, and confirms
-//! once it has the responses to the earlier ones. Both messages are responses to no request, which
-//! earlier releases ignore.
+//! once it has the responses to the earlier ones. Both messages are responses to no request.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::node::cluster::peers::{LaneId, Lanes};
 pub(super) const RPC_ID: u64 = 0;
 const NOTICE: Reply = Reply::Refused(ReplicaError::ShuttingDown);
 const CONFIRMATION: Reply = Reply::Stored;
-/// Nodes that are stuck or of an earlier release do not confirm.
+/// Nodes that are stuck do not confirm.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -10,7 +10,6 @@ use coronet_ring::consensus::{Proposer, World};
 use coronet_ring::coordinate::Effect;
 use coronet_ring::coordinate::outcome::RequestOutcome;
 use coronet_ring::rpc::{CallKind, CoordinationError, ReplicaError, Reply};
-use coronet_ring::topology::ClusterVersion;
 
 use super::Coordination;
 use super::explain::ExplainedTurn;
@@ -130,8 +129,7 @@ impl<E: NodeEnv> Coordination<E> {
 
     pub(super) fn tick_forwarders(&mut self) {
         let now = to_micros(self.env.now());
-        let has_notices = self.replica_sets.cluster_version() >= ClusterVersion::THIRD;
-        if has_notices && self.turns.is_advancing(now) {
+        if self.turns.is_advancing(now) {
             for Forwarder { lane, node, rpc_id } in self.forwarders.take_due_notices(now) {
                 let notice = PeerMessage::Response { rpc_id, response: Reply::Waiting };
                 self.lanes[lane].links_mut().send(node, &notice);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
-use coronet_net::peer::{CLOCK_MESSAGES_SINCE, PeerMessage};
+use coronet_net::peer::PeerMessage;
 use coronet_net::report::{ClockOffset, ClockStatus};
 use coronet_ring::time::{ClockMessage, ClusterClock, MAX_OFFSET_MICROS, TimeBase};
 use coronet_ring::{CoreId, NodeId};
@@ -52,7 +52,7 @@ impl<E: NodeEnv> ClockDriver<E> {
     /// A node gets no requests until the clocks are compared, so that a node that starts with a
     /// wrong clock knows the time before it issues or reads anything for others.
     pub(super) fn is_awaiting(&self, node: NodeId, links: &PeerLinks) -> bool {
-        self.clock.peer_offset(node).is_none() && can_respond(node, links)
+        self.clock.peer_offset(node).is_none() && links.outbound_version(node).is_some()
     }
 
     pub fn on_connected(&self, node: NodeId, links: &mut PeerLinks) {
@@ -166,12 +166,6 @@ impl<E: NodeEnv> ClockDriver<E> {
     }
 }
 
-fn can_respond(node: NodeId, links: &PeerLinks) -> bool {
-    links.outbound_version(node) >= Some(CLOCK_MESSAGES_SINCE)
-}
-
 fn send_message(to: NodeId, message: ClockMessage, links: &mut PeerLinks) {
-    if can_respond(to, links) {
-        links.send(to, &PeerMessage::Gossip(message.encode()));
-    }
+    links.send(to, &PeerMessage::Gossip(message.encode()));
 }

@@ -5,8 +5,8 @@ use coronet_net::ErrorCode;
 use coronet_net::report::{Concern, VoterStatus};
 use coronet_ring::keyspace::KeyspaceDefinition;
 use coronet_ring::topology::log::Output;
-use coronet_ring::topology::{ClusterVersion, Command, CommandError, StaleMark, StaleStep};
-use coronet_ring::{Cycle, Horizon, KeyspaceId, NodeId, Topology};
+use coronet_ring::topology::{ClusterVersion, Command, CommandError, StaleMark};
+use coronet_ring::{Horizon, KeyspaceId, NodeId, Topology};
 
 use super::pending_changes::ChangeRequest;
 use super::{Membership, voters};
@@ -119,39 +119,25 @@ impl<E: NodeEnv> Membership<E> {
         let mut keyspaces = self.members.list_keyspace_replicas();
         keyspaces.sort_by_key(|it| topology.other_n(*it));
         keyspaces.dedup_by_key(|it| topology.other_n(*it));
-        // Nodes of release 4d45d51d do not report that they have stored the stage.
-        let has_reports = topology.cluster_version() > ClusterVersion::FIRST;
         self.members.iter().any(|member| {
-            let stage = if has_reports { member.cleaned } else { member.topology };
-            stage < topology.placed_since()
+            member.cleaned < topology.placed_since()
                 && !topology.is_lost(member.id)
                 && keyspaces.iter().any(|it| topology.has_served_moving_partition(member.id, *it))
         })
     }
 
-    /// The leader marks nodes as stale; each proposes its own return. `cycle` is that of this
-    /// node, `horizon` the newest of the cluster.
-    pub fn propose_stale_steps(
-        &mut self,
-        cycle: Cycle,
-        horizon: Horizon,
-        own_return: Option<Command>,
-    ) {
+    /// The leader marks nodes as stale; each proposes its own return. `horizon` is the newest
+    /// of the cluster.
+    pub fn propose_stale_steps(&mut self, horizon: Horizon, own_return: Option<Command>) {
         let overdue = self.absences.tick(&self.env, &self.members);
-        let Some(topology) = self.members.topology() else { return };
         // A leader without a majority would append a command every second.
         let is_leader = self.topology.is_leader();
         if is_leader && !self.topology.is_settled() {
             return;
         }
-        let command = match overdue.filter(|_| is_leader) {
-            Some(node) if topology.cluster_version() > ClusterVersion::FIRST => {
-                return self.topology.propose_mark(StaleMark { node, horizon });
-            }
-            Some(node) => Some(Command::Stale { node, step: StaleStep::MarkAbsent(cycle) }),
-            None => own_return,
-        };
-        if let Some(command) = command {
+        if let Some(node) = overdue.filter(|_| is_leader) {
+            self.topology.propose_mark(StaleMark { node, horizon });
+        } else if let Some(command) = own_return {
             // An error means that the step has been taken.
             let _ = self.propose_command(&command);
         }

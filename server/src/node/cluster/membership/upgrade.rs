@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::ErrorCode;
-use coronet_net::peer::{ANNOUNCEMENTS_SINCE, PeerMessage};
+use coronet_net::peer::PeerMessage;
 use coronet_net::report::{NodeRelease, VersionStatus};
 use coronet_ring::topology::{ClusterVersion, VersionRaise};
 use coronet_ring::upgrade::{Announcement, Upgrade};
@@ -46,14 +46,6 @@ impl UpgradeDriver {
         self.upgrade.target()
     }
 
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.upgrade.own().current
-    }
-
-    pub fn expects_first_raise(&self, topology: &Topology) -> bool {
-        self.upgrade.expects_first_raise(topology)
-    }
-
     pub(super) fn heard_version(&self) -> ClusterVersion {
         self.upgrade.heard_version()
     }
@@ -63,18 +55,13 @@ impl UpgradeDriver {
     }
 
     pub(super) fn announce_to(&self, node: NodeId, links: &mut PeerLinks) {
-        if links.outbound_version(node) >= Some(ANNOUNCEMENTS_SINCE) {
-            links.send(node, &PeerMessage::Gossip(self.announced.encode()));
-        }
+        links.send(node, &PeerMessage::Gossip(self.announced.encode()));
     }
 
     /// The node may have restarted with another release. Also forgets nodes that are gone.
     pub fn on_dialed_by(&mut self, node: NodeId, links: &PeerLinks, members: &Members) {
         let is_known = |id| members.member(id).is_some() || links.inbound_version(id).is_some();
         self.upgrade.retain_nodes(|other| other != node && is_known(other));
-        if links.inbound_version(node).is_some_and(|version| version < ANNOUNCEMENTS_SINCE) {
-            self.upgrade.on_announcement(node, Announcement::of_first_release());
-        }
     }
 
     pub fn on_announcement(&mut self, from: NodeId, announcement: Announcement) {
@@ -154,12 +141,15 @@ impl UpgradeDriver {
 
     pub fn counters(&self) -> [(&'static str, u64); 2] {
         let own = self.upgrade.own();
-        [("version", own.current.0.into()), ("supported_version", own.release.supported.0.into())]
+        [
+            ("version", self.upgrade.version().0.into()),
+            ("supported_version", own.release.supported.0.into()),
+        ]
     }
 
     pub fn build_status(&self, members: &Members) -> VersionStatus {
         let describe = |node| Some(NodeRelease::new(node, self.upgrade.announcement(node)?));
         let nodes = members.iter().filter_map(|member| describe(member.id));
-        VersionStatus::new(self.upgrade.own().current, nodes.collect())
+        VersionStatus::new(self.upgrade.version(), nodes.collect())
     }
 }

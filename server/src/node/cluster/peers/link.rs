@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coronet_lsm::env::Nanos;
 use coronet_net::peer::{
-    Batch, Credit, FrameKind, MIN_PEER_VERSION, PeerMessage, begin_frame, finish_frame,
+    Batch, Credit, FrameKind, HANDSHAKE_VERSION, PeerMessage, begin_frame, finish_frame,
 };
 use coronet_probe::{Bug, seeded};
 use coronet_ring::{CoreId, NodeId};
@@ -94,7 +94,7 @@ impl PeerLink {
         PeerLink {
             direction,
             node: None,
-            version: MIN_PEER_VERSION,
+            version: HANDSHAKE_VERSION,
             address_hash: 0,
             control_cores: 1,
             hand_over: None,

@@ -3,7 +3,6 @@
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Session, SessionScope};
 use coronet_ring::rpc::Reply;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Micros, NodeId};
 
 use super::copies::{Copies, CopyBatch};
@@ -14,10 +13,6 @@ use super::{Repair, RepairContext};
 use crate::node::cluster::coordination::{Coordination, SessionRpc};
 use crate::node::{IngestionResult, NodeEnv};
 
-fn has_full_sums<E: NodeEnv>(coordination: &Coordination<E>) -> bool {
-    coordination.replica_sets().cluster_version() > ClusterVersion::FIRST
-}
-
 impl<E: NodeEnv> Repair<E> {
     /// Fetches everything that the source of each batch has of some leaves of a partition.
     pub(super) fn copy_partitions(
@@ -26,27 +21,25 @@ impl<E: NodeEnv> Repair<E> {
         context: &mut RepairContext<'_, E>,
     ) {
         let members = context.membership.members();
-        let has_bounds =
-            members.topology().is_some_and(|it| it.cluster_version() > ClusterVersion::FIRST);
         for batch in batches {
             let mut planned = self.plan_pull(members.me(), batch, SessionPurpose::Pull(batch));
             if matches!(batch.pull, Pull::Rebuild | Pull::TakeOver) && !batch.is_local() {
                 let stable_point = self.collection.newest_horizon().stable_point;
                 planned.session.set_witnesses(find_witnesses(members, batch, stable_point));
             }
-            if has_bounds && !batch.is_local() && !matches!(batch.pull, Pull::Garbage(_)) {
+            if !batch.is_local() && !matches!(batch.pull, Pull::Garbage(_)) {
                 planned.session.fetch_collected_dots();
             }
             let gains_votes = matches!(batch.pull, Pull::Transfer | Pull::Rebuild | Pull::TakeOver);
-            if has_bounds && gains_votes && !batch.is_fallback && !seeded(Bug::RegistersNotMoved) {
+            if gains_votes && !batch.is_fallback && !seeded(Bug::RegistersNotMoved) {
                 planned.session.fetch_registers();
             }
             if batch.is_fallback {
                 planned.session.limit_to_fallback_copies();
-            } else if has_bounds {
+            } else {
                 planned.session.rewind_old_copy();
             }
-            if has_bounds && self.find_copies(batch.pull).has_copied_before(batch) {
+            if self.find_copies(batch.pull).has_copied_before(batch) {
                 planned.session.skip_equal_leaves();
             }
             self.run_session(planned, context.coordination);
@@ -61,9 +54,7 @@ impl<E: NodeEnv> Repair<E> {
         coordination: &mut Coordination<E>,
     ) {
         let mut planned = self.plan_pull(to, batch, purpose);
-        if has_full_sums(coordination) {
-            planned.session.skip_equal_leaves();
-        }
+        planned.session.skip_equal_leaves();
         self.run_session(planned, coordination);
     }
 
@@ -91,9 +82,7 @@ impl<E: NodeEnv> Repair<E> {
         mut planned: PlannedSession,
         coordination: &mut Coordination<E>,
     ) {
-        if has_full_sums(coordination) {
-            planned.session.use_full_sums(&mut planned.effects);
-        }
+        planned.session.plan_alignment();
         let (id, start) = self.runner.add_session(planned);
         self.run_turn(start, coordination);
         let tick = self.runner.tick_session(id);

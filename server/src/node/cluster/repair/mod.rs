@@ -223,7 +223,7 @@ impl<E: NodeEnv> Repair<E> {
         let collection = &self.collection;
         let topology = membership.members().topology();
         let own_return = topology.and_then(|known| collection.propose_return(known));
-        membership.propose_stale_steps(collection.cycle(), collection.newest_horizon(), own_return);
+        membership.propose_stale_steps(collection.newest_horizon(), own_return);
     }
 
     pub(super) fn tick_cleanup(&mut self, membership: &mut Membership<E>) {

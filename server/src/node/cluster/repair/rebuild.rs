@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use coronet_net::text::format_count;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::anti_entropy::session::{Pull, Witnesses};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Hlc, PartitionId, PartitionMap, Subpartition};
 
 use super::copies::{Copies, CopyBatch, PartitionCopy, pick_spread};
@@ -157,7 +156,7 @@ fn plan_rebuild(members: &Members, subpartition: Subpartition) -> Vec<PartitionC
         if is_fallback {
             let serving = topology.serving_replicas(subpartition, replication);
             sources.retain(|source| serving.contains(source));
-            if sources.is_empty() || topology.cluster_version() == ClusterVersion::FIRST {
+            if sources.is_empty() {
                 continue;
             }
             // Without fallback copies, this first session ends all others.

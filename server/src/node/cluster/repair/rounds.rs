@@ -13,7 +13,6 @@ use coronet_net::ErrorCode;
 use coronet_ring::anti_entropy::round::{Round, RoundScope, RoundStep};
 use coronet_ring::anti_entropy::session::{Session, SessionScope};
 use coronet_ring::leaves::LeafSet;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Hlc, KeyspaceId, Micros, NodeId, PartitionMap, Replication};
 
 use super::session::{PlannedSession, SessionPurpose};
@@ -30,7 +29,7 @@ pub(super) struct Rounds {
     round: Option<Round>,
     walks: Walks,
     /// See [`read_versions`].
-    planned_for: Option<(u64, ClusterVersion)>,
+    planned_for: Option<u64>,
     /// Wall clock at the start of `round`, in seconds since the Unix epoch.
     round_started_at: u64,
     last_round: u64,
@@ -246,9 +245,9 @@ impl Rounds {
     }
 }
 
-/// When these versions change, the walks of a round begin again: it has other pairs of replicas.
-fn read_versions(members: &Members) -> Option<(u64, ClusterVersion)> {
-    members.topology().map(|known| (known.collection_version(), known.cluster_version()))
+/// When this version changes, the walks of a round begin again: it has other pairs of replicas.
+fn read_versions(members: &Members) -> Option<u64> {
+    members.topology().map(|known| known.collection_version())
 }
 
 /// The leaves that both this node and `peer` serve, if any.

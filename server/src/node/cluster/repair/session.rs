@@ -1,13 +1,11 @@
 //! What passes between the planners and the runner.
 
 use coronet_ring::anti_entropy::session::{Session, SessionEffect};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, NodeId, PartitionId};
 
 use super::copies::CopyBatch;
 use crate::node::PartitionHint;
 use crate::node::cluster::coordination::InventoryRpc;
-use crate::node::cluster::membership::Members;
 use coronet_ring::rpc::inventory::InventoryRequest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,9 +39,4 @@ pub(super) struct PlannedInventory {
     pub rpc: InventoryRpc,
     pub first: PartitionId,
     pub request: InventoryRequest,
-}
-
-/// Without inventories, each partition of each keyspace gets its sessions.
-pub(super) fn has_inventories(members: &Members) -> bool {
-    members.topology().is_some_and(|known| known.cluster_version() > ClusterVersion::FIRST)
 }

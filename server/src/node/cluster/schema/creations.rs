@@ -13,8 +13,6 @@ use crate::node::cluster::membership::Membership;
 use crate::node::message::{KeyspaceCommand, ReplyAddress};
 
 const VOTE_TIMEOUT: Duration = Duration::from_secs(7);
-/// A raise of the cluster version that takes longer waits for a node, and no creation waits for it.
-const RAISE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_WAITING: usize = 4096;
 
@@ -22,13 +20,6 @@ pub(super) struct Creation {
     pub reply_to: ReplyAddress,
     pub request: KeyspaceCommand,
     pub definition: KeyspaceDefinition,
-}
-
-/// Whether the voters decide a creation that has arrived at `arrived`, or soon can.
-pub(super) fn can_vote<E: NodeEnv>(membership: &Membership<E>, arrived: Nanos, now: Nanos) -> bool {
-    let upgrade = membership.upgrade();
-    upgrade.cluster_version() > ClusterVersion::FIRST
-        || (upgrade.pledge() > ClusterVersion::FIRST && now < arrived.after(RAISE_TIMEOUT))
 }
 
 #[derive(Default)]
@@ -58,7 +49,6 @@ impl Creations {
         let is_ready = |it: &mut Creation| {
             let known = definitions.get(&it.definition.id());
             known.is_some_and(|known| known.generation() >= it.definition.generation())
-                || !can_vote(membership, it.reply_to.arrived, now)
         };
         let ready = self.waiting.extract_if(.., is_ready).collect();
         for late in self.waiting.extract_if(.., |it| now >= it.reply_to.arrived.after(VOTE_TIMEOUT))
@@ -67,8 +57,10 @@ impl Creations {
                         it: see `coronet cluster status`, and repeat the command";
             late.reply_to.send_error(env, ErrorCode::InDoubt, text);
         }
+        // Until its first raise, the log ignores creations.
+        let topology = membership.members().topology();
         if now >= self.next_proposal
-            && membership.upgrade().cluster_version() > ClusterVersion::FIRST
+            && topology.is_some_and(|it| it.cluster_version() > ClusterVersion::FIRST)
         {
             self.next_proposal = now.after(PROPOSAL_INTERVAL);
             let mut proposed = BTreeSet::new();

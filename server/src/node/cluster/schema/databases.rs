@@ -8,7 +8,6 @@ use coronet_net::codec::KeyspaceAction;
 use coronet_net::front_end::is_database;
 use coronet_ring::KeyspaceId;
 use coronet_ring::keyspace::KeyspaceDefinition;
-use coronet_ring::topology::ClusterVersion;
 
 use super::{Schema, alter_keyspace};
 use crate::node::NodeEnv;
@@ -35,11 +34,9 @@ impl<E: NodeEnv> Schema<E> {
         self.databases.get_or_insert_default();
     }
 
-    /// Adds the option to the creation of a database, unless that names it. Under an earlier version
-    /// the database is switched later.
-    pub(super) fn amend_request(&self, request: &mut KeyspaceCommand, version: ClusterVersion) {
+    /// Adds the option to the creation of a database, unless that names it.
+    pub(super) fn amend_request(&self, request: &mut KeyspaceCommand) {
         if self.databases.is_some()
-            && version >= ClusterVersion::THIRD
             && request.action == KeyspaceAction::Create
             && is_database(&request.name)
         {
@@ -64,9 +61,7 @@ impl<E: NodeEnv> Schema<E> {
         membership: &mut Membership<E>,
         links: &mut PeerLinks,
     ) {
-        if self.databases.is_none()
-            || membership.upgrade().cluster_version() < ClusterVersion::THIRD
-        {
+        if self.databases.is_none() || membership.members().topology().is_none() {
             return;
         }
         let members = membership.members();

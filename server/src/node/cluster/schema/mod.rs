@@ -21,7 +21,6 @@ use coronet_net::codec::KeyspaceAction;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::keyspace::{DEFAULT_NAME, KeyspaceDefinition, REUSE_NAME};
 use coronet_ring::rpc::Reply;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, KeyspaceId, NodeId, PartitionMap, Topology};
 
 use crate::node::NodeEnv;
@@ -30,13 +29,12 @@ use crate::node::cluster::coordination::Coordination;
 use crate::node::cluster::membership::{Members, Membership};
 use crate::node::cluster::peers::PeerLinks;
 use crate::node::keyspaces::{
-    LINEARIZABLE, Rollout, alter_definition, check_cluster_version, create_definition,
-    default_keyspace, has_same_settings, is_switch_requested, reply_keyspaces, resolve_definition,
-    to_keyspace_info,
+    LINEARIZABLE, Rollout, alter_definition, create_definition, default_keyspace,
+    has_same_settings, is_switch_requested, reply_keyspaces, resolve_definition, to_keyspace_info,
 };
 use crate::node::message::{DefinitionResult, KeyspaceCommand, ReplyAddress};
 use agreement::{Agreements, Awaited, list_serving};
-use creations::{Creation, Creations, can_vote};
+use creations::{Creation, Creations};
 use databases::LinearizableDatabases;
 use reuse::{DropChecks, list_cores};
 
@@ -204,9 +202,7 @@ impl<E: NodeEnv> Schema<E> {
             reply_keyspaces(&self.env, reply_to, keyspaces);
             return false;
         }
-        let has_voters = !self.config.is_standalone()
-            && can_vote(membership, reply_to.arrived, self.env.now())
-            && !seeded(Bug::CreationNotAgreed);
+        let has_voters = !self.config.is_standalone() && !seeded(Bug::CreationNotAgreed);
         match self.define_keyspace(request, has_voters, membership) {
             Ok(Decision::NeedsVote(definition)) => {
                 let creation = Creation { reply_to, request: request.clone(), definition };
@@ -274,13 +270,6 @@ impl<E: NodeEnv> Schema<E> {
         dropped: &KeyspaceDefinition,
         membership: &Membership<E>,
     ) -> Result<(), (ErrorCode, String)> {
-        let upgrade = membership.upgrade();
-        if upgrade.cluster_version() == ClusterVersion::FIRST {
-            let is_rising = upgrade.pledge() > ClusterVersion::FIRST;
-            let code = if is_rising { ErrorCode::Busy } else { ErrorCode::InvalidArgument };
-            let text = "a dropped name needs cluster version 2: run `coronet cluster upgrade`";
-            return Err((code, text.to_owned()));
-        }
         self.drop_checks.require_deletion(dropped, membership.members(), self.env.now())
     }
 
@@ -291,7 +280,7 @@ impl<E: NodeEnv> Schema<E> {
         membership: &mut Membership<E>,
     ) -> Result<Decision, (ErrorCode, String)> {
         let (mut request, can_reuse) = split_off_reuse(request);
-        self.amend_request(&mut request, membership.upgrade().cluster_version());
+        self.amend_request(&mut request);
         let request = &request;
         let invalid = |text: String| (ErrorCode::InvalidArgument, text);
         let Some(table) = membership.members().placement_table() else {
@@ -370,15 +359,6 @@ impl<E: NodeEnv> Schema<E> {
         if request.settings.iter().any(|(name, _)| name == LINEARIZABLE) {
             self.check_database(&definition).map_err(invalid)?;
         }
-        let cluster_version = membership.upgrade().cluster_version();
-        check_cluster_version(&definition, cluster_version).map_err(|text| {
-            // A new cluster raises its version within seconds, for which clients wait.
-            if membership.upgrade().pledge() > cluster_version {
-                (ErrorCode::Busy, text)
-            } else {
-                invalid(text)
-            }
-        })?;
         // The wall clock is the minimum version, see `Gossip::define_keyspace`.
         let version = definition.version.max(membership.clock().now_micros());
         let definition = KeyspaceDefinition { version, ..definition };

@@ -5,7 +5,6 @@ use std::cell::RefMut;
 use coronet_net::peer::record::Answer;
 use coronet_probe::Promotion;
 use coronet_ring::PartitionId;
-use coronet_ring::topology::ClusterVersion;
 
 use super::Context;
 use crate::node::message::fast_id::FastId;
@@ -17,9 +16,7 @@ impl<E: NodeEnv> Context<E> {
     /// Only a general coordinator explains its steps.
     #[inline]
     pub fn has_fast_path(&self, reply: &PendingReply) -> bool {
-        !reply.to.route.is_explained
-            && self.cluster_version() > ClusterVersion::FIRST
-            && Promotion::has_fast_path()
+        !reply.to.route.is_explained && Promotion::has_fast_path()
     }
 
     /// The batch to which the caller adds one entry.

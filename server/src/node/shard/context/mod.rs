@@ -19,14 +19,11 @@ use std::cell::{Cell, Ref, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use coronet_lsm::env::Nanos;
 use coronet_probe::{Bug, seeded};
 use coronet_ring::consensus::Interpreter;
 use coronet_ring::quorum::ReplicaSet;
 use coronet_ring::rpc::{ReplicaError, Reply};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     CoreId, PartitionId, PartitionMap, PartitionMapError, Replication, Subpartition, Topology,
 };
@@ -41,9 +38,6 @@ use crate::node::shard::config::{Limits, ShardConfig};
 use crate::node::{ControlMessage, CoreMessage, LiveSettings, NodeEnv, PendingReply, RespSettings};
 use contention::Contention;
 
-/// A new cluster raises its version within this time.
-const FIRST_RAISE_TIME: Duration = Duration::from_secs(8);
-
 pub(super) struct Context<E: NodeEnv> {
     env: E,
     me: CoreId,
@@ -54,8 +48,6 @@ pub(super) struct Context<E: NodeEnv> {
     replica_sets: RefCell<ReplicaSets>,
     wire_limits: coronet_net::Limits,
     is_draining: Cell<bool>,
-    /// When this process first knew a topology.
-    placed_at: Cell<Nanos>,
     counters: Counters,
     contention: Contention,
     interpreter: Arc<dyn Interpreter>,
@@ -81,7 +73,6 @@ impl<E: NodeEnv> Context<E> {
                 to_u32(limits.max_value_bytes),
             ),
             is_draining: Cell::new(false),
-            placed_at: Cell::default(),
             counters: Counters::default(),
             contention: Contention::new(),
             outbox: RefCell::new(Outbox::new(usize::from(config.cores) + control_cores)),
@@ -132,17 +123,7 @@ impl<E: NodeEnv> Context<E> {
     }
 
     pub fn update_placement(&self, view: PlacementView) {
-        if self.replica_sets.borrow().topology().is_none() {
-            self.placed_at.set(self.env.now());
-        }
         self.replica_sets.borrow_mut().update(view);
-    }
-
-    /// Whether the cluster may be a new one, which is about to raise its version.
-    pub fn expects_first_raise(&self) -> bool {
-        self.cluster_version() == ClusterVersion::FIRST
-            && self.config.is_new_node
-            && self.env.now().since(self.placed_at.get()) < FIRST_RAISE_TIME
     }
 
     pub fn wire_limits(&self) -> &coronet_net::Limits {
@@ -193,10 +174,6 @@ impl<E: NodeEnv> Context<E> {
         self.replicas(Subpartition::default(), replication).replicas.len()
     }
 
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.replica_sets.borrow().cluster_version()
-    }
-
     pub fn has_partners(&self) -> bool {
         self.replica_sets.borrow().topology().is_some_and(|it| !it.regions().partners.is_empty())
     }
@@ -240,10 +217,6 @@ impl<E: NodeEnv> Context<E> {
         sets.member_count() != 1
             || sets.topology().is_none_or(|known| known.table().nodes().len() > 1)
             || self.can_have_imports()
-    }
-
-    pub fn can_have_old_peers(&self) -> bool {
-        self.cluster_version() == ClusterVersion::FIRST && self.has_peers()
     }
 
     pub fn is_write_target(&self, leaf: Subpartition, replication: Replication) -> bool {

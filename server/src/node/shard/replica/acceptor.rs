@@ -11,7 +11,6 @@ use coronet_ring::rpc::operation::LoneRound;
 use coronet_ring::rpc::register::{Ballot, Content, Register};
 use coronet_ring::rpc::step::{HandoverRequest, Promise, Step};
 use coronet_ring::rpc::{Durability, ReplicaError, Reply};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Cycle, Subpartition};
 
 use super::header::CallHeader;
@@ -95,7 +94,6 @@ impl<E: NodeEnv> Acceptor<E> {
     fn check_vote(&self) -> Result<(), ReplicaError> {
         let sets = self.store.context().replica_sets();
         if sets.topology().is_none_or(|known| self.topology < known.placed_since())
-            || sets.cluster_version() == ClusterVersion::FIRST
             || !sets.is_write_target(sets.me(), self.leaf, self.keyspace.replication())
         {
             return Err(ReplicaError::NotReplica);

@@ -5,7 +5,6 @@
 //!
 //! A request is decoded into a `Call`. It passes the `fence` and the other checks of `admission`; [`Replica`] then starts its
 //! handler. Writes run under the lock of their key (`write`, `take_over`). The component owns the
-//! queue of recounts (`recount`); all data is in the store. The `records` of the fast path skip
 //! these steps where they would change nothing. The `acceptor` has its own checks.
 //!
 //! Invariant: a copy that counts toward a quorum is never acknowledged without the hint for its
@@ -22,7 +21,6 @@ mod key_listing;
 mod leaf_listing;
 mod read;
 mod records;
-mod recount;
 mod relay;
 mod sums;
 mod write;
@@ -50,7 +48,6 @@ use inventory::Inventories;
 use key_listing::KeyListing;
 use leaf_listing::LeafListing;
 use read::CopyRead;
-use recount::Recounts;
 use relay::RelayRequests;
 use sums::SumsHandler;
 use write::{WriteOptions, replace_replica, start_merge, start_take_over, update_replica};
@@ -58,7 +55,6 @@ use write::{WriteOptions, replace_replica, start_merge, start_take_over, update_
 pub(super) struct Replica<E: NodeEnv> {
     context: Rc<Context<E>>,
     store: Rc<Store<E>>,
-    recounts: Rc<Recounts<E>>,
     feed: Rc<FeedReader<E>>,
     inventories: Rc<Inventories<E>>,
     relay: Rc<RelayRequests<E>>,
@@ -73,7 +69,6 @@ impl<E: NodeEnv> Replica<E> {
         Replica {
             context: Rc::clone(context),
             store: Rc::clone(store),
-            recounts: Rc::new(Recounts::new(context, store)),
             feed: Rc::new(FeedReader::new(context, store.engine())),
             inventories: Rc::new(Inventories::new(store)),
             relay: Rc::new(RelayRequests::new(context, store)),
@@ -196,7 +191,6 @@ impl<E: NodeEnv> Replica<E> {
                     .send_reply(rpc_id, Self::sum_leaves(&keyspace, partition, known_total));
             }
             Call::ReadFeed(read) => self.feed.send_chunk(rpc_id, &keyspace, read),
-            Call::RecountLeaves => self.recounts.recount_leaves(rpc_id, keyspace.id, partition),
             Call::ListLeaves { leaves, after, known, .. } => {
                 let listing = LeafListing { partition, leaves, after, known };
                 listing.start(&self.store, rpc_id, keyspace);

@@ -7,7 +7,6 @@ use coronet_net::codec::Request;
 use coronet_net::{Mutation, MutationOp, QuorumMode, RequestFlags};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::coordinate::put::PutCoordinator;
-use coronet_ring::topology::ClusterVersion;
 
 use super::router::RoutedRequest;
 use crate::node::NodeEnv;
@@ -34,10 +33,7 @@ pub(super) fn choose_agreement<E: NodeEnv>(
     let can_add_twin = !flags.contains(RequestFlags::RETRY)
         && Mutation::decode(put.value)
             .is_ok_and(|it| !it.is_removal() && it.op != MutationOp::Touch);
-    if !can_add_twin
-        || context.cluster_version() == ClusterVersion::FIRST
-        || seeded(Bug::GivenTokenNotAgreed)
-    {
+    if !can_add_twin || seeded(Bug::GivenTokenNotAgreed) {
         return None;
     }
     // Redis clients choose no tokens.

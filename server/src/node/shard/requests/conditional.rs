@@ -2,37 +2,30 @@
 //! keys of a linearizable keyspace, whose reads try [without one](super::read) first.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::node::request::Order;
-use coronet_lsm::env::TaskClass;
 use coronet_net::codec::Request;
 use coronet_net::front_end::KeyOrder;
 use coronet_net::{ErrorCode, Quorum};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::rpc::operation::{Operation, Write};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{KeyspaceId, Topology};
 
 use super::agreed::Agreement;
-use super::proposal::{Proposal, strip_terms};
+use super::proposal::Proposal;
 use super::read::Reads;
 use super::router::{RoutedRequest, Router};
 use crate::node::message::{ConsensusRequest, ReplyTo};
-use crate::node::shard::connections::Connections;
 use crate::node::shard::context::{Context, compute_deadline};
 use crate::node::shard::error::RequestError;
 use crate::node::shard::request::{DecodedRequest, ReplyState};
 use crate::node::shard::store::{OpenKeyspace, Store};
 use crate::node::{NodeEnv, PendingReply};
 
-const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 pub(super) struct Conditionals<E: NodeEnv> {
     context: Rc<Context<E>>,
     store: Rc<Store<E>>,
-    connections: Rc<Connections<E>>,
     router: Rc<Router<E>>,
     reads: Rc<Reads<E>>,
 }
@@ -41,14 +34,12 @@ impl<E: NodeEnv> Conditionals<E> {
     pub(super) fn new(
         context: &Rc<Context<E>>,
         store: &Rc<Store<E>>,
-        connections: &Rc<Connections<E>>,
         router: &Rc<Router<E>>,
         reads: &Rc<Reads<E>>,
     ) -> Self {
         Conditionals {
             context: Rc::clone(context),
             store: Rc::clone(store),
-            connections: Rc::clone(connections),
             router: Rc::clone(router),
             reads: Rc::clone(reads),
         }
@@ -71,15 +62,14 @@ impl<E: NodeEnv> Conditionals<E> {
             self.context.resolve_mode(defaults) == QuorumMode::Strict && !defaults.has_available();
         let needs_majority = (is_strict || sets.member_count() == 1) && required > replicas / 2;
         let is_moving = sets.topology().and_then(Topology::other_table).is_some();
-        let is_ordered = needs_majority
-            && sets.cluster_version() >= ClusterVersion::THIRD
-            && !seeded(Bug::DeletionPassesConditions);
+        let is_ordered =
+            needs_majority && sets.topology().is_some() && !seeded(Bug::DeletionPassesConditions);
         is_ordered.then_some(KeyOrder { w, is_total: replicas == 1 && !is_moving })
     }
 
     #[inline(never)]
     pub(super) fn execute(
-        self: &Rc<Self>,
+        &self,
         request: &DecodedRequest<'_>,
         keyspace: &Rc<OpenKeyspace<E>>,
         reply: &mut PendingReply,
@@ -101,9 +91,8 @@ impl<E: NodeEnv> Conditionals<E> {
         }
         reply.to.route.order = if is_plain { Order::Implied } else { Order::Requested };
         let routed = &RoutedRequest { request, keyspace, key };
-        let is_raised = self.context.cluster_version() >= ClusterVersion::THIRD;
         // With the flag, a read also buries the proposals that it does not return.
-        if is_plain && is_raised && matches!(request.body, Request::Get { .. }) {
+        if is_plain && matches!(request.body, Request::Get { .. }) {
             return self.reads.execute_get(routed, reply, out);
         }
         let write = Proposal { store: &self.store, routed, reply }.build_write()?;
@@ -115,18 +104,7 @@ impl<E: NodeEnv> Conditionals<E> {
                 "only Redis clients can send scripts",
             ));
         }
-        let request = build_request(routed, reply, write);
-        let (version, what) = match keyspace.is_linearizable(&self.context) {
-            _ if is_script => (ClusterVersion::THIRD, "scripts"),
-            true => (ClusterVersion::THIRD, "linearizable keyspaces"),
-            false => (ClusterVersion(2), "conditional writes and linearizable reads"),
-        };
-        if self.context.cluster_version() >= version {
-            self.start_proposer(request);
-        } else {
-            let waiting = Rc::clone(self).wait_for_version((version, what), request, reply.clone());
-            self.context.env().spawn(TaskClass::Foreground, waiting);
-        }
+        self.router.start_proposer(build_request(routed, reply, write));
         Ok(ReplyState::Pending)
     }
 
@@ -145,40 +123,8 @@ impl<E: NodeEnv> Conditionals<E> {
         {
             client.prefix = routed.request.frame.to_vec();
         }
-        self.start_proposer(request);
-        Ok(ReplyState::Pending)
-    }
-
-    fn start_proposer(&self, mut request: ConsensusRequest) {
-        if self.context.cluster_version() < ClusterVersion::THIRD {
-            request.operation.write.iter_mut().for_each(strip_terms);
-        }
         self.router.start_proposer(request);
-    }
-
-    /// Requests wait for the first raise of a new cluster.
-    async fn wait_for_version(
-        self: Rc<Self>,
-        (version, what): (ClusterVersion, &'static str),
-        request: ConsensusRequest,
-        reply: PendingReply,
-    ) {
-        let env = self.context.env();
-        let error = loop {
-            if self.context.cluster_version() >= version {
-                return self.start_proposer(request);
-            } else if !self.context.expects_first_raise() {
-                let text = format!(
-                    "{what} need cluster version {version}: run `coronet cluster upgrade` while all \
-                     nodes are up"
-                );
-                break RequestError::new(ErrorCode::Unsupported, text);
-            } else if reply.is_expired(env.now()) || self.context.is_draining() {
-                break RequestError::deadline_exceeded();
-            }
-            env.sleep(VERSION_POLL_INTERVAL).await;
-        };
-        self.connections.send_error(&reply, &error);
+        Ok(ReplyState::Pending)
     }
 }
 

@@ -82,7 +82,7 @@ impl<E: NodeEnv> Requests<E> {
             store: Rc::clone(store),
             connections: Rc::clone(connections),
             writes: Rc::new(Writes::new(context, store, connections, &router)),
-            conditionals: Rc::new(Conditionals::new(context, store, connections, &router, &reads)),
+            conditionals: Rc::new(Conditionals::new(context, store, &router, &reads)),
             multi_gets: Rc::new(MultiGets::new(context, store, connections, &router, &reads)),
             lists: Rc::new(Lists::new(context, store.engine(), connections, &router)),
             watches: Watches::new(context, store, &router, &reads),

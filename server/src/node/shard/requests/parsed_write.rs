@@ -7,11 +7,9 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::causality::repetition::Repetition;
 use coronet_ring::causality::update::{Attempt, Change, WriteKind};
 use coronet_ring::rpc::{ClientWrite, PutOptions, PutRequest};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, Expiry, Token};
 
-use crate::node::shard::context::Context;
-use crate::node::{NodeEnv, Operation, PendingReply};
+use crate::node::{Operation, PendingReply};
 
 /// A client's write without its value.
 pub(super) struct ParsedWrite {
@@ -77,19 +75,11 @@ pub(super) fn is_touch(header: &RequestHeader) -> bool {
 }
 
 /// A token that the application has chosen is bound to its request, so that it can drop no other
-/// write. All replicas must know both forms, so that waits for cluster version 3, except in a new
-/// cluster. RESP sets the flag only to repeat an automatic token.
+/// write. RESP sets the flag only to repeat an automatic token.
 #[inline]
-pub(super) fn must_bind_token<E: NodeEnv>(
-    context: &Context<E>,
-    header: &RequestHeader,
-    reply: &PendingReply,
-) -> bool {
+pub(super) fn must_bind_token(header: &RequestHeader, reply: &PendingReply) -> bool {
     header.flags.contains(RequestFlags::GIVEN_TOKEN)
         && !reply.to.route.is_redis()
-        && (context.cluster_version() >= ClusterVersion::THIRD
-            || context.expects_first_raise()
-            || (context.config().is_new_node && context.replica_sets().member_count() == 1))
         && !seeded(Bug::TokenNotBound)
 }
 

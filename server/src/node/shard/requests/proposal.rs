@@ -4,7 +4,7 @@ use crate::node::request::Order;
 use coronet_net::codec::{DeleteBody, PutBody, Request};
 use coronet_net::{ErrorCode, Quorum, RequestFlags};
 use coronet_probe::{Bug, seeded};
-use coronet_ring::consensus::{Action, Batch, Condition, ConditionalWrite};
+use coronet_ring::consensus::{Action, Condition, ConditionalWrite};
 use coronet_ring::coordinate::put::PutCoordinator;
 use coronet_ring::quorum::QuorumMode;
 use coronet_ring::rpc::PutOptions;
@@ -35,7 +35,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
     pub(super) fn build_write(&self) -> Result<Option<Write>, RequestError> {
         let mut write = self.build_unbound()?;
         if let Some(write) = &mut write
-            && must_bind_token(self.context(), self.routed.request.header, self.reply)
+            && must_bind_token(self.routed.request.header, self.reply)
         {
             write.token = write.toggle_binding();
         }
@@ -178,19 +178,7 @@ impl<E: NodeEnv> Proposal<'_, E> {
         write.can_have_imports = self.context().can_have_imports();
         write.surroundings = self.store.dots().describe_surroundings(keyspace.id, now);
         let can_share = keyspace.can_combine_writes() && !terms.is_restore && !terms.needs_spread();
-        write.terms = Some(Terms { can_share, ..terms });
+        write.terms = Terms { can_share, ..terms };
         Ok(write)
     }
-}
-
-/// Leaves what a leader of cluster version 2 understands. Lifetimes then count from the arrival.
-pub(super) fn strip_terms(write: &mut Write) {
-    write.terms = None;
-    let Some(mut request) = ConditionalWrite::decode(&write.body) else { return };
-    let Action::Batch(bytes) = request.action else { return };
-    let Some(mut batch) = Batch::decode(bytes) else { return };
-    batch.steps.iter_mut().for_each(|step| step.is_relative = false);
-    let bytes = batch.encode();
-    request.action = Action::Batch(&bytes);
-    write.body = request.encode();
 }

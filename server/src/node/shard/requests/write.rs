@@ -21,7 +21,6 @@ use coronet_ring::causality::touch;
 use coronet_ring::causality::update::{ChangeError, WriteKind};
 use coronet_ring::data_types::{MutationError, can_apply_together};
 use coronet_ring::rpc::Note;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, Conflicts, PartitionId};
 
 use self::groups::Groups;
@@ -116,7 +115,7 @@ impl<E: NodeEnv> Writes<E> {
             }
         };
         let mut write = self.parse_write(routed, context, reply)?;
-        if must_bind_token(&self.context, request.header, reply) {
+        if must_bind_token(request.header, reply) {
             write.token = write.token.map(|it| toggle_binding(&it, &write.to_change(value)));
         }
         if reply.to.route.order == Order::Agreed {
@@ -324,9 +323,7 @@ impl<E: NodeEnv> Writes<E> {
         let siblings = u16::try_from(applied.siblings).unwrap_or(u16::MAX);
         // An earlier attempt may have ended before its second step.
         if is_fast && !applied.is_retry && scratch.object.len() <= MAX_RECORD_BYTES {
-            let has_sum =
-                is_base_lasting && self.context.cluster_version() >= ClusterVersion::THIRD;
-            let base_sum = has_sum.then_some(scratch.stored_sum.lasting);
+            let base_sum = is_base_lasting.then_some(scratch.stored_sum.lasting);
             let rpc_id = self.router.start_fast_request(target, |batch| {
                 let object = batch.arena.push(&scratch.object);
                 let context = batch.arena.push(&scratch.context);

@@ -1,8 +1,7 @@
-//! Lets the trees of objects use what earlier releases cannot read, once the cluster version permits.
+//! What only the trees of objects have: heads in the handles of blobs, and a bounded policy.
 
 use coronet_lsm::{CompactionPolicy, Keyspace, Options};
 use coronet_ring::causality::replacement::cut_head;
-use coronet_ring::topology::ClusterVersion;
 
 use crate::node::NodeEnv;
 use crate::node::shard::context::Context;
@@ -27,11 +26,7 @@ pub(super) fn propose_policy<E: NodeEnv>(context: &Context<E>, tree: &Keyspace<E
     }
 }
 
-pub(super) fn can_use_new_formats<E: NodeEnv>(context: &Context<E>) -> bool {
-    context.cluster_version() >= ClusterVersion::THIRD
-}
-
-pub(super) async fn use_new_formats<E: NodeEnv>(tree: &Keyspace<E>) -> coronet_lsm::Result<()> {
+pub(super) async fn prepare_tree<E: NodeEnv>(tree: &Keyspace<E>) -> coronet_lsm::Result<()> {
     tree.store_heads(cut_head);
     tree.store_proposed_policy().await
 }

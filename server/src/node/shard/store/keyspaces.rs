@@ -18,7 +18,7 @@ use coronet_ring::{Expiry, KeyspaceId, PartitionId, Replication};
 
 use super::client_data::ClientData;
 use super::feed::{FeedLogs, interrupt_feed, switch_off_feed};
-use super::formats::{can_use_new_formats, propose_policy, use_new_formats};
+use super::formats::{prepare_tree, propose_policy};
 use super::incomplete::IncompletePartitions;
 use super::reader::TreeReader;
 use super::sums::scramble_sums;
@@ -107,8 +107,8 @@ pub(in crate::node::shard) struct Keyspaces<E: NodeEnv> {
     /// Definitions to apply, in the order of arrival.
     queue: RefCell<VecDeque<KeyspaceDefinition>>,
     is_applying: Cell<bool>,
-    /// Some tree was opened before the cluster version permitted the new formats.
-    has_old_formats: Cell<bool>,
+    /// The first tick prepares the default tree, which opens without a definition.
+    is_default_prepared: Cell<bool>,
     had_linearizable: Cell<bool>,
     removals: Cell<u64>,
     /// Bytes that clients have written to keyspaces that were dropped since.
@@ -151,16 +151,16 @@ impl<E: NodeEnv> Keyspaces<E> {
             dropped: RefCell::default(),
             queue: RefCell::default(),
             is_applying: Cell::new(false),
-            has_old_formats: Cell::new(true),
+            is_default_prepared: Cell::new(false),
             had_linearizable: Cell::new(false),
             removals: Cell::new(0),
             dropped_client_bytes: Cell::new(0),
         })
     }
 
-    /// Follows a raise of the cluster version, and the first copy of a keyspace on another node.
+    /// Follows the first copy of a keyspace on another node.
     pub(super) fn tick(&self) {
-        if self.is_applying() || !can_use_new_formats(&self.context) {
+        if self.is_applying() {
             return;
         }
         for keyspace in self.all() {
@@ -169,17 +169,13 @@ impl<E: NodeEnv> Keyspaces<E> {
                 keyspace.keep_summaries();
             }
         }
-        if !self.has_old_formats.get() {
-            return;
+        if !self.is_default_prepared.replace(true) {
+            let default = Rc::clone(&self.default.borrow());
+            self.context.env().spawn(TaskClass::Background, async move {
+                // Fails only if the engine closes.
+                let _ = prepare_tree(default.tree.writable()).await;
+            });
         }
-        self.has_old_formats.set(false);
-        let all = self.all();
-        self.context.env().spawn(TaskClass::Background, async move {
-            for keyspace in all {
-                // Fails only if the keyspace was dropped, or the engine closes.
-                let _ = use_new_formats(keyspace.tree.writable()).await;
-            }
-        });
     }
 
     fn enqueue_definition(&self, definition: KeyspaceDefinition) {
@@ -363,9 +359,7 @@ impl<E: NodeEnv> Keyspaces<E> {
             }
             tree.set_policy(policy.clone()).await?;
         }
-        if can_use_new_formats(&self.context) {
-            use_new_formats(&tree).await?;
-        }
+        prepare_tree(&tree).await?;
         Ok(tree)
     }
 

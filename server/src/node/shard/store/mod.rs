@@ -63,7 +63,6 @@ use coronet_probe::{Bug, seeded};
 use coronet_ring::leaves::LeafSums;
 use coronet_ring::region::message::KeyPage;
 use coronet_ring::rpc::ReplicaError;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CoreId, Cycle, Hlc, KeyspaceId, PartitionId, SiblingRef, Subpartition};
 
 use crate::node::NodeEnv;
@@ -131,8 +130,7 @@ impl<E: NodeEnv> Store<E> {
         // The keyspace of the hints is created last, so it shows that the engine has been in use.
         let is_engine_lost = !config.is_new_node && engine.keyspace(HINTS).is_err();
         let own = context.own_partitions();
-        let actors = Actors::open(env.clone(), engine.clone(), config.incarnation, own.clone());
-        let actors = actors.await?;
+        let actors = Actors::new(env.clone(), config.incarnation, own.clone());
         let incomplete = IncompletePartitions::open(
             engine.clone(),
             own,
@@ -186,13 +184,8 @@ impl<E: NodeEnv> Store<E> {
 
     /// Syncs the WAL and closes the engine.
     pub async fn close(&self) -> coronet_lsm::Result<()> {
-        // A copy of the stopped node would issue the dots of the next start again. Version 1 takes
-        // that risk, because it limits a key to 256 actors.
-        if self.context.cluster_version() > ClusterVersion::FIRST {
-            self.dots.actors().give_up_incarnation();
-        }
         self.ledger.flush_log();
-        let result = self.dots.actors().close_engine().await;
+        let result = self.engine.close().await;
         self.durable_commits.close();
         self.buffered_commits.close();
         result
@@ -358,32 +351,6 @@ impl<E: NodeEnv> Store<E> {
             self.context.env().sleep(COMMIT_POLL_INTERVAL).await;
         }
         self.engine.visible_seq() >= written
-    }
-
-    /// The sums at a moment at which all writes that they include are visible to scans. `None` if
-    /// there is no such moment within about 5 s.
-    pub async fn wait_for_settled_sums(
-        &self,
-        keyspace: &OpenKeyspace<E>,
-        partition: PartitionId,
-    ) -> Option<Box<LeafSums>> {
-        let mut sums = keyspace.leaf_sums(partition);
-        let mut written = self.engine.last_seq();
-        for _ in 0..MAX_COMMIT_POLLS {
-            if self.engine.visible_seq() >= written {
-                let now = keyspace.leaf_sums(partition);
-                if now == sums {
-                    return Some(sums);
-                }
-                sums = now;
-                written = self.engine.last_seq();
-            }
-            if self.context.is_draining() {
-                return None;
-            }
-            self.context.env().sleep(COMMIT_POLL_INTERVAL).await;
-        }
-        None
     }
 
     pub fn assess_condition(&self) -> CoreCondition {

@@ -13,10 +13,9 @@ use coronet_net::text::format_count;
 use coronet_probe::{Mark, mark};
 use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::rpc::listing::hash_object;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{ObjectRef, PartitionId};
 
-use super::dots::{ACTORS, Dots};
+use super::dots::Dots;
 use super::garbage::{CANDIDATES, GarbageIndex, ObjectStamp};
 use super::hints::HINTS;
 use super::incomplete::{IncompletePartitions, Marker, SuspectScope, record_suspects};
@@ -37,6 +36,9 @@ pub(in crate::node::shard) struct Quarantine<E: NodeEnv> {
     dots: Rc<Dots<E>>,
     ledger: Rc<Ledger<E>>,
 }
+
+/// Nodes have written it at cluster version 1, and its blocks can still be damaged.
+const UNUSED_ACTORS: coronet_lsm::KeyspaceId = coronet_lsm::KeyspaceId(4);
 
 impl<E: NodeEnv> Quarantine<E> {
     pub(super) fn new(
@@ -68,7 +70,7 @@ impl<E: NodeEnv> Quarantine<E> {
     }
 
     fn find_damaged_indexes(&self) -> Vec<TreeReader<E>> {
-        let trees = [HINTS, CANDIDATES, ACTORS, REGISTERS, REPAIR_LOG]
+        let trees = [HINTS, CANDIDATES, UNUSED_ACTORS, REGISTERS, REPAIR_LOG]
             .into_iter()
             .filter_map(|id| self.engine.keyspace(id).ok());
         let feeds = self.keyspaces.all().into_iter().filter_map(|keyspace| keyspace.feed.clone());
@@ -115,9 +117,8 @@ impl<E: NodeEnv> Quarantine<E> {
     async fn drop_registers(&self, tree: &TreeReader<E>, range: ScanRange) -> Result<()> {
         let partitions: Vec<_> = self.list_own_partitions(&range).collect();
         let marker = Marker::for_ranges(Vec::new());
-        let version = self.context.cluster_version();
         let dropped = async {
-            self.incomplete.insert(partitions.into_iter(), &marker, version).await?;
+            self.incomplete.insert(partitions.into_iter(), &marker).await?;
             tree.writable().accept_loss(range).await
         };
         let dropped = dropped.await;
@@ -129,18 +130,18 @@ impl<E: NodeEnv> Quarantine<E> {
         let partitions: BTreeSet<_> =
             ranges.iter().flat_map(|range| self.list_own_partitions(range)).collect();
         self.garbage.record_disturbance();
-        let version = self.context.cluster_version();
+        let is_placed = self.context.topology().is_some();
         // Without other copies, no rebuild looks for ghosts.
-        let has_records = version > ClusterVersion::FIRST
+        let has_records = is_placed
             && partitions.iter().any(|partition| {
                 self.context.replica_sets().has_other_copies(*partition, keyspace.replication())
             });
-        let marker = match version > ClusterVersion::FIRST {
+        let marker = match is_placed {
             true => Marker::for_ranges(ranges.clone()),
             false => Marker::for_partition(SuspectScope::All),
         };
         partitions.iter().try_for_each(|it| self.ledger.scramble_sums(keyspace, *it))?;
-        self.incomplete.insert(partitions.iter().copied(), &marker, version).await?;
+        self.incomplete.insert(partitions.iter().copied(), &marker).await?;
         // Other nodes and clients may know dots of the lost writes.
         self.dots.renew_incarnation();
         for range in ranges {

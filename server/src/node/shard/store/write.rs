@@ -11,7 +11,6 @@ use coronet_ring::causality::garbage::has_garbage;
 use coronet_ring::feed::is_copy_logged;
 use coronet_ring::rpc::listing::hash_object;
 use coronet_ring::rpc::register::Register;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Actor, Expiry, Hlc, NodeId, ObjectRef, PartitionId};
 
 use super::Store;
@@ -159,7 +158,6 @@ impl<E: NodeEnv> Store<E> {
         self.record_object(keyspace, write);
         if bytes.len() >= WriteBatch::MIN_REVISION_BYTES
             && object.siblings().any(|sibling| sibling.typed)
-            && self.context.cluster_version() > ClusterVersion::FIRST
         {
             batch.mark_revisions();
         }

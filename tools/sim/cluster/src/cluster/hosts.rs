@@ -65,10 +65,6 @@ impl Host {
         self.membership.control_cores = cores;
     }
 
-    pub fn set_release(&mut self, release: Release) {
-        self.release = release;
-    }
-
     pub fn settings_mut(&mut self) -> &mut ClusterSettings {
         &mut self.membership.settings
     }

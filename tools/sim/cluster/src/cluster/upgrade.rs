@@ -1,6 +1,6 @@
 //! A rolling upgrade during an ordinary run.
 //!
-//! All nodes begin as release 4d45d51d: today's code, limited to the first cluster version. Between
+//! Both releases are today's code, and differ in the cluster version that they support. Between
 //! the faults an operator upgrades nodes, takes some back, and tries to raise the version, also at
 //! the wrong moment. Beside all ordinary checks:
 //!
@@ -32,6 +32,16 @@ const MAX_RACE_MILLIS: u64 = 300;
 const LINGER_TIME: Duration = Duration::from_secs(15);
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
+const OLD_VERSION: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 - 1);
+
+fn build_old_release() -> Release {
+    Release { supported: OLD_VERSION, ..build_new_release() }
+}
+
+fn build_new_release() -> Release {
+    Release { oldest: OLD_VERSION, ..Release::this() }
+}
+
 /// Runs a seed.
 pub fn run(seed: u64) -> Report {
     run_with_bug(seed, None)
@@ -44,7 +54,7 @@ pub fn run_with_bug(seed: u64, bug: Option<Bug>) -> Report {
     let faults = Some(faults.collect());
     let options = Options { faults, bug, nodes: Some(3 + rng.index(3)), ..Options::default() };
     let world = &mut World::new(seed, &options);
-    world.hosts.iter_mut().for_each(|host| host.release = Release::first());
+    world.hosts.iter_mut().for_each(|host| host.release = build_old_release());
     world.bootstrap();
     let workloads = world.start_workloads();
     let start = world.sim.elapsed();
@@ -70,13 +80,13 @@ fn operate_until(world: &mut World, end: Duration, rng: &mut Rng) {
         }
         let host = rng.index(world.hosts.len());
         match find_old_host(world) {
-            Some(old) if rng.below(3) > 0 => install_release(world, old, Release::this()),
-            _ if rng.below(4) == 0 => install_release(world, host, Release::first()),
+            Some(old) if rng.below(3) > 0 => install_release(world, old, build_new_release()),
+            _ if rng.below(4) == 0 => install_release(world, host, build_old_release()),
             _ => {
                 request_raise(world, rng.index(world.hosts.len()));
                 if rng.below(2) == 0 {
                     world.run_for(Duration::from_millis(rng.below(MAX_RACE_MILLIS)));
-                    install_release(world, host, Release::first());
+                    install_release(world, host, build_old_release());
                     // Long enough for a raise that would not wait for the node.
                     world.run_for(Duration::from_secs(2));
                 }
@@ -86,7 +96,7 @@ fn operate_until(world: &mut World, end: Duration, rng: &mut Rng) {
 }
 
 fn find_old_host(world: &World) -> Option<usize> {
-    world.hosts.iter().position(|host| host.release == Release::first())
+    world.hosts.iter().position(|host| host.release == build_old_release())
 }
 
 fn install_release(world: &mut World, host: usize, release: Release) {
@@ -115,9 +125,10 @@ async fn send_raise(env: &SimEnv, network: &Rc<NodeTransport>) -> Option<()> {
 fn check_old_nodes(world: &World) {
     let directory = world.directory.borrow();
     let running = || directory.iter().flatten();
+    let raised = format!("using cluster version {}", ClusterVersion::NEWEST);
     let mut log = running().flat_map(|node| node.log_lines());
-    if running().any(|node| node.release() == Release::first())
-        && log.any(|line| line.contains("using cluster version"))
+    if running().any(|node| node.release() == build_old_release())
+        && log.any(|line| line.contains(&raised))
     {
         let text = "upgrade: the version is raised while a node runs the old release";
         world.history.borrow_mut().report_violation(b"", text);
@@ -126,7 +137,7 @@ fn check_old_nodes(world: &World) {
 
 fn finish_upgrade(world: &mut World) {
     while let Some(old) = find_old_host(world) {
-        install_release(world, old, Release::this());
+        install_release(world, old, build_new_release());
     }
     world.run_for(LINGER_TIME + SETTLE_TIME);
     request_raise(world, 0);

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coronet_lsm::env::Env;
-use coronet_net::codec::{Request, StatsReply};
 use coronet_ring::rpc::{AppliedWrite, Call, ClientWrite, Durability, Preface, Reply};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{
     Actor, Cycle, Epoch, Incarnation, KeyspaceId, NodeId, ObjectRef, PlacedNode, PlacementTable,
     Replication, Topology,
@@ -85,22 +83,7 @@ fn deleted_partition_gets_a_new_actor_and_others_retain_theirs() {
 }
 
 #[test]
-fn actors_survive_clean_restarts() {
-    let mut node = TestNode::new(1);
-    let [retained, deleted] = give_up_partition(&node);
-    let successor = write_key(&node, &deleted);
-    for _ in 0..2 {
-        let closed = node.cores[0].shard().unwrap().clone();
-        assert!(!closed.can_retain_incarnation(), "the successor is not stored yet");
-        node = node.restart();
-        assert!(closed.can_retain_incarnation());
-        assert_eq!(write_key(&node, &retained), FIRST_ACTOR);
-        assert_eq!(write_key(&node, &deleted), successor);
-    }
-}
-
-#[test]
-fn new_incarnation_ignores_stored_actors() {
+fn new_incarnation_replaces_all_actors() {
     let mut node = TestNode::new(1);
     let [_, deleted] = give_up_partition(&node);
     node.config.incarnation = Incarnation(78);
@@ -108,25 +91,11 @@ fn new_incarnation_ignores_stored_actors() {
 }
 
 #[test]
-fn shutdown_on_a_full_disk_ends_and_gives_up_the_incarnation() {
+fn shutdown_on_a_full_disk_ends() {
     let node = TestNode::new(1);
     give_up_partition(&node);
     node.env().disk().set_faults(Faults { capacity: Some(0), ..Faults::none() });
     let shard = node.cores[0].shard().unwrap();
     let timeout = pin!(node.env().sleep(Duration::from_secs(60)));
     assert!(matches!(node.sim.block_on(select(pin!(shard.close()), timeout)), Either::Left(_)));
-    assert!(!shard.can_retain_incarnation());
-}
-
-/// A copy of the stopped node may be started after the original has issued further dots.
-#[test]
-fn shutdown_at_cluster_version_2_gives_up_the_incarnation() {
-    let node = TestNode::new(1);
-    node.settle_and_tick();
-    let stats = node.connect_client(0).call(&Request::Stats).body;
-    let version = StatsReply::decode(&stats).unwrap().get("cluster.version");
-    assert_eq!(version, Some(ClusterVersion::NEWEST.0.into()));
-    let shard = node.cores[0].shard().unwrap();
-    node.sim.block_on(shard.close()).unwrap();
-    assert!(!shard.can_retain_incarnation());
 }

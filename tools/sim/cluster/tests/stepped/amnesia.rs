@@ -122,7 +122,6 @@ fn merged_object_reveals_amnesia() {
     assert!(decode_dots(&new).iter().all(|dot| dot.actor != ACTOR), "{:?}", decode_dots(&new));
     assert_eq!(merge_values(&old, &new).len(), 2, "the writes are siblings");
     assert_eq!(count_renewals(&after), 2, "once per core");
-    assert!(after.cores.iter().all(|core| !core.shard().unwrap().can_retain_incarnation()));
 }
 
 #[test]

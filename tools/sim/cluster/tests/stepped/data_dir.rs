@@ -1,4 +1,4 @@
-//! The data directory: identity, clean shutdowns, and changes of the number of cores with crashes.
+//! The data directory: identity, incarnations, and changes of the number of cores with crashes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use coronet_ring::PartitionMap;
 use coronet_server::daemon::DaemonError;
 use coronet_server::data_dir::{DataDir, DataDirError, DataDirOptions};
 use coronet_sim::{Faults, Sim, SimEnv, for_each_seed};
+use std::collections::BTreeSet;
 
 const DIR: &str = "/data";
 const PARTITIONS: u32 = 16;
@@ -118,16 +119,12 @@ fn number_of_cores_can_grow_and_shrink() {
     let env = sim.node_env("a");
     sim.block_on(async {
         let mut keys = 0;
-        let mut incarnation = None;
         for cores in [1, 3, 2, 5, 1, 4] {
             let data = open_data_dir(&env, cores).await.unwrap();
-            let issued = *incarnation.get_or_insert(data.identity().incarnation);
-            assert_eq!(data.identity().incarnation, issued);
             check_keys(&env, &data, keys).await;
             write_keys(&env, &data, keys, keys + KEYS).await;
             keys += KEYS;
             check_keys(&env, &data, keys).await;
-            data.record_clean_shutdown(&env).await.unwrap();
         }
         let generations = env.list(Path::new(DIR)).await.unwrap();
         let old = generations.iter().filter(|path| path.to_string_lossy().contains("gen-"));
@@ -186,89 +183,18 @@ impl TestDir {
             data
         })
     }
-
-    fn shut_down(&self, data: &DataDir) {
-        self.sim.block_on(data.record_clean_shutdown(&self.env)).unwrap();
-    }
-
-    fn advance_time(&self, time: Duration) {
-        self.sim.block_on(self.env.sleep(time));
-    }
 }
 
 #[test]
-fn unclean_shutdown_renews_the_incarnation() {
+fn each_start_renews_the_incarnation_also_on_a_copy() {
     let dir = TestDir::new();
-    let first = dir.open(1);
-    dir.shut_down(&first);
-    let second = dir.open(1);
-    assert_eq!(second.identity(), first.identity(), "after a clean shutdown");
-    let third = dir.open(1);
-    assert_ne!(third.identity().incarnation, first.identity().incarnation);
-    assert_eq!(third.identity().node_id, first.identity().node_id);
-}
-
-#[test]
-fn change_of_cores_preserves_the_incarnation_after_a_clean_shutdown() {
-    let dir = TestDir::new();
-    let first = dir.open(1);
-    dir.shut_down(&first);
-    let second = dir.open(3);
-    assert_eq!(second.identity().incarnation, first.identity().incarnation);
-    dir.shut_down(&second);
-    assert_eq!(dir.open(2).identity().incarnation, first.identity().incarnation);
-}
-
-/// A backup of a stopped node contains its record of a clean shutdown. With the same incarnation
-/// the node would reissue the dots of later writes.
-#[test]
-fn restored_backup_renews_the_incarnation() {
-    let dir = TestDir::new();
-    let first = dir.open(1);
-    dir.shut_down(&first);
+    let first = dir.open(1).identity().clone();
     let copy = dir.env.disk().image();
-    let second = dir.open(1);
-    assert_eq!(second.identity().incarnation, first.identity().incarnation);
-    dir.advance_time(Duration::from_secs(3_601));
+    let second = dir.open(3).identity().clone();
     dir.env.disk().restore(&copy);
-    let restored = dir.open(1);
-    assert_ne!(restored.identity().incarnation, first.identity().incarnation);
-}
-
-/// The engines are lost, but the identity and the record of the clean shutdown remain.
-#[test]
-fn clean_shutdown_without_engines_is_invalid() {
-    let dir = TestDir::new();
-    let first = dir.open(2);
-    dir.shut_down(&first);
-    let identity = Path::new("/data/node");
-    let record = Path::new("/data/clean_shutdown");
-    dir.env.disk().retain_files(&[identity, record]);
-    let wiped = dir.open(2);
-    assert_ne!(wiped.identity().incarnation, first.identity().incarnation);
-}
-
-#[test]
-fn damaged_or_foreign_clean_shutdown_is_invalid() {
-    for (offset, mask) in [(0, 1), (8, 1), (16, 1), (24, 1), (32, 1)] {
-        let dir = TestDir::new();
-        let first = dir.open(1);
-        dir.shut_down(&first);
-        dir.env.disk().flip(Path::new("/data/clean_shutdown"), offset, mask).unwrap();
-        let second = dir.open(1);
-        assert_ne!(second.identity().incarnation, first.identity().incarnation, "byte {offset}");
-    }
-    let dir = TestDir::new();
-    let first = dir.open(1);
-    dir.shut_down(&first);
-    let record = dir.env.disk().read_raw(Path::new("/data/clean_shutdown")).unwrap();
-    let crashed = dir.open(1);
-    let renewed = dir.open(1);
-    dir.shut_down(&renewed);
-    dir.env.disk().write_raw(Path::new("/data/clean_shutdown"), record).unwrap();
-    let again = dir.open(1);
-    assert_eq!(crashed.identity(), first.identity());
-    assert_ne!(again.identity().incarnation, renewed.identity().incarnation);
+    let restored = dir.open(1).identity().clone();
+    assert_eq!([second.node_id, restored.node_id], [first.node_id; 2]);
+    assert_eq!(BTreeSet::from([first, second, restored].map(|it| it.incarnation.0)).len(), 3);
 }
 
 fn limit_disk(env: &SimEnv, capacity: Option<u64>) {
@@ -287,7 +213,6 @@ fn node_stops_and_starts_on_a_disk_without_a_free_block() {
             let before = open_data_dir(&env, 2).await.unwrap();
             write_keys(&env, &before, 0, KEYS).await;
             limit_disk(&env, Some(env.disk().used()));
-            before.record_clean_shutdown(&env).await.unwrap();
             let after = open_data_dir(&env, 2).await.unwrap();
             assert_ne!(after.identity().incarnation, before.identity().incarnation);
             limit_disk(&env, Some(env.disk().used()));

@@ -16,7 +16,7 @@ use coronet_ring::rpc::step::{HandoverRequest, Step};
 use coronet_ring::rpc::{
     AppliedWrite, Call, ClientWrite, Durability, Preface, ReplicaError, Reply,
 };
-use coronet_ring::topology::{ClusterVersion, Command, StaleStep};
+use coronet_ring::topology::{Command, StaleStep};
 use coronet_ring::{Cycle, Epoch, KeyspaceId, NodeId, PlacedNode, PlacementTable, Topology};
 use coronet_server::node::{CoreMessage, MemberView, PlacementView, ShardRequest};
 
@@ -120,8 +120,7 @@ fn listing_includes_a_write_that_waits_for_its_object() {
 #[test]
 fn commit_that_has_waited_through_a_listing_of_the_registers_is_refused() {
     let node = TestNode::new(1);
-    let mut topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
-    topology.adopt_cluster_version(ClusterVersion::THIRD);
+    let topology = Topology::first(place_all_partitions(build_config(1).node_id, Epoch(1)));
     publish_topology(&node, &topology);
     let mut register = Register::default();
     (register.ballot, register.key) = (1, b"k".to_vec());

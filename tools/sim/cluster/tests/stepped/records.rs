@@ -9,7 +9,7 @@ use coronet_ring::causality::object::hash_head;
 use coronet_ring::causality::update::{Change, apply};
 use coronet_ring::leaves::Contribution;
 use coronet_ring::rpc::{Call, Durability, ReplicaError, Reply};
-use coronet_ring::topology::{ClusterVersion, Command};
+use coronet_ring::topology::Command;
 use coronet_ring::{
     Actor, Cycle, Dot, Epoch, Hlc, KeyspaceId, ObjectRef, PartitionId, PlacedNode, PlacementTable,
     Topology, key_hash,
@@ -36,8 +36,7 @@ fn start_node_with_summaries() -> (TestNode, Topology) {
     let nodes = [build_config(1).node_id, SUCCESSOR];
     let nodes = nodes.map(|id| PlacedNode { id, rack: format!("rack {id}"), weight: 1 });
     let table = PlacementTable::create(Epoch(1), build_config(1).partitions, 2, nodes.into());
-    let mut replicated = Topology::first(table.unwrap());
-    replicated.adopt_cluster_version(ClusterVersion::THIRD);
+    let replicated = Topology::first(table.unwrap());
     publish_topology(&node, &replicated);
     node.tick_after(Duration::from_millis(50));
     node.settle();

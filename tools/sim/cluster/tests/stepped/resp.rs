@@ -83,7 +83,7 @@ fn context_of_an_expired_value_renews_no_incarnation() {
     assert!(decode_values(&conn.get(b"k")).is_empty());
     conn.call(&put(b"new", &seen));
     assert_eq!(decode_values(&conn.get(b"k")), [b"new".to_vec()]);
-    assert!(node.cores[0].shard().unwrap().can_retain_incarnation());
+    assert_eq!(node.cores[0].shard().unwrap().stats().node.incarnation_renewals, 0);
 }
 
 /// Sends the commands as one pipeline. In the replies a space stands for a line break.
@@ -174,8 +174,6 @@ fn command_for_another_type_is_refused_except_set() {
         ("GET k", "$1 1"),
     ];
     let node = TestNode::new(1);
-    // This node stays at cluster version 1, and at first waits for version 2.
-    node.advance_time(Duration::from_secs(10));
     check_pipeline(&node, &script);
 }
 

@@ -116,7 +116,7 @@ impl PeerLinks {
             guard.follow_topology(topology);
         }
         self.removals.follow_topology(topology);
-        let oldest = peer_version_of(topology.cluster_version());
+        let oldest = peer_version_of(topology.cluster_version()).max(self.handshake.min_version);
         self.handshake.min_version = oldest;
         for conn in self.find_links(|link| link.node.is_some() && link.version < oldest) {
             self.close(conn);
@@ -368,7 +368,8 @@ mod tests {
         let first = Topology::first(PlacementTable::create(Epoch(1), 4, 1, vec![node]).unwrap());
         let upgrade = Upgrade::new(NodeId(1), Release::this(), Some(ClusterVersion::NEWEST));
         let (mut here, mut old) = (new_links(7, 1), new_links(7, 2));
-        old.handshake.max_version = 6;
+        (here.handshake.min_version, old.handshake.min_version) = (7, 7);
+        old.handshake.max_version = 7;
         run_handshake(&mut here, &mut old, 1, "a:2");
         run_handshake(&mut here, &mut new_links(7, 3), 2, "a:3");
         here.follow_topology(&first.apply_raise(upgrade.find_raise(&first).unwrap()));

@@ -150,12 +150,13 @@ impl<E: NodeEnv> Collection<E> {
         cycle: Cycle,
     ) -> Option<Vec<CopyBatch>> {
         let topology = members.topology()?;
+        let stable_point = self.progress().horizon.stable_point;
         let is_ready = |node| is_ready_source(&self.cycles, members, topology, node);
         let choose_pull = |copy: PartitionCopy, _: &[PartitionCopy]| {
             let replication = keyspaces.iter().find(|known| known.keyspace == copy.keyspace);
             let is_replica = replication
                 .is_some_and(|known| topology.is_copy_needed(self.me, copy.subpartition, *known));
-            Pull::Return { cycle, is_replica }
+            Pull::Return { cycle, stable_point, is_replica }
         };
         Some(self.copies.start_due_copies(self.env.now(), is_ready, choose_pull))
     }

@@ -14,7 +14,7 @@ use coronet_ring::{Cycle, KeyspaceId, NodeId, PartitionId};
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
 use crate::node::cluster::repair::copies::PartitionCopy;
-use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
+use crate::node::cluster::repair::session::PlannedInventory;
 use coronet_ring::rpc::inventory::{GarbagePlaces, InventoryRequest};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl GarbageSources {
         now: Nanos,
         members: &Members,
     ) -> Option<Vec<PartitionCopy>> {
-        if has_inventories(members) && !self.require_pages(partition, now) {
+        if !self.require_pages(partition, now) {
             return None;
         }
         let is_known =
@@ -81,11 +81,7 @@ impl GarbageSources {
         let mut planned = Vec::new();
         for (node, source) in self.sources.as_ref()? {
             let listed = source.page.list_keyspaces(partition).filter(is_known);
-            let keyspaces = match has_inventories(members) {
-                true => listed.map(|id| members.replication(id)).collect(),
-                false => members.list_keyspace_replicas(),
-            };
-            for replication in keyspaces {
+            for replication in listed.map(|id| members.replication(id)) {
                 for (subpartition, peer) in members.list_peers(partition, replication) {
                     if peer == *node {
                         planned.push(PartitionCopy::new(subpartition, replication.keyspace, peer));

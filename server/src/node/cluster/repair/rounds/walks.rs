@@ -15,7 +15,7 @@ use coronet_ring::{KeyspaceId, Micros, NodeId, PartitionId, PartitionMap, Replic
 
 use crate::node::cluster::coordination::InventoryRpc;
 use crate::node::cluster::membership::Members;
-use crate::node::cluster::repair::session::{PlannedInventory, has_inventories};
+use crate::node::cluster::repair::session::PlannedInventory;
 use coronet_ring::rpc::inventory::{InventoryRequest, Totals, TotalsRequest};
 
 /// An inventory waits for 1/8 of the round, in which the writes from before its start arrive, and
@@ -88,7 +88,7 @@ impl Walks {
             shares.partition(|it| topology.is_absent(it.peer));
         self.planned_shares = present.len();
         for share in present {
-            match has_inventories(members) && !scope.is_full {
+            match !scope.is_full {
                 true => self.waiting.push_back((now + self.pause, share)),
                 false => self.start_walk(share, scope.keyspaces.clone(), now),
             }

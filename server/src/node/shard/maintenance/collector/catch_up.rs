@@ -3,13 +3,12 @@
 //! A node that is behind without being stale is new, or its disk went back in time. In the second
 //! case it may hold values whose tombstones are gone.
 
-use coronet_lsm::{Result, ScanRange, SyncMode};
-use coronet_ring::topology::ClusterVersion;
-use coronet_ring::{Cycle, Hlc, Horizon, ObjectRef, PartitionId};
+use coronet_lsm::{Result, SyncMode};
+use coronet_ring::{Cycle, Horizon, PartitionId};
 
 use super::Collector;
 use crate::node::NodeEnv;
-use crate::node::shard::store::{Marker, SuspectScope, build_cycle_range, decode_hint};
+use crate::node::shard::store::{Marker, SuspectScope, build_cycle_range};
 
 impl<E: NodeEnv> Collector<E> {
     /// Marks this core's partitions for a rebuild, so that it serves no ghost even after a restart.
@@ -38,14 +37,7 @@ impl<E: NodeEnv> Collector<E> {
             false => self.store.restored_scope(marked_at),
         };
         let marker = Marker::for_partition(suspects);
-        self.store
-            .incomplete()
-            .insert(partitions.map(PartitionId), &marker, self.context.cluster_version())
-            .await?;
-        // From version 2 the rebuild compares the fallback copies.
-        if self.context.cluster_version() == ClusterVersion::FIRST {
-            self.delete_hints_before(horizon.stable_point, suspects).await?;
-        }
+        self.store.incomplete().insert(partitions.map(PartitionId), &marker).await?;
         self.resume_cycles(horizon).await?;
         if has_objects {
             self.context.env().log(
@@ -84,30 +76,4 @@ impl<E: NodeEnv> Collector<E> {
             None => Ok(()),
         }
     }
-
-    /// Deletes the hints of suspects that are older than the stable point. On a restored disk they
-    /// were delivered long ago, and may be ghosts.
-    async fn delete_hints_before(&self, stable_point: Hlc, suspects: SuspectScope) -> Result<()> {
-        let mut scan = self.store.hints().scan(ScanRange::default()).await?;
-        while let Some((hint_key, value)) = scan.next().await? {
-            let Some((id, key)) = decode_hint(&hint_key, &value) else { continue };
-            let Some(keyspace) = self.store.keyspaces().get(id) else { continue };
-            let is_obsolete = match keyspace.tree.get(&[&hint_key[..2], key].concat()).await {
-                Err(coronet_lsm::Error::Corruption { .. }) => true,
-                stored => stored?.is_some_and(|bytes| can_be_ghost(&bytes, stable_point, suspects)),
-            };
-            if is_obsolete {
-                self.store.hints().delete_obsolete(&hint_key)?;
-            }
-            self.context.env().coop().await;
-        }
-        Ok(())
-    }
-}
-
-fn can_be_ghost(object: &[u8], stable_point: Hlc, suspects: SuspectScope) -> bool {
-    ObjectRef::decode(object).is_ok_and(|object| {
-        object.latest_hlc() <= stable_point
-            && object.siblings().any(|sibling| suspects.contains(&sibling))
-    })
 }

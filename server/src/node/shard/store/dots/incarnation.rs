@@ -89,7 +89,6 @@ impl<E: NodeEnv> Dots<E> {
         mark(Mark::IncarnationRenewed);
         count(&self.context.counters().incarnation_renewals);
         self.actors.retire_all();
-        self.actors.give_up_incarnation();
     }
 }
 

@@ -15,7 +15,6 @@ use coronet_ring::data_types::{MutationError, can_lack_read_increments};
 use coronet_ring::rpc::{
     AppliedWrite, ClientWrite, Note, OwnedNote, Preface, ReplicaError, Reply, WriteResult,
 };
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{CausalContext, ObjectRef, key_hash};
 
 use super::Dots;
@@ -147,17 +146,14 @@ impl<E: NodeEnv> KeyIssuer<'_, E> {
     }
 
     /// Whether the write needs the copies of other replicas, which may have extended a value that
-    /// has expired here, or have the increments or the retry that it removes. Coordinators of release
-    /// 4d45d51d cannot fetch them.
+    /// has expired here, or have the increments or the retry that it removes.
     pub fn needs_lookup(&self, change: &Change<'_>) -> bool {
         let KeyIssuer { dots, keyspace, entry } = *self;
         let can_expire = keyspace.settings.ttl.is_some() || dots.expiring.contains(keyspace.id);
         let can_remove_read =
             change.context.is_some() && (change.value.is_none() || change.kind.is_mutation());
         let can_spare_twin = change.context.is_some() && can_spare_twin(entry.stored, change);
-        if !(can_expire || can_remove_read || can_spare_twin)
-            || dots.context.cluster_version() <= ClusterVersion::FIRST
-        {
+        if !(can_expire || can_remove_read || can_spare_twin) {
             return false;
         }
         let now = dots.engine.wall_micros();
@@ -237,7 +233,6 @@ impl<E: NodeEnv> Dots<E> {
     /// Whether the copies of other replicas may show that the value of another type is gone.
     pub fn can_be_stale(&self, error: &ChangeError) -> bool {
         *error == ChangeError::Mutation(MutationError::WrongType)
-            && self.context.cluster_version() > ClusterVersion::FIRST
             && !seeded(Bug::StaleCopyDecidesType)
     }
 }

@@ -12,7 +12,7 @@ mod incarnation;
 mod issuer;
 mod wear;
 
-pub(super) use actors::{ACTORS, Actors};
+pub(super) use actors::Actors;
 pub(super) use clock::CONFIRMATION_TIMEOUT;
 pub(in crate::node::shard) use issuer::{KeyIssuer, NotApplied, build_delta};
 pub(in crate::node::shard) use wear::{WornKey, is_worn};
@@ -28,8 +28,7 @@ use coronet_ring::causality::update::{
 };
 use coronet_ring::causality::{restore, touch};
 use coronet_ring::data_types::{self, AppliedGroup, Issuer};
-use coronet_ring::topology::ClusterVersion;
-use coronet_ring::{Dot, Hlc, PartitionId, migrate};
+use coronet_ring::{Dot, Hlc, PartitionId};
 
 use super::expiring::ExpiringKeyspaces;
 use super::garbage::GarbageIndex;
@@ -76,10 +75,6 @@ impl<E: NodeEnv> Dots<E> {
     /// Issues all further dots under actors that no object has yet.
     pub fn retire_actors(&self) {
         self.actors.retire_all();
-    }
-
-    pub fn can_retain_incarnation(&self) -> bool {
-        self.actors.can_retain_incarnation()
     }
 
     /// Advances the clock to the timestamp of another replica's write.
@@ -132,8 +127,7 @@ impl<E: NodeEnv> Dots<E> {
         let needs_own_step = |change: &Change<'_>| {
             change.context.is_some_and(|seen| {
                 self.detect_lost_writes(keyspace, entry, seen, None);
-                self.context.cluster_version() == ClusterVersion::FIRST
-                    || worn_key.trim_context(stored, seen).is_some()
+                worn_key.trim_context(stored, seen).is_some()
             })
         };
         let changes = changes.split(needs_own_step).next()?;
@@ -194,12 +188,6 @@ impl<E: NodeEnv> Dots<E> {
                 update::apply_at(stored, change, last_dot, WriteTime::new(now, wall_micros), into)?
             }
         };
-        if change.context.is_some() && self.context.cluster_version() == ClusterVersion::FIRST {
-            migrate::strip_ancestors(into)?;
-            if touch::is_touch(change) {
-                migrate::strip_touches(stored, into)?;
-            }
-        }
         if is_worn(into) {
             worn_key().trim_write(into, &mut applied)?;
         }

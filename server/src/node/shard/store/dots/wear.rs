@@ -41,11 +41,7 @@ impl<E: NodeEnv> WornKey<'_, E> {
         } else if let Some(settled) = worn_keys.find_settled(self.keyspace, self.key) {
             *bytes = settled.strip_object(&object)?;
         }
-        if dots.context.can_have_old_peers() {
-            check_actors(bytes, MAX_VECTOR_ENTRIES)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// A client's context without the collected actors, for whose writes a removal would wait.
@@ -96,7 +92,7 @@ impl<E: NodeEnv> Dots<E> {
     pub fn describe_surroundings(&self, keyspace: KeyspaceId, wall_micros: u64) -> Surroundings {
         Surroundings {
             wall_micros,
-            can_write_notes: !self.context.can_have_old_peers(),
+            can_write_notes: true,
             has_peers: self.context.has_peers(),
             has_partners: self.context.has_partners(),
             has_stale_nodes: self

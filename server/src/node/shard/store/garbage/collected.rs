@@ -11,7 +11,6 @@ use std::rc::Rc;
 use coronet_lsm::{Keyspace, Result, SyncMode, WriteBatch};
 use coronet_probe::{Bug, seeded};
 use coronet_ring::collection::collected::CollectedDots;
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Dot, PartitionId};
 
 use super::index::{CANDIDATES, GarbageIndex};
@@ -51,9 +50,9 @@ impl<E: NodeEnv> CollectedBounds<E> {
         }
     }
 
-    /// Release 4d45d51d, and a node without peers, forget dots without a record.
+    /// A node without peers forgets dots without a record.
     fn can_record(&self) -> bool {
-        self.context.cluster_version() > ClusterVersion::FIRST && self.context.has_peers()
+        self.context.topology().is_some() && self.context.has_peers()
     }
 
     /// Begins or ends the bounds of all partitions. Call before the stable point advances.

@@ -173,11 +173,6 @@ impl<E: NodeEnv> HintStore<E> {
         let _ = self.engine.write(&batch, SyncMode::Buffered);
     }
 
-    /// Unlike [`Self::delete`], reports a write that the engine refuses.
-    pub fn delete_obsolete(&self, hint_key: &[u8]) -> Result<()> {
-        self.engine.keyspace(HINTS)?.delete(hint_key).map(drop)
-    }
-
     /// Whether no location is marked.
     pub fn is_empty(&self) -> bool {
         self.partitions.borrow().is_empty()

@@ -21,7 +21,6 @@ use std::ops::Range;
 
 use coronet_lsm::{Engine, KeyspaceOptions, Result, ScanRange, SyncMode, WriteBatch};
 use coronet_probe::{Mark, mark};
-use coronet_ring::topology::ClusterVersion;
 use coronet_ring::{Actor, Dot, Hlc, PartitionId, SiblingRef};
 
 use crate::node::message::Loss;
@@ -95,7 +94,10 @@ impl<E: NodeEnv> IncompletePartitions<E> {
             Ok(()) | Err(coronet_lsm::Error::Corruption { .. }) => {
                 let scope = if is_engine_lost { SuspectScope::Recorded } else { SuspectScope::All };
                 let marker = Marker::for_partition(scope);
-                incomplete.insert(own.map(PartitionId), &marker, ClusterVersion::FIRST).await?;
+                // After a restart during the rebuild, all values are suspects.
+                incomplete
+                    .insert_as(own.map(PartitionId), &marker, |_| SuspectScope::All.encode())
+                    .await?;
                 incomplete
                     .engine
                     .keyspace(MARKER_KEYSPACE)?
@@ -167,7 +169,15 @@ impl<E: NodeEnv> IncompletePartitions<E> {
         &self,
         partitions: impl Iterator<Item = PartitionId>,
         next: &Marker,
-        version: ClusterVersion,
+    ) -> Result<()> {
+        self.insert_as(partitions, next, Marker::encode).await
+    }
+
+    async fn insert_as(
+        &self,
+        partitions: impl Iterator<Item = PartitionId>,
+        next: &Marker,
+        encode: fn(&Marker) -> Vec<u8>,
     ) -> Result<()> {
         if self.engine.keyspace(MARKER_KEYSPACE).is_err() {
             self.engine.create_keyspace(MARKER_KEYSPACE, KeyspaceOptions::default()).await?;
@@ -180,11 +190,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
             let mut losses = self.losses.borrow_mut();
             let intact = Marker::for_ranges(Vec::new());
             let marker = losses.get(&partition).map_or(&intact, |(_, known)| known).extend(next);
-            let stored = match version > ClusterVersion::FIRST {
-                true => marker.encode(),
-                false => SuspectScope::All.encode(),
-            };
-            batch.put(&encode_marker(partition), &stored);
+            batch.put(&encode_marker(partition), &encode(&marker));
             losses.insert(partition, (self.last_loss.get(), marker));
         }
         self.engine.write(&batch, SyncMode::Durable)?.await.map(drop)
@@ -197,12 +203,7 @@ impl<E: NodeEnv> IncompletePartitions<E> {
                 self.find_suspects(partition)
             {
                 let scope = SuspectScope::Restored { last, successors, marked_at: Some(mark) };
-                self.insert(
-                    [partition].into_iter(),
-                    &Marker::for_partition(scope),
-                    context.cluster_version(),
-                )
-                .await?;
+                self.insert([partition].into_iter(), &Marker::for_partition(scope)).await?;
             }
         }
         self.request_rebuild(context);

@@ -39,7 +39,7 @@ impl<E: NodeEnv> Ledger<E> {
         }
     }
 
-    /// `None` until this node has had peers at cluster version 2.
+    /// `None` until this node has had peers.
     pub fn log(&self) -> Option<&RepairLog<E>> {
         self.log.get()
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use coronet_lsm::Result;
 use coronet_lsm::env::{Nanos, TaskClass};
+use coronet_probe::{Bug, seeded};
 use coronet_ring::PartitionId;
-use coronet_ring::topology::ClusterVersion;
 
 use super::migrate::{begin_partition, search_partitions};
 use crate::node::NodeEnv;
@@ -50,7 +50,8 @@ impl Upkeep {
             });
         }
         if now < self.due_at.get()
-            || context.cluster_version() == ClusterVersion::FIRST
+            || context.topology().is_none()
+            || seeded(Bug::SumsIgnoreExpiring)
             || !context.has_peers()
             || context.is_draining()
             || store.keyspaces.is_applying()
